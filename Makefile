@@ -15,7 +15,7 @@ SEED ?=
 ARGS ?=
 MODEL ?=
 
-.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-groups scale churn clean browser images containers package package-test
+.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-scans bench-groups openapi scale churn clean browser images containers package package-test
 
 # verify's steps go one after the other: each uses every core.
 .NOTPARALLEL:
@@ -99,6 +99,10 @@ browser: deps ## Tries the admin page in Debian's chromium, pictures of it come 
 	@$(CARGO) build $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec scripts/browser.sh $(ARGS)
 
+openapi: deps ## Makes a Python client from /openapi.json and uses it with a local cluster
+	@$(CARGO) build $(PROGRAMS)
+	@python=$$(scripts/python.sh crates/api/clients/requirements.txt); exec "$$python/python" -B crates/api/clients/python.py "$(TARGET)/debug/scatterctl"
+
 manifests: ## Writes k8s/manifests from the Helm chart, and the table of its values
 	@exec scripts/chart.sh write
 
@@ -136,6 +140,9 @@ loom: deps ## Checks the read word under every interleaving of threads
 bench: deps ## Measures Scatter against etcd and rewrites docs/benchmarks.md
 	@exec scripts/bench.sh $(ARGS)
 
+bench-scans: deps ## Measures scans against etcd, and one of 10 million keys; rewrites its part of docs/benchmarks.md
+	@exec scripts/bench.sh scans $(ARGS)
+
 bench-groups: deps ## Measures what groups cost, split, merge and replace their dead; rewrites its part of docs/benchmarks.md
 	@$(CARGO) build --release -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench
 	@exec "$(TARGET)/release/scatter-bench" groups --made-by 'make bench-groups$(if $(ARGS), ARGS="$(ARGS)")' \
@@ -157,7 +164,7 @@ containers: deps ## Runs docker/compose.yaml and `make pods`, does harm to nodes
 	@if [ "$$(id -u)" = 0 ]; then exec scripts/pods.sh; fi; echo "containers: \`make pods\` was left out, it needs root's rights"
 
 .PHONY: pods
-pods: deps ## Installs the Helm chart into real containers, upgrades, scales and breaks it under load; ARGS="upgrade scale disaster"
+pods: deps ## Installs the Helm chart into real containers, upgrades, scales and breaks it under load, and the manifests; ARGS="upgrade scale disaster manifests"
 	@$(CARGO) build -p scatter-churn $(PROGRAMS)
 	@scripts/images.sh --debug
 	@exec scripts/pods.sh $(ARGS)

@@ -27,7 +27,7 @@ clean() {
 }
 trap clean EXIT
 
-# Reads what it is to compile, so that a missing file or folder shows, and makes an empty object.
+# Reads what it is to compile, so that a missing file or a path of this machine shows, and makes an empty object.
 write_compiler() {
     cat >"$scratch/bin/stand-in-c++" <<'SH'
 #!/usr/bin/env bash
@@ -41,7 +41,8 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-c++ -E "${arguments[@]}" >/dev/null
+c++ -E -P "${arguments[@]}" >"$object"
+if grep -m 1 -F "$CARGO_HOME" "$object"; then echo "a path of this machine would be in the programs"; exit 1; fi
 cc -x c -c /dev/null -o "$object"
 SH
 }
@@ -71,7 +72,9 @@ as_new() {
 # Starts `make run` and waits until it says that all is ready.
 start() {
     local began=$SECONDS
-    as_new make run >"$scratch/run.log" 2>&1 &
+    # Emptied here, not in the background: the run before has said that it is ready.
+    : >"$scratch/run.log"
+    as_new make run >>"$scratch/run.log" 2>&1 &
     running=$!
     until grep -q '^Scatter is ready' "$scratch/run.log"; do
         kill -0 "$running" 2>/dev/null || fail "make run ended"

@@ -3,6 +3,7 @@
 #
 # Builds the release binaries, installs Debian's etcd-server if there is no etcd, and runs `scatter-bench compare`.
 # Arguments are handed on (`scripts/bench.sh --rounds 1 --connections 64,256`); a later one overrides these here.
+# `scripts/bench.sh scans` runs `scatter-bench scans` instead.
 #   ETCD   which etcd to measure (default: the one on the PATH)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -22,12 +23,15 @@ export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 echo "bench.sh: building the release binaries" >&2
 cargo build --release -p scatter-node -p scatter-gateway -p scatter-bench
 binaries=${CARGO_TARGET_DIR:-target}/release
-echo "bench.sh: measuring (about twelve minutes); leave the machine alone meanwhile" >&2
+echo "bench.sh: measuring; leave the machine alone meanwhile" >&2
 # A container engine's packet filters take as much of the processor as a bare HTTP server does. In a network of its own there are none.
 alone=()
 if [ "$(id -u)" = 0 ] && command -v ip unshare >/dev/null; then
     # shellcheck disable=SC2016  # for the shell inside
     alone=(unshare --net sh -c 'ip link set lo up && exec "$@"' sh)
+fi
+if [ "${1:-}" = scans ]; then
+    exec "${alone[@]}" "$binaries/scatter-bench" "$@" --etcd "$etcd" --made-by "scripts/bench.sh $*" --write docs/benchmarks.md
 fi
 exec "${alone[@]}" "$binaries/scatter-bench" compare --etcd "$etcd" --gap-trials 5 \
     --made-by "scripts/bench.sh${*:+ $*}" --json "$binaries/benchmarks.json" \

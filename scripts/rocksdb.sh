@@ -34,14 +34,14 @@ find_sources() {
     [ -f "$lz4/lz4.h" ] || fail "the sources of lz4-sys are not where cargo says"
 }
 
-# What librocksdb-sys itself compiles them with, warnings aside.
+# What librocksdb-sys itself compiles them with, warnings aside. Its messages name source files, but not where this machine keeps them.
 flags() {
     cat <<FLAGS
 -std=c++20 -O2 -fPIC -ffunction-sections -fdata-sections -w -include cstdint --param ggc-min-heapsize=$heap_kib
 -DNDEBUG=1 -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX
 -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT
 -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
-"-I$rocksdb/rocksdb/include" "-I$rocksdb/rocksdb" "-I$rocksdb" "-I$lz4"
+"-I$rocksdb/rocksdb/include" "-I$rocksdb/rocksdb" "-I$rocksdb" "-I$lz4" "-ffile-prefix-map=$rocksdb/="
 FLAGS
     [ "$(uname -m)" != aarch64 ] || echo "-march=armv8-a+crc+aes+crypto"
 }

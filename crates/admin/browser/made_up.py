@@ -29,6 +29,7 @@ class Node:
     host: str
     zone: str
     state: str = "alive"
+    is_full: bool = False
 
 
 @dataclass
@@ -212,11 +213,11 @@ class Cluster:
         told = {
             "version": "0.1.0",
             "disk": disk,
-            "disk_full": False,
             "clock": {"ahead_ms": 1, "within_ms": 2},
             "problem": None,
         }
-        return {"version": "0.1.0", "nodes": [{"id": id, **told} for id in self.nodes if self.answers(id)]}
+        nodes = [{"id": id, "disk_full": node.is_full, **told} for id, node in self.nodes.items() if self.answers(id)]
+        return {"version": "0.1.0", "nodes": nodes}
 
     def operations(self) -> dict:
         began, operations = now_ms(), []

@@ -79,10 +79,25 @@ def test_tells_what_is_lost_where_and_what_to_do(page, made_up, scheme):
         "Start",
     )
     page.see("#line", "does not answer", "have other leaders")
+    assert len(page.all("#line li")) < 15, "what came of the loss does not push it out of sight"
     assert page.all("#arcs > a.down") and page.all("#signs > .down") and page.all("#signs > .moving")
     assert "no majority" in page.text("#groups tbody tr")
     assert "does not answer" in page.text("#nodes tbody tr")
     page.picture(f"lost-{scheme}", whole=True)
+
+
+def test_a_full_disk_is_found_without_an_event(page, made_up):
+    front = made_up(1)
+    page.look(front.address)
+    page.see("#pulse", "Live")
+    first, second, _ = front.cluster.nodes.values()
+    first.is_full = True
+    page.run("healthAt -= QUIET_MS")
+    page.see("#troubles", "A disk is full", "node-01")
+    page.see("#state", "All keys are served")
+    second.is_full = True
+    page.find("#again").click()
+    page.see("#state", "Writes are refused")
 
 
 def test_shows_a_gap(page, made_up):

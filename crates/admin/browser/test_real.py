@@ -8,8 +8,8 @@ from selenium.webdriver.common.keys import Keys
 from conftest import eventually
 from front import page as document
 
-# Headers that are of the connection or the moment.
-PASSING = ("connection", "date", "server")
+# Headers that are of the connection, the moment or the request.
+PASSING = ("connection", "date", "server", "x-request-id")
 
 
 def put(real, key: str):
@@ -59,6 +59,26 @@ def test_a_key_is_found(page, real):
     page.find("#key").send_keys("users/7", Keys.ENTER)
     page.see("#found", "users/7 lies in group", "led by 127.0.0.1:", "zone")
     assert page.all("#spot > *")
+
+
+def test_the_keys_of_a_partition_are_browsed(page, real):
+    for key in [*(f"users/{number}" for number in range(40, 60)), "users/%3Cb%3E%FF", "users/a+b%20c", "usersx"]:
+        put(real, key)
+    page.look(real.front.address)
+    page.find("#keys input").send_keys("users", Keys.ENTER)
+    page.see("#keys .rest", "Keys 1 to 50 of users/")
+    assert page.text("#keys tbody td") == "users/0"
+    page.find("#keys [name=on]").click()
+    page.see("#keys .rest", "Keys 51 to 62 of users/, the last")
+    page.see("#keys tbody", r"users/<b>\xff", "users/a+b c")
+    for row in (11, 12):
+        page.find(f"#keys tbody tr:nth-child({row}) button").click()
+        eventually(lambda row=row: page.text(f"#keys tbody tr:nth-child({row}) td:last-child") == "x", "its value")
+    page.picture("keys")
+    page.find("#keys [name=back]").click()
+    page.see("#keys .rest", "Keys 1 to 50")
+    page.find("#keys input").send_keys("/none", Keys.ENTER)
+    page.see("#keys .rest", "No key begins with users/none")
 
 
 def test_what_does_not_go_is_refused_in_words(page, real):
@@ -118,9 +138,16 @@ def test_a_lost_majority_is_told(page, real):
     page.picture("majority-lost", whole=True)
 
 
-def test_what_was_known_last_stays_when_the_admin_program_is_gone(page, real):
+def test_what_was_known_last_stays_when_all_nodes_and_then_the_admin_program_are_gone(page, real):
     page.look(real.front.address)
     groups = page.text("#count")
+    real.kill("node-5")
+    page.see("#state", "No node answers any more")
+    page.see("#troubles", "These addresses were asked", "Connection refused")
+    assert "where a majority of each group is left" not in page.text("#troubles")
+    page.see("#nodes tbody", "127.0.0.1:")
+    assert not re.search(r"Over.*no majority", page.text("#line"))
+    page.picture("all-gone")
     real.kill("admin")
     page.see("#state", "The admin program does not answer")
     page.see("#pulse", "No answer since", "shown is what was known at")

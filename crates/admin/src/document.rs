@@ -60,6 +60,7 @@ pub(crate) fn paths() -> Value {
         "/v1/nodes": question("All nodes that are known.", json!([]), &[]),
         "/v1/health": question("Release, disk and clock of each node that answers.", json!([]), &[]),
         "/v1/lookup": question("Where a key lies.", json!([key]), &[]),
+        "/v1/keys": scatter_api::scan_path(),
         "/v1/groups/{id}": question("One group with its replicas.", json!([id]), &["404"]),
         "/v1/operations": question("What this program ordered or saw lately, the newest first.", json!([]), &[]),
         "/v1/events": { "get": {

@@ -13,10 +13,11 @@ use scatter_service::Problem;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The answer.
 #[derive(Serialize)]
-struct Health {
+pub(crate) struct Health {
     /// The release of the admin program.
     version: &'static str,
     /// By id.
@@ -113,10 +114,16 @@ impl Admin {
 
 pub(crate) async fn health(State(admin): State<Arc<Admin>>, RawQuery(query): RawQuery) -> Result<Response, Problem> {
     parameters(query.as_deref(), &[])?;
+    let mut last = admin.health.lock().await;
+    if let Some((_, health)) = last.as_ref().filter(|(at, _)| at.elapsed() < admin.keep) {
+        return Ok(document(health));
+    }
     let nodes: Vec<NodeId> = admin.picture().await.answering().collect();
     // In the order of their ids.
     let asked = futures::stream::iter(nodes).map(|node| ask(&admin, node)).buffered(ASKED_AT_ONCE);
-    Ok(document(&Health { version: env!("CARGO_PKG_VERSION"), nodes: asked.collect().await }))
+    let health = Health { version: env!("CARGO_PKG_VERSION"), nodes: asked.collect().await };
+    let (_, health) = last.insert((Instant::now(), health));
+    Ok(document(health))
 }
 
 async fn ask(admin: &Admin, node: NodeId) -> Node {

@@ -24,6 +24,7 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
         "timeline.js",
         "orders.js",
         "panel.js",
+        "keys.js",
         "main.js"
     ];
     let document = include_str!("page/index.html").to_owned();

@@ -205,6 +205,10 @@ pub struct Picture {
     view: Arc<RingView>,
     /// The groups of which something is to be shown.
     descriptors: BTreeMap<GroupId, Arc<Descriptor>>,
+    /// The nodes that are members of them.
+    members: BTreeSet<NodeId>,
+    /// Where each group's replicas are found: who told of them, and their place in what it told.
+    places: BTreeMap<GroupId, Vec<(NodeId, usize)>>,
     ring: Ring,
 }
 
@@ -222,7 +226,15 @@ impl Picture {
         let cluster_id =
             survey.descriptions.values().find_map(|description| description.cluster).map(|id| id.to_string());
         let ring = Ring { cluster: cluster.to_owned(), cluster_id, groups: Vec::new(), problems: Vec::new() };
-        let mut picture = Self { survey, view, descriptors, ring };
+        let members = descriptors.values().flat_map(|group| &group.configuration.members);
+        let members = members.map(|member| member.node).collect();
+        let mut places: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (node, description) in &survey.descriptions {
+            for (place, replica) in description.node.replicas.iter().enumerate() {
+                places.entry(replica.group).or_default().push((*node, place));
+            }
+        }
+        let mut picture = Self { survey, view, descriptors, members, places, ring };
         picture.ring.groups = picture.in_ring_order().into_iter().map(|descriptor| picture.group(descriptor)).collect();
         picture.ring.problems = picture.problems();
         picture
@@ -439,7 +451,7 @@ impl Picture {
     }
 
     fn is_member(&self, node: NodeId) -> bool {
-        self.descriptors.values().any(|group| group.configuration.member(node).is_some())
+        self.members.contains(&node)
     }
 
     /// One group with its replicas.
@@ -499,10 +511,8 @@ impl Picture {
     }
 
     fn replicas(&self, group: GroupId) -> impl Iterator<Item = (NodeId, &ReplicaInfo)> {
-        self.survey.descriptions.iter().flat_map(move |(node, description)| {
-            let replicas = description.node.replicas.iter().filter(move |replica| replica.group == group);
-            replicas.map(|replica| (*node, replica))
-        })
+        let places = self.places.get(&group).into_iter().flatten();
+        places.map(|(node, place)| (*node, &self.survey.descriptions[node].node.replicas[*place]))
     }
 
     /// The replica that leads; if several believe so, the one with the highest ballot is right.
@@ -581,6 +591,7 @@ impl Picture {
             problems.push(Problem { node: Some(node.to_string()), ..problem("unreachable", text) });
         }
         for (seed, why) in &self.survey.silent_seeds {
+            let why = why.strip_prefix(&format!("{seed}: ")).unwrap_or(why);
             problems.push(problem("unreachable", format!("nobody answers at the seed {seed}: {why}")));
         }
         if self.survey.incomplete {

@@ -2,6 +2,7 @@
 
 use crate::events::{self, Feed, MOST_LISTENERS};
 use crate::health;
+use crate::health::Health;
 use crate::history::{Decision, History, now_ms};
 use crate::node_orders;
 use crate::orders;
@@ -14,8 +15,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use futures::StreamExt as _;
 use http::header;
+use scatter_api::{ApiSettings, Scans};
 use scatter_client::{Client, Key};
 use scatter_core::types::{GroupId, NodeId};
+use scatter_gateway::ClientBackend;
 use scatter_service::problem::Kind;
 use scatter_service::{Problem, Shutdown, WriteOutcome};
 use serde_json::json;
@@ -30,12 +33,18 @@ const POLICIES_KEPT: u32 = 4;
 /// How many nodes are asked at once for their status.
 pub(crate) const ASKED_AT_ONCE: usize = 16;
 
+/// How many pages of keys are read at once.
+const MOST_SCANS: usize = 8;
+
 /// What the routes work on.
 pub struct Admin {
     cluster: String,
     pub(crate) client: Client,
+    scans: Scans<ClientBackend>,
     pub(crate) survey: Duration,
-    keep: Duration,
+    pub(crate) keep: Duration,
+    /// The nodes' last word on their health, and when it came.
+    pub(crate) health: Mutex<Option<(Instant, Health)>>,
     pub(crate) order: Duration,
     history: std::sync::Mutex<History>,
     feed: std::sync::Mutex<Feed>,
@@ -47,9 +56,20 @@ pub struct Admin {
     pub(crate) sparing: Mutex<()>,
     /// When the nodes were asked what their policies decided.
     policies_asked: Mutex<Option<Instant>>,
-    /// The last picture, and when it was made, unless it is to be made anew. Who finds it too old makes the next one while the
-    /// others wait for it.
-    last: Mutex<Option<(Option<Instant>, Arc<Picture>)>>,
+    /// Who finds it too old takes the next one while the others wait for it.
+    last: Mutex<Option<Look>>,
+}
+
+/// A look at the whole ring.
+#[derive(Clone)]
+pub(crate) struct Look {
+    pub(crate) picture: Arc<Picture>,
+    /// When it was taken, in milliseconds since 1970.
+    pub(crate) at_ms: u64,
+    /// How long it took to ask the nodes and to put together what they said.
+    pub(crate) took: Duration,
+    /// When it was taken, unless the next question needs a new one.
+    fresh: Option<Instant>,
 }
 
 impl Admin {
@@ -58,6 +78,10 @@ impl Admin {
     pub fn new(client: Client, settings: &AdminProgramSettings, shutdown: Shutdown) -> Self {
         Self {
             cluster: settings.cluster.name.clone(),
+            scans: Scans::new(
+                ClientBackend::new(client.clone()),
+                &ApiSettings { maximum_scans: MOST_SCANS, ..ApiSettings::default() },
+            ),
             client,
             survey: Duration::from_millis(settings.admin.survey_ms),
             keep: Duration::from_millis(settings.admin.keep_ms),
@@ -67,6 +91,7 @@ impl Admin {
             listeners: Arc::new(Semaphore::new(MOST_LISTENERS)),
             shutdown,
             sparing: Mutex::default(),
+            health: Mutex::default(),
             policies_asked: Mutex::default(),
             last: Mutex::default(),
         }
@@ -99,27 +124,35 @@ impl Admin {
     }
 
     pub(crate) async fn picture(&self) -> Arc<Picture> {
+        self.look().await.picture
+    }
+
+    /// The last look, if it is not too old, or a new one.
+    pub(crate) async fn look(&self) -> Look {
         let mut last = self.last.lock().await;
-        if let Some((Some(made), picture)) = &*last
-            && made.elapsed() <= self.keep
+        if let Some(look) = &*last
+            && look.fresh.is_some_and(|taken| taken.elapsed() <= self.keep)
         {
-            return Arc::clone(picture);
+            return look.clone();
         }
+        let began = Instant::now();
         let picture = Picture::new(&self.cluster, self.client.survey(self.survey).await);
-        let picture = Arc::new(picture.dated(last.as_ref().map(|(_, before)| &**before), now_ms()));
+        let at_ms = now_ms();
+        let picture = Arc::new(picture.dated(last.as_ref().map(|before| &*before.picture), at_ms));
         {
             let mut history = self.history();
             history.observe(&picture);
             self.feed().observe(&picture, &history);
         }
-        *last = Some((Some(Instant::now()), Arc::clone(&picture)));
-        picture
+        let look = Look { picture, at_ms, took: began.elapsed(), fresh: Some(Instant::now()) };
+        *last = Some(look.clone());
+        look
     }
 
     /// Has the next question asked anew: an order may have changed the answer.
     pub(crate) async fn forget(&self) {
-        if let Some((made, _)) = &mut *self.last.lock().await {
-            *made = None;
+        if let Some(look) = &mut *self.last.lock().await {
+            look.fresh = None;
         }
     }
 }
@@ -137,6 +170,7 @@ pub fn router(admin: Arc<Admin>) -> Router {
         .route("/v1/nodes", get(nodes))
         .route("/v1/health", get(health::health))
         .route("/v1/lookup", get(lookup))
+        .route("/v1/keys", get(keys))
         .route("/v1/groups/{id}", get(group))
         .route("/v1/operations", get(operations))
         .route("/v1/events", get(events::events))
@@ -150,6 +184,15 @@ pub fn router(admin: Arc<Admin>) -> Router {
         .route("/v1/nodes/{id}/remove", post(node_orders::remove))
         .route("/v1/recover", post(recover::recover))
         .with_state(admin)
+}
+
+/// A page of keys, as a gateway lists them.
+async fn keys(
+    State(admin): State<Arc<Admin>>,
+    RawQuery(query): RawQuery,
+    headers: http::HeaderMap,
+) -> Result<Response, Problem> {
+    Ok(admin.scans.respond(query.as_deref(), &headers).await?.map(axum::body::Body::new))
 }
 
 /// A JSON document that is true for a moment only.

@@ -2,7 +2,7 @@
 
 use scatter_client::ClientConfig;
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, LogSettings, Unacceptable};
+use scatter_service::{Address, LogSettings, TraceSettings, Unacceptable};
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ pub struct AdminProgramSettings {
     pub cluster: ClusterSettings,
     pub admin: AdminSettings,
     pub log: LogSettings,
+    pub trace: TraceSettings,
 }
 
 /// The `[cluster]` section.
@@ -41,6 +42,10 @@ impl scatter_service::Settings for AdminProgramSettings {
 
     fn log(&self) -> &LogSettings {
         &self.log
+    }
+
+    fn trace(&self) -> Option<&TraceSettings> {
+        Some(&self.trace)
     }
 
     fn http(&self) -> Option<&HttpSettings> {

@@ -1,7 +1,7 @@
 //! What is wrong with the ring, as metrics: a look now and then, also while nobody looks at the page.
 
-use crate::picture::{NODE_STATES, PROBLEM_KINDS, Picture};
-use crate::routes::Admin;
+use crate::picture::{NODE_STATES, PROBLEM_KINDS};
+use crate::routes::{Admin, Look};
 use prometheus::Registry;
 use scatter_service::metrics::{Reading, Sampled};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,15 +13,21 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// One look.
 #[derive(Clone, Default, Debug)]
 struct Totals {
+    /// When it was taken, in seconds since 1970.
+    at: f64,
+    /// How long it took, in seconds.
+    took: f64,
     groups: usize,
     problems: [usize; PROBLEM_KINDS.len()],
     nodes: [usize; NODE_STATES.len()],
 }
 
 impl Totals {
-    fn of(picture: &Picture) -> Self {
-        let (ring, nodes) = (picture.ring(), picture.nodes().nodes);
+    fn of(look: &Look) -> Self {
+        let (ring, nodes) = (look.picture.ring(), look.picture.nodes().nodes);
         Self {
+            at: look.at_ms as f64 / 1000.0,
+            took: look.took.as_secs_f64(),
             groups: ring.groups.len(),
             problems: PROBLEM_KINDS.map(|kind| ring.problems.iter().filter(|problem| problem.kind == kind).count()),
             nodes: NODE_STATES.map(|state| nodes.iter().filter(|node| node.state == state).count()),
@@ -38,8 +44,7 @@ pub(crate) fn start(admin: Arc<Admin>, registry: &Registry) -> prometheus::Resul
     tokio::spawn(async move {
         let look = async {
             loop {
-                let picture = admin.picture().await;
-                let totals = Totals::of(&picture);
+                let totals = Totals::of(&admin.look().await);
                 *last.lock().unwrap_or_else(PoisonError::into_inner) = totals;
                 tokio::time::sleep(LOOK_EVERY).await;
             }
@@ -67,5 +72,13 @@ fn readings() -> Vec<Reading<Totals>> {
         Reading::gauges("scatter_ring_nodes", "Nodes that are known, by state.", "state", |look: &Totals| {
             labelled(&NODE_STATES, &look.nodes)
         }),
+        Reading::gauge("scatter_ring_look_seconds", "How long the last look at all nodes took.", |look: &Totals| {
+            look.took
+        }),
+        Reading::gauge(
+            "scatter_ring_look_timestamp_seconds",
+            "When all nodes were looked at last, in seconds since 1970; 0 before the first look.",
+            |look: &Totals| look.at,
+        ),
     ]
 }

@@ -24,11 +24,14 @@ struct Admin {
 
 impl Admin {
     async fn start() -> Self {
+        Self::start_with("admin.keep_ms=0").await
+    }
+
+    async fn start_with(setting: &str) -> Self {
         let cluster = Cluster::start(3).await;
         let listen = format!("{}:8081", cluster.host);
         let seed = cluster.address(1);
-        let arguments =
-            ["scatter-admin", "--listen", &listen, "--seeds", &seed, "--cluster", "fake", "--set", "admin.keep_ms=0"];
+        let arguments = ["scatter-admin", "--listen", &listen, "--seeds", &seed, "--cluster", "fake", "--set", setting];
         let loaded = load::<AdminProgramSettings>(&PROGRAM, arguments.map(OsString::from), []);
         let Ok(Loaded::Run(settings)) = loaded else { panic!("good arguments") };
         let process = Process { program: PROGRAM, shutdown: Shutdown::new() };
@@ -636,6 +639,8 @@ async fn problems_are_counted_while_nobody_looks() {
     while value("scatter_ring_groups").await == 0.0 {
         tokio::task::yield_now().await;
     }
+    let looked = value("scatter_ring_look_timestamp_seconds").await;
+    assert!(looked > 1_700_000_000.0, "{looked}");
     assert_eq!(value(r#"scatter_ring_nodes{state="alive"}"#).await, 3.0);
     assert_eq!(value(r#"scatter_ring_nodes{state="dead"}"#).await, 0.0);
     for kind in scatter_admin::PROBLEM_KINDS {
@@ -651,6 +656,7 @@ async fn problems_are_counted_while_nobody_looks() {
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
     assert_eq!(value(r#"scatter_problems{kind="under_replicated"}"#).await, 1.0);
+    assert!(value("scatter_ring_look_timestamp_seconds").await > looked, "a later look has a later time");
 }
 
 #[tokio::test]
@@ -671,6 +677,14 @@ async fn nodes_tell_of_their_release_their_disk_and_their_clock() {
     assert_eq!((&node["id"], &node["version"], &node["disk_full"]), (&json!(id(2)), &json!("9.1.0"), &json!(true)));
     assert_eq!(node["disk"], json!({ "bytes": 100, "available_bytes": 7 }));
     assert!(node["clock"]["ahead_ms"].as_i64().is_some_and(|ahead| ahead < -1_000_000_000), "{node}");
+}
+
+#[tokio::test]
+async fn many_pages_share_one_question_for_the_health_of_nodes() {
+    let admin = Admin::start_with("admin.keep_ms=60000").await;
+    let first = admin.get("/v1/health").await;
+    admin.cluster.told.lock().insert(NodeId(1), r#","disk_full":true"#.to_owned());
+    assert_eq!(admin.get("/v1/health").await, first);
 }
 
 #[tokio::test]

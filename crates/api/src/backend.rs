@@ -2,7 +2,8 @@
 
 use scatter_core::command::{Found, Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
-use scatter_core::types::{ConfigurationVersion, GroupId, RangeVersion};
+use scatter_core::scan::{Rows, Scan};
+use scatter_core::types::{ConfigurationVersion, GroupId, RangeVersion, Version};
 use scatter_service::WriteOutcome;
 use std::borrow::Cow;
 use std::future::Future;
@@ -22,6 +23,26 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// The outcomes `Forgotten`, `StampAhead` and `NotOwner` are the backend's to deal with (another stamp, another
     /// attempt, another group); one that reaches the API counts as a fault.
     fn write(&self, request: WriteRequest) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
+
+    /// Reads the first page of a scan.
+    fn scan(&self, request: ScanRequest) -> impl Future<Output = Result<ScanReply, Failure>> + Send;
+
+    /// Reads a key, linearizably, as soon as its version is wanted, or as it is at `until`.
+    fn read_when(
+        &self,
+        request: ReadRequest,
+        is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
+        until: Instant,
+    ) -> impl Future<Output = Result<ReadReply, Failure>> + Send;
+
+    /// Carries out a write as soon as its condition holds and it has the turn, or tries it at `until`. `stop` ends the wait with a
+    /// refusal, but no attempt that is under way.
+    fn write_when(
+        &self,
+        request: WriteRequest,
+        until: Instant,
+        stop: impl Future<Output = ()> + Send,
+    ) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
 }
 
 /// How fresh a read must be.
@@ -113,6 +134,36 @@ pub struct ReadReply {
     pub staleness: Option<Duration>,
     /// Which way it came.
     pub path: ReadPath,
+}
+
+/// A request for one page.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScanRequest {
+    /// The keys that are yet to be listed.
+    pub scan: Scan,
+    /// The most rows.
+    pub limit: u32,
+    /// Values are left out.
+    pub keys_only: bool,
+    /// How fresh.
+    pub consistency: Consistency,
+    /// By when to answer.
+    pub deadline: Instant,
+}
+
+/// One page.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScanReply {
+    /// The keys.
+    pub rows: Rows,
+    /// The scan to go on with; `None` at the end.
+    pub rest: Option<Scan>,
+    /// Who answered.
+    pub group: GroupId,
+    /// At which versions.
+    pub epoch: Epoch,
+    /// How old the page may be; `None` if it is linearizable.
+    pub staleness: Option<Duration>,
 }
 
 /// One write.

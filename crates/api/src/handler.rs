@@ -1,26 +1,30 @@
 //! The routes of the data API.
 
-use crate::backend::{Backend, Consistency, Failure, ReadPath, ReadRequest, WriteReply, WriteRequest};
+use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, Reason, WriteReply, WriteRequest};
 use crate::budget::Budget;
+use crate::metrics::{ApiMetrics, Called};
 use crate::reply::{self, Asked};
 use crate::request::{self, Headers, Wanted, WriteKind};
+use crate::scan::Scans;
 use crate::settings::ApiSettings;
+use crate::wait::{Seat, WaitingRoom};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Request, Response};
 use http_body::Body as HttpBody;
 use scatter_core::command::{Condition, Operation, Outcome};
+use scatter_core::ring::Key;
 use scatter_core::types::Version;
 use scatter_service::http::{Body, BodyLimits, Handler, HttpSettings, RequestBody, Site, read_body, refuse_encoded};
-use scatter_service::metrics::{Counters, Durations, Reading, Sampled};
-use scatter_service::{Kind, Problem, WriteOutcome};
+use scatter_service::{Problem, WriteOutcome};
 use std::future::Future;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// What all keys' paths begin with.
 const PREFIX: &str = "/v1/kv/";
+
+/// The path of scans.
+const KEYS: &str = "/v1/kv";
 
 /// The methods of a key's path.
 const METHODS: &str = "GET, HEAD, PUT, DELETE";
@@ -31,6 +35,8 @@ pub struct Api<B> {
     settings: ApiSettings,
     body_idle: Duration,
     budget: Budget,
+    scans: Scans<B>,
+    waiting: WaitingRoom,
     metrics: ApiMetrics,
     site: Site,
 }
@@ -39,6 +45,8 @@ impl<B: Backend> Api<B> {
     /// The data API with these limits.
     pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, metrics: ApiMetrics, site: Site) -> Self {
         Self {
+            scans: Scans::new(backend.clone(), settings),
+            waiting: WaitingRoom::new(settings, http, site.shutdown().clone()),
             backend,
             settings: settings.clone(),
             body_idle: Duration::from_millis(http.body_idle_ms),
@@ -54,60 +62,93 @@ impl<B: Backend> Api<B> {
         T: HttpBody<Data = Bytes> + Send + Unpin,
     {
         if !request.uri().path().starts_with(PREFIX) {
-            // Boxed, because it is rare and large, and each request's future is moved into its connection.
+            // Boxed, because they are rare and large, and each request's future is moved into its connection. So are waits.
+            if request.uri().path() == KEYS {
+                return Box::pin(self.scan(request.into_parts().0)).await;
+            }
             return Box::pin(self.site.respond(request)).await;
         }
         let started = Instant::now();
         let (head, body) = request.into_parts();
-        let operation = Called::from(&head.method);
-        let response = match operation {
-            Called::Get | Called::Head => self.read(&head, operation == Called::Head, started).await,
-            Called::Put => {
-                self.put(&head, body, started).await.unwrap_or_else(|problem| self.refused(operation, problem))
-            }
-            Called::Delete => {
-                self.delete(&head, started).await.unwrap_or_else(|problem| self.refused(operation, problem))
-            }
-            Called::Other => Problem::method_not_allowed(&head.method, METHODS).response(),
+        let mut operation = Called::from(&head.method);
+        let is_head = operation == Called::Head;
+        let answer = match operation {
+            Called::Get | Called::Head => self.read(&head, started, &mut operation).await,
+            Called::Put => self.put(&head, body, started, &mut operation).await.map_err(not_applied),
+            Called::Delete => self.delete(&head, started).await.map_err(not_applied),
+            Called::Other | Called::Scan | Called::Wait => Err(Problem::method_not_allowed(&head.method, METHODS)),
         };
-        self.metrics.answered(operation, response.status().as_u16(), started.elapsed());
+        let response = self.answered(operation, answer, started);
+        if is_head { reply::without_body(response) } else { response }
+    }
+
+    async fn scan(&self, head: Parts) -> Response<Body> {
+        let started = Instant::now();
+        let answer = match head.method {
+            Method::GET => self.scans.respond(head.uri.query(), &head.headers).await,
+            _ => Err(Problem::method_not_allowed(&head.method, "GET")),
+        };
+        self.answered(Called::Scan, answer, started)
+    }
+
+    /// Counts a request, and makes a reply of its problem.
+    fn answered(&self, called: Called, answer: Result<Response<Body>, Problem>, started: Instant) -> Response<Body> {
+        let response = answer.unwrap_or_else(|problem| {
+            self.metrics.refused(called, problem.kind);
+            problem.response()
+        });
+        self.metrics.answered(called, response.status().as_u16(), started.elapsed());
         response
     }
 
-    async fn read(&self, head: &Parts, is_head: bool, started: Instant) -> Response<Body> {
-        let refused = |problem: Problem| {
-            self.metrics.refused(if is_head { Called::Head } else { Called::Get }, problem.kind);
-            let response = problem.response();
-            if is_head { reply::without_body(response) } else { response }
-        };
-        let (request, headers) = match self.read_request(head, started) {
-            Ok(request) => request,
-            Err(problem) => return refused(problem),
-        };
-        let consistency = request.consistency;
-        match self.backend.read(request).await {
-            Ok(answer) => {
-                self.metrics.reads.raise(answer.path as usize);
-                reply::read(answer, consistency, &headers, is_head)
-            }
-            Err(failure) => refused(reply::failure(failure, Asked::Read)),
-        }
-    }
-
-    fn read_request(&self, head: &Parts, started: Instant) -> Result<(ReadRequest, Headers), Problem> {
-        let key = request::key(raw_key(head))?;
-        let consistency: Consistency = request::consistency(head.uri.query())?;
+    /// A read that waits is counted apart, under what `called` is afterwards: it is meant to take long.
+    async fn read(&self, head: &Parts, started: Instant, called: &mut Called) -> Result<Response<Body>, Problem> {
+        let (key, query) = addressed(head);
+        let key = request::key(key)?;
+        let (mut consistency, wait) = request::read_query(query)?;
         let headers = Headers::read(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
-        Ok((ReadRequest { key, consistency, deadline }, headers))
+        let answer = if let Some(wait) = wait {
+            // Only the leader knows that nothing has changed.
+            (*called, consistency) = (Called::Wait, Consistency::Linearizable);
+            Box::pin(self.read_when(key, &headers, wait, started)).await?
+        } else {
+            let answer = self.backend.read(ReadRequest { key, consistency, deadline }).await;
+            answer.map_err(|failure| reply::failure(failure, Asked::Read))?
+        };
+        self.metrics.reads.raise(answer.path as usize);
+        Ok(reply::read(answer, consistency, &headers))
     }
 
-    async fn put<T>(&self, head: &Parts, mut body: T, started: Instant) -> Result<Response<Body>, Problem>
+    async fn read_when(
+        &self,
+        key: Key,
+        headers: &Headers,
+        wait: Duration,
+        started: Instant,
+    ) -> Result<ReadReply, Problem> {
+        let seat = self.waiting.seat(wait, headers, started, 0)?;
+        let request = ReadRequest { key, consistency: Consistency::Linearizable, deadline: seat.deadline };
+        let answer = tokio::select! {
+            answer = self.backend.read_when(request, |version| headers.hold_for(version), seat.until) => answer,
+            () = self.waiting.closes() => Err(Failure::refused(Reason::Draining, "the program is about to end")),
+        };
+        answer.map_err(|failure| reply::failure(failure, Asked::Read))
+    }
+
+    async fn put<T>(
+        &self,
+        head: &Parts,
+        mut body: T,
+        started: Instant,
+        called: &mut Called,
+    ) -> Result<Response<Body>, Problem>
     where
         T: HttpBody<Data = Bytes> + Unpin,
     {
-        let key = request::key(raw_key(head))?;
-        let ttl_ms = request::ttl_ms(head.uri.query())?;
+        let (key, query) = addressed(head);
+        let key = request::key(key)?;
+        let (ttl_ms, wait) = request::put_query(query)?;
         let headers = Headers::read(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
         let Wanted { condition, others } = headers.condition(WriteKind::Put)?;
@@ -120,18 +161,36 @@ impl<B: Backend> Api<B> {
         };
         let mut taken = self.budget.open();
         let value = read_body(&mut body, limits, |bytes| taken.take(bytes)).await?;
-        let idempotency = headers
-            .idempotency_key
-            .map(|id| request::idempotency(id, WriteKind::Put, &key, &condition, ttl_ms, &value));
-        let operation = Operation::Put { key, value, ttl_ms, condition };
-        let response = self.write(WriteRequest { operation, idempotency, deadline }, others).await;
+        let idempotency = headers.idempotency_key.clone();
+        let idempotency =
+            idempotency.map(|id| request::idempotency(id, WriteKind::Put, &key, &condition, ttl_ms, &value));
+        let bytes = value.len();
+        let request =
+            WriteRequest { operation: Operation::Put { key, value, ttl_ms, condition }, idempotency, deadline };
+        let response = match wait {
+            None => self.write(request, others).await,
+            Some(_) if !others.is_empty() => {
+                Err(request::malformed("with `wait`, `If-Match` takes one version or `*`"))
+            }
+            Some(wait) => {
+                *called = Called::Wait;
+                Box::pin(self.write_when(request, self.waiting.seat(wait, &headers, started, bytes)?)).await
+            }
+        };
         drop(taken);
         response
     }
 
+    async fn write_when(&self, request: WriteRequest, seat: Seat<'_>) -> Result<Response<Body>, Problem> {
+        let is_repeatable = request.idempotency.is_some();
+        let request = WriteRequest { deadline: seat.deadline, ..request };
+        written(self.backend.write_when(request, seat.until, self.waiting.closes()).await, is_repeatable)
+    }
+
     async fn delete(&self, head: &Parts, started: Instant) -> Result<Response<Body>, Problem> {
-        let key = request::key(raw_key(head))?;
-        request::no_parameters(head.uri.query())?;
+        let (key, query) = addressed(head);
+        let key = request::key(key)?;
+        request::no_parameters(query)?;
         let headers = Headers::read(&head.headers)?;
         let deadline = started + headers.timeout(&self.settings)?;
         let Wanted { condition, others } = headers.condition(WriteKind::Delete)?;
@@ -144,10 +203,7 @@ impl<B: Backend> Api<B> {
 
     async fn write(&self, request: WriteRequest, others: Vec<Version>) -> Result<Response<Body>, Problem> {
         let is_repeatable = request.idempotency.is_some();
-        match self.write_one_of(request, others).await {
-            Ok(answer) => Ok(reply::write(answer, is_repeatable)),
-            Err(failure) => Err(reply::failure(failure, Asked::Write { is_repeatable })),
-        }
+        written(self.write_one_of(request, others).await, is_repeatable)
     }
 
     /// Carries out a write. If the key turns out to have one of the other versions that will do, that is the condition
@@ -163,13 +219,6 @@ impl<B: Backend> Api<B> {
         }
         self.backend.write(request).await
     }
-
-    /// The reply to a write that failed. One that never reached the backend was not applied.
-    fn refused(&self, called: Called, mut problem: Problem) -> Response<Body> {
-        self.metrics.refused(called, problem.kind);
-        problem.outcome.get_or_insert(WriteOutcome::NotApplied);
-        problem.response()
-    }
 }
 
 impl<B: Backend> Handler for Api<B> {
@@ -178,128 +227,19 @@ impl<B: Backend> Handler for Api<B> {
     }
 }
 
-fn raw_key(head: &Parts) -> &str {
-    head.uri.path().get(PREFIX.len()..).unwrap_or_default()
+fn addressed(head: &Parts) -> (&str, Option<&str>) {
+    request::addressed(head.uri.path().get(PREFIX.len()..).unwrap_or_default(), head.uri.query())
 }
 
-/// What was called, for metrics.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Called {
-    Get,
-    Head,
-    Put,
-    Delete,
-    Other,
-}
-
-impl Called {
-    const NAMES: [&str; 5] = ["get", "head", "put", "delete", "other"];
-}
-
-impl From<&Method> for Called {
-    fn from(method: &Method) -> Self {
-        match *method {
-            Method::GET => Self::Get,
-            Method::HEAD => Self::Head,
-            Method::PUT => Self::Put,
-            Method::DELETE => Self::Delete,
-            _ => Self::Other,
-        }
+fn written(answer: Result<WriteReply, Failure>, is_repeatable: bool) -> Result<Response<Body>, Problem> {
+    match answer {
+        Ok(answer) => Ok(reply::write(answer, is_repeatable)),
+        Err(failure) => Err(reply::failure(failure, Asked::Write { is_repeatable })),
     }
 }
 
-/// The statuses that are counted apart; all others share the last counter.
-const STATUSES: [(u16, &str); 19] = [
-    (200, "200"),
-    (201, "201"),
-    (204, "204"),
-    (304, "304"),
-    (400, "400"),
-    (404, "404"),
-    (405, "405"),
-    (408, "408"),
-    (409, "409"),
-    (412, "412"),
-    (413, "413"),
-    (415, "415"),
-    (421, "421"),
-    (422, "422"),
-    (429, "429"),
-    (500, "500"),
-    (503, "503"),
-    (504, "504"),
-    (0, "other"),
-];
-
-/// The data API's metrics.
-#[derive(Clone)]
-pub struct ApiMetrics {
-    requests: Counters,
-    seconds: Durations,
-    reads: Counters,
-    shed: Counters,
-    /// Bytes of request bodies in memory; the budget counts here.
-    body_bytes: Arc<AtomicUsize>,
-}
-
-impl ApiMetrics {
-    /// Creates the metrics and registers them.
-    pub fn register(registry: &prometheus::Registry) -> prometheus::Result<Self> {
-        let operations: Vec<_> = Called::NAMES.iter().map(|name| vec![*name]).collect();
-        let by_status: Vec<_> =
-            Called::NAMES.iter().flat_map(|name| STATUSES.iter().map(|(_, status)| vec![*name, *status])).collect();
-        let paths: Vec<_> = ReadPath::ALL.iter().map(|path| vec![path.name()]).collect();
-        let metrics = Self {
-            requests: Counters::new(
-                "scatter_requests_total",
-                "Requests of the data API, by operation and status.",
-                &["operation", "status"],
-                &by_status,
-            )?,
-            seconds: Durations::new(
-                "scatter_request_seconds",
-                "Time from a request's head to its reply, by operation.",
-                &["operation"],
-                &operations,
-            )?,
-            reads: Counters::new(
-                "scatter_reads_total",
-                "Reads answered over the data API, by the way they were answered.",
-                &["path"],
-                &paths,
-            )?,
-            shed: Counters::new(
-                "scatter_requests_shed_total",
-                "Requests of the data API refused because too much work was under way, by operation.",
-                &["operation"],
-                &operations,
-            )?,
-            body_bytes: Arc::default(),
-        };
-        registry.register(Box::new(metrics.requests.clone()))?;
-        registry.register(Box::new(metrics.seconds.clone()))?;
-        registry.register(Box::new(metrics.reads.clone()))?;
-        registry.register(Box::new(metrics.shed.clone()))?;
-        let bodies = Reading::gauge(
-            "scatter_request_body_bytes",
-            "Bytes of request bodies in memory.",
-            |bytes: &Arc<AtomicUsize>| bytes.load(Ordering::Relaxed) as f64,
-        );
-        let body_bytes = metrics.body_bytes.clone();
-        Sampled::register(registry, vec![bodies], move || body_bytes.clone())?;
-        Ok(metrics)
-    }
-
-    fn refused(&self, called: Called, kind: Kind) {
-        if matches!(kind, Kind::Overloaded | Kind::Quota) {
-            self.shed.raise(called as usize);
-        }
-    }
-
-    fn answered(&self, called: Called, status: u16, took: Duration) {
-        let other = STATUSES.len() - 1;
-        let status = STATUSES.iter().position(|(known, _)| *known == status).unwrap_or(other);
-        self.requests.raise(called as usize * STATUSES.len() + status);
-        self.seconds.observe(called as usize, took);
-    }
+/// A write that never reached the backend was not applied.
+fn not_applied(mut problem: Problem) -> Problem {
+    problem.outcome.get_or_insert(WriteOutcome::NotApplied);
+    problem
 }

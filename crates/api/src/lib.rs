@@ -1,4 +1,4 @@
-//! The REST data API: `PUT`, `GET`, `HEAD` and `DELETE` on `/v1/kv/{key}`, over any [`Backend`].
+//! The REST data API: `PUT`, `GET`, `HEAD` and `DELETE` on `/v1/kv/{key}`, and scans on `/v1/kv`, over any [`Backend`].
 //!
 //! One request: the path becomes a key, query and headers become a [`ReadRequest`] or [`WriteRequest`], the backend
 //! answers, and the answer becomes a reply. What a request may say is checked in `request`; each answer becomes HTTP in
@@ -8,16 +8,22 @@ mod backend;
 mod budget;
 mod entity_tag;
 mod handler;
+mod metrics;
 mod openapi;
 mod reply;
 mod request;
+mod scan;
 mod settings;
 mod span;
 pub mod testing;
+mod wait;
 
 pub use backend::{
-    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, WriteReply, WriteRequest,
+    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, WriteReply,
+    WriteRequest,
 };
-pub use handler::{Api, ApiMetrics};
-pub use openapi::{openapi, openapi_of_service};
+pub use handler::Api;
+pub use metrics::ApiMetrics;
+pub use openapi::{openapi, openapi_of_service, scan_path};
+pub use scan::Scans;
 pub use settings::{API_SAMPLE, ApiSettings};

@@ -1,5 +1,9 @@
 //! The OpenAPI 3.1 document of what a program serves.
 
+mod scan;
+
+pub use scan::scan_path;
+
 use bytes::Bytes;
 use scatter_core::command::MAX_IDEMPOTENCY_KEY_BYTES;
 use scatter_core::ring::MAX_KEY_BYTES;
@@ -10,6 +14,7 @@ use serde_json::{Map, Value, json};
 #[must_use]
 pub fn openapi(program: &Program, more: &Value) -> Bytes {
     let mut paths = service_paths();
+    paths.insert("/v1/kv".into(), scan_path());
     paths.insert("/v1/kv/{key}".into(), key_path());
     document(program, paths, more)
 }
@@ -33,7 +38,9 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
             "description": ANY_REQUEST,
         },
         "paths": paths,
-        "components": { "schemas": { "Problem": problem_schema() } },
+        "components": { "schemas": {
+            "Problem": problem_schema(), "Page": scan::page_schema(), "Row": scan::row_schema(),
+        } },
     });
     // Values always serialize.
     serde_json::to_vec(&document).unwrap_or_default().into()
@@ -42,7 +49,9 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
 /// What concerns a request before its path does.
 const ANY_REQUEST: &str = "Any request may be refused with 400 if it does not name one `Host`, with 417 if it expects \
     more than `100-continue`, with 431 if its head is too large, with 501 if its `Transfer-Encoding` is not `chunked` \
-    alone, and with 503 if there is no room for its connection.";
+    alone, and with 503 if there is no room for its connection. Every reply has a header X-Request-Id: the one of its \
+    request if that has 1 to 128 visible characters of ASCII, else the trace id of its `traceparent`, else a new one. With \
+    `Scatter-Trace: times` the reply tells in `Server-Timing` where the time went.";
 
 fn problem_schema() -> Value {
     let types: Vec<_> = Kind::ALL.iter().map(|kind| kind.uri()).collect();
@@ -64,6 +73,8 @@ fn problem_schema() -> Value {
                 "enum": ["not_applied", "unknown"],
                 "description": "Of writes: whether it certainly did not happen, or may have happened or happen yet.",
             },
+            "cursor": { "type": "string", "description": "Of scans: where to go on." },
+            "request_id": { "type": "string", "description": "The same as the header X-Request-Id." },
         },
     })
 }
@@ -111,8 +122,8 @@ fn schema(media_type: &str) -> Value {
     match media_type {
         "application/problem+json" => json!({ "$ref": "#/components/schemas/Problem" }),
         "application/json" => json!({ "type": "object" }),
-        // Raw bytes have no schema in OpenAPI 3.1.
-        "application/octet-stream" => json!({}),
+        // OpenAPI 3.1 needs no schema for raw bytes, but generators of clients do.
+        "application/octet-stream" => json!({ "type": "string", "format": "binary" }),
         _ => json!({ "type": "string" }),
     }
 }
@@ -164,21 +175,46 @@ fn key_path() -> Value {
                 "name": "key", "in": "path", "required": true,
                 "description": format!(
                     "The rest of the path, percent-decoded: 1 to {MAX_KEY_BYTES} bytes of any value. Slashes need no \
-                     encoding; keys with the same bytes up to the first slash lie side by side."
+                     encoding; keys with the same bytes up to the first slash lie side by side. A key that would be taken for \
+                     a step in the path may be given as /v1/kv/?key=… instead."
                 ),
                 "schema": { "type": "string" },
             },
-            {
-                "name": "Request-Timeout", "in": "header",
-                "description": "Bounds the whole request, such as 2s or 500ms.",
-                "schema": { "type": "string", "pattern": "^[0-9]+(ms|s|m|h|d)$", "default": "5s" },
-            },
+            request_timeout(),
         ],
         "get": read_operation("Reads a key", false),
         "head": read_operation("Reads all about a key but its value", true),
         "put": put_operation(),
         "delete": delete_operation(),
     })
+}
+
+fn span_schema() -> Value {
+    json!({ "type": "string", "pattern": "^[0-9]+(ms|s|m|h|d)$" })
+}
+
+/// Without a default: clients that are made from the document would send it, and cut every wait short.
+fn request_timeout() -> Value {
+    let description = "Bounds the whole request, such as 2s or 500ms. Without it api.default_timeout_ms does, from the end \
+        of a wait.";
+    json!({ "name": "Request-Timeout", "in": "header", "description": description, "schema": span_schema() })
+}
+
+fn wait(description: &str) -> Value {
+    json!({ "name": "wait", "in": "query", "description": description, "schema": span_schema() })
+}
+
+fn consistency_parameters() -> [Value; 2] {
+    [
+        json!({
+            "name": "consistency", "in": "query",
+            "schema": { "type": "string", "enum": ["linearizable", "bounded", "any"], "default": "linearizable" },
+        }),
+        json!({
+            "name": "max_staleness", "in": "query", "schema": span_schema(),
+            "description": "With consistency=bounded, and only then: how old the reply may be, such as 5s.",
+        }),
+    ]
 }
 
 fn if_match(what: &str) -> Value {
@@ -221,19 +257,14 @@ fn read_operation(summary: &str, is_head: bool) -> Value {
         reply(404, "The key has no value.", PROBLEM, ABSENT),
         reply(412, "The value has none of the versions in If-Match.", PROBLEM, FAILED),
     ]);
+    let [consistency, max_staleness] = consistency_parameters();
     json!({
         "summary": summary,
         "operationId": if is_head { "head" } else { "get" },
         "parameters": [
-            {
-                "name": "consistency", "in": "query",
-                "schema": { "type": "string", "enum": ["linearizable", "bounded", "any"], "default": "linearizable" },
-            },
-            {
-                "name": "max_staleness", "in": "query",
-                "description": "With consistency=bounded, and only then: how old the reply may be, such as 5s.",
-                "schema": { "type": "string", "pattern": "^[0-9]+(ms|s|m|h|d)$" },
-            },
+            consistency,
+            max_staleness,
+            wait("Waits so long for If-None-Match or If-Match to hold: until the key differs, or exists. The read is linearizable."),
             {
                 "name": "If-None-Match", "in": "header",
                 "description": "Versions that the client has; if the value still has one of them, the reply is 304.",
@@ -283,18 +314,19 @@ fn put_operation() -> Value {
             {
                 "name": "ttl", "in": "query",
                 "description": "After how long the key vanishes by itself, such as 30s, 500ms, 2m, 1h or 1d.",
-                "schema": { "type": "string", "pattern": "^[0-9]+(ms|s|m|h|d)$" },
+                "schema": span_schema(),
             },
+            wait("Waits so long for If-None-Match or If-Match to hold, in order of arrival."),
             if_match(WRITE_IF_MATCH),
             {
                 "name": "If-None-Match", "in": "header", "description": "`*`: the key must not exist.",
-                "schema": { "const": "*" },
+                "schema": { "type": "string", "pattern": "^\\*$" },
             },
             idempotency_key(),
         ],
         "requestBody": {
             "description": "The value, raw; its size is bounded by the setting api.maximum_value_bytes.",
-            "content": { "application/octet-stream": {} },
+            "content": { "application/octet-stream": { "schema": schema("application/octet-stream") } },
         },
         "responses": write_replies(vec![
             reply(200, "Written over an earlier value."),

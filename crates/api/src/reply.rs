@@ -30,21 +30,31 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The latest time that an HTTP date can tell: the end of the year 9999, in seconds.
 const LAST_HTTP_DATE: u64 = 253_402_300_799;
 
-/// The reply to a GET, or with `is_head` to a HEAD.
-pub(crate) fn read(reply: ReadReply, consistency: Consistency, conditions: &Headers, is_head: bool) -> Response<Body> {
+/// The reply to a GET.
+pub(crate) fn read(reply: ReadReply, consistency: Consistency, conditions: &Headers) -> Response<Body> {
     let mut response = match reply.found {
         None => Problem::new(Kind::KeyNotFound, "the key has no value").response(),
         Some(found) => value(found, conditions),
     };
-    let headers = response.headers_mut();
+    read_origin(response.headers_mut(), consistency, reply.group, reply.epoch, reply.staleness);
+    response
+}
+
+/// Adds who answered a read, and how fresh it is.
+pub(crate) fn read_origin(
+    headers: &mut HeaderMap,
+    consistency: Consistency,
+    group: GroupId,
+    epoch: Epoch,
+    staleness: Option<Duration>,
+) {
     headers.insert(CONSISTENCY, HeaderValue::from_static(consistency.name()));
-    origin(headers, reply.group, reply.epoch);
-    if let Some(staleness) = reply.staleness {
+    origin(headers, group, epoch);
+    if let Some(staleness) = staleness {
         // It is never older than that.
         let millis = staleness.as_micros().div_ceil(1_000);
         headers.insert(STALENESS, text(format_args!("{millis}ms")));
     }
-    if is_head { without_body(response) } else { response }
 }
 
 fn value(found: Found, conditions: &Headers) -> Response<Body> {
@@ -205,7 +215,7 @@ fn entity_tag(version: Version) -> HeaderValue {
     text(format_args!("\"{version}\""))
 }
 
-fn whole_seconds(time: LogTime) -> SystemTime {
+pub(crate) fn whole_seconds(time: LogTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs((time.0 / 1_000_000).min(LAST_HTTP_DATE))
 }
 

@@ -14,15 +14,25 @@ use scatter_service::{Kind, Problem};
 use std::time::Duration;
 use xxhash_rust::xxh3::Xxh3;
 
-fn malformed(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
+pub(crate) fn malformed(detail: impl Into<std::borrow::Cow<'static, str>>) -> Problem {
     Problem::new(Kind::Malformed, detail)
+}
+
+/// The raw key and the query of a request whose path goes on with `rest`. A key that clients would take for a step in the path, such as
+/// `..`, may stand first in the query instead: `/v1/kv/?key=..`.
+pub(crate) fn addressed<'a>(rest: &'a str, query: Option<&'a str>) -> (&'a str, Option<&'a str>) {
+    match query.filter(|_| rest.is_empty()).and_then(|query| query.strip_prefix("key=")) {
+        Some(named) => named.split_once('&').map_or((named, None), |(key, query)| (key, Some(query))),
+        None => (rest, query),
+    }
 }
 
 /// The key that the rest of a raw path names.
 pub(crate) fn key(raw: &str) -> Result<Key, Problem> {
     let bytes =
         decode(raw).ok_or_else(|| malformed("the key has a `%` that is not followed by two hexadecimal digits"))?;
-    Key::new(bytes).map_err(|error| malformed(error.to_string()))
+    let hint = if bytes.is_empty() { "; keys are listed at /v1/kv, without a slash at the end" } else { "" };
+    Key::new(bytes).map_err(|error| malformed(format!("{error}{hint}")))
 }
 
 /// Undoes percent-encoding.
@@ -51,13 +61,21 @@ fn digit(byte: u8) -> Option<u8> {
     }
 }
 
-/// The value of each of `names` in the query, in their order. Any other name, and any name twice, is refused.
+/// [`raw_parameters`] whose values are text.
 fn parameters<const N: usize>(query: Option<&str>, names: [&'static str; N]) -> Result<[Option<String>; N], Problem> {
+    Ok(raw_parameters(query, names)?.map(|value| value.map(|value| String::from_utf8_lossy(&value).into_owned())))
+}
+
+/// The value of each of `names` in the query, in their order. Any other name, and any name twice, is refused.
+pub(crate) fn raw_parameters<const N: usize>(
+    query: Option<&str>,
+    names: [&'static str; N],
+) -> Result<[Option<Bytes>; N], Problem> {
     let mut values = [const { None }; N];
     for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let text = |raw: &str| decode(raw).and_then(|bytes| String::from_utf8(bytes.into()).ok());
-        let (Some(name), Some(value)) = (text(name), text(value)) else {
+        let name = decode(name).and_then(|bytes| String::from_utf8(bytes.into()).ok());
+        let (Some(name), Some(value)) = (name, decode(value)) else {
             return Err(malformed(format!("the query parameter `{}` is not well encoded", brief(pair))));
         };
         let Some(index) = names.iter().position(|known| *known == name) else {
@@ -72,16 +90,28 @@ fn parameters<const N: usize>(query: Option<&str>, names: [&'static str; N]) -> 
     Ok(values)
 }
 
-fn brief(text: &str) -> String {
+pub(crate) fn brief(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-/// The consistency that a read's query asks for.
-pub(crate) fn consistency(query: Option<&str>) -> Result<Consistency, Problem> {
+/// The consistency that a read's query asks for, and how long it may wait.
+pub(crate) fn read_query(query: Option<&str>) -> Result<(Consistency, Option<Duration>), Problem> {
     if query.is_none() {
-        return Ok(Consistency::Linearizable);
+        return Ok((Consistency::Linearizable, None));
     }
-    let [consistency, max_staleness] = parameters(query, ["consistency", "max_staleness"])?;
+    let [consistency, max_staleness, wait] = parameters(query, ["consistency", "max_staleness", "wait"])?;
+    Ok((consistency_of(consistency, max_staleness)?, wait_of(wait)?))
+}
+
+fn wait_of(text: Option<String>) -> Result<Option<Duration>, Problem> {
+    text.map(|text| parse_span("query parameter", "wait", &text)).transpose()
+}
+
+/// The consistency that the values of `consistency` and `max_staleness` ask for.
+pub(crate) fn consistency_of(
+    consistency: Option<String>,
+    max_staleness: Option<String>,
+) -> Result<Consistency, Problem> {
     let max_staleness = max_staleness.map(|text| parse_span("query parameter", "max_staleness", &text)).transpose()?;
     match (consistency.as_deref().unwrap_or("linearizable"), max_staleness) {
         ("linearizable", None) => Ok(Consistency::Linearizable),
@@ -96,11 +126,11 @@ pub(crate) fn consistency(query: Option<&str>) -> Result<Consistency, Problem> {
     }
 }
 
-/// The time-to-live that a put's query asks for, in milliseconds.
-pub(crate) fn ttl_ms(query: Option<&str>) -> Result<Option<u64>, Problem> {
-    let [ttl] = parameters(query, ["ttl"])?;
+/// The time-to-live that a put's query asks for, in milliseconds, and how long it may wait.
+pub(crate) fn put_query(query: Option<&str>) -> Result<(Option<u64>, Option<Duration>), Problem> {
+    let [ttl, wait] = parameters(query, ["ttl", "wait"])?;
     let ttl = ttl.map(|text| parse_span("query parameter", "ttl", &text)).transpose()?;
-    Ok(ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)))
+    Ok((ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)), wait_of(wait)?))
 }
 
 /// For requests that take no parameter.
@@ -166,6 +196,22 @@ impl Headers {
             return Err(malformed(format!("the header `Request-Timeout` is over {most}ms (`api.maximum_timeout_ms`)")));
         }
         Ok(timeout)
+    }
+
+    /// Whether the client has said how long that is.
+    pub(crate) const fn has_timeout(&self) -> bool {
+        self.timeout.is_some()
+    }
+
+    /// Whether the conditions of a read hold for a key of this version, or for one that is not there.
+    pub(crate) fn hold_for(&self, version: Option<Version>) -> bool {
+        let is_wanted = |tags: &Tags| version.is_some_and(|version| tags.matches_strongly(version));
+        let is_known = |tags: &Tags| version.is_some_and(|version| tags.matches_weakly(version));
+        self.if_match.as_ref().is_none_or(is_wanted) && !self.if_none_match.as_ref().is_some_and(is_known)
+    }
+
+    pub(crate) const fn has_condition(&self) -> bool {
+        self.if_match.is_some() || self.if_none_match.is_some()
     }
 
     /// The condition of a write.
@@ -272,6 +318,14 @@ mod tests {
     use super::*;
     use scatter_core::types::Version;
 
+    fn consistency(query: Option<&str>) -> Result<Consistency, Problem> {
+        read_query(query).map(|(consistency, _)| consistency)
+    }
+
+    fn ttl_ms(query: Option<&str>) -> Result<Option<u64>, Problem> {
+        put_query(query).map(|(ttl_ms, _)| ttl_ms)
+    }
+
     fn detail<T: std::fmt::Debug>(result: Result<T, Problem>) -> String {
         let problem = result.expect_err("refused");
         assert_eq!(problem.kind, Kind::Malformed, "{problem:?}");
@@ -329,7 +383,8 @@ mod tests {
             ("consistency=bounded&max_staleness=5", "`max_staleness` = `5`"),
             ("ttl=5s", "`ttl` is unknown; known are consistency, max_staleness"),
             ("consistency=any&consistency=any", "`consistency` is given twice"),
-            ("consistency=%ff", "`consistency=%ff` is not well encoded"),
+            ("consistency=%ff", "is not linearizable, bounded or any"),
+            ("wait=30", "`wait` = `30` is not a whole number"),
             ("consistency=%f", "not well encoded"),
         ] {
             let detail = detail(consistency(Some(query)));

@@ -19,6 +19,9 @@ pub struct ApiSettings {
     pub maximum_buffered_bytes: usize,
     pub default_timeout_ms: u64,
     pub maximum_timeout_ms: u64,
+    pub maximum_wait_ms: u64,
+    pub maximum_waiting_requests: usize,
+    pub maximum_scans: usize,
 }
 
 impl Default for ApiSettings {
@@ -29,6 +32,9 @@ impl Default for ApiSettings {
             maximum_buffered_bytes: 128 << 20,
             default_timeout_ms: 5000,
             maximum_timeout_ms: 60_000,
+            maximum_wait_ms: 600_000,
+            maximum_waiting_requests: 10_000,
+            maximum_scans: 128,
         }
     }
 }
@@ -44,6 +50,9 @@ impl ApiSettings {
             self.maximum_value_bytes as u64..=u64::MAX,
         )?;
         within("api.maximum_timeout_ms", self.maximum_timeout_ms, 1..=3_600_000)?;
+        within("api.maximum_wait_ms", self.maximum_wait_ms, 1..=3_600_000)?;
+        within("api.maximum_waiting_requests", self.maximum_waiting_requests as u64, 1..=16_384)?;
+        within("api.maximum_scans", self.maximum_scans as u64, 1..=4096)?;
         within("api.default_timeout_ms", self.default_timeout_ms, 1..=self.maximum_timeout_ms)
     }
 }

@@ -1,12 +1,14 @@
 //! A backend in memory, for tests and for measuring the API by itself.
 
 use crate::backend::{
-    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, WriteReply, WriteRequest,
+    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, WriteReply,
+    WriteRequest,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use scatter_core::command::{Condition, Found, Idempotency, Operation, Outcome};
+use scatter_core::command::{Found, Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
+use scatter_core::scan::RowsBuilder;
 use scatter_core::time::LogTime;
 use scatter_core::types::{ConfigurationVersion, GroupId, RangeVersion, Version};
 use std::collections::{HashMap, VecDeque};
@@ -26,6 +28,7 @@ const FIRST: LogTime = LogTime(1_704_067_199_000_000);
 #[derive(Clone, Default, Debug)]
 pub struct Memory {
     state: Arc<Mutex<State>>,
+    written: Arc<tokio::sync::Notify>,
 }
 
 #[derive(Default, Debug)]
@@ -70,6 +73,17 @@ impl Memory {
         self.state.lock().keeps_writes = true;
     }
 
+    /// Returns once a key's version is wanted, or at `until`.
+    async fn until(&self, key: &Key, is_wanted: impl Fn(Option<Version>) -> bool, until: Instant) {
+        loop {
+            let written = self.written.notified();
+            let version = self.state.lock().live(key).map(|found| found.version);
+            if is_wanted(version) || tokio::time::timeout_at(until.into(), written).await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// The writes that came since [`Self::keep_writes`].
     #[must_use]
     pub fn writes(&self) -> Vec<WriteRequest> {
@@ -100,7 +114,52 @@ impl Backend for Memory {
             Some(Planned::Outcome(outcome)) => outcome,
             None => state.write(request),
         };
+        self.written.notify_waiters();
         Ok(WriteReply { outcome, group: GROUP, epoch: EPOCH })
+    }
+
+    async fn scan(&self, request: ScanRequest) -> Result<ScanReply, Failure> {
+        let ScanRequest { scan, limit, keys_only, .. } = request;
+        let mut state = self.state.lock();
+        if let Some(Planned::Failure(failure)) = state.planned.pop_front() {
+            return Err(failure);
+        }
+        let mut keys: Vec<_> = state.keys.iter().filter(|(key, _)| scan.contains(key)).collect();
+        keys.sort_by_cached_key(|(key, _)| key.position());
+        if scan.is_reverse() {
+            keys.reverse();
+        }
+        let (mut rows, limit) = (RowsBuilder::new(keys_only), limit as usize);
+        for (key, Stored { found, .. }) in keys.iter().take(limit) {
+            rows.push(key.bytes(), found.version, found.modified, None, &found.value);
+        }
+        let rest = (keys.len() > limit).then(|| scan.cut_at(keys[limit - usize::from(scan.is_reverse())].0.position()));
+        Ok(ScanReply { rows: rows.finish(), rest, group: GROUP, epoch: EPOCH, staleness: None })
+    }
+
+    async fn read_when(
+        &self,
+        request: ReadRequest,
+        is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
+        until: Instant,
+    ) -> Result<ReadReply, Failure> {
+        self.until(&request.key, is_wanted, until).await;
+        self.read(request).await
+    }
+
+    async fn write_when(
+        &self,
+        request: WriteRequest,
+        until: Instant,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<WriteReply, Failure> {
+        if let Operation::Put { key, condition, .. } = &request.operation {
+            tokio::select! {
+                () = self.until(key, |version| condition.holds(version), until) => {}
+                () = stop => return Err(Failure::refused(Reason::Draining, "it is about to stop")),
+            }
+        }
+        self.write(request).await
     }
 }
 
@@ -136,7 +195,7 @@ impl State {
         match operation {
             Operation::Put { key, value, ttl_ms, condition } => {
                 let current = self.live(&key).map(|found| found.version);
-                if !holds(condition, current) {
+                if !condition.holds(current) {
                     return Outcome::ConditionFailed { index: 0, current };
                 }
                 let version = self.next();
@@ -147,7 +206,7 @@ impl State {
             }
             Operation::Delete { key, condition } => {
                 let current = self.live(&key).map(|found| found.version);
-                if !holds(condition, current) {
+                if !condition.holds(current) {
                     return Outcome::ConditionFailed { index: 0, current };
                 }
                 match self.keys.remove(&key) {
@@ -162,14 +221,5 @@ impl State {
     fn next(&mut self) -> Version {
         self.last += 1;
         Version(self.last)
-    }
-}
-
-fn holds(condition: Condition, current: Option<Version>) -> bool {
-    match condition {
-        Condition::Always => true,
-        Condition::VersionIs { version } => current == Some(version),
-        Condition::Exists => current.is_some(),
-        Condition::Absent => current.is_none(),
     }
 }

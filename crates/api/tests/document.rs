@@ -86,7 +86,7 @@ impl Checked {
         let essence = media_type.map(|value| value.split(';').next().unwrap_or_default());
         let content: Vec<_> =
             reply["content"].as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
-        assert_eq!(essence.into_iter().collect::<Vec<_>>(), content, "{what}: the media type");
+        assert!(essence.map_or(content.is_empty(), |essence| content.contains(&essence)), "{what}: the media type");
         self.seen.insert((path.to_owned(), method.to_lowercase(), status.to_owned()));
     }
 
@@ -125,6 +125,7 @@ async fn the_server_does_what_the_document_says_and_nothing_else() {
     writes(&mut checked).await;
     reads(&mut checked).await;
     failures(&mut checked).await;
+    scans(&mut checked).await;
     for path in ["/livez", "/readyz", "/metrics", "/version", "/openapi.json"] {
         assert_eq!(checked.send(&format!("GET {path}"), &[], "").await.status(), 200);
     }
@@ -148,6 +149,8 @@ async fn writes(checked: &mut Checked) {
         ("PUT /v1/kv/i", &[("idempotency-key", "\"x\"")], "one", 201),
         ("PUT /v1/kv/i", &[("idempotency-key", "\"x\"")], "one", 201),
         ("PUT /v1/kv/i", &[("idempotency-key", "\"x\"")], "two", 422),
+        ("PUT /v1/kv/a/b?wait=1ms", &[("if-none-match", "*")], "four", 412),
+        ("PUT /v1/kv/a/b?wait=1ms", &[("if-match", "\"1\", \"2\"")], "four", 400),
         ("PUT /v1/kv/a?tll=1d", &[], "one", 400),
         ("DELETE /v1/kv/none", &[], "", 404),
         ("PUT /v1/kv/a/b", &[("if-match", "\"seven\"")], "four", 412),
@@ -185,6 +188,10 @@ async fn reads(checked: &mut Checked) {
             ("/v1/kv/a/b", &[("if-modified-since", "Mon, 01 Jan 2024 00:00:00 GMT")], 200),
             ("/v1/kv/a/b", &[("if-match", "\"1\"")], 412),
             ("/v1/kv/none", &[], 404),
+            ("/v1/kv/?key=a%2Fb&wait=1ms", &[("if-none-match", "\"3\"")], 304),
+            ("/v1/kv/a/b?wait=1m", &[("if-none-match", "\"2\"")], 200),
+            ("/v1/kv/none?wait=1ms", &[("if-match", "*")], 404),
+            ("/v1/kv/none?wait=1m", &[("if-none-match", "\"2\"")], 404),
             ("/v1/kv/none?x", &[], 400),
         ] {
             let response = checked.send(&format!("{method} {target}"), headers, "").await;
@@ -206,5 +213,30 @@ async fn failures(checked: &mut Checked) {
             let response = checked.send(&format!("{method} /v1/kv/a"), &[], "").await;
             assert_eq!(response.status(), status, "{method} {reason:?}");
         }
+    }
+}
+
+async fn scans(checked: &mut Checked) {
+    const LINES: &[(&str, &str)] = &[("accept", "text/plain, application/x-ndjson;q=0.9")];
+    let lines = |text: &[u8]| serde_json::Deserializer::from_slice(text).into_iter().flatten().collect::<Vec<Value>>();
+    for nth in 0..1_500 {
+        checked.send(&format!("PUT /v1/kv/s/{nth:04}"), &[], "x").await;
+    }
+    let page = lines(checked.send("GET /v1/kv?prefix=s/", &[], "").await.body()).remove(0);
+    assert_eq!((page["keys"].as_array().map(Vec::len), &page["keys"][999]["key"]), (Some(1_000), &"s/0999".into()));
+    let all = lines(checked.send("GET /v1/kv?prefix=s/", LINES, "").await.body());
+    assert_eq!((all.len(), &all[1_499]["key"]), (1_500, &"s/1499".into()));
+    let limited = lines(checked.send("GET /v1/kv?prefix=s/&limit=1000", LINES, "").await.body());
+    assert_eq!((&limited[..1_000], &limited[1_000]["cursor"]), (&all[..1_000], &page["cursor"]));
+    // The second page fails.
+    checked.memory.plan(Planned::Outcome(Outcome::Unknown));
+    checked.memory.plan(Planned::Failure(Failure::refused(Reason::Unavailable, "a test")));
+    let cut = lines(checked.send("GET /v1/kv?prefix=s/", LINES, "").await.body());
+    assert_eq!((cut.len(), &cut[1_000]["status"], &cut[1_000]["cursor"]), (1_001, &503.into(), &page["cursor"]));
+    assert_eq!(checked.send("GET /v1/kv?limit=0", LINES, "").await.status(), 400);
+    for (reason, status) in [(Reason::Internal, 500), (Reason::Deadline, 503)] {
+        checked.memory.plan(Planned::Failure(Failure::refused(reason, "a test")));
+        let refused = checked.send("GET /v1/kv", LINES, "").await;
+        assert!(refused.status() == status && lines(refused.body())[0]["cursor"].is_string(), "{reason:?}");
     }
 }

@@ -109,7 +109,7 @@ async fn bad_requests_are_problems() {
         ("GET /v1/kv/a HTTP/1.1\r\nif-none-match: 7\r\n\r\n", 400, "If-None-Match"),
         ("PATCH /v1/kv/a HTTP/1.1\r\n\r\n", 405, "allow: GET, HEAD, PUT, DELETE\r\n"),
         ("POST /v1/kv/a HTTP/1.1\r\ncontent-length: 1\r\n\r\nx", 405, "allow: GET, HEAD, PUT, DELETE\r\n"),
-        ("GET /v1/kv HTTP/1.1\r\n\r\n", 404, "unknown-path"),
+        ("GET /v1/kvs HTTP/1.1\r\n\r\n", 404, "unknown-path"),
         ("GET /v2/kv/a HTTP/1.1\r\n\r\n", 404, "unknown-path"),
         ("GET / HTTP/1.1\r\n\r\n", 404, "unknown-path"),
     ] {

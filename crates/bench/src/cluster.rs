@@ -12,6 +12,9 @@ use crate::interrupt::{self, Interrupted};
 use crate::process::Server;
 use crate::{etcd, probe};
 
+/// The name of every cluster that is measured.
+pub const NAME: &str = "bench";
+
 /// How many nodes a replicated system has.
 pub const NODES: usize = 3;
 /// How long a system may take to become ready, or to have a leader again.
@@ -430,7 +433,7 @@ impl NodeFile {
             peer: listener(peer),
             http: listener(http),
             cluster: ClusterSection {
-                name: "bench",
+                name: NAME,
                 founders: founds.then(|| founders.to_vec()),
                 seeds: founders.to_vec(),
             },
@@ -449,7 +452,7 @@ impl GatewayFile {
     fn new(http: SocketAddr, peers: &[SocketAddr]) -> Self {
         Self {
             http: Listener { listen: http, advertise: None },
-            cluster: ClusterSection { name: "bench", founders: None, seeds: peers.to_vec() },
+            cluster: ClusterSection { name: NAME, founders: None, seeds: peers.to_vec() },
         }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
 use http::uri::PathAndQuery;
 use tokio::task::LocalSet;
 use tonic::client::Grpc;
@@ -18,6 +19,7 @@ use tonic_prost::ProstCodec;
 
 use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared};
 use crate::measure::{Failure, Tally};
+use crate::scans;
 use crate::workload::{Chooser, Op, key_text};
 
 /// How long a connection may take to come up.
@@ -50,12 +52,15 @@ pub struct PutResponse {
     pub header: Option<ResponseHeader>,
 }
 
-/// `etcdserverpb.RangeRequest` for one key; linearizable, because `serializable` (7) is left out.
+/// `etcdserverpb.RangeRequest` for one key or a range; linearizable, because `serializable` (7) is left out.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RangeRequest {
     /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
+    /// The first key behind the range; empty for one key.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: Bytes,
 }
 
 /// `mvccpb.KeyValue`, as far as it is looked at.
@@ -72,6 +77,13 @@ pub struct RangeResponse {
     /// What was found.
     #[prost(message, repeated, tag = "2")]
     pub kvs: Vec<KeyValue>,
+}
+
+/// The same for a client that passes over the keys.
+#[derive(Clone, PartialEq, prost::Message)]
+struct RangeCount {
+    #[prost(int64, tag = "4")]
+    count: i64,
 }
 
 /// `etcdserverpb.StatusRequest`.
@@ -124,7 +136,9 @@ impl Client {
     }
 
     async fn get(&mut self, key: Bytes, value_bytes: usize) -> Result<(), Failure> {
-        let answer = self.call::<_, RangeResponse>("/etcdserverpb.KV/Range", RangeRequest { key }).await;
+        let answer = self
+            .call::<_, RangeResponse>("/etcdserverpb.KV/Range", RangeRequest { key, range_end: Bytes::new() })
+            .await;
         let answer = answer.map_err(|status| Failure::Grpc(status.code() as i32))?;
         match answer.kvs.as_slice() {
             [found] if found.value.len() == value_bytes => Ok(()),
@@ -144,6 +158,45 @@ pub fn status(endpoint: SocketAddr, limit: Duration) -> Result<StatusResponse, L
             Ok(Err(_)) | Err(_) => Err(LoadError::Plan("etcd does not tell its status")),
         }
     })
+}
+
+/// Writes these keys; for use outside any runtime.
+pub fn fill(endpoint: SocketAddr, pairs: impl Iterator<Item = (String, Bytes)>) -> Result<(), scans::Failure> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let client = Client::new(endpoint)?;
+        let put = async |(key, value): (String, Bytes)| client.clone().put(key.into(), value).await;
+        let puts = futures::stream::iter(pairs).map(&put).buffer_unordered(256);
+        Ok(puts.try_collect().await.map_err(|why| format!("etcd takes no key: {why:?}"))?)
+    })
+}
+
+/// Reads ranges over a connection of its own; for use outside any runtime.
+pub struct Ranges {
+    client: Client,
+    runtime: tokio::runtime::Runtime,
+}
+
+impl Ranges {
+    /// It connects when first used.
+    pub fn new(endpoint: SocketAddr) -> Result<Self, LoadError> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok(Self { client: runtime.block_on(async { Client::new(endpoint) })?, runtime })
+    }
+
+    /// The length of each value from `start` on and below `end`.
+    pub fn read(&mut self, start: &str, end: &str) -> Result<Vec<usize>, scans::Failure> {
+        Ok(self.ask::<RangeResponse>(start, end)?.kvs.iter().map(|found| found.value.len()).collect())
+    }
+
+    /// Receives the same, and only tells how many keys there are.
+    pub fn count(&mut self, start: &str, end: &str) -> Result<usize, scans::Failure> {
+        Ok(self.ask::<RangeCount>(start, end)?.count.try_into()?)
+    }
+
+    fn ask<T: prost::Message + Default + 'static>(&mut self, start: &str, end: &str) -> Result<T, scans::Failure> {
+        let request = RangeRequest { key: start.to_owned().into(), range_end: end.to_owned().into() };
+        Ok(self.runtime.block_on(self.client.call("/etcdserverpb.KV/Range", request))?)
+    }
 }
 
 /// Runs the workers numbered `workers` until the window of `shared` ends and their last answers are in.
@@ -235,7 +288,10 @@ mod tests {
     fn requests_are_the_bytes_etcd_reads() {
         let put = PutRequest { key: Bytes::from_static(b"k"), value: Bytes::from_static(b"vv") };
         assert_eq!(put.encode_to_vec(), b"\x0a\x01k\x12\x02vv");
-        assert_eq!(RangeRequest { key: Bytes::from_static(b"k") }.encode_to_vec(), b"\x0a\x01k");
+        assert_eq!(
+            RangeRequest { key: Bytes::from_static(b"k"), range_end: Bytes::new() }.encode_to_vec(),
+            b"\x0a\x01k"
+        );
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A load is described by a [`load::Plan`] and carried out by [`http_load`] (Scatter, the floor) or [`etcd`]; both draw
 //! operations from a [`workload::Chooser`] and count into a [`measure::Tally`]. [`compare`] starts the systems through
 //! [`cluster`] and [`process`], measures them in interleaved rounds, and [`report`] tells what came out. [`groups`] does the
-//! same for what groups cost and how they move, which it orders through an [`operator`].
+//! same for what groups cost and how they move, which it orders through an [`operator`], and [`scans`] for listing keys.
 
 pub mod cluster;
 pub mod compare;
@@ -22,4 +22,5 @@ pub mod probe;
 pub mod process;
 pub mod report;
 pub mod response;
+pub mod scans;
 pub mod workload;

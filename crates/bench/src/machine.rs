@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 pub const COMPARISON: &str = "generated";
 /// The part that the measures of groups write.
 pub const GROUPS: &str = "groups";
+/// The part about what it takes to watch them.
+pub const WATCHING: &str = "watching";
 
 const APPENDS: usize = 400;
 const APPEND_BYTES: usize = 512;

@@ -11,9 +11,9 @@ use clap::Parser;
 use scatter_bench::cluster::{Cluster, Programs, System};
 use scatter_bench::load::{Length, Running};
 use scatter_bench::measure::Summary;
-use scatter_bench::options::{Command, CompareOptions, GapOptions, GroupsOptions, LoadOptions, Options};
+use scatter_bench::options::{Command, CompareOptions, GapOptions, GroupsOptions, LoadOptions, Options, ScansOptions};
 use scatter_bench::report::Report;
-use scatter_bench::{compare, floor, gap, groups, interrupt, load, machine, options, process, report};
+use scatter_bench::{compare, floor, gap, groups, interrupt, load, machine, options, process, report, scans};
 
 fn main() -> ExitCode {
     let outcome = match Options::parse().command {
@@ -21,6 +21,7 @@ fn main() -> ExitCode {
         Command::Compare(options) => run_compare(&options),
         Command::Gap(options) => run_gap(&options),
         Command::Groups(options) => run_groups(&options),
+        Command::Scans(options) => run_scans(&options),
         Command::Floor { listen } => floor::serve(listen).map_err(Into::into),
     };
     match outcome {
@@ -179,11 +180,34 @@ fn run_groups(options: &GroupsOptions) -> Result<(), Box<dyn Error>> {
     if let Some(path) = &options.json {
         serde_json::to_writer_pretty(File::create(path)?, &report)?;
     }
-    let text = report.markdown();
-    if let Some(path) = &options.write {
-        machine::rewrite(path, machine::GROUPS, &text)?;
-        eprintln!("wrote {}", path.display());
+    for (part, text) in report.parts() {
+        if let Some(path) = &options.write {
+            machine::rewrite(path, part, &text)?;
+            eprintln!("wrote the part {part} of {}", path.display());
+        }
+        std::io::stdout().lock().write_all(text.as_bytes())?;
     }
-    std::io::stdout().lock().write_all(text.as_bytes())?;
     Ok(())
+}
+
+fn run_scans(options: &ScansOptions) -> Result<(), Box<dyn Error>> {
+    interrupt::listen()?;
+    let programs = programs(&options.etcd, None)?;
+    let folder = work_folder(&programs, None)?;
+    let command = options.made_by.clone().unwrap_or_else(options::command_line);
+    let load = format!("closed loop, {} rounds of {:?} for the pages.", options.rounds, options.duration);
+    let mut text = machine::Facts::gather(command, load, Some(&options.etcd), folder.path())?.markdown();
+    let unshared = |error: scans::Failure| -> Box<dyn Error> { error };
+    if options.rounds > 0 {
+        text += "\n### Pages\n\n";
+        text += &scans::pages::measure(&programs, folder.path(), options.rounds, options.duration).map_err(unshared)?;
+    }
+    if options.keys > 0 {
+        text += "\n### One long scan\n\n";
+        text += &scans::long::measure(&programs, folder.path(), options.keys).map_err(unshared)?;
+    }
+    if let Some(path) = &options.write {
+        machine::rewrite(path, scans::PART, &text)?;
+    }
+    Ok(std::io::stdout().lock().write_all(text.as_bytes())?)
 }

@@ -33,12 +33,37 @@ pub enum Command {
     Gap(GapOptions),
     /// Start Scatter and measure what groups cost and how they split, merge and replace their dead.
     Groups(GroupsOptions),
+    /// Start etcd and Scatter and measure pages of keys; then one long scan beside single keys.
+    Scans(ScansOptions),
     /// Serve keys from memory over bare HTTP, as the floor that nothing can be under.
     Floor {
         /// Where to listen.
         #[arg(long, default_value = "127.0.0.1:7200")]
         listen: SocketAddr,
     },
+}
+
+/// Scans.
+#[derive(Args, Debug)]
+pub struct ScansOptions {
+    /// How often the pages of both systems are measured in turn; 0 leaves them out.
+    #[arg(long, default_value_t = 5)]
+    pub rounds: usize,
+    /// How long each run is measured.
+    #[arg(long, default_value = "2s", value_parser = parse_duration)]
+    pub duration: Duration,
+    /// How many keys the long scan lists; 0 leaves it out.
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(0..=KEYS_LIMIT))]
+    pub keys: u64,
+    /// etcd's server.
+    #[arg(long, default_value = "etcd")]
+    pub etcd: PathBuf,
+    /// Put the tables into their part of this Markdown file.
+    #[arg(long)]
+    pub write: Option<PathBuf>,
+    /// The command that the tables name as their maker [default: this one].
+    #[arg(long)]
+    pub made_by: Option<String>,
 }
 
 /// A single run.
@@ -150,7 +175,7 @@ pub struct CompareOptions {
 #[command(args_override_self = true)]
 pub struct GroupsOptions {
     /// What is measured.
-    #[arg(long, value_delimiter = ',', default_values = ["idle", "many", "moves", "replace"])]
+    #[arg(long, value_delimiter = ',', default_values = ["idle", "many", "moves", "replace", "watch"])]
     pub parts: Vec<Part>,
     /// How many idle groups.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(2..=10_000))]

@@ -38,9 +38,13 @@ impl LocalNode for Instantly {
                 staleness_ms: Some(0),
                 stamp,
             },
-            ClientBody::Describe | ClientBody::Administer { .. } | ClientBody::Locate { .. } => {
-                ReplyBody::Description { description: describe() }
-            }
+            ClientBody::Describe
+            | ClientBody::Administer { .. }
+            | ClientBody::Locate { .. }
+            | ClientBody::Scan { .. }
+            | ClientBody::Wait { .. }
+            | ClientBody::Leave { .. }
+            | ClientBody::Traced { .. } => ReplyBody::Description { description: describe() },
         };
         drop(reply.send(Ok(body)));
     }

@@ -178,7 +178,21 @@ impl RingCache {
         });
     }
 
-    /// Forgets a group of which every member says that it hosts no replica.
+    /// Forgets the claims that hide a group which some node leads, if nobody is known to lead them and that node has not heard of them. Their
+    /// owners may be lost for good, with versions that a later recovery knew nothing of. One that lives is heard of again.
+    pub(crate) fn uncover(&self, led: GroupId, known_there: &[Descriptor]) {
+        let view = Arc::clone(&self.view.load());
+        let is_hidden =
+            |led: &&Arc<Descriptor>| view.owner(&led.range.start).is_none_or(|owner| owner.group != led.group);
+        let Some(led) = view.groups.get(&led).filter(is_hidden) else { return };
+        for route in view.routes.iter().filter(|route| route.leader.is_none() && route.range.overlaps(&led.range)) {
+            if known_there.iter().all(|known| known.group != route.group) {
+                self.forget(route.group);
+            }
+        }
+    }
+
+    /// Forgets a group.
     pub fn forget(&self, group: GroupId) {
         if self.view.load().group(group).is_some() {
             self.change(|view| {
@@ -262,6 +276,20 @@ mod tests {
         assert!(cache.learn(&[descriptor(1, (0, 0), 1)]));
         assert!(cache.view().whole().is_some());
         assert_eq!((owner(&cache, 0), owner(&cache, 255)), (Some(1), Some(1)));
+    }
+
+    #[test]
+    fn claims_that_nobody_leads_or_knows_give_way_to_a_group_that_is_led() {
+        let cache = RingCache::default();
+        let (led, lost) = (descriptor(1, (0, 0), 1_001), descriptor(2, (50, 100), 1_002));
+        cache.learn([&lost, &led]);
+        cache.uncover(led.group, &[]);
+        assert_eq!(owner(&cache, 50), Some(2), "it has a leader");
+        cache.distrust_leader(lost.group, NodeId(1), lost.ballot);
+        cache.uncover(led.group, std::slice::from_ref(&lost));
+        assert_eq!(owner(&cache, 50), Some(2), "the node knows of it");
+        cache.uncover(led.group, &[]);
+        assert_eq!((owner(&cache, 0), owner(&cache, 50)), (Some(1), Some(1)));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use crate::cache::RingView;
 use crate::config::ClientConfig;
 use crate::drive::{Aim, Drive, Place};
 use crate::error::{AdminError, ReadError, Reason, StartError, WriteError};
+use crate::limits::Admitted;
 use crate::metrics::ClientMetrics;
 use crate::requests::{
     BatchWritten, Deleted, OrderWork, ReadOptions, ReadReply, ReadWork, WriteOptions, WriteReply, WriteWork, Written,
@@ -12,14 +13,15 @@ use crate::requests::{
 use crate::reshape::{MembersOptions, ReshapeOptions, shift};
 use crate::search::keep_fresh;
 use crate::shared::{NO_FORWARDING, Shared};
+use crate::trace::Trace;
 use bytes::Bytes;
 use scatter_core::command::{Condition, Idempotency, Operation, Write};
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ring::{Key, Position};
 use scatter_core::types::{GroupId, NodeId, RangeVersion};
 use scatter_wire::{
-    AdminRequest, Boundary, ClientBody, ConnectionMetrics, Consistency, Description, MAX_BOUNDARY_BYTES, NewMember,
-    Refusal, ReplyBody, Side,
+    AdminRequest, Boundary, ClientBody, ConnectionMetrics, Description, MAX_BOUNDARY_BYTES, NewMember, Refusal,
+    ReplyBody, Side,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +29,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// What a request is told that is shed: when to come again.
-const SHED_RETRY_AFTER: Duration = Duration::from_millis(100);
+pub(crate) const SHED_RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// How often a client that waits for its ring asks for it.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
@@ -35,7 +37,9 @@ const ASK_AGAIN: Duration = Duration::from_millis(250);
 /// A client of one cluster. Clones share connections, cache and session.
 #[derive(Clone, Debug)]
 pub struct Client {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
+    /// The request that this client is for, if somebody follows it.
+    pub(crate) trace: Option<Trace>,
 }
 
 impl Client {
@@ -57,7 +61,7 @@ impl Client {
         }
         let shared = Arc::new(Shared::new(config));
         tokio::spawn(keep_fresh(Arc::downgrade(&shared), shared.config.refresh));
-        Ok(Self { shared })
+        Ok(Self { shared, trace: None })
     }
 
     /// Reaches one node without a socket from now on: the node that the client is part of.
@@ -67,6 +71,13 @@ impl Client {
         // It may be nobody else who can tell of the ring, and its own address may lead there from outside only.
         let identity = link.identity();
         self.shared.nodes.vouched(identity.node, &identity.peer_address);
+    }
+
+    /// The same client for one request that somebody follows: what it asks of nodes carries `trace`, which learns of each attempt. Nodes
+    /// of releases that know no traces are asked as ever.
+    #[must_use]
+    pub fn traced(&self, trace: &Trace) -> Self {
+        Self { shared: Arc::clone(&self.shared), trace: Some(trace.clone()) }
     }
 
     /// Waits until the ring is known, for at most `limit`.
@@ -102,19 +113,13 @@ impl Client {
 
     /// Reads a key.
     pub async fn get(&self, key: &Key, options: ReadOptions) -> Result<ReadReply, ReadError> {
-        let shared = &self.shared;
-        shared.metrics.reads.add();
-        let Some(_admitted) = shared.in_flight.admit() else {
-            shared.metrics.shed.add();
-            return Err(ReadError { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } });
-        };
-        let aim = match options.consistency {
-            Consistency::Linearizable => Aim::Leader,
-            Consistency::Bounded { .. } => Aim::AnyMemberFirst,
-            Consistency::Any => Aim::AnyMember,
-        };
+        let _admitted = self.admit_read()?;
+        let (shared, aim) = (&self.shared, Aim::of(options.consistency));
         let work = ReadWork { key: key.clone(), consistency: options.consistency };
-        let reply = Drive::new(shared, Place::Key(key), aim, self.deadline(options.timeout), work).run().await?;
+        let reply = Drive::new(shared, Place::Key(key), aim, self.deadline(options.timeout), work)
+            .traced(self.trace.as_ref())
+            .run()
+            .await?;
         Ok(reply)
     }
 
@@ -166,7 +171,8 @@ impl Client {
             None => tokio::time::timeout_at(deadline, shared.lanes.open()).await.map_err(|_| overloaded())?,
         };
         let work = WriteWork::new(operation, idempotency, lane);
-        let result = Drive::new(shared, Place::Key(&key), Aim::Leader, deadline, work).run().await;
+        let result =
+            Drive::new(shared, Place::Key(&key), Aim::Leader, deadline, work).traced(self.trace.as_ref()).run().await;
         result.map_err(|failure| {
             let error = WriteError::from(failure);
             if matches!(error, WriteError::Unknown { .. }) {
@@ -286,7 +292,10 @@ impl Client {
     ) -> Result<String, AdminError> {
         let work = OrderWork::new(request);
         let deadline = self.deadline(timeout);
-        Ok(Drive::new(&self.shared, Place::Group(group), Aim::Leader, deadline, work).run().await?)
+        Ok(Drive::new(&self.shared, Place::Group(group), Aim::Leader, deadline, work)
+            .traced(self.trace.as_ref())
+            .run()
+            .await?)
     }
 
     /// A node's own status, a JSON document.
@@ -425,7 +434,16 @@ impl Client {
         Arc::clone(&self.shared.connections)
     }
 
-    fn deadline(&self, timeout: Option<Duration>) -> Instant {
+    /// Counts a read, and lets it in if there is room.
+    pub(crate) fn admit_read(&self) -> Result<Admitted, ReadError> {
+        self.shared.metrics.reads.add();
+        self.shared.in_flight.admit().ok_or_else(|| {
+            self.shared.metrics.shed.add();
+            ReadError { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } }
+        })
+    }
+
+    pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Instant {
         Instant::now() + timeout.unwrap_or(self.shared.config.timeout)
     }
 }

@@ -17,14 +17,15 @@ use crate::limits::backoff;
 use crate::nodes::Unreached;
 use crate::search::Suspect;
 use crate::shared::{NO_FORWARDING, Shared};
+use crate::trace::Trace;
 use futures::future::BoxFuture;
 use rand::seq::IteratorRandom as _;
 use scatter_core::command::Outcome;
 use scatter_core::group::Descriptor;
 use scatter_core::ring::{Key, Position};
-use scatter_core::types::{Ballot, GroupId, NodeId};
+use scatter_core::types::{Ballot, GroupId, NodeId, Version};
 use scatter_wire::connection::Call;
-use scatter_wire::{CallError, ClientBody, Connection, Refusal, ReplyBody};
+use scatter_wire::{CallError, ClientBody, Connection, Consistency, Refusal, ReplyBody};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -80,6 +81,12 @@ pub(crate) trait Work {
     type Output;
     fn body(&self) -> ClientBody;
     fn sent(&mut self);
+    /// The connection of the attempt that was just sent.
+    fn sent_over(&mut self, _link: &Connection) {}
+    /// How long the node may rightly keep the answer back. Meanwhile nobody else is asked who leads, but news of it are heeded.
+    fn held_for(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Whether another attempt may be sent while one may have arrived.
     fn may_repeat(&self) -> bool {
         true
@@ -92,6 +99,7 @@ pub(crate) trait Work {
 #[derive(Clone, Copy)]
 pub(crate) enum Place<'a> {
     Key(&'a Key),
+    Position(&'a Position),
     Group(GroupId),
 }
 
@@ -102,6 +110,17 @@ pub(crate) enum Aim {
     AnyMember,
     /// Any member, and the leader if that one cannot.
     AnyMemberFirst,
+}
+
+impl Aim {
+    /// Who may serve a read that is to be so fresh.
+    pub(crate) const fn of(consistency: Consistency) -> Self {
+        match consistency {
+            Consistency::Linearizable => Self::Leader,
+            Consistency::Bounded { .. } => Self::AnyMemberFirst,
+            Consistency::Any => Self::AnyMember,
+        }
+    }
 }
 
 /// Where one attempt goes.
@@ -138,6 +157,7 @@ pub(crate) struct Drive<'a, W> {
     aim: Aim,
     deadline: Instant,
     work: W,
+    trace: Option<&'a Trace>,
     open: Vec<OpenCall>,
     connecting: Option<(Target, BoxFuture<'static, Result<Connection, Unreached>>)>,
     /// The leader asked last. Under one ballot a node may lead several groups that came from one.
@@ -165,6 +185,7 @@ impl<'a, W: Work> Drive<'a, W> {
             aim,
             deadline,
             work,
+            trace: None,
             open: Vec::new(),
             connecting: None,
             asked: None,
@@ -180,6 +201,12 @@ impl<'a, W: Work> Drive<'a, W> {
             overloaded: 0,
             renewals: 0,
         }
+    }
+
+    /// Has each attempt carry `trace`, where the node knows it.
+    pub(crate) fn traced(mut self, trace: Option<&'a Trace>) -> Self {
+        self.trace = trace;
+        self
     }
 
     pub(crate) async fn run(mut self) -> Result<W::Output, Failure> {
@@ -281,8 +308,20 @@ impl<'a, W: Work> Drive<'a, W> {
         let left = self.deadline.saturating_duration_since(now);
         let budget_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
         self.asked = Some((target.group, target.node, target.ballot));
-        match link.call(self.work.body(), budget_ms, NO_FORWARDING) {
+        let mut body = self.work.body();
+        if !link.speaks(body.since()) {
+            let text = format!("node {} runs a release that knows no scans and waits; upgrade it", target.node);
+            self.closed = Some(Reason::Unavailable(text));
+            return;
+        }
+        if let Some(trace) = self.trace.filter(|_| link.knows_traces()) {
+            body = trace.mark(body);
+        }
+        match link.call(body, budget_ms, NO_FORWARDING) {
             Ok(call) => {
+                if let Some(trace) = self.trace {
+                    trace.sent(target.node, target.group, now.into_std());
+                }
                 if self.attempts > 0 {
                     self.shared.metrics.retries.add();
                     if !self.open.is_empty() {
@@ -291,9 +330,14 @@ impl<'a, W: Work> Drive<'a, W> {
                 }
                 self.attempts += 1;
                 self.work.sent();
+                self.work.sent_over(link);
                 self.open.push(OpenCall { call, target });
                 // A request in a hurry asks around while that can still help it.
-                self.impatient_at = Some(now + self.shared.config.patience.min(left / 2));
+                let held_for = self.work.held_for();
+                self.impatient_at = Some(now + held_for + self.shared.config.patience.min(left / 2));
+                if !held_for.is_zero() {
+                    self.watch();
+                }
             }
             Err(CallError::TooLarge { limit, .. }) => {
                 self.closed = Some(Reason::TooLarge { limit: limit as u64 });
@@ -341,7 +385,7 @@ impl<'a, W: Work> Drive<'a, W> {
     fn on_woke(&mut self) -> Verdict<W::Output> {
         let now = Instant::now();
         if now >= self.deadline {
-            if !self.open.is_empty() {
+            if !self.open.is_empty() && self.work.held_for().is_zero() {
                 // It is too late for this request, but others will want to know.
                 self.search();
             }
@@ -369,6 +413,10 @@ impl<'a, W: Work> Drive<'a, W> {
     }
 
     fn on_ended(&mut self, target: Target, result: Result<ReplyBody, CallError>) -> Verdict<W::Output> {
+        let result = match self.trace {
+            Some(trace) => result.map(|reply| trace.answered(target.node, reply)),
+            None => result,
+        };
         let (ended, pace) = match result {
             Ok(ReplyBody::Refused { refusal, retry_after_ms, descriptors, stamp }) => {
                 self.shared.lanes.heard(stamp);
@@ -424,10 +472,17 @@ impl<'a, W: Work> Drive<'a, W> {
                     return self.pace_refused(target, &Refusal::NotOwner, Duration::ZERO);
                 }
             }
+            ReplyBody::Page { group, epoch, .. } => {
+                self.note_led(*group);
+                self.shared.learn_epoch(target.node, *group, *epoch, Version(0));
+            }
             ReplyBody::Refused { .. }
+            | ReplyBody::Woken { .. }
+            | ReplyBody::Left
             | ReplyBody::Description { .. }
             | ReplyBody::Administered { .. }
-            | ReplyBody::Located { .. } => {}
+            | ReplyBody::Located { .. }
+            | ReplyBody::Timed { .. } => {}
         }
         Pace::After(Duration::ZERO)
     }
@@ -548,6 +603,7 @@ impl<'a, W: Work> Drive<'a, W> {
     fn search_owner(&mut self) {
         match self.place {
             Place::Group(_) => self.shared.search_ring(),
+            Place::Position(position) => self.shared.search_owner(position),
             Place::Key(key) => {
                 let position = self.position.get_or_insert_with(|| key.position());
                 self.shared.search_owner(position);
@@ -564,12 +620,14 @@ impl<'a, W: Work> Drive<'a, W> {
         target.is_some_and(|target| {
             self.asked != Some((target.group, target.node, target.ballot))
                 && !self.open.iter().any(|open| open.target.node == target.node)
+                && self.connecting.as_ref().is_none_or(|(dialled, _)| dialled.node != target.node)
         })
     }
 
     fn route<'v>(&mut self, view: &'v crate::cache::RingView) -> Option<&'v Arc<Descriptor>> {
         match self.place {
             Place::Group(group) => view.group(group),
+            Place::Position(position) => view.owner(position),
             Place::Key(_) if view.whole().is_some() => view.whole(),
             Place::Key(key) => view.owner(self.position.get_or_insert_with(|| key.position())),
         }

@@ -122,7 +122,7 @@ pub enum StartError {
 /// An administrative order failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AdminError {
-    /// Nothing was done.
+    /// The order was not carried out. A change of members that was given up may leave its newcomers as learners.
     #[error("{reason}")]
     Refused {
         /// Why.

@@ -15,6 +15,8 @@
 //! # }
 //! ```
 //!
+//! [`Client::scan`] lists keys; [`Client::get_when`] and [`Client::put_when`] wait for one.
+//!
 //! What a failed write says is exact: [`WriteError::NotApplied`] means that every attempt was definitely refused,
 //! [`WriteError::Unknown`] that one may have been applied, or may still be.
 //!
@@ -35,9 +37,12 @@ mod metrics;
 mod nodes;
 mod requests;
 pub mod reshape;
+mod scan;
 mod search;
 mod shared;
 mod survey;
+mod trace;
+mod wait;
 mod walk;
 
 pub use client::Client;
@@ -46,11 +51,16 @@ pub use error::{AdminError, ReadError, Reason, StartError, WriteError};
 pub use metrics::{ClientMetrics, MOST_HOPS};
 pub use requests::{BatchWritten, Deleted, ReadOptions, ReadReply, Served, WriteOptions, WriteReply, Written};
 pub use reshape::{MembersOptions, ReshapeOptions};
+pub use scan::{PageReply, ScanInterrupted, ScanOptions};
 pub use scatter_core::command::{Condition, Found, Idempotency, Operation, Outcome, Write};
 pub use scatter_core::ops::claims::{Claim, RecoveryOrder};
 pub use scatter_core::ring::{Key, Position};
+pub use scatter_core::scan::{MAX_PAGE_ROWS, Row, Rows, Scan, ScanError};
 pub use scatter_core::types::{GroupId, NodeId, RangeVersion, Version};
 pub use scatter_wire::{
-    Boundary, ConnectionMetrics, Consistency, Description, Epoch, NewMember, NodeInfo, ReadPath, Side,
+    Boundary, ConnectionMetrics, Consistency, Description, Epoch, NewMember, NodeInfo, ReadPath, Side, SpanContext,
+    Times, TraceId,
 };
 pub use survey::Survey;
+pub use trace::{Attempt, Trace};
+pub use wait::MAX_WAITING;

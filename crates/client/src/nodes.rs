@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use scatter_core::types::{ClusterId, NodeId};
 use scatter_wire::{Connection, ConnectionOptions, Pool};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -48,6 +48,8 @@ struct Book {
     cluster: Option<ClusterId>,
     /// When a node of it was reached last.
     met: Option<Instant>,
+    /// Nodes that belong to it by now: when their connections were made they may have belonged to none.
+    born: HashSet<NodeId>,
 }
 
 /// Why a node could not be reached. Nothing was sent.
@@ -117,6 +119,7 @@ impl Nodes {
         // What just worked goes before what the node says of itself: an address may be seen differently from outside.
         book.add(identity.node, address);
         book.foreign.remove(&(identity.node, Arc::from(address)));
+        book.born.remove(&identity.node);
         drop(book);
         self.register(&link);
         Ok(link)
@@ -129,7 +132,9 @@ impl Nodes {
         let mut book = self.book.lock();
         let alone = book.met.is_none_or(|met| met.elapsed() >= GIVEN_UP_AFTER);
         // A founder that waits for the others belongs to none, and may come to belong to another one.
-        let leaves = alone && self.links.load().values().all(|link| link.identity().cluster.is_none());
+        let belongs =
+            |(node, link): (&NodeId, &Connection)| link.identity().cluster.is_some() || book.born.contains(node);
+        let leaves = alone && !self.links.load().iter().any(belongs);
         if leaves {
             *book = Book::default();
         }
@@ -139,7 +144,12 @@ impl Nodes {
     /// Whether a node belongs to this cluster by what it says now. If not the connection to it is let go: when it was made the node may have
     /// belonged to none.
     pub(crate) fn confirm(&self, node: NodeId, cluster: Option<ClusterId>) -> bool {
-        let same = self.book.lock().same_cluster(cluster);
+        let mut book = self.book.lock();
+        let same = book.same_cluster(cluster);
+        if same && cluster.is_some() && book.born.len() < MAX_NODES {
+            book.born.insert(node);
+        }
+        drop(book);
         if !same {
             self.links.rcu(|links| {
                 let mut links = HashMap::clone(links);
@@ -337,11 +347,15 @@ mod tests {
         assert_eq!(error, Unreached::NoAddress(NodeId(9)));
     }
 
-    /// Greets whoever comes first as node 1.
     async fn greet(listener: &TcpListener) -> TcpStream {
+        greet_as(listener, Some(1)).await
+    }
+
+    /// Greets whoever comes first as node 1.
+    async fn greet_as(listener: &TcpListener, cluster: Option<u128>) -> TcpStream {
         let identity = Identity {
             cluster_name: String::new(),
-            cluster: Some(ClusterId(1)),
+            cluster: cluster.map(ClusterId),
             node: NodeId(1),
             boot: 1,
             nonce: 1,
@@ -372,6 +386,17 @@ mod tests {
         assert!(!nodes.leave_cluster(), "it was until now");
         long_ago();
         assert!(nodes.leave_cluster());
+    }
+
+    #[tokio::test]
+    async fn a_cluster_is_not_left_that_was_born_after_its_connections_were_made() {
+        let (nodes, listener) = (nodes(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
+        let address = listener.local_addr().expect("bound").to_string();
+        let (link, _stream) = tokio::join!(nodes.connect_to(&address), greet_as(&listener, None));
+        assert_eq!(link.expect("connected").identity().cluster, None);
+        assert!(nodes.confirm(NodeId(1), Some(ClusterId(1))));
+        nodes.book.lock().met = Instant::now().checked_sub(GIVEN_UP_AFTER);
+        assert!(!nodes.leave_cluster(), "it is connected");
     }
 
     #[tokio::test]

@@ -283,7 +283,7 @@ impl Work for OrderWork {
     }
 }
 
-fn odd_reply(certainty: Certainty) -> Failure {
+pub(crate) fn odd_reply(certainty: Certainty) -> Failure {
     Failure { certainty, reason: Reason::Unavailable("it answered another question".into()) }
 }
 

@@ -7,6 +7,7 @@ use crate::limits::{InFlight, Leaderless, RetryBudget};
 use crate::metrics::ClientMetrics;
 use crate::nodes::{Nodes, Unreached};
 use crate::search::Searches;
+use crate::wait::MAX_WAITING;
 use scatter_core::group::Descriptor;
 use scatter_core::types::{GroupId, NodeId, SessionId, Version};
 use scatter_wire::{
@@ -29,6 +30,7 @@ pub(crate) struct Shared {
     pub(crate) nodes: Nodes,
     pub(crate) lanes: Arc<Lanes>,
     pub(crate) in_flight: Arc<InFlight>,
+    pub(crate) waiting: Arc<InFlight>,
     pub(crate) leaderless: Leaderless,
     pub(crate) budget: RetryBudget,
     pub(crate) metrics: Arc<ClientMetrics>,
@@ -44,7 +46,7 @@ impl Shared {
             agent: config.agent.clone(),
             frame_limit: config.frame_limit,
             connect_timeout: config.connect_timeout,
-            max_in_flight: config.max_in_flight,
+            max_in_flight: config.max_in_flight.saturating_add(MAX_WAITING),
             metrics: Arc::clone(&connections),
             ..ConnectionOptions::default()
         };
@@ -53,6 +55,7 @@ impl Shared {
             nodes: Nodes::new(options),
             lanes: Arc::new(Lanes::new(SessionId(rand::random()), config.lanes)),
             in_flight: Arc::new(InFlight::new(config.max_in_flight)),
+            waiting: Arc::new(InFlight::new(MAX_WAITING)),
             leaderless: Leaderless::default(),
             budget: RetryBudget::default(),
             metrics: Arc::default(),
@@ -80,6 +83,7 @@ impl Shared {
         for replica in &description.node.replicas {
             if replica.role == ReplicaRole::Leader {
                 self.cache.leader_says(replica.group, description.node.node);
+                self.cache.uncover(replica.group, &description.descriptors);
             }
         }
     }
@@ -151,6 +155,10 @@ impl Shared {
                 ReplyBody::Value { .. }
                 | ReplyBody::Outcome { .. }
                 | ReplyBody::Administered { .. }
+                | ReplyBody::Timed { .. }
+                | ReplyBody::Page { .. }
+                | ReplyBody::Woken { .. }
+                | ReplyBody::Left
                 | ReplyBody::Description { .. } => {
                     Err(Unreached::Failed(format!("node {node} answered another question")))
                 }
@@ -186,6 +194,10 @@ impl Shared {
             ReplyBody::Value { .. }
             | ReplyBody::Outcome { .. }
             | ReplyBody::Administered { .. }
+            | ReplyBody::Timed { .. }
+            | ReplyBody::Page { .. }
+            | ReplyBody::Woken { .. }
+            | ReplyBody::Left
             | ReplyBody::Located { .. } => {
                 Err(failed(format!("node {} answered another question", link.identity().node)))
             }

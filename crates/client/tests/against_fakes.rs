@@ -3,17 +3,18 @@
 
 mod fake;
 
-use fake::{Cluster, GROUP, Inside, Trick};
+use fake::{Cluster, GROUP, Inside, TIMES, Trick};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use scatter_client::{
     AdminError, Boundary, Client, ClientConfig, Condition, Consistency, Key, NodeId, Position, RangeVersion,
-    ReadOptions, Reason, ReshapeOptions, Side, StartError, Version, WriteError, WriteOptions,
+    ReadOptions, Reason, ReshapeOptions, Side, StartError, Trace, TraceId, Version, WriteError, WriteOptions,
 };
 use scatter_core::command::Outcome;
 use scatter_core::types::GroupId;
 use scatter_wire::{AdminRequest, Refusal};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Long enough that no healthy run ends by it.
@@ -57,6 +58,43 @@ async fn puts_gets_and_deletes() {
     assert!(deleted.version > Some(written.version));
     assert_eq!(client.delete(key("a"), WriteOptions::default()).await.expect("no error").version, None);
     assert_eq!(client.get(&key("a"), ReadOptions::default()).await.expect("read").found, None);
+}
+
+fn trace(times: bool) -> Trace {
+    Trace::new(TraceId::new("r-1".into()).expect("an id"), None, times)
+}
+
+#[tokio::test]
+async fn a_traced_request_tells_who_it_is_and_learns_of_its_attempts() {
+    let (cluster, client) = start().await;
+    // The client still believes that the first one leads.
+    cluster.elect(3);
+    let trace = trace(true);
+    put(&client.traced(&trace), "a").await.expect("written");
+    let (count, attempts) = trace.attempts();
+    assert_eq!((count, attempts.len()), (2, 2));
+    assert_eq!((attempts[0].node, attempts[1].node, attempts[1].group), (NodeId(1), NodeId(3), GROUP));
+    assert!(attempts[0].sent_after <= attempts[1].sent_after);
+    assert!(attempts.iter().all(|attempt| attempt.took.is_some() && attempt.times == Some(TIMES)));
+    let ids: Vec<String> = cluster.traces.lock().iter().map(|trace| trace.id.to_string()).collect();
+    assert_eq!(ids, ["r-1", "r-1"]);
+    // Others of the same client are none of its business.
+    put(&client, "a").await.expect("written");
+    assert_eq!((trace.attempts().0, cluster.traces.lock().len()), (2, 2));
+}
+
+#[tokio::test]
+async fn nodes_that_know_no_traces_are_asked_without() {
+    let cluster = Cluster::start(3).await;
+    cluster.speaks.store(1, Ordering::Relaxed);
+    let client = Client::connect(config(vec![cluster.address(2)])).await.expect("a ring");
+    let trace = trace(true);
+    put(&client.traced(&trace), "a").await.expect("written");
+    let read = client.traced(&trace).get(&key("a"), ReadOptions::default()).await.expect("read");
+    assert!(read.found.is_some() && cluster.traces.lock().is_empty());
+    let (count, attempts) = trace.attempts();
+    assert_eq!(count, 2, "none of them was repeated");
+    assert!(attempts.iter().all(|attempt| attempt.took.is_some() && attempt.times.is_none()));
 }
 
 #[tokio::test]

@@ -134,6 +134,29 @@ async fn put_takes_its_value_from_argument_file_and_standard_input() {
 }
 
 #[tokio::test]
+async fn trace_asks_for_times_and_tells_them_beside_the_value() {
+    let server = Server::start().await;
+    let timing = "total;dur=0.5, attempts;desc=\"1\", node;desc=\"7f\", way;dur=0.25";
+    let headers = [("scatter-group", "1"), ("etag", "\"7\""), ("server-timing", timing)];
+    server.next_of_anybody(200, &headers, "value");
+    let run = server.run(&["get", "a", "--trace"], b"").await;
+    assert_eq!((run.status.code(), text(&run.stdout).as_str()), (Some(0), "value"));
+    let told = text(&run.stderr);
+    let seen = server.last();
+    let id = seen.2.iter().find(|(name, _)| name == "x-request-id").map(|(_, id)| id.clone()).expect("an id");
+    assert!(has(&seen, "scatter-trace", "times") && told.starts_with(&format!("request {id}, node 7f")), "{told}");
+    assert!(told.contains("\nway     0.250"), "{told}");
+    server.next_of_anybody(201, &headers, "");
+    let run = server.run(&["put", "a", "b", "--trace", "-o", "json"], b"").await;
+    let document: serde_json::Value = serde_json::from_slice(&run.stdout).expect("JSON");
+    assert_eq!((&document["version"], &document["trace"]["node"]), (&7.into(), &"7f".into()), "{document}");
+    // A refusal can be found by its id too.
+    server.next(503, "", r#"{"type":"urn:scatter:problem:unavailable","detail":"nobody leads"}"#);
+    let run = server.run(&["get", "a", "--trace"], b"").await;
+    assert!(text(&run.stderr).starts_with("request "), "{run:?}");
+}
+
+#[tokio::test]
 async fn options_become_headers_and_parameters() {
     let server = Server::start().await;
     server.next(200, "\"8\"", "");

@@ -65,7 +65,8 @@ struct Answer {
 pub(crate) struct Birth {
     pub(crate) origin: Origin,
     answered: BTreeMap<String, Answer>,
-    bound: BTreeSet<NodeId>,
+    /// When each founder said last that it is bound to the own binding.
+    bound: BTreeMap<NodeId, Instant>,
     /// The own binding is on disk: others may be told.
     pub(crate) is_bound_on_disk: bool,
     dial_at: Instant,
@@ -122,12 +123,11 @@ impl Birth {
 }
 
 impl Node {
-    /// Founders and seeds that a founder waits for before it binds itself: nobody answers there.
+    /// Founders and seeds that a founder waits for, before it binds itself and until the cluster is born: nobody answers there.
     #[must_use]
     pub fn birth_awaits(&self) -> Vec<String> {
         let origin = &self.birth.origin;
-        if self.record.cluster.is_some() || self.record.binding.is_some() || !origin.founders.contains(&origin.address)
-        {
+        if self.record.cluster.is_some() || !origin.founders.contains(&origin.address) {
             return Vec::new();
         }
         let now = self.now.instant;
@@ -331,7 +331,7 @@ impl Node {
     /// Asks every other founder to bind itself too. The own binding is on disk.
     pub(crate) fn send_bind(&mut self, effects: &mut Effects) {
         let Some(binding) = self.record.binding.clone() else { return };
-        self.birth.bound.insert(self.record.node);
+        self.birth.bound.insert(self.record.node, self.now.instant);
         for (node, address) in &binding.founders {
             if *node != self.record.node {
                 effects.messages.push(Outgoing {
@@ -358,7 +358,11 @@ impl Node {
                 self.birth.problem = Some(format!("node {from} was given another list of founders: {theirs:?}"));
                 return;
             }
-            self.bind_to(binding, effects);
+            self.bind_to(binding.clone(), effects);
+        }
+        if self.record.binding == Some(binding) {
+            // Nobody asks before its own disk holds the binding.
+            self.birth.bound.insert(from, self.now.instant);
         }
         self.after_sync.push_back((self.next_write, AfterSync::Bound(from)));
         self.force_write(effects);
@@ -384,16 +388,20 @@ impl Node {
             });
             return;
         }
-        self.birth.bound.insert(from);
+        self.birth.bound.insert(from, self.now.instant);
         self.consider_birth(effects);
     }
 
+    /// Slot 1 may be decided once all founders are bound. Most of them must still live: without a majority the cluster would be of no use from its
+    /// first day, and keep them from founding another.
     fn consider_birth(&mut self, effects: &mut Effects) {
         let Some(binding) = &self.record.binding else { return };
-        let bound = binding.founders.iter().filter(|(node, _)| self.birth.bound.contains(node)).count();
-        let all =
-            if planted::on(Bug::BornBeforeAllBound) { binding.founders.len() / 2 + 1 } else { binding.founders.len() };
-        if self.record.cluster.is_none() && bound >= all {
+        let (now, founders) = (self.now.instant, binding.founders.len());
+        let said: Vec<Instant> =
+            binding.founders.iter().filter_map(|(node, _)| self.birth.bound.get(node).copied()).collect();
+        let living = said.iter().filter(|at| now.since(**at) < FRESH).count();
+        let all = if planted::on(Bug::BornBeforeAllBound) { founders / 2 + 1 } else { founders };
+        if self.record.cluster.is_none() && said.len() >= all && living * 2 > founders {
             self.be_born(effects);
         }
     }

@@ -32,6 +32,19 @@ pub enum Condition {
 
 codec_enum!(Condition { 0 => Always, 1 => VersionIs { version }, 2 => Exists, 3 => Absent });
 
+impl Condition {
+    /// Whether it holds for a key of this version, or for one that is not there.
+    #[must_use]
+    pub fn holds(self, current: Option<Version>) -> bool {
+        match self {
+            Self::Always => true,
+            Self::VersionIs { version } => current == Some(version),
+            Self::Exists => current.is_some(),
+            Self::Absent => current.is_none(),
+        }
+    }
+}
+
 /// One write inside a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Write {

@@ -45,7 +45,8 @@ const SPARED_FOR: u32 = 3;
 /// For how long an answer to a beat spares the group's own heartbeat. Should nobody speak for the group any more, its own word must
 /// come before followers stand for election.
 fn spared_for(config: &Config) -> Duration {
-    (config.heartbeat * SPARED_FOR).min(config.election_min / 2)
+    let most = if planted::on(Bug::CoverSparesTooLong) { Duration::MAX } else { config.election_min / 2 };
+    (config.heartbeat * SPARED_FOR).min(most)
 }
 
 /// A group under a cover.
@@ -290,7 +291,7 @@ impl Covers {
             let mut except = Vec::new();
             let holds = given.groups.iter().all(|covered| {
                 let Some(replica) = replicas.get_mut(&covered.group) else { return false };
-                if vouches != 0 && !replica.vouches(node, asked_at, cx) {
+                if vouches != 0 && !replica.vouches(node, generation, asked_at, cx) {
                     except.push(covered.group);
                 }
                 replica.beats(node, covered, now)
@@ -394,9 +395,9 @@ impl Replica {
     }
 
     /// Whether everything acknowledged so far is applied at a member ([`crate::paxos::freshness`]).
-    fn vouches(&self, node: NodeId, asked_at: Instant, cx: &Context<'_>) -> bool {
+    fn vouches(&self, node: NodeId, generation: u64, asked_at: Instant, cx: &Context<'_>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let holds = leader.peers.get(&node).is_some_and(|peer| peer.applied >= self.decided);
+        let holds = leader.peers.get(&node).is_some_and(|peer| peer.gave(generation) && peer.applied >= self.decided);
         holds && self.may_vouch(asked_at, cx)
     }
 
@@ -408,7 +409,7 @@ impl Replica {
             return;
         }
         leader.granted(from, beaten.stamp, beaten.lease_nanos, cx);
-        if let Some(peer) = leader.peers.get_mut(&from) {
+        if let Some(peer) = leader.peers.get_mut(&from).filter(|peer| peer.gave(beaten.generation)) {
             peer.spared_until = cx.now.instant.after(spared_for(cx.config));
         }
         // Deadlines within the group want its own ticks.

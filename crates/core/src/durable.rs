@@ -88,7 +88,7 @@ pub struct HardState {
     pub promised: Ballot,
     /// Every slot up to here is decided and its entry in this log (or below the truncation) is the decided one.
     pub decided: Slot,
-    /// The slot of the last begun own ballot entry, to know after a restart that ballot 1 was led before.
+    /// Part of the format, and read by nobody: `promised` tells after a restart that ballot 1 was led before.
     pub led_round: u64,
 }
 

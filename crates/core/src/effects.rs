@@ -128,6 +128,11 @@ pub enum MachineOrder {
         /// The piece.
         chunk: Bytes,
     },
+    /// Nobody needs the replica's machine to take over anything any more: nothing is to wait for that.
+    Spent {
+        /// The replica.
+        replica: ReplicaName,
+    },
     /// The replica is tombstoned: drop its data.
     Destroy {
         /// The replica.
@@ -140,9 +145,10 @@ impl MachineOrder {
     #[must_use]
     pub fn group(&self) -> GroupId {
         match self {
-            Self::Create { replica, .. } | Self::StoreSnapshot { replica, .. } | Self::Destroy { replica } => {
-                replica.group
-            }
+            Self::Create { replica, .. }
+            | Self::StoreSnapshot { replica, .. }
+            | Self::Spent { replica }
+            | Self::Destroy { replica } => replica.group,
             Self::Expired { group, .. } | Self::Count { group, .. } | Self::ReadSnapshot { group, .. } => *group,
         }
     }

@@ -57,6 +57,12 @@ pub enum Input {
         /// Whether it does.
         short: bool,
     },
+    /// Much waits in memory for machines that stand still, or does no more. Meanwhile their replicas take no more values. Other replicas do: what they
+    /// lack may be what those machines wait for.
+    Congested {
+        /// Whether it does.
+        congested: bool,
+    },
     /// The disk has more or less room than before.
     Room {
         /// How much.

@@ -19,10 +19,12 @@ pub mod policy;
 pub mod replica;
 pub mod ring;
 pub mod rng;
+pub mod scan;
 pub mod stage;
 pub mod store;
 pub mod time;
 pub mod types;
+pub mod wait;
 
 pub use birth::Origin;
 pub use config::{Config, ReadMode};

@@ -160,6 +160,8 @@ pub struct Node {
     room: Room,
     /// A disk runs short: the logs keep little for those that lag.
     short: bool,
+    /// See [`Input::Congested`].
+    congested: bool,
     /// Bytes that replicas took for which there was no room.
     taken: usize,
     /// The record of this boot is on disk: the node may speak.
@@ -384,6 +386,7 @@ impl Node {
                     self.with(now, group, effects, Replica::truncate);
                 }
             }
+            Input::Congested { congested } => self.congested = congested,
             Input::RolledBack { by: _ } => self.give_up(effects),
             Input::Answered { address, node, cluster } => self.on_answered(address, node, cluster, now, effects),
             Input::Propose { request, group, command } => {
@@ -598,7 +601,12 @@ impl Node {
             self.replicas.insert(group, replica);
             return false;
         }
-        act(&mut replica, &mut self.context(now, effects));
+        let is_braked = self.congested && (replica.stalled.is_some() || planted::on(Bug::CongestionBrakesAll));
+        let mut cx = self.context(now, effects);
+        if is_braked {
+            cx.room = cx.room.min(Room::Removals);
+        }
+        act(&mut replica, &mut cx);
         self.replicas.insert(group, replica);
         for (name, inviter) in std::mem::take(&mut self.wanted) {
             self.invite(now, name, inviter, effects);
@@ -767,6 +775,7 @@ impl Node {
                 self.tell_gone(from, effects);
                 if matches!(message, Message::AskMembership { .. }) {
                     self.tell_of_removal(from, to, effects);
+                    self.tell_merged(from, to, effects);
                 }
                 let invites = matches!(message, Message::Accept { .. } | Message::PreVote { .. });
                 if !invites || !self.may_host(to) {
@@ -811,6 +820,7 @@ fn from_outside(input: &Input) -> bool {
         Input::Synced { .. }
         | Input::Room { .. }
         | Input::Short { .. }
+        | Input::Congested { .. }
         | Input::RolledBack { .. }
         | Input::Applied { .. }
         | Input::Installed { .. }

@@ -90,7 +90,8 @@ bugs! {
     AdoptsNothing => "adopts-nothing",
     /// A candidate proposes past an adopted configuration with the old set's promises (hazard 1).
     ProposesPastAdoptedConfiguration => "proposes-past-adopted-configuration",
-    /// A candidate adopts a configuration that does not follow the one in force.
+    /// A candidate adopts a configuration that does not follow the one in force. Leaders of releases before 5f79761 left such sets
+    /// behind, so with this bug all leaders do.
     AdoptsStaleConfiguration => "adopts-stale-configuration",
     /// A configuration is decided by the old majority alone (hazard 2).
     OldMajorityDecidesConfiguration => "old-majority-decides-configuration",
@@ -178,6 +179,52 @@ bugs! {
     DoneLostWithError => "done-lost-with-error",
     /// A tablet's number is given out again once nobody refers to it, though what was dropped under it may still be there.
     TabletNumberReused => "tablet-number-reused",
+    /// Whoever asks for a snapshot takes the place of somebody who still reads one.
+    SnapshotLosesPlace => "snapshot-loses-place",
+    /// A place to read a snapshot goes to whoever asks next, however long others have waited.
+    SnapshotsOvertaken => "snapshots-overtaken",
+    /// The log is cut behind a snapshot that somebody still fetches.
+    LogCutBehindSnapshot => "log-cut-behind-snapshot",
+    /// A log whose disk runs short keeps nothing for those that were away for a moment.
+    ShortKeepsNothing => "short-keeps-nothing",
+    /// Time without a leader does not count if that left something undecided.
+    OutageNotCounted => "outage-not-counted",
+    /// A set of members is proposed behind something undecided.
+    SetBehindUndecided => "set-behind-undecided",
+    /// A hand-over is called done before the other one leads.
+    HandOverToldEarly => "hand-over-told-early",
+    /// A set is proposed to full members that could take what they lack if nothing else filled their reserves.
+    ReserveEstimated => "reserve-estimated",
+    /// A member that is too full to be pressed does not count among those who refuse what others wait behind.
+    FullestNotCounted => "fullest-not-counted",
+    /// An answered beat spares a group's own heartbeats for longer than its followers wait.
+    CoverSparesTooLong => "cover-spares-too-long",
+    /// A leader goes on although a snapshot tells it that somebody else has decided more.
+    OvertakenLeads => "overtaken-leads",
+    /// A member whose disk hangs counts for the next set, since it answers.
+    HungMemberCounts => "hung-member-counts",
+    /// A leader counts itself for the next set, though its own disk hangs.
+    HungLeaderCounts => "hung-leader-counts",
+    /// An entry tells of much time behind something undecided, where it may be left over and count twice.
+    TimeToldBehind => "time-told-behind",
+    /// The next page of a scan in reverse is asked of whoever owns the cursor, not what lies before it.
+    ReverseAsksCursorsOwner => "reverse-asks-cursors-owner",
+    /// An arc around the ring's end lists both its parts whenever a scan comes to one.
+    ArcListedWhole => "arc-listed-whole",
+    /// A page goes on in its tablet beyond what the group serves.
+    PagePassesGroupEnd => "page-passes-group-end",
+    /// A leader looks at a key and notes who waits for it a moment later.
+    NotedAfterLook => "noted-after-look",
+    /// A write that waits is made when its turn comes, though its client is gone.
+    ParkedWriteApplied => "parked-write-applied",
+    /// A leader's "not yet" is the last word of a read that waits.
+    UnchangedUnread => "unchanged-unread",
+    /// A key that expires wakes nobody.
+    ExpiryWakesNobody => "expiry-wakes-nobody",
+    /// Whoever asks again goes to the end of the line.
+    TicketForgotten => "ticket-forgotten",
+    /// A leader that is deposed keeps those who wait.
+    DeposedKeepsWaiters => "deposed-keeps-waiters",
     /// A group takes over from one with other members, led elsewhere.
     UnalignedTakeover => "unaligned-takeover",
     /// A Prepare is not checked against what has become of the range (hazard 4).
@@ -247,7 +294,7 @@ bugs! {
     AssembledInMemory => "assembled-in-memory",
     /// A loser's snapshot holds what the gainer has made of what was sealed.
     TakenInSnapshot => "taken-in-snapshot",
-    /// A machine ends although a gainer beside it has yet to take over what it parted (hazards 2, 6).
+    /// A machine ends although a gainer beside it has yet to take over what it parted, and in memory alone (hazards 2, 6).
     EndedOwing => "ended-owing",
     /// A snapshot is stored before the log on disk knows whose it is.
     SnapshotBeforeCreated => "snapshot-before-created",
@@ -269,6 +316,60 @@ bugs! {
     DeadlineAtStandstill => "deadline-at-standstill",
     /// A level of the far links that is filled stays as it is, however the ring changes.
     FarLinkKept => "far-link-kept",
+    /// Members that hold what was taken over go before the neighbour has heard that it was.
+    LeavesUntold => "leaves-untold",
+    /// They stay for the neighbour's sake though they are dead.
+    DeadHoldMembers => "dead-hold-members",
+    /// An order is carried out although the range is not the one that was seen.
+    RangeSeenIgnored => "range-seen-ignored",
+    /// A takeover is carried out although the neighbour's range is not the one that was seen.
+    NeighbourSeenIgnored => "neighbour-seen-ignored",
+    /// A write of a lane that is known is never taken for forgotten, though a takeover may have brought back an earlier state of it.
+    KnownLaneTrusted => "known-lane-trusted",
+    /// An estimate below zero is halved as a huge number when a boundary moves.
+    HalvedAsHuge => "halved-as-huge",
+    /// Clocks of two groups that are a moment apart count as two, so pieces of a tablet never become one again.
+    OffsetsExact => "offsets-exact",
+    /// A recovered group tells what it has forgotten in slots of the group that it was recovered from.
+    ForgetsInOldSlots => "forgets-in-old-slots",
+    /// A recovered group splits before its neighbours know it.
+    RecoveredSplitsUnknown => "recovered-splits-unknown",
+    /// A recovered group is merged away before its neighbours know it.
+    RecoveredEndsUnknown => "recovered-ends-unknown",
+    /// Deadlines of what moves are shifted as if no time had passed since the seal.
+    ClockOfSeal => "clock-of-seal",
+    /// A recovery takes what living groups own by a later word than the survivors'.
+    ClaimsIgnored => "claims-ignored",
+    /// A recovery takes members for lost that the group had done without before.
+    SparedForgotten => "spared-forgotten",
+    /// A recovery does not fetch what only others than the survivors know decided.
+    AheadIgnored => "ahead-ignored",
+    /// Whether a recovery would be taken is asked, and it begins.
+    AskedIsOrdered => "asked-is-ordered",
+    /// A set is proposed that needs a member which has not assembled what the group has.
+    SetNeedsUnassembled => "set-needs-unassembled",
+    /// A group splits before a majority has assembled what it took over.
+    SplitBeforeAssembled => "split-before-assembled",
+    /// What piles up behind one machine brakes all replicas of its node.
+    CongestionBrakesAll => "congestion-brakes-all",
+    /// A parent's snapshot waits for a child that has gone on without this node.
+    LostChildAwaited => "lost-child-awaited",
+    /// Nobody answers for a merged group of which no replica is left, until all have assembled it.
+    MergedChildUntold => "merged-child-untold",
+    /// Two left-over replicas stay for each other, if each has begun to take over from the other.
+    LeftoversKeepEachOther => "leftovers-keep-each-other",
+    /// A loser goes once its gainer is merged away, though the heir is in memory alone.
+    MergedGainerNeedsNothing => "merged-gainer-needs-nothing",
+    /// A member from birth that never had its group's state takes a snapshot from behind a split, without the child.
+    BlankSkipsChild => "blank-skips-child",
+    /// A member tells that it has applied a split before its disk knows that the split is decided.
+    SplitToldUnsynced => "split-told-unsynced",
+    /// A group forgets its oldest child before a majority has applied that split.
+    ChildForgottenEarly => "child-forgotten-early",
+    /// A loser's snapshot waits for a gainer beside it that the others have dismissed.
+    DismissedGainerAwaited => "dismissed-gainer-awaited",
+    /// A loser's snapshot waits for a gainer beside it whose group was merged away.
+    MergedGainerAwaited => "merged-gainer-awaited",
 }
 
 #[cfg(feature = "planted")]

@@ -18,9 +18,10 @@ use crate::paxos::acceptor::{Acknowledgement, Cursor, Grant, Unsynced};
 use crate::paxos::catch_up::Fetch;
 use crate::paxos::election::{Candidate, Follower};
 use crate::paxos::freshness::Freshness;
+use crate::paxos::hand_over::HandingOver;
 use crate::paxos::leader::Leader;
 use crate::paxos::log::Log;
-use crate::paxos::membership::{HandingOver, Removal, Retired};
+use crate::paxos::retirement::{Removal, Retired};
 use crate::planted::{self, Bug};
 use crate::policy::Busy;
 use crate::rng::Rng;
@@ -175,6 +176,8 @@ pub struct Replica {
     pub(crate) too_new: bool,
     /// Another member said that the group was merged away.
     pub(crate) told_merged: bool,
+    /// No other node needs it any more: it stays only while a replica beside it does.
+    pub(crate) dismissed: bool,
     /// Truncation waits for these: each pulls a snapshot taken at the slot or later, until then.
     pub(crate) pins: BTreeMap<ReplicaName, (Slot, Instant)>,
     pub(crate) report: Option<MachineReport>,
@@ -234,6 +237,7 @@ impl Replica {
             removal: None,
             too_new: false,
             told_merged: false,
+            dismissed: false,
             pins: BTreeMap::new(),
             handed_over: None,
             report: None,
@@ -518,8 +522,9 @@ impl Replica {
         // For want of room those that lag for long do without it. They take snapshots, if their disks have more.
         let most = if cx.short { SHORT_RETAIN_BYTES } else { usize::MAX };
         let kept = few.max(self.log.beyond(cx.config.log_retain_bytes.min(most)));
-        let mut through = self.flushed.min(kept);
-        self.pins.retain(|_, (_, until)| cx.now.instant < *until);
+        let keeps = !cx.short || !planted::on(Bug::ShortKeepsNothing);
+        let mut through = if keeps { self.flushed.min(kept) } else { self.flushed };
+        self.pins.retain(|_, (_, until)| cx.now.instant < *until && !planted::on(Bug::LogCutBehindSnapshot));
         through = self.pins.values().map(|(slot, _)| *slot).fold(through, Slot::min);
         if through > self.log.truncated() {
             self.log.truncate(through);
@@ -554,6 +559,10 @@ impl Replica {
         // Nor counts what may have to be decided again, by members that are gone by then.
         let known = self.is_configured_for_good() || planted::on(Bug::ChangeDoneUntold);
         let applied = if known { self.applied } else { self.applied.min(Slot(self.configuration_slot.0 - 1)) };
+        // Nor a split that a crash would take back: boundaries move on the strength of it.
+        let durable = self.decided_on_disk.max(self.flushed).max(Slot(1));
+        let is_unsure = report.state.reshaped > durable && !planted::on(Bug::SplitToldUnsynced);
+        let applied = if is_unsure { applied.min(durable) } else { applied };
         match gained.iter().find(|gain| !safe(gain)) {
             _ if forgotten => applied.min(self.flushed),
             Some(gain) => applied.min(Slot(gain.at.0 - 1)),
@@ -573,16 +582,30 @@ impl Replica {
     pub(crate) fn is_needed_here(&self, cx: &Context<'_>) -> bool {
         let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
         let bore = self.flushed < reshaped && !planted::on(Bug::ParentForgottenUnflushed);
-        let parted = |gainer: &Replica| {
-            let Some(state) = gainer.report.as_ref().map(|report| &report.state) else { return false };
-            let needs = |gain: &Gain| gain.loser == self.name.group && gain.at > gainer.flushed;
-            let takes = matches!(&state.pending, Some(Pending::Gains { loser, .. }) if loser.group == self.name.group);
-            (takes || state.gained.iter().any(needs)) && !planted::on(Bug::AssembledInMemory)
-        };
+        let parted =
+            |gainer: &Replica| gainer.may_be_made_of(self.name.group, cx) && !planted::on(Bug::AssembledInMemory);
         // What was handed to the machine may bear or part as well.
         let works = self.report.is_some() && self.stalled.is_none() && self.applied < self.handed;
         let works = works && !planted::on(Bug::ForgottenUnreplayed);
         bore || works || self.awaits_replay(cx) || cx.beside.values().any(|gainer| parted(gainer))
+    }
+
+    /// Whether this replica's machine may take over from `loser`, for the first time or again after a crash.
+    fn may_be_made_of(&self, loser: GroupId, cx: &Context<'_>) -> bool {
+        if let Role::Merged(merger) = &self.role
+            && !planted::on(Bug::MergedGainerNeedsNothing)
+        {
+            // It no longer tells what it was made of, and is made again until its heir is durable.
+            return cx.beside.get(&merger.into).is_some_and(|heir| heir.report.is_some() && heir.flushed < merger.at);
+        }
+        let Some(state) = self.report.as_ref().map(|report| &report.state) else { return false };
+        let is_in_memory = |gain: &Gain| gain.at > self.flushed;
+        let forgot = state.gained.len() >= MAX_GAINED && state.gained.first().is_some_and(is_in_memory);
+        let took = state.gained.iter().any(|gain| gain.loser == loser && is_in_memory(gain));
+        let takes = matches!(&state.pending, Some(Pending::Gains { loser: link, .. }) if link.group == loser);
+        // Two that are left over, each with a takeover of the other begun, would keep each other for ever.
+        let is_over = self.dismissed && self.applied >= self.decided && !planted::on(Bug::LeftoversKeepEachOther);
+        forgot || took || takes && !is_over
     }
 
     /// Whether some machine here is on its way to where it may have been before the process started.

@@ -116,6 +116,8 @@ pub struct Stage<S: Store> {
     /// Groups whose replica here had no machine when the stage was opened and has none yet: one that was born and not flushed
     /// is born again by its parent's log.
     unborn: BTreeSet<GroupId>,
+    /// Machines for whose takeovers nothing waits, each with its incarnation: a later self may take its place.
+    spent: BTreeMap<GroupId, Incarnation>,
     queues: BTreeMap<GroupId, Queue>,
     /// Whether any machine stood still when something was applied last.
     any_stalled: bool,
@@ -149,10 +151,15 @@ impl<S: Store> Stage<S> {
             }
         }
         let next_tablet = highest_tablet(&store)?.next();
-        let unborn = replicas.iter().filter(|group| !machines.contains_key(*group)).copied().collect();
+        let merged = merged_replicas(&store)?;
+        // A machine that was taken over does not come back: nothing is kept for it.
+        let is_unborn =
+            |group: &GroupId| !machines.contains_key(group) && merged.iter().all(|(name, _)| name.group != *group);
+        let unborn = replicas.iter().copied().filter(is_unborn).collect();
         let mut stage = Self {
             unborn,
-            merged: merged_replicas(&store)?,
+            spent: BTreeMap::new(),
+            merged,
             sinks: Sinks::open(&store, limits.holding)?,
             store,
             limits,
@@ -167,6 +174,7 @@ impl<S: Store> Stage<S> {
             counts: Counts::new(nonce, patience),
             next_tablet,
         };
+        stage.note_durable();
         // Its replica came to its end here before what it had taken in was cleared away.
         stage.sinks.drop_strays(replicas);
         let gainers: BTreeSet<GroupId> = stage.machines.values().flat_map(Machine::parted_for).collect();
@@ -400,6 +408,7 @@ impl<S: Store> Stage<S> {
                 if self.machines.get(&group).is_some_and(|machine| self.owes(machine)) {
                     return Ok(false);
                 }
+                self.note_ending();
                 let child = Recover::from_all(entry.body.clone()).ok().map(|recover| recover.child);
                 beside.bears = child.map_or(Ok(false), |child| self.may_bear(child))?;
             }
@@ -414,6 +423,9 @@ impl<S: Store> Stage<S> {
                     if !ready {
                         return Ok(false);
                     }
+                    if merge {
+                        self.note_ending();
+                    }
                     loser = self.machines.remove(&group);
                 }
             }
@@ -421,6 +433,7 @@ impl<S: Store> Stage<S> {
             _ => {
                 let gainer = state.pending.as_ref().map(|pending| pending.operation().coordinator);
                 beside.gainer = gainer.and_then(|gainer| self.gainer_applied(gainer));
+                self.note_outcome();
             }
         }
         beside.loser = loser.as_mut();
@@ -520,6 +533,7 @@ impl<S: Store> Stage<S> {
             MachineOrder::StoreSnapshot { replica, snapshot, chunk, .. } => {
                 self.carry_out(|stage, done| stage.store_snapshot(*replica, *snapshot, chunk, done))
             }
+            MachineOrder::Spent { replica } => self.carry_out(|stage, done| Ok(stage.note_spent(*replica, done))),
             MachineOrder::Destroy { replica } => self.carry_out(|stage, done| stage.remove(*replica, done)),
         }
     }
@@ -544,11 +558,21 @@ impl<S: Store> Stage<S> {
         self.hand_over(done, result)
     }
 
+    /// Whoever stood still for what was kept for this machine goes on.
+    fn note_spent(&mut self, replica: ReplicaName, done: &mut Done) -> GroupId {
+        let ReplicaName { group, incarnation, .. } = replica;
+        if self.gainer_applied(group).is_some() && self.spent.insert(group, incarnation) != Some(incarnation) {
+            done.moved.push(group);
+        }
+        group
+    }
+
     fn remove(&mut self, replica: ReplicaName, done: &mut Done) -> Result<GroupId, StoreError> {
         self.sinks.abandon(replica);
         self.sinks.clear_useless(&self.store)?;
         forget_merged(&self.store, replica.group)?;
         self.unborn.remove(&replica.group);
+        self.spent.remove(&replica.group);
         self.destroy(replica)?;
         done.moved.push(replica.group);
         Ok(replica.group)

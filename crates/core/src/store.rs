@@ -59,6 +59,18 @@ pub trait Read {
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError>;
 }
 
+/// A pinned view that users' scans go through.
+pub trait Browse {
+    /// Shows pairs with `start <= key < end` in byte order, or the last one first, until the visitor stops.
+    fn browse(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
+    ) -> Result<(), StoreError>;
+}
+
 /// Changes that become visible together.
 pub trait Batch {
     /// Sets `key`.

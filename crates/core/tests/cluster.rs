@@ -8,7 +8,6 @@ use bytes::Bytes;
 use harness::Cluster;
 use scatter_core::command::Outcome;
 use scatter_core::effects::{Refused, Reply};
-use scatter_core::entry::Room;
 use scatter_core::group::{GroupState, Machine};
 use scatter_core::message::{Envelope, Message, PeerMessage};
 use scatter_core::ops::OperationId;
@@ -150,82 +149,6 @@ fn a_newcomer_that_stands_still_is_given_up() {
     assert!(cluster.replies.get(&request).is_some_and(given_up), "{:?}", cluster.replies.get(&request));
 }
 
-/// A majority runs short while a large value is under way: what removes keys behind it is decided all the same.
-#[test]
-fn a_removal_presses_a_large_value_through() {
-    let mut cluster = Cluster::founded_by("ABC");
-    cluster.quiet = true;
-    cluster.run(1500);
-    let (leader, group) = (cluster.leader().unwrap(), cluster.group());
-    let small = cluster.put(leader, "small", "x");
-    cluster.run(50);
-    assert!(written(&cluster, small));
-    for other in "ABC".chars().filter(|letter| *letter != leader) {
-        cluster.input(other, Input::Room { room: Room::Removals });
-    }
-    let large = cluster.put(leader, "large", &"x".repeat(3 << 19));
-    cluster.run(50);
-    assert!(!cluster.outcomes.contains_key(&large), "nobody has room for it");
-    let removal = cluster.delete_in(leader, group, "small");
-    cluster.run(100);
-    assert!(
-        matches!(cluster.outcomes.get(&removal), Some(Outcome::Deleted { .. })),
-        "{:?}",
-        cluster.outcomes.get(&removal)
-    );
-    assert!(written(&cluster, large));
-}
-
-/// The same with a value that is too large for the reserve of a log. It is given up, so that its keys can be removed after all, and its client is
-/// told that nobody knows.
-#[test]
-fn a_value_that_no_reserve_holds_gives_way_to_a_removal() {
-    let mut cluster = Cluster::founded_by("ABC");
-    cluster.quiet = true;
-    cluster.run(1500);
-    let (former, group) = (cluster.leader().unwrap(), cluster.group());
-    let small = cluster.put(former, "small", "x");
-    cluster.run(50);
-    assert!(written(&cluster, small));
-    let large = cluster.put(former, "large", &"x".repeat(2 << 20));
-    for other in "ABC".chars().filter(|letter| *letter != former) {
-        cluster.input(other, Input::Room { room: Room::Removals });
-    }
-    // Nothing waits behind it, so it may wait for room.
-    cluster.run(10_000);
-    assert_eq!((cluster.leader(), cluster.replies.get(&large)), (Some(former), None));
-    let removal = cluster.delete_in(former, group, "small");
-    cluster.run(10_000);
-    assert_eq!(cluster.replies.get(&large), Some(&Reply::Lost));
-    assert_eq!(cluster.replies.get(&removal), Some(&Reply::Lost));
-    let leader = cluster.leader().unwrap();
-    let removal = cluster.delete_in(leader, group, "small");
-    cluster.run(100);
-    let outcome = cluster.outcomes.get(&removal);
-    assert!(matches!(outcome, Some(Outcome::Deleted { .. })), "{outcome:?}");
-}
-
-/// Of five, one that has room holds such a value beside the leader, and may tell of it whoever is elected next: the removal is decided all the same.
-#[test]
-fn a_value_that_some_hold_gives_way_too() {
-    let mut cluster = Cluster::founded_by("ABCDE");
-    cluster.quiet = true;
-    cluster.run(1500);
-    let (former, group) = (cluster.leader().unwrap(), cluster.group());
-    let others: Vec<char> = "ABCDE".chars().filter(|letter| *letter != former).collect();
-    for short in &others[..3] {
-        cluster.input(*short, Input::Room { room: Room::Removals });
-    }
-    cluster.put(former, "large", &"x".repeat(2 << 20));
-    cluster.run(50);
-    cluster.delete_in(former, group, "small");
-    cluster.run(20_000);
-    let leader = cluster.leader().unwrap();
-    let removal = cluster.delete_in(leader, group, "small");
-    cluster.run(100);
-    assert!(cluster.outcomes.contains_key(&removal), "{:?}", cluster.replies.get(&removal));
-}
-
 /// Somebody asks about an operation that nobody knows of: it was aborted and is forgotten. A leader without a lease may be one of the
 /// past, which does not know of it yet: it first makes sure that it leads.
 #[test]
@@ -343,39 +266,6 @@ fn a_change_that_a_leader_cannot_begin_is_given_up() {
     cluster.run(31_000);
     let reply = cluster.replies.get(&request);
     assert!(matches!(reply, Some(Reply::Refused(Refused::GivenUp(_)))), "{reply:?}");
-}
-
-/// A member with a full disk, without which two groups decide nothing, is pressed to take what was under way in both. The log has one reserve,
-/// so it takes only what fits in there, and the rest when there is room.
-#[test]
-fn all_groups_of_a_node_share_the_reserve_of_its_log() {
-    let mut cluster = Cluster::founded_by("ABC");
-    cluster.quiet = true;
-    cluster.run(1500);
-    let (leader, group) = (cluster.leader().unwrap(), cluster.group());
-    let at = Position(Bytes::from_static(&[0x80]));
-    let split = cluster.reshape(leader, group, "split", Order::Split { at });
-    cluster.run(300);
-    let Some(Reply::Born { child }) = cluster.replies.get(&split).cloned() else { panic!("no split") };
-    let mut others = "ABC".chars().filter(|letter| *letter != leader);
-    let (full, lost) = (others.next().unwrap(), others.next().unwrap());
-    cluster.crash(lost);
-    cluster.run(1000);
-    let value = "x".repeat(600 << 10);
-    let puts = [cluster.put_in(leader, group, "b", &value), cluster.put_in(leader, child, "a", &value)];
-    cluster.run(1);
-    cluster.input(full, Input::Room { room: Room::Reserve });
-    cluster.run(30);
-    // What has a reserve stands behind each of them now.
-    for group in [group, child] {
-        cluster.change_in(leader, group, "", &lost.to_string());
-    }
-    cluster.run(5000);
-    let count = |cluster: &Cluster| puts.iter().filter(|put| written(cluster, **put)).count();
-    assert_eq!(count(&cluster), 1);
-    cluster.input(full, Input::Room { room: Room::Enough });
-    cluster.run(2000);
-    assert_eq!(count(&cluster), 2);
 }
 
 #[test]

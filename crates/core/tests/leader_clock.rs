@@ -151,6 +151,29 @@ fn what_is_not_sealed_expires_although_a_takeover_does_not_end() {
     assert!(!is_there(&mut cluster, leader, gainer, &moves), "what moved expires with the gainer");
 }
 
+#[test]
+fn what_moves_grows_no_older_while_nobody_can_decide_a_takeover() {
+    let (mut cluster, leader, loser, _) = two_groups();
+    let moves = (0..).map(|index| format!("m{index}"));
+    let moves = moves.into_iter().find(|name| (0x80..0xc0).contains(&key(name).position().0[0])).unwrap();
+    put_for(&mut cluster, leader, loser, &moves, 60_000);
+    let pending =
+        |cluster: &mut Cluster, node, group| cluster.process(node).stage.state(group).unwrap().pending.clone();
+    shift(&mut cluster, leader);
+    while pending(&mut cluster, leader, loser).is_none() {
+        cluster.run(1);
+    }
+    cluster.network.rules.push(Rule { from: '*', to: '*', group: None, kind: None, fate: Fate::Lost });
+    cluster.run(3_600_000);
+    cluster.network.rules.clear();
+    cluster.run(10_000);
+    let gainer = cluster.group();
+    let next = cluster.leader_of(gainer).unwrap();
+    assert_eq!(pending(&mut cluster, next, loser), None);
+    assert!(cluster.process(next).stage.state(gainer).unwrap().range.contains(&at(0xb0)), "it has taken over");
+    assert!(!is_there(&mut cluster, next, gainer, &moves), "it was to live for 60 s");
+}
+
 /// Should the gainer be lost next, whoever recovers it could not tell the loser how the takeover ended.
 #[test]
 fn who_has_taken_over_stays_until_the_loser_has_heard() {
@@ -290,4 +313,50 @@ fn time_without_a_leader_counts_though_an_entry_was_left_undecided() {
     cluster.run(3_000);
     let next = cluster.leader_of(group).unwrap();
     assert!(!is_there(&mut cluster, next, group, "k"), "it was to live for 60 s");
+}
+
+#[test]
+fn time_without_a_leader_counts_though_the_former_leader_alone_had_the_last_entry() {
+    let (mut cluster, leader, group) = founded(ReadMode::Lease);
+    put_for(&mut cluster, leader, group, "k", 60_000);
+    cluster.network.rules.push(Rule { from: '*', to: '*', group: None, kind: None, fate: Fate::Lost });
+    cluster.put(leader, "open", "x");
+    cluster.run(3_600_000);
+    // Another one is elected, by the vote of the former leader.
+    let [down, next]: [char; 2] = "ABC".chars().filter(|node| *node != leader).collect::<Vec<_>>().try_into().unwrap();
+    cluster.crash(down);
+    cluster.network.rules.clear();
+    let stands = Some("PreVote".to_owned());
+    cluster.network.rules.push(Rule { from: leader, to: '*', group: None, kind: stands, fate: Fate::Lost });
+    cluster.run(5_000);
+    assert_eq!(cluster.leader_of(group), Some(next));
+    assert!(!is_there(&mut cluster, next, group, "k"), "it was to live for 60 s");
+}
+
+/// The first leader after an outage is heard by nobody, and its barrier is left over behind that of the second.
+#[test]
+fn time_without_a_leader_counts_once_though_two_leaders_tell_of_it() {
+    let (mut cluster, first, group) = founded(ReadMode::Lease);
+    let lost =
+        |from, to, kind: Option<&str>| Rule { from, to, group: None, kind: kind.map(str::to_owned), fate: Fate::Lost };
+    put_for(&mut cluster, first, group, "k", 100_000);
+    cluster.network.rules = vec![lost('*', '*', None)];
+    cluster.put(first, "open", "x");
+    cluster.run(60_000);
+    let others = "ABC".chars().filter(|node| *node != first).map(|node| lost(node, '*', Some("PreVote")));
+    cluster.network.rules = others.chain([lost(first, '*', Some("Accept"))]).collect();
+    cluster.run(500);
+    assert_eq!(cluster.leader_of(group), Some(first));
+    cluster.network.rules = vec![lost(first, '*', None), lost('*', first, None)];
+    cluster.run(2_000);
+    cluster.network.rules.clear();
+    cluster.run(200);
+    let second = cluster.leader_of(group).unwrap();
+    assert_ne!(second, first);
+    cluster.hand_over_in(second, group, first);
+    cluster.run(30_000);
+    assert_eq!(cluster.leader_of(group), Some(first));
+    assert!(is_there(&mut cluster, first, group, "k"), "93 of its 100 s have passed");
+    cluster.run(10_000);
+    assert!(!is_there(&mut cluster, first, group, "k"));
 }

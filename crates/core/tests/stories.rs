@@ -2,7 +2,8 @@
 //!
 //! A story is prose, commands behind `> `, and, indented by two spaces, what happened: messages, what reached a disk,
 //! what was decided and applied, replies. It must happen exactly so. `UPDATE_STORIES=1` writes down what happens instead;
-//! read the difference before you keep it. `harness/render.rs` tells how to read the lines.
+//! read the difference before you keep it. `harness/render.rs` tells how to read the lines. `STORY` chooses by a part of the
+//! name, `STORIES` names another folder.
 //!
 //! ```text
 //! set [NODE] SETTING VALUE     for nodes set up or started from here on
@@ -13,6 +14,7 @@
 //! pause A, resume A            a process stands still
 //! run MS, quiet MS             time passes; quietly
 //! propose A [G] x=1 y=2, read A [G] x  clients, all at once, at the group G
+//! fill A [G] x BYTES           a client writes a value of that size
 //! hand-over A [G] B, change A [G] +D -B    an operator's orders to the leader A of G
 //! split A [G] POSITION         gives the part of G from there on to a new group
 //! merge A [G] before|after, shift A [G] before|after POSITION  G takes all its neighbour has, or up to there
@@ -22,6 +24,11 @@
 //! double A>B [G] [KIND]        passes, and a copy is held for `release`
 //! hold-sync A, sync A          the disk stops answering; answers
 //! full A, room A, flush A      the log's disk is full or not; the store becomes durable
+//! short A                      the log's disk has room for removals alone
+//! hold-machines A, let-machines A          nothing is applied; it is again
+//! syncs-take MS, ways-take MS  how long every sync, and every message, takes
+//! bounded A [G] x              a read that may be stale within a bound
+//! congested A                  much waits for A's machines that stand still
 //! wall A MS                    the date is off by so much
 //! load A [G] BYTES RATE        A's shell tells it how much G holds and does in a second
 //! far A B                      leaders on these nodes look for links to groups far ahead
@@ -201,6 +208,7 @@ impl Story {
             ["resume", node] => cluster.pause(only(node), false),
             ["full", node] => cluster.input(only(node), Input::Room { room: Room::Reserve }),
             ["short", node] => cluster.input(only(node), Input::Room { room: Room::Removals }),
+            ["congested", node] => cluster.input(only(node), Input::Congested { congested: true }),
             ["room", node] => cluster.input(only(node), Input::Room { room: Room::Enough }),
             ["flush", node] => cluster.flush(only(node)),
             ["hold-sync", node] => cluster.hold_sync(only(node), true),
@@ -224,7 +232,7 @@ impl Story {
                 cluster.condemn(only(node), "condemn", nodes);
             }
             [
-                "propose" | "read" | "hand-over" | "change" | "split" | "merge" | "shift" | "recover" | "load"
+                "propose" | "fill" | "read" | "hand-over" | "change" | "split" | "merge" | "shift" | "recover" | "load"
                 | "around" | "hear",
                 node,
                 rest @ ..,
@@ -250,6 +258,9 @@ impl Story {
                         None => cluster.delete_in(node, group, pair),
                     };
                 }
+            }
+            ("fill", [key, bytes]) => {
+                cluster.put_in(node, group, key, &"v".repeat(bytes.parse().unwrap()));
             }
             ("read", [key]) => cluster.read(node, group, key),
             ("hand-over", [to]) => {
@@ -378,7 +389,8 @@ fn told(script: &str) -> String {
 }
 
 fn scripts() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts");
+    let kept = || Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts");
+    let folder = std::env::var_os("STORIES").map_or_else(kept, PathBuf::from);
     let mut paths: Vec<PathBuf> = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
     paths.sort();

@@ -1,6 +1,7 @@
 //! Each program shows the metrics that `docs/reference/metrics.md` lists for it, and no others.
 
-use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
+use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently, text};
+use scatter_e2e::operator::Operator;
 use scatter_e2e::{http, wait};
 use scatter_service::metrics::check_reference;
 use std::net::SocketAddr;
@@ -90,4 +91,26 @@ fn what_happened_is_counted() {
     assert!(lanes >= 2.0, "the gateway's lane is remembered twice, not {lanes} times");
     // What it leads under a lease it shows the rest of.
     wait::until_true("a lease is held", || of_nodes("scatter_lease_margin_seconds") > 0.0);
+}
+
+#[test]
+fn series_do_not_grow_with_groups() {
+    const SPLITS: usize = 30;
+    let mut cluster = Cluster::start_with(3, &BY_HAND);
+    let operator = Operator { admin: cluster.start_admin() };
+    let programs = [cluster.nodes[cluster.leader()].http, cluster.start_gateway(), operator.admin];
+    let count = || {
+        (0..100).for_each(|key| drop(put_patiently(programs[1], &format!("key-{key}"), b"value")));
+        programs.map(|program| shown(program).lines().filter(|line| !line.starts_with('#')).count())
+    };
+    let split = |group: String, at: usize| {
+        text(&operator.order(&group, "split", &format!(r#"{{"at":"{:02x}"}}"#, at * 8))["child"])
+    };
+    let second = split(operator.settled()[0].id.clone(), 1);
+    let few = count();
+    (2..SPLITS + 2).fold(second, split);
+    assert_eq!(operator.settled_with(SPLITS + 2).len(), SPLITS + 2);
+    let many = count();
+    // A status has its series once it was given.
+    assert!(few.iter().zip(many).all(|(few, many)| many < few + SPLITS / 2), "{few:?}, then {many:?}");
 }

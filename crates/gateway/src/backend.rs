@@ -1,9 +1,14 @@
 //! The data API's backend: the client library.
 
+use crate::follow::Asker;
 use scatter_api::{
-    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, WriteReply, WriteRequest,
+    Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, WriteReply,
+    WriteRequest,
 };
-use scatter_client::{Client, GroupId, Outcome, ReadError, ReadOptions, Reason as ClientReason, WriteError};
+use scatter_client::{
+    Client, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason, ScanOptions, Version,
+    WriteError,
+};
 use std::time::{Duration, Instant};
 
 /// Answers the data API through a client.
@@ -23,38 +28,95 @@ impl ClientBackend {
 impl Backend for ClientBackend {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply, Failure> {
         let options = ReadOptions { consistency: consistency(request.consistency), timeout: left(request.deadline) };
-        let reply = self.client.get(&request.key, options).await.map_err(|ReadError { reason }| refused(reason))?;
-        let stale = request.consistency != Consistency::Linearizable;
-        Ok(ReadReply {
-            found: reply.found,
-            group: reply.served.group,
-            epoch: epoch(reply.served.epoch),
-            staleness: reply.staleness.filter(|_| stale),
-            path: read_path(reply.path),
-        })
+        let asker = Asker::new(&self.client);
+        let reply = asker.client().get(&request.key, options).await;
+        asker.end();
+        read(reply, request.consistency)
     }
 
     async fn write(&self, request: WriteRequest) -> Result<WriteReply, Failure> {
         let WriteRequest { operation, idempotency, deadline } = request;
-        match self.client.execute(operation, idempotency, left(deadline)).await {
-            Ok(reply) => {
-                Ok(WriteReply { outcome: reply.outcome, group: reply.served.group, epoch: epoch(reply.served.epoch) })
-            }
-            Err(WriteError::NotApplied { reason }) => Err(refused(reason)),
-            Err(WriteError::Unknown { reason: ClientReason::Deadline }) => {
-                Err(Failure::unknown(Reason::Deadline, "the time is over and an attempt may have been applied"))
-            }
-            Err(WriteError::Unknown { reason }) => {
-                tracing::debug!(%reason, "an unknown outcome");
-                // The API says so; nobody knows which group has the answer.
-                Ok(WriteReply { outcome: Outcome::Unknown, group: GroupId::default(), epoch: Epoch::default() })
-            }
-            Err(error @ (WriteError::ConditionFailed { .. } | WriteError::IdempotencyMismatch)) => {
-                // These come as recorded outcomes above.
-                Err(Failure::refused(Reason::Internal, error.to_string()))
-            }
+        let asker = Asker::new(&self.client);
+        let reply = asker.client().execute(operation, idempotency, left(deadline)).await;
+        asker.end();
+        written(reply)
+    }
+
+    async fn scan(&self, request: ScanRequest) -> Result<ScanReply, Failure> {
+        let ScanRequest { scan, limit, keys_only, consistency: asked, deadline } = request;
+        let options = ScanOptions { limit, keys_only, consistency: consistency(asked), timeout: left(deadline) };
+        let asker = Asker::new(&self.client);
+        let page = asker.client().page(&scan, options).await;
+        asker.end();
+        let PageReply { rows, rest, served, staleness, .. } = page.map_err(|ReadError { reason }| refused(reason))?;
+        let staleness = staleness.filter(|_| asked != Consistency::Linearizable);
+        Ok(ScanReply { rows, rest, group: served.group, epoch: epoch(served.epoch), staleness })
+    }
+
+    async fn read_when(
+        &self,
+        request: ReadRequest,
+        is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
+        until: Instant,
+    ) -> Result<ReadReply, Failure> {
+        let (wait, timeout) = wait_and_timeout(until, request.deadline);
+        let asker = Asker::new(&self.client);
+        let reply = asker.client().get_when(&request.key, is_wanted, wait, timeout).await;
+        asker.end();
+        read(reply, Consistency::Linearizable)
+    }
+
+    async fn write_when(
+        &self,
+        request: WriteRequest,
+        until: Instant,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<WriteReply, Failure> {
+        let WriteRequest { operation, idempotency, deadline } = request;
+        let (wait, timeout) = wait_and_timeout(until, deadline);
+        let asker = Asker::new(&self.client);
+        let reply = asker.client().execute_when(operation, idempotency, wait, timeout, stop).await;
+        asker.end();
+        written(reply)
+    }
+}
+
+fn read(reply: Result<scatter_client::ReadReply, ReadError>, asked: Consistency) -> Result<ReadReply, Failure> {
+    let reply = reply.map_err(|ReadError { reason }| refused(reason))?;
+    Ok(ReadReply {
+        found: reply.found,
+        group: reply.served.group,
+        epoch: epoch(reply.served.epoch),
+        staleness: reply.staleness.filter(|_| asked != Consistency::Linearizable),
+        path: read_path(reply.path),
+    })
+}
+
+fn written(reply: Result<scatter_client::WriteReply, WriteError>) -> Result<WriteReply, Failure> {
+    match reply {
+        Ok(reply) => {
+            Ok(WriteReply { outcome: reply.outcome, group: reply.served.group, epoch: epoch(reply.served.epoch) })
+        }
+        Err(WriteError::NotApplied { reason }) => Err(refused(reason)),
+        Err(WriteError::Unknown { reason: ClientReason::Deadline }) => {
+            Err(Failure::unknown(Reason::Deadline, "the time is over and an attempt may have been applied"))
+        }
+        Err(WriteError::Unknown { reason }) => {
+            tracing::debug!(%reason, "an unknown outcome");
+            // The API says so; nobody knows which group has the answer.
+            Ok(WriteReply { outcome: Outcome::Unknown, group: GroupId::default(), epoch: Epoch::default() })
+        }
+        Err(error @ (WriteError::ConditionFailed { .. } | WriteError::IdempotencyMismatch)) => {
+            // These come as recorded outcomes above.
+            Err(Failure::refused(Reason::Internal, error.to_string()))
         }
     }
+}
+
+/// How long it is until a wait ends, and from then until the request does.
+fn wait_and_timeout(until: Instant, deadline: Instant) -> (Duration, Option<Duration>) {
+    let now = Instant::now();
+    (until.saturating_duration_since(now), Some(deadline.saturating_duration_since(until.max(now))))
 }
 
 fn left(deadline: Instant) -> Option<Duration> {

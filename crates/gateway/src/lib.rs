@@ -2,6 +2,7 @@
 //! may stand side by side.
 
 mod backend;
+mod follow;
 mod metrics;
 mod settings;
 

@@ -3,7 +3,7 @@
 use scatter_api::ApiSettings;
 use scatter_client::ClientConfig;
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, LogSettings, Unacceptable};
+use scatter_service::{Address, LogSettings, TraceSettings, Unacceptable};
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ pub struct GatewaySettings {
     pub api: ApiSettings,
     pub client: ClientSettings,
     pub log: LogSettings,
+    pub trace: TraceSettings,
 }
 
 /// The `[cluster]` section.
@@ -45,6 +46,10 @@ impl scatter_service::Settings for GatewaySettings {
 
     fn log(&self) -> &LogSettings {
         &self.log
+    }
+
+    fn trace(&self) -> Option<&TraceSettings> {
+        Some(&self.trace)
     }
 
     fn http(&self) -> Option<&HttpSettings> {

@@ -3,7 +3,7 @@
 #[path = "../../client/tests/fake/mod.rs"]
 mod fake;
 
-use fake::{Cluster, Trick};
+use fake::{Cluster, TIMES, Trick};
 use reqwest::{Client, StatusCode};
 use scatter_core::types::NodeId;
 use scatter_gateway::{GatewaySettings, PROGRAM};
@@ -116,6 +116,33 @@ async fn failures_say_what_became_of_the_write() {
     let read = gateway.http.get(gateway.url("/v1/kv/a")).header("Request-Timeout", "200ms");
     let problem: Value = read.send().await.expect("a reply").json().await.expect("a problem");
     assert_eq!(problem["type"], "urn:scatter:problem:deadline-exceeded");
+}
+
+#[tokio::test]
+async fn a_followed_request_is_told_to_nodes_and_where_its_time_went() {
+    let gateway = Gateway::start().await;
+    let ask = async |headers: &[(&str, &str)]| {
+        let request = gateway.http.put(gateway.url("/v1/kv/a")).body("one");
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        request.send().await.expect("a reply")
+    };
+    let plain = ask(&[]).await;
+    assert!(plain.headers().contains_key("x-request-id") && !plain.headers().contains_key("server-timing"));
+    assert!(gateway.cluster.traces.lock().is_empty(), "nodes hear only of what is followed");
+    let named = ask(&[("X-Request-Id", "r-1")]).await;
+    assert!(named.headers()["x-request-id"] == "r-1" && !named.headers().contains_key("server-timing"));
+    let timed = ask(&[("X-Request-Id", "r-2"), ("Scatter-Trace", "times")]).await;
+    let timing = timed.headers()["server-timing"].to_str().expect("text").to_owned();
+    for part in
+        ["total;dur=", "attempts;desc=\"1\"", "node;desc=\"0000000000000001\"", "group;desc=\"0000000000000abc\""]
+    {
+        assert!(timing.contains(part), "{part}: {timing}");
+    }
+    for (step, took) in TIMES.steps() {
+        assert!(timing.contains(&format!("{step};dur={}", took.as_micros() as f64 / 1000.0)), "{timing}");
+    }
+    let told: Vec<_> = gateway.cluster.traces.lock().iter().map(|trace| (trace.id.to_string(), trace.times)).collect();
+    assert_eq!(told, [("r-1".to_owned(), false), ("r-2".to_owned(), true)]);
 }
 
 #[tokio::test]

@@ -5,6 +5,9 @@
 //! refused before it comes to that: as long as the disk has room for everything that is still to be applied.
 
 mod reader;
+mod waits;
+
+pub use waits::{Asker, WaitJob};
 
 use crate::events::{Event, Inbox, Waiter};
 use crate::metrics::ServedRead;
@@ -23,6 +26,7 @@ use scatter_core::ring::Key;
 use scatter_core::stage::{Answered, Done, Stage};
 use scatter_core::store::{Store, StoreError};
 use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot, Version};
+use scatter_core::wait::Waits;
 use scatter_wire::{ReadPath, Refusal, ReplyBody};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -59,6 +63,8 @@ pub enum Job {
     Order(MachineOrder),
     /// A read that may go on.
     Read(GroupId, Key, Waiter),
+    /// Something about requests that wait for a key.
+    Wait(Box<WaitJob>),
     /// A replica's read word.
     Attach(GroupId, Arc<ReadWord>),
     /// The store has loaded something: pieces of snapshots may have waited for it.
@@ -93,9 +99,18 @@ impl ApplyHandle {
     /// Whether so much waits that no more should come. One that `lagged` does until it has caught up with half of that.
     #[must_use]
     pub fn lags(&self, lagged: bool) -> bool {
-        let most = if lagged { MOST_UNAPPLIED_BYTES / 2 } else { MOST_UNAPPLIED_BYTES };
-        self.unapplied.load(Ordering::Relaxed) + self.standing.load(Ordering::Relaxed) > most
+        is_too_much(&self.unapplied, lagged)
     }
+
+    /// The same of what waits for machines that stand still.
+    #[must_use]
+    pub fn is_congested(&self, was: bool) -> bool {
+        is_too_much(&self.standing, was)
+    }
+}
+
+fn is_too_much(bytes: &AtomicUsize, was: bool) -> bool {
+    bytes.load(Ordering::Relaxed) > if was { MOST_UNAPPLIED_BYTES / 2 } else { MOST_UNAPPLIED_BYTES }
 }
 
 /// Bytes of entries, as they count towards [`MOST_UNAPPLIED_BYTES`]: a quarter of those that clients here waited for. These have only so many under
@@ -171,6 +186,8 @@ struct Worker {
     held: BTreeMap<GroupId, (Held, RangeVersion)>,
     /// Who waits for commands that were handed to the stage, of which group.
     waiters: HashMap<RequestId, (GroupId, Waiter)>,
+    /// Requests that wait for keys.
+    waits: Waits<Asker>,
     /// What was handed over and is not worked on yet ([`waiting_bytes`]).
     unapplied: Arc<AtomicUsize>,
     /// Bytes of those that machines which stand still are to apply.
@@ -204,6 +221,7 @@ impl Worker {
             figures: BTreeMap::new(),
             held: BTreeMap::new(),
             waiters: HashMap::new(),
+            waits: Waits::default(),
             unapplied: Arc::default(),
             standing: Arc::default(),
             failing: false,
@@ -216,11 +234,16 @@ impl Worker {
 
     fn run(mut self, work: &Receiver<(Instant, Job)>) {
         loop {
-            let (since, job) = if self.told_room < Room::Enough {
-                match work.recv_timeout(STORE_PAUSE) {
+            let is_short = self.told_room < Room::Enough;
+            let pause = self.waits_due_in().into_iter().chain(is_short.then_some(STORE_PAUSE)).min();
+            let (since, job) = if let Some(pause) = pause {
+                match work.recv_timeout(pause) {
                     Ok(job) => job,
                     Err(RecvTimeoutError::Timeout) => {
-                        self.tell_space();
+                        if is_short {
+                            self.tell_space();
+                        }
+                        self.wake_waiters();
                         continue;
                     }
                     Err(RecvTimeoutError::Disconnected) => return,
@@ -236,10 +259,10 @@ impl Worker {
                 Job::Apply(applies, waiters) => {
                     self.apply_all(&applies, waiters, since);
                     self.unapplied.fetch_sub(waiting_bytes(&applies), Ordering::Relaxed);
-                    self.standing.store(self.stage.standing_bytes(), Ordering::Relaxed);
                 }
                 Job::Order(order) => self.order(&order),
                 Job::Read(group, key, waiter) => self.read(group, &key, waiter),
+                Job::Wait(job) => self.wait(*job),
                 Job::Attach(group, word) => {
                     self.stage.attach(group, word.clone());
                     self.words.insert(group, word);
@@ -248,6 +271,8 @@ impl Worker {
                 Job::Loaded => self.store_deferred(),
                 Job::Marks(answer) => drop(answer.send(self.stage.marks())),
             }
+            // A snapshot or the end of a replica ends a standstill, too.
+            self.standing.store(self.stage.standing_bytes(), Ordering::Relaxed);
         }
     }
 
@@ -456,6 +481,10 @@ impl Worker {
         for group in &done.moved {
             self.stage.published(*group);
         }
+        if !self.waits.is_empty() {
+            self.waits.on_done(&self.stage, &done, crate::clock::instant());
+            self.wake_waiters();
+        }
         for answered in done.outcomes {
             self.answer(answered);
         }
@@ -554,6 +583,7 @@ impl Worker {
         figures.keys.store(state.shown_keys(), Ordering::Relaxed);
         figures.bytes.store(state.shown_bytes(), Ordering::Relaxed);
         figures.stamp.store(state.stamp.0, Ordering::Relaxed);
+        figures.set_log_time(state.log_time);
         figures.lanes.store(self.lanes(group), Ordering::Relaxed);
     }
 
@@ -654,7 +684,7 @@ pub fn start_flusher(
                 return inbox.push(Event::Fatal(no_more_writes(&error)));
             }
             match flushed {
-                Ok(()) if marks == last => {}
+                // Told also if nothing is new: a snapshot that kept the log may have ended since.
                 Ok(()) => {
                     let inputs = marks.iter().map(|(group, slot)| Input::Flushed { group: *group, slot: *slot });
                     inbox.extend(inputs.map(Event::Input));

@@ -3,8 +3,12 @@
 //! the lanes.
 
 use crate::service::NodeService;
-use scatter_api::{Backend, Consistency, Failure, ReadReply, ReadRequest, WriteReply, WriteRequest};
+use scatter_api::{
+    Backend, Consistency, Failure, ReadReply, ReadRequest, ScanReply, ScanRequest, WriteReply, WriteRequest,
+};
+use scatter_core::types::Version;
 use scatter_gateway::{ClientBackend, consistency, read_path};
+use scatter_service::trace::{self, Note};
 use scatter_wire::Epoch;
 use std::time::{Duration, Instant};
 
@@ -30,8 +34,14 @@ impl Backend for NodeBackend {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply, Failure> {
         // Who would wait longer may find another leader elsewhere.
         let within = PATIENCE.min(request.deadline.saturating_duration_since(Instant::now()) / 2);
+        let begun = Instant::now();
         let here = self.service.read_here(&request.key, consistency(request.consistency), within).await;
         let Some(here) = here else { return self.elsewhere.read(request).await };
+        if let Some(followed) = trace::followed() {
+            followed.note("node", Note::Is(self.service.node().to_string()));
+            followed.note("group", Note::Is(here.served.group.to_string()));
+            followed.note("apply", Note::Took(begun.elapsed()));
+        }
         let Epoch { configuration, range } = here.served.epoch();
         Ok(ReadReply {
             found: here.found,
@@ -44,5 +54,27 @@ impl Backend for NodeBackend {
 
     async fn write(&self, request: WriteRequest) -> Result<WriteReply, Failure> {
         self.elsewhere.write(request).await
+    }
+
+    async fn scan(&self, request: ScanRequest) -> Result<ScanReply, Failure> {
+        self.elsewhere.scan(request).await
+    }
+
+    async fn read_when(
+        &self,
+        request: ReadRequest,
+        is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
+        until: Instant,
+    ) -> Result<ReadReply, Failure> {
+        self.elsewhere.read_when(request, is_wanted, until).await
+    }
+
+    async fn write_when(
+        &self,
+        request: WriteRequest,
+        until: Instant,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<WriteReply, Failure> {
+        self.elsewhere.write_when(request, until, stop).await
     }
 }

@@ -5,7 +5,7 @@ use crate::storage::log::{Log, LogError, LogReader, LogSettings, SegmentLog};
 use crate::storage::rocks::{self, RocksSettings, RocksStore};
 use crate::storage::{descriptors, file_system, machine};
 use scatter_core::durable::{RecoveredReplica, Write};
-use scatter_core::group::{Limits, unused_spans};
+use scatter_core::group::{Limits, Machine, unused_spans};
 use scatter_core::node::{Machines, RecoverError};
 use scatter_core::stage::Stage;
 use scatter_core::store::StoreError;
@@ -145,6 +145,13 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
         background_jobs: settings.storage.background_jobs,
     };
     let store = RocksStore::open(&directory.join("store"), &rocks)?;
+    // A node's record is synced before it has any machine. Taken for left over, another node's machines would be destroyed.
+    let own = recovered.node.as_ref().map(|record| record.node);
+    if let Some(name) = Machine::list(&store)?.into_iter().find(|name| Some(name.node) != own) {
+        return Err(
+            LogError::Damaged(format!("it is not that of node {}, whose data lies beside it", name.node)).into()
+        );
+    }
     let nonce = rand::random();
     let config = settings.core();
     let replicas = recovered.replicas.iter().map(|replica| replica.replica.group).collect();

@@ -16,8 +16,9 @@ mod reads;
 mod surroundings;
 mod whereabouts;
 
-use crate::apply::{ApplyHandle, Job};
+use crate::apply::{ApplyHandle, Job, WaitJob};
 use crate::events::{Event, Inbox, Reader, Waiter};
+use crate::follow::{Step, Unsynced};
 use crate::hearsay::Hearsay;
 use crate::organiser::{Organiser, PolicySettings};
 use crate::pace::Pace;
@@ -60,6 +61,7 @@ struct Gathered {
     request: RequestId,
     group: GroupId,
     command: Bytes,
+    is_followed: bool,
 }
 
 /// What the driver is made of.
@@ -99,12 +101,12 @@ pub enum Ended {
     Fatal(String),
 }
 
-/// Changes that wait for the log.
 const NO_HEIR: &str = "nobody else could lead the group";
 
 /// Bytes of writes that wait until the log takes more, beyond which its disk counts as one that lags.
 const MOST_BACKLOG_BYTES: usize = 64 << 20;
 
+/// Changes that wait for the log.
 struct Batch {
     bytes: usize,
     write: WriteId,
@@ -130,6 +132,7 @@ pub struct Driver {
     next_request: u64,
     /// Clients' commands that wait for the next write, in the order they came.
     gathered: Vec<Gathered>,
+    unsynced: Unsynced,
     readers: Readers,
     pace: Pace,
     /// The log has told of a sync in the burst under way.
@@ -155,6 +158,8 @@ pub struct Driver {
     store_room: Room,
     /// The store is far behind what is decided.
     store_lags: bool,
+    /// See [`Input::Congested`].
+    congested: bool,
     /// An operator wants the node to host nothing.
     emptying: bool,
     /// Parts of the disk cannot be read.
@@ -199,6 +204,7 @@ impl Driver {
             pending: HashMap::new(),
             next_request: 0,
             gathered: Vec::new(),
+            unsynced: Unsynced::default(),
             readers: Readers::default(),
             pace,
             synced: false,
@@ -218,6 +224,7 @@ impl Driver {
             log_room: Room::Enough,
             store_room: Room::Enough,
             store_lags: false,
+            congested: false,
             emptying: parts.emptying,
             is_disk_worn: false,
             stage: Stage::Serves,
@@ -320,7 +327,11 @@ impl Driver {
         self.ask_for_readers();
         let due = self.pace.due() <= crate::clock::instant();
         if std::mem::take(&mut self.synced) || due {
-            for Gathered { request, group, command } in std::mem::take(&mut self.gathered) {
+            for Gathered { request, group, command, is_followed } in std::mem::take(&mut self.gathered) {
+                if is_followed {
+                    self.reach(request, Step::Handed);
+                    self.unsynced.add(request, group);
+                }
                 self.step(Input::Propose { request, group, command });
             }
         }
@@ -345,7 +356,9 @@ impl Driver {
             self.rearm.notify_one();
         }
         if self.effects.is_empty() {
-            return;
+            // A leader that steps down says nothing to anybody.
+            self.attach_words();
+            return self.note_leadership();
         }
         let effects = std::mem::take(&mut self.effects);
         if let Some((group, level)) = effects.too_new {
@@ -357,6 +370,9 @@ impl Driver {
                 self.last_write = Some(write);
             }
             let may_use_reserve = effects.presses || effects.writes.iter().any(Write::uses_reserve);
+            if !self.unsynced.is_empty() {
+                self.follow_write(write, &effects.writes);
+            }
             let bytes = effects.writes.iter().map(Write::weight).sum();
             self.backlog_bytes += bytes;
             self.backlog.push_back(Batch { bytes, write, writes: effects.writes, may_use_reserve });
@@ -382,6 +398,21 @@ impl Driver {
         }
     }
 
+    /// A request that is followed has come so far.
+    fn reach(&mut self, request: RequestId, step: Step) {
+        if let Some(Pending::Write(waiter, _)) = self.pending.get_mut(&request) {
+            waiter.reach(step);
+        }
+    }
+
+    /// Notes with which write commands that are followed come to the disk.
+    fn follow_write(&mut self, write: WriteId, writes: &[Write]) {
+        let pending = &self.pending;
+        self.unsynced.keep(|request| pending.contains_key(&request));
+        let accepts = |write: &Write, group| matches!(write, Write::Accept { group: of, .. } if *of == group);
+        self.unsynced.written(write, |group| writes.iter().any(|write| accepts(write, group)));
+    }
+
     /// Hands decided entries to the apply thread: of all groups at once, since waking it costs more than most entries.
     fn hand_over_decided(&mut self, applies: Vec<Apply>) {
         if applies.is_empty() {
@@ -399,7 +430,10 @@ impl Driver {
 
     fn waiter(&mut self, request: RequestId) -> Option<Waiter> {
         match self.pending.remove(&request) {
-            Some(Pending::Write(waiter, _)) => Some(waiter),
+            Some(Pending::Write(mut waiter, _)) => {
+                waiter.reach(Step::Decided);
+                Some(waiter)
+            }
             Some(Pending::Order(waiter, _)) => {
                 waiter.answer(ReplyBody::refused(Refusal::Unknown));
                 None
@@ -492,7 +526,12 @@ impl Driver {
             changed = true;
         }
         if changed {
-            self.serving.leadership.store(Arc::new(self.leadership.clone()));
+            let before = self.serving.leadership.swap(Arc::new(self.leadership.clone()));
+            let own = self.node.id();
+            let led = before.iter().filter(|(_, known)| known.leader == Some(own)).map(|(group, _)| *group);
+            for group in led.filter(|group| !self.serving.leads(own, *group)) {
+                self.apply.push(Job::Wait(Box::new(WaitJob::Deposed(group))));
+            }
             // Nobody is to be shown a leader of the past.
             self.publish_view();
         }
@@ -587,10 +626,12 @@ impl Driver {
                     self.serving.counts.on_draining();
                     return waiter.answer(ReplyBody::refused(Refusal::Draining));
                 }
+                let is_followed = waiter.is_followed();
                 let request = self.request(Pending::Write(waiter, group));
-                self.gathered.push(Gathered { request, group, command });
+                self.gathered.push(Gathered { request, group, command, is_followed });
             }
             Event::Read { group, reader } => self.gather_reader(group, reader),
+            Event::Wait(job) => self.apply.push(Job::Wait(job)),
             Event::ChangeMembers { group, add, remove, version, waiter } => {
                 let request = self.request(Pending::Order(waiter, group));
                 let add = add.into_iter().map(|member| (member.node, member.address)).collect();
@@ -652,6 +693,11 @@ impl Driver {
         match event {
             LogEvent::Synced(write) => {
                 self.synced = true;
+                if !self.unsynced.is_empty() {
+                    for request in self.unsynced.synced(write) {
+                        self.reach(request, Step::Synced);
+                    }
+                }
                 self.step(Input::Synced { write });
                 if self.last_write.is_some_and(|last| last <= write) {
                     let why = "this node's disk was rolled back or cloned, or a group was recovered without it: it gave up its id";
@@ -696,6 +742,12 @@ impl Driver {
             tracing::warn!(lags, backlog = self.backlog_bytes, "the disk is far behind what is decided");
             self.store_lags = lags;
             self.step(Input::Room { room: self.room() });
+        }
+        let congested = self.apply.is_congested(self.congested);
+        if congested != self.congested {
+            tracing::warn!(congested, "much is decided that waits for data of a neighbouring group");
+            self.congested = congested;
+            self.step(Input::Congested { congested });
         }
     }
 

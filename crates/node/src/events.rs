@@ -1,5 +1,7 @@
 //! What reaches the driver from other threads, and who waits for an answer.
 
+use crate::apply::WaitJob;
+use crate::follow::{Follower, Step};
 use crate::storage::sync::LogEvent;
 use crate::transport::Responder;
 use parking_lot::Mutex;
@@ -21,6 +23,8 @@ pub enum Waiter {
     Client(Responder),
     /// A task in this process.
     Task(LocalReply),
+    /// One of them, and somebody who follows the request.
+    Followed(Box<Follower>),
 }
 
 impl Waiter {
@@ -29,6 +33,19 @@ impl Waiter {
         match self {
             Self::Client(responder) => responder.send(body),
             Self::Task(sender) => drop(sender.send(Ok(body))),
+            Self::Followed(follower) => follower.answer(body),
+        }
+    }
+
+    /// Whether somebody follows the request.
+    pub(crate) const fn is_followed(&self) -> bool {
+        matches!(self, Self::Followed(_))
+    }
+
+    /// The request has come so far, which matters to those who follow it.
+    pub(crate) fn reach(&mut self, step: Step) {
+        if let Self::Followed(follower) = self {
+            follower.reach(step);
         }
     }
 }
@@ -64,14 +81,24 @@ pub enum Reader {
     Beside(oneshot::Sender<Leave>),
     /// Somebody who wants to hear what the key holds.
     Asks(Key, Waiter),
+    /// A task that reads a page of a scan once it may, and passes a refusal on.
+    Lists(oneshot::Sender<Result<(), ReplyBody>>),
 }
 
 impl Reader {
+    /// See [`Waiter::reach`].
+    pub(crate) fn reach(&mut self, step: Step) {
+        if let Self::Asks(_, waiter) = self {
+            waiter.reach(step);
+        }
+    }
+
     /// It may not read.
     pub fn refuse(self, why: impl FnOnce() -> ReplyBody) {
         match self {
             Self::Beside(leave) => drop(leave),
             Self::Asks(_, waiter) => waiter.answer(why()),
+            Self::Lists(told) => drop(told.send(Err(why()))),
         }
     }
 }
@@ -99,6 +126,8 @@ pub enum Event {
         /// Who waits.
         reader: Reader,
     },
+    /// For the apply thread, about a request that waits for a key.
+    Wait(Box<WaitJob>),
     /// An operator's order to change members.
     ChangeMembers {
         /// The group.

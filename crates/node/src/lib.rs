@@ -13,6 +13,7 @@ pub mod boot;
 pub mod clock;
 pub mod driver;
 pub mod events;
+pub mod follow;
 pub mod gate;
 pub mod hearsay;
 pub mod metrics;

@@ -94,7 +94,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     let serving = Arc::new(Serving::new(store.clone(), NodeCounts::new()?, settings.policy.min_size));
     let inbox = Inbox::new();
     let drain_mark = settings.node.data_dir.join(DRAIN_MARK);
-    let service = NodeService::new(serving.clone(), inbox.clone(), identity.clone(), drain_mark);
+    let service = NodeService::new(serving.clone(), inbox.clone(), identity.clone(), drain_mark)?;
     metrics::register(&registry, serving.clone(), inbox.clone())?;
     let times = LogTimes::register(&registry)?;
 

@@ -3,21 +3,27 @@
 //! A read that the read word allows is answered where it arrives, one that a majority has to allow first is too, unless it came over the
 //! network; everything else goes to the driver. Nothing is forwarded: whoever asks is told where to go.
 
+mod pages;
+
+use crate::apply::{Asker, WaitJob};
 use crate::events::{Event, Inbox, Reader, Waiter};
+use crate::follow::Follower;
 use crate::orders;
 use crate::serving::{Depth, Held, Served, Serving, Unread};
 use crate::transport::{ClientService, Incoming};
 use bytes::Bytes;
+use pages::PageReaders;
 use scatter_core::codec::Decode;
 use scatter_core::command::{Command, Found};
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ops::order::{Order, Side};
 use scatter_core::ring::{Key, Position};
 use scatter_core::store::StoreError;
-use scatter_core::types::{GroupId, RangeVersion};
+use scatter_core::types::{GroupId, NodeId, RangeVersion};
+use scatter_core::wait::{Ask, MAX_WAITERS};
 use scatter_wire::{
     AdminRequest, Boundary, ClientBody, Consistency, Description, Identity, LocalNode, LocalReply, NodeInfo, NodeState,
-    ReadPath, Refusal, ReplicaInfo, ReplicaRole, ReplyBody,
+    ReadPath, Refusal, ReplicaInfo, ReplicaRole, ReplyBody, Traced,
 };
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,6 +44,9 @@ pub struct NodeService {
     drain_mark: Arc<PathBuf>,
     /// Taken while the middle of a group is looked for, which reads much.
     looks: Arc<Semaphore>,
+    page_readers: Arc<PageReaders>,
+    /// Taken by each request that waits for a key.
+    waiters: Arc<Semaphore>,
 }
 
 /// [`AdminRequest::Split`].
@@ -93,10 +102,21 @@ impl std::fmt::Debug for NodeService {
 
 impl NodeService {
     /// The service of the node that says `identity` of itself.
-    #[must_use]
-    pub fn new(serving: Arc<Serving>, inbox: Arc<Inbox>, identity: Identity, drain_mark: PathBuf) -> Self {
+    pub fn new(
+        serving: Arc<Serving>,
+        inbox: Arc<Inbox>,
+        identity: Identity,
+        drain_mark: PathBuf,
+    ) -> std::io::Result<Self> {
         let (identity, drain_mark) = (Arc::new(identity), Arc::new(drain_mark));
-        Self { serving, inbox, identity, drain_mark, looks: Arc::new(Semaphore::new(MOST_LOOKS)) }
+        let (looks, waiters) = (Arc::new(Semaphore::new(MOST_LOOKS)), Arc::new(Semaphore::new(MAX_WAITERS)));
+        Ok(Self { serving, inbox, identity, drain_mark, looks, page_readers: Arc::new(PageReaders::start()?), waiters })
+    }
+
+    /// The node's id.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        self.identity.node
     }
 
     /// What other threads see of the node.
@@ -169,6 +189,16 @@ impl NodeService {
             ClientBody::Locate { position } => {
                 waiter.answer(ReplyBody::Located { descriptors: self.serving.hints(position.position()) });
             }
+            ClientBody::Scan { scan, limits, consistency } => self.scan(scan, limits, consistency, waiter),
+            ClientBody::Wait { ask } => self.wait(ask, waiter),
+            ClientBody::Leave { waiter: number } => {
+                self.inbox.push(Event::Wait(Box::new(WaitJob::Leave(number, waiter))))
+            }
+            ClientBody::Traced { request } => {
+                let Traced { trace, body } = *request;
+                let follower = Follower::new(trace, &body, waiter);
+                self.take(body, Waiter::Followed(Box::new(follower)));
+            }
         }
     }
 
@@ -188,6 +218,14 @@ impl NodeService {
         }
     }
 
+    fn wait(&self, ask: Ask, waiter: Waiter) {
+        let Some(served) = self.serving.find(&ask.key) else { return waiter.answer(self.not_owner(Some(&ask.key))) };
+        let Ok(place) = self.waiters.clone().try_acquire_owned() else {
+            return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
+        };
+        self.inbox.push(Event::Wait(Box::new(WaitJob::Ask(served.group, ask, Asker { waiter, place }))));
+    }
+
     fn write(&self, bytes: Bytes, waiter: Waiter) {
         let command = match Command::from_all(bytes.clone()) {
             Ok(command) => command,
@@ -202,14 +240,37 @@ impl NodeService {
         let leader = self.serving.leadership.load().get(&served.group).and_then(|leadership| leadership.leader);
         // Only who leads and has applied everything can tell: another may have yet to apply that two groups became one.
         let knows = leader == Some(self.identity.node) && served.word.settled();
-        if knows && keys.iter().any(|key| !served.range.contains(&key.position())) {
-            let text = "the keys of a batch belong to one group".to_owned();
-            return waiter.answer(ReplyBody::refused(Refusal::Malformed { text }));
+        if knows && spans_groups(&served, &keys) {
+            let service = self.clone();
+            tokio::spawn(async move { service.write_spanning(served.group, bytes, waiter).await });
+            return;
         }
         if let Some(key) = keys.first() {
             served.figures.on_write(key);
         }
         self.inbox.push(Event::Propose { group: served.group, command: bytes, waiter });
+    }
+
+    /// A batch with keys that the group does not own, as far as its leader knows. That is final once a majority has confirmed that it still leads.
+    async fn write_spanning(&self, group: GroupId, bytes: Bytes, waiter: Waiter) {
+        let (reader, leave) = oneshot::channel();
+        self.inbox.push(Event::Read { group, reader: Reader::Beside(reader) });
+        let confirmed = leave.await.is_ok();
+        let Ok(command) = Command::from_all(bytes.clone()) else { return };
+        let keys = command.operation.keys();
+        let served = keys.first().and_then(|key| self.serving.find(key));
+        match served.filter(|served| confirmed && served.group == group) {
+            // The neighbour may own what is sealed already, and the other keys with it.
+            Some(served) if keys.first().is_some_and(|key| is_sealed(&served, key)) => {
+                waiter.answer(ReplyBody::refused(Refusal::Sealed));
+            }
+            Some(served) if spans_groups(&served, &keys) => {
+                let text = "the keys of a batch belong to one group".to_owned();
+                waiter.answer(ReplyBody::refused(Refusal::Malformed { text }));
+            }
+            Some(_) => self.inbox.push(Event::Propose { group, command: bytes, waiter }),
+            None => waiter.answer(self.not_owner(keys.first().copied())),
+        }
     }
 
     fn administer(&self, request: AdminRequest, waiter: Waiter) {
@@ -341,12 +402,12 @@ impl NodeService {
     }
 
     fn not_owner(&self, key: Option<&Key>) -> ReplyBody {
-        ReplyBody::Refused {
-            refusal: Refusal::NotOwner,
-            retry_after_ms: 0,
-            descriptors: key.map(|key| self.serving.hints(&key.position())).unwrap_or_default(),
-            stamp: Default::default(),
-        }
+        key.map_or(ReplyBody::refused(Refusal::NotOwner), |key| self.not_owner_of(&key.position()))
+    }
+
+    fn not_owner_of(&self, position: &Position) -> ReplyBody {
+        let descriptors = self.serving.hints(position);
+        ReplyBody::Refused { refusal: Refusal::NotOwner, retry_after_ms: 0, descriptors, stamp: Default::default() }
     }
 
     fn describe(&self) -> Description {
@@ -401,6 +462,16 @@ impl NodeService {
             range_version: served.as_ref().map_or(RangeVersion(0), |served| served.range_version),
         }
     }
+}
+
+/// Whether the group is giving the key to a neighbour.
+fn is_sealed(served: &Served, key: &Key) -> bool {
+    served.held.as_ref().is_some_and(|held| !held.gains && held.moving.contains(&key.position()))
+}
+
+/// Whether some of the keys lie outside the group's range.
+fn spans_groups(served: &Served, keys: &[&Key]) -> bool {
+    keys.iter().any(|key| !served.range.contains(&key.position()))
 }
 
 /// Rounded up: what is said to be so old may be younger, never older.

@@ -19,6 +19,7 @@ use scatter_core::ring::routing::RoutingTable;
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::rng::Rng;
 use scatter_core::store::StoreError;
+use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{Ballot, ClusterId, GroupId, NodeId, RangeVersion, Version};
 use scatter_gossip::Counters;
 use scatter_wire::{Epoch, NodeInfo, PendingInfo};
@@ -167,14 +168,19 @@ impl Table {
         {
             return Some(only);
         }
-        let position = key.position();
+        self.owner_at(&key.position())
+    }
+
+    /// The same of a position.
+    #[must_use]
+    pub fn owner_at(&self, position: &Position) -> Option<&Arc<Served>> {
         if self.overlaps {
-            let claims = self.by_start.iter().filter(|served| served.range.contains(&position));
+            let claims = self.by_start.iter().filter(|served| served.range.contains(position));
             return claims.max_by_key(|served| (served.range_version, served.group));
         }
-        let after = self.by_start.partition_point(|served| served.range.start <= position);
+        let after = self.by_start.partition_point(|served| served.range.start <= *position);
         let claim = if after == 0 { self.by_start.last() } else { self.by_start.get(after - 1) };
-        claim.filter(|served| served.range.contains(&position))
+        claim.filter(|served| served.range.contains(position))
     }
 
     /// A group by its id.
@@ -223,6 +229,8 @@ pub struct Figures {
     pub reads: AtomicU64,
     /// Commands and reads in the last full second.
     pub per_second: AtomicU64,
+    /// The log time of the last entry applied, and when that was.
+    clock: Mutex<(LogTime, Instant)>,
     /// Writes asked for since the process started.
     asked: AtomicU64,
     /// Where some of them were, to find the middle of the load by.
@@ -233,6 +241,21 @@ pub struct Figures {
 const SAMPLED: u64 = 32;
 
 impl Figures {
+    /// The group's clock has come so far.
+    pub fn set_log_time(&self, log_time: LogTime) {
+        let mut clock = self.clock.lock();
+        if clock.0 != log_time {
+            *clock = (log_time, crate::clock::instant());
+        }
+    }
+
+    /// About what the group's clock would show if an entry came now.
+    #[must_use]
+    pub fn log_time(&self) -> LogTime {
+        let (log_time, at) = *self.clock.lock();
+        log_time.after_micros(crate::clock::instant().since(at).as_micros() as u64)
+    }
+
     /// A read of `key` was answered.
     pub fn on_read(&self, key: &Key) {
         let count = self.reads.fetch_add(1, Ordering::Relaxed);
@@ -425,7 +448,7 @@ impl Serving {
 
     /// Whether what a reader found is still what is published. Asked after the word has let it through: it may have slept
     /// since it found it, while the data moved.
-    fn is_current(&self, served: &Served) -> bool {
+    pub(crate) fn is_current(&self, served: &Served) -> bool {
         self.groups.load().group(served.group).is_some_and(|current| std::ptr::eq(&**current, served))
     }
 

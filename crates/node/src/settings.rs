@@ -8,7 +8,7 @@ use scatter_core::group::MAX_MEMBERS;
 use scatter_core::policy::{self, Switches};
 use scatter_core::{Config, ReadMode};
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, LogSettings, Settings, Unacceptable};
+use scatter_service::{Address, LogSettings, Settings, TraceSettings, Unacceptable};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,6 +28,7 @@ pub struct NodeSettings {
     pub policy: PolicySection,
     pub api: ApiSettings,
     pub log: LogSettings,
+    pub trace: TraceSettings,
 }
 
 /// The `[node]` section.
@@ -163,6 +164,10 @@ impl Settings for NodeSettings {
 
     fn log(&self) -> &LogSettings {
         &self.log
+    }
+
+    fn trace(&self) -> Option<&TraceSettings> {
+        Some(&self.trace)
     }
 
     fn http(&self) -> Option<&HttpSettings> {

@@ -6,7 +6,9 @@ mod nodes;
 use bytes::Bytes;
 use futures::future::join_all;
 use nodes::{Node, bytes, client_options, config, identity, local, payload, raw_peer, read_frames, until};
+use scatter_core::ring::Key;
 use scatter_core::types::{ClusterId, NodeId};
+use scatter_core::wait::{Ask, Until};
 use scatter_node::transport::{QueueLimits, Sent, TransportConfig};
 use scatter_wire::frame::{MAGIC, Versions};
 use scatter_wire::handshake::{self, HandshakeError};
@@ -129,7 +131,7 @@ fn a_newer_version_is_refused() {
         stream.shutdown().await.expect("shut down");
         let answer = closed(&mut stream).await;
         assert!(answer.starts_with(&MAGIC));
-        assert!(String::from_utf8_lossy(&answer).contains("no version in common: theirs are 2 to 2, ours 1 to 1"));
+        assert!(String::from_utf8_lossy(&answer).contains("no version in common: theirs are 4 to 4, ours 1 to 3"));
         node.still_serves().await;
     });
 }
@@ -276,6 +278,27 @@ fn a_peer_with_a_new_address_is_not_waited_for_at_the_old_one() {
         alice.knows(&bob);
         until(|| alice.transport.is_connected(BOB, Channel::Control)).await;
         assert_eq!(alice.transport.metrics().connect_failures.get(), 0);
+    });
+}
+
+#[test]
+fn a_better_address_is_taken_for_bulk_while_control_stands() {
+    local(async {
+        let (alice, bob) = (Node::start(ALICE, config()), Node::start(BOB, config()));
+        alice.knows(&bob);
+        alice.transport.send(BOB, Channel::Control, payload(1, 1));
+        until(|| alice.transport.is_connected(BOB, Channel::Control)).await;
+        // The name that led there leads to somebody else now.
+        let other = Node::start(NodeId(77), config());
+        alice.transport.set_address(BOB, other.address());
+        alice.transport.send(BOB, Channel::Bulk, payload(2, 1));
+        until(|| {
+            alice.transport.suggest_address(BOB, bob.address());
+            alice.transport.address(BOB) == Some(bob.address())
+        })
+        .await;
+        alice.transport.send(BOB, Channel::Bulk, payload(3, 1));
+        until(|| alice.transport.is_connected(BOB, Channel::Bulk)).await;
     });
 }
 
@@ -578,6 +601,24 @@ fn a_client_has_only_so_many_requests_open() {
         for (number, result) in join_all(calls).await.into_iter().enumerate() {
             assert_eq!(result, answered(number.to_string()));
         }
+    });
+}
+
+#[test]
+fn requests_that_wait_for_keys_leave_room_for_others() {
+    local(async {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config() });
+        node.service.hold();
+        let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+        let mut calls = Vec::new();
+        for waiter in 0..50 {
+            let key = Key::new("a").expect("a key");
+            let ask = Ask { waiter, key, until: Until::Differs { seen: None }, ticket: None, patience_ms: 1 };
+            calls.push(connection.call(ClientBody::Wait { ask }, 1000, 0).expect("sent"));
+            until(|| node.service.held() == calls.len()).await;
+        }
+        node.service.answer_at_once();
+        assert_eq!(connection.request(write("other"), 1000, 0).await, answered("other"));
     });
 }
 

@@ -1,6 +1,6 @@
 //! What every Scatter program shares: settings from file, environment and flags; logs; signals; the HTTP server; the
 //! routes every program answers (`/livez`, `/readyz`, `/metrics`, `/version`, `/openapi.json`); and the one shape of an
-//! error reply.
+//! error reply. [`trace`] follows requests.
 //!
 //! A program's `main` is [`process::run`] with a [`configuration::Program`] and a [`configuration::Settings`] type. What
 //! it serves is an [`http::Handler`]: [`http::Site`] for the common routes and an optional `axum` router, or something
@@ -15,12 +15,14 @@ pub mod metrics;
 pub mod notify;
 pub mod problem;
 pub mod process;
+pub mod trace;
 
 pub use address::Address;
 pub use configuration::{Flag, Program, Settings, Unacceptable};
 pub use log::LogSettings;
 pub use problem::{Kind, Problem, WriteOutcome};
 pub use process::{Process, Shutdown};
+pub use trace::TraceSettings;
 
 /// The settings every program has, with their defaults, as a commented TOML file.
 pub const COMMON_SAMPLE: &str = include_str!("../common.toml");

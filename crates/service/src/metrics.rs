@@ -8,6 +8,7 @@ mod sampled;
 pub use reference::check_reference;
 pub use sampled::{Reading, Sampled, Spread};
 
+use crate::trace::Counts;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Bucket, Counter, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 use std::collections::HashMap;
@@ -283,11 +284,28 @@ pub fn registry() -> prometheus::Registry {
         });
     let registered = registry
         .register(Box::new(process::OwnProcess::new()))
-        .and_then(|()| Sampled::register(&registry, vec![build, lost], crate::log::dropped));
+        .and_then(|()| Sampled::register(&registry, vec![build, lost], crate::log::dropped))
+        .and_then(|()| Sampled::register(&registry, spans(), crate::trace::counts));
     if let Err(error) = registered {
         tracing::warn!(%error, "the process's own metrics are missing");
     }
     registry
+}
+
+/// What became of the spans of traced requests.
+fn spans() -> Vec<Reading<Counts>> {
+    vec![
+        Reading::counter(
+            "scatter_trace_spans_sent_total",
+            "Spans that the receiver named by `trace.otlp` has taken.",
+            |counts: &Counts| counts.sent as f64,
+        ),
+        Reading::counter(
+            "scatter_trace_spans_dropped_total",
+            "Spans that were dropped, because their receiver did not take them or too many waited for it.",
+            |counts: &Counts| counts.dropped as f64,
+        ),
+    ]
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! The one shape of an error reply: `application/problem+json` (RFC 9457).
 //!
-//! Beside the members of the RFC it has `retryable` and, for writes, `outcome`.
+//! Beside the members of the RFC it has `retryable`, the `request_id`, for writes `outcome`, and for scans `cursor`.
 
 use crate::http::Body;
+use crate::trace;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use serde::Serialize;
@@ -121,6 +122,8 @@ pub struct Problem {
     pub retryable: bool,
     /// For writes.
     pub outcome: Option<WriteOutcome>,
+    /// For scans: where to go on.
+    pub cursor: Option<String>,
     /// When to try again, as `Retry-After`.
     pub retry_after: Option<Duration>,
     /// Further headers, such as `Allow` or the current `ETag`.
@@ -136,6 +139,10 @@ struct Document<'a> {
     retryable: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<WriteOutcome>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cursor: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_id: Option<&'a str>,
 }
 
 impl Problem {
@@ -146,6 +153,7 @@ impl Problem {
             detail: detail.into(),
             retryable: kind.retryable(),
             outcome: None,
+            cursor: None,
             retry_after: None,
             headers: Vec::new(),
         }
@@ -171,6 +179,13 @@ impl Problem {
         self
     }
 
+    /// The same problem of a scan that can go on from here.
+    #[must_use]
+    pub fn with_cursor(mut self, cursor: String) -> Self {
+        self.cursor = Some(cursor);
+        self
+    }
+
     /// The same problem with a time to wait.
     #[must_use]
     pub const fn with_retry_after(mut self, retry_after: Option<Duration>) -> Self {
@@ -185,9 +200,13 @@ impl Problem {
         self
     }
 
-    /// The reply's body: JSON.
+    /// The reply's body: JSON. While a request is answered it names that request.
     #[must_use]
     pub fn document(&self) -> Vec<u8> {
+        trace::with_id(|id| self.document_of(Some(id))).unwrap_or_else(|| self.document_of(None))
+    }
+
+    fn document_of(&self, request_id: Option<&str>) -> Vec<u8> {
         let document = Document {
             r#type: self.kind.uri(),
             title: self.kind.title(),
@@ -195,6 +214,8 @@ impl Problem {
             detail: &self.detail,
             retryable: self.retryable,
             outcome: self.outcome,
+            cursor: self.cursor.as_deref(),
+            request_id,
         };
         // Strings, a number and booleans always serialize.
         serde_json::to_vec(&document).unwrap_or_default()

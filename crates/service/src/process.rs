@@ -2,7 +2,7 @@
 
 use crate::check::{Probe, check};
 use crate::configuration::{self, Loaded, Program, Settings};
-use crate::log;
+use crate::{log, trace};
 use std::future::Future;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -21,7 +21,7 @@ const EXIT_USAGE: u8 = 2;
 
 /// Tells everybody in the process that it is about to end. Clones share one state.
 #[derive(Clone, Default, Debug)]
-pub struct Shutdown(CancellationToken);
+pub struct Shutdown(CancellationToken, std::sync::Arc<std::sync::OnceLock<std::time::Instant>>);
 
 impl Shutdown {
     /// A process that goes on.
@@ -32,7 +32,14 @@ impl Shutdown {
 
     /// Asks for the end. Repeats change nothing.
     pub fn request(&self) {
+        self.1.get_or_init(std::time::Instant::now);
         self.0.cancel();
+    }
+
+    /// How long ago the end was asked for; zero if it was not.
+    #[must_use]
+    pub fn requested_ago(&self) -> Duration {
+        self.1.get().map(std::time::Instant::elapsed).unwrap_or_default()
     }
 
     /// Whether the end was asked for.
@@ -147,6 +154,9 @@ where
         tracing::error!(%error, "cannot watch for signals");
         return ExitCode::FAILURE;
     }
+    if let Some(settings) = settings.trace() {
+        trace::start(settings, &program);
+    }
     let drain = settings.drain();
     let overdue = async {
         shutdown.requested().await;
@@ -154,16 +164,19 @@ where
     };
     let process = Process { program, shutdown: shutdown.clone() };
     tokio::select! {
-        ended = main(settings, process) => match ended {
-            Ok(()) => {
-                tracing::info!("ended");
-                ExitCode::SUCCESS
+        ended = main(settings, process) => {
+            trace::finish().await;
+            match ended {
+                Ok(()) => {
+                    tracing::info!("ended");
+                    ExitCode::SUCCESS
+                }
+                Err(error) => {
+                    tracing::error!("{error}");
+                    ExitCode::FAILURE
+                }
             }
-            Err(error) => {
-                tracing::error!("{error}");
-                ExitCode::FAILURE
-            }
-        },
+        }
         () = overdue => {
             tracing::warn!(?drain, "ended with work under way: it took longer than the drain");
             // One that ends by itself does so because it failed, and whoever watches it is to start it again.

@@ -2,7 +2,7 @@
 //! variable `PROCESS_TEST_CHILD` set it is the program under test.
 
 use scatter_service::http::{HttpSettings, ServerMetrics, Site, bind, serve};
-use scatter_service::{LogSettings, Process, Program, Settings, Unacceptable, metrics, process};
+use scatter_service::{LogSettings, Process, Program, Settings, TraceSettings, Unacceptable, metrics, process};
 use serde::Deserialize;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -24,10 +24,15 @@ const PROGRAM: Program = Program { name: "scatter-child", about: "A test.", vers
 struct ChildSettings {
     http: HttpSettings,
     log: LogSettings,
+    trace: TraceSettings,
 }
 
 impl Settings for ChildSettings {
     const SAMPLE: &'static str = "";
+
+    fn trace(&self) -> Option<&TraceSettings> {
+        Some(&self.trace)
+    }
 
     fn log(&self) -> &LogSettings {
         &self.log

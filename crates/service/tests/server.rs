@@ -127,6 +127,27 @@ async fn every_program_has_the_common_routes() {
 }
 
 #[tokio::test]
+async fn every_reply_has_the_id_of_its_request() {
+    let server = start(|_| {}).await;
+    let ask = async |line: &str, headers: &str| {
+        server.talk(&format!("{line} HTTP/1.1\r\nconnection: close\r\ncontent-length: 0\r\n{headers}\r\n")).await
+    };
+    let own = "host: t\r\nx-request-id: r-1\r\n";
+    for line in ["GET /livez", "HEAD /livez", "GET /version", "POST /echo", "GET /nothing", "POST /livez", "GET /echo"]
+    {
+        let reply = ask(line, own).await;
+        assert!(reply.contains("\r\nx-request-id: r-1\r\n"), "{line}: {reply}");
+        let is_problem = reply.contains("application/problem+json");
+        assert_eq!(reply.contains("\"request_id\":\"r-1\""), is_problem, "{line}: {reply}");
+    }
+    let refused = ask("GET /livez", "x-request-id: r-2\r\n").await;
+    assert!(refused.starts_with("HTTP/1.1 400 ") && refused.contains("\"request_id\":\"r-2\""), "{refused}");
+    let made = ask("GET /nothing", "host: t\r\nx-request-id: not good\r\n").await;
+    let (_, id) = made.split_once("x-request-id: ").expect("an id");
+    assert!(made.contains(&format!("\"request_id\":\"{}\"", &id[..32])), "{made}");
+}
+
+#[tokio::test]
 async fn what_is_not_http_is_refused() {
     let server = start(|settings| settings.maximum_head_bytes = 8192).await;
     assert!(server.talk("garbage\r\n\r\n").await.starts_with("HTTP/1.1 400 "));

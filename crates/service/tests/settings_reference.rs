@@ -87,6 +87,7 @@ fn property(setting: &Setting<'_>) -> String {
         Some(b'[') => r#""type": "array", "items": {"type": "string"}"#,
         Some(b't' | b'f') => r#""type": "boolean""#,
         Some(b'0'..=b'9') if setting.default.parse::<u64>().is_ok() => r#""type": "integer", "minimum": 0"#,
+        Some(b'0'..=b'9') if setting.default.parse::<f64>().is_ok() => r#""type": "number", "minimum": 0"#,
         _ => panic!("{}.{} has a default of no known type: {}", setting.section, setting.key, setting.default),
     };
     let meaning = serde_json::to_string(&setting.meaning).expect("a text");

@@ -5,10 +5,17 @@ use crate::invariants::{Checked, require, voters};
 use crate::world::World;
 use scatter_core::durable::Write;
 use scatter_core::effects::Effects;
-use scatter_core::entry::Room;
+use scatter_core::entry::{EntryKind, Room};
 use scatter_core::message::{Envelope, Message};
+use scatter_core::planted::{self, Bug};
 use scatter_core::types::{GroupId, NodeId, Slot};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// More than a leader ever has under way.
+const MOST_PROPOSED: usize = 64;
+
+/// A log with more than that may be cut for want of room.
+const MOST_KEPT_BYTES: usize = 1 << 20;
 
 impl World {
     /// I1: what a log holds of slots that the store has applied, and that it will be asked for, is what was decided there.
@@ -39,6 +46,19 @@ impl World {
         require(24, covered, || format!("host {host} shows slot {decided} as decided while its readers may not see it"))
     }
 
+    /// I65: a split that a member tells of having applied outlives a crash.
+    pub(crate) fn check_told_splits(&self, host: usize, envelope: &Envelope) -> Checked {
+        let Message::Accepted { applied, .. } = &envelope.message else { return Ok(()) };
+        let (target, group) = (&self.hosts[host], envelope.from.group);
+        let Some(state) = target.process.as_ref().and_then(|process| process.stage.state(group)) else { return Ok(()) };
+        let marked = target.disk.log.replicas.get(&group).map(|log| log.hard.decided);
+        let durable = marked.max(target.flushed.get(&group).copied()).unwrap_or_default().max(Slot(1));
+        let unsure = state.children.iter().find(|(_, at)| durable < *at && at <= applied);
+        require(65, unsure.is_none(), || {
+            format!("host {host} tells of the split {unsure:?} of group {group}; its disk knows slot {durable} decided")
+        })
+    }
+
     /// I25: a leader's readers are turned back before a structural entry is proposed. I26: nothing is proposed past one.
     pub(crate) fn check_proposals(&mut self, host: usize, writes: &[Write]) -> Checked {
         for write in writes {
@@ -53,6 +73,44 @@ impl World {
                 format!("host {host} proposes a change of group {group} while readers are let through")
             })?;
             self.observer.proposes(host, *group, *ballot, *first, entries)?;
+        }
+        Ok(())
+    }
+
+    /// I52: a leader proposes a set of members right behind what is decided.
+    pub(crate) fn check_behind(&mut self, host: usize, writes: &[Write]) -> Checked {
+        if planted::on(Bug::AdoptsStaleConfiguration) {
+            return Ok(());
+        }
+        let now = self.now;
+        let target = &mut self.hosts[host];
+        let clocks = target.clock.now(now);
+        let Some(process) = &mut target.process else { return Ok(()) };
+        for write in writes {
+            let Write::Accept { group, ballot, first, entries } = write else { continue };
+            if ballot.node != process.node.id() {
+                continue;
+            }
+            let (known, proposed) = process.proposed.entry(*group).or_default();
+            // What a ballot begins with was found in the logs of others.
+            let is_adopted = known != ballot;
+            if is_adopted {
+                (*known, *proposed) = (*ballot, BTreeSet::new());
+            }
+            let slots = || (first.0..).map(Slot).zip(entries);
+            let mut sets = slots().filter(|(_, entry)| entry.kind == EntryKind::Configuration);
+            if let Some((set, _)) = sets.next().filter(|_| !is_adopted) {
+                let status = process.node.status(clocks).into_iter().find(|status| status.replica.group == *group);
+                let decided = status.map(|status| status.decided).unwrap_or_default();
+                let open = proposed.range(decided.next()..).next().filter(|open| **open < set);
+                require(52, open.is_none(), || {
+                    format!("host {host} proposes a set of members of group {group} at {set}, behind {open:?}")
+                })?;
+            }
+            proposed.extend(slots().map(|(slot, _)| slot));
+            while proposed.len() > MOST_PROPOSED {
+                proposed.pop_first();
+            }
         }
         Ok(())
     }
@@ -136,6 +194,30 @@ impl World {
                     format!("host {host} truncates group {group} through {through}; its store holds {flushed}")
                 })?;
             }
+        }
+        Ok(())
+    }
+
+    /// I48: a log keeps what members lack that were away for a moment, however little room its disk has, and what comes after a snapshot that
+    /// somebody reads. `renewed` are groups of which a
+    /// snapshot has just taken the place of all that was here.
+    pub(crate) fn check_kept(&self, host: usize, writes: &[Write], renewed: &[GroupId]) -> Checked {
+        for write in writes {
+            let Write::Truncate { group, through } = write else { continue };
+            let target = &self.hosts[host];
+            let (Some(process), Some(log)) = (&target.process, target.disk.log.replicas.get(group)) else { continue };
+            let read = process.turns.first_read(*group, self.now).filter(|_| !renewed.contains(group));
+            require(48, read.is_none_or(|slot| *through <= slot), || {
+                format!("host {host} keeps nothing behind {through} of group {group}; a snapshot of {read:?} is read")
+            })?;
+            let status = process.node.status(target.clock.now(self.now));
+            let decided = status.into_iter().find(|status| status.replica.group == *group).map(|status| status.decided);
+            let decided = decided.unwrap_or(Slot(u64::MAX));
+            let is_few = through.0.saturating_add(target.config.log_retain_slots) > decided.0;
+            let is_large = || log.entries.values().map(|(_, entry)| entry.weight()).sum::<usize>() > MOST_KEPT_BYTES;
+            require(48, !is_few || renewed.contains(group) || is_large(), || {
+                format!("host {host} keeps nothing behind slot {through} of group {group}, decided through {decided}")
+            })?;
         }
         Ok(())
     }

@@ -8,6 +8,8 @@ use crate::host::{Asked, Process, Work};
 use crate::invariants::{Checked, Observer, holds, require};
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::policies::Policies;
+use crate::turns::Turns;
+use crate::visitors::Heard;
 use crate::world::{Event, World};
 use scatter_core::command::Outcome;
 use scatter_core::durable::Write;
@@ -16,7 +18,7 @@ use scatter_core::entry::{EntryKind, Room};
 use scatter_core::group::GroupState;
 use scatter_core::input::Input;
 use scatter_core::message::{Message, PeerMessage};
-use scatter_core::node::{Boot, Node, RecoverError};
+use scatter_core::node::{Boot, Node, RecoverError, ReplicaStatus};
 use scatter_core::stage::{Answered, AppliedEntry, Done, Stage};
 use scatter_core::store::StoreError;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, NodeId, RequestId, Slot};
@@ -104,7 +106,10 @@ impl World {
             requests: BTreeMap::new(),
             next_request: 1,
             readers: BTreeMap::new(),
+            visits: Default::default(),
             next_reader: 1,
+            turns: Turns::default(),
+            proposed: BTreeMap::new(),
             connections: BTreeMap::new(),
             book: BTreeMap::new(),
             gossip: None,
@@ -176,6 +181,10 @@ impl World {
     /// # Errors
     /// The invariant that does not hold after it.
     pub fn input(&mut self, host: usize, input: Input) -> Checked {
+        if let (Some(counts), Input::Counted { .. }) = (&mut self.nemesis.counts, &input) {
+            counts.push((host, input));
+            return Ok(());
+        }
         let epoch = self.hosts[host].epoch;
         self.note_aligned(&input);
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
@@ -218,6 +227,8 @@ impl World {
         let fills = process.room == Room::Reserve && before > Room::Reserve;
         let lines: Vec<String> =
             if keeps_text { inputs.iter().map(|input| format!("{input:?}")).collect() } else { vec![] };
+        let renewed = |input: &Input| if let Input::Installed { group, .. } = input { Some(*group) } else { None };
+        let renewed: Vec<GroupId> = inputs.iter().filter_map(renewed).collect();
         let (kinds, count) = inputs
             .iter()
             .fold((0_u64, 0), |(sum, count), input| (sum.wrapping_mul(31).wrapping_add(kind_of(input)), count + 1));
@@ -227,7 +238,13 @@ impl World {
                 |(group, ballot, _): &_| process.node.leadership(*group).is_some_and(|(_, had)| had < *ballot);
             let asked = asked.filter(had_not);
             let knew = asked.and_then(|(group, ..)| configuration_of(&process.node, group));
+            let overtaken = overtaken_by(&process.node, &input);
             process.node.step(clocks, input, &mut effects);
+            if let Some((group, ballot)) = overtaken {
+                let leads =
+                    status_of(&process.node, group).is_some_and(|it| it.role == "leader" && it.ballot == ballot);
+                require(58, !leads, || format!("host {host} leads group {group} on, though others have decided more"))?;
+            }
             if let (Some((group, ballot, version)), Some(knew)) = (asked, knew) {
                 let promised = process.node.leadership(group).is_some_and(|(_, promised)| promised == ballot);
                 require(29, !promised || knew <= version, || {
@@ -242,6 +259,7 @@ impl World {
         if fills {
             self.check_held_up(host, &effects)?;
         }
+        self.check_kept(host, &effects.writes, &renewed)?;
         self.carry_out(host, effects)
     }
 
@@ -306,6 +324,7 @@ impl World {
                 self.observer.sends(&self.hosts[host].disk.log, flushed.unwrap_or_default(), envelope)?;
                 self.check_floor(host, envelope)?;
                 self.check_elected(host, envelope)?;
+                self.check_told_splits(host, envelope)?;
             }
             if let PeerMessage::Beaten { lease_nanos, .. } = &outgoing.message {
                 Observer::grants(&self.hosts[host].disk.log, *lease_nanos)?;
@@ -321,7 +340,10 @@ impl World {
             self.queue_work(host, Work::Apply(apply));
         }
         self.check_proposals(host, &accepts)?;
+        self.check_behind(host, &accepts)?;
+        self.check_advances(host, &accepts)?;
         for order in orders {
+            self.check_created(host, &order)?;
             self.queue_work(host, Work::Order(order));
         }
         for (request, reply) in replies {
@@ -357,6 +379,16 @@ impl World {
         self.check_ages(host)?;
         self.arm_timer(host);
         Ok(())
+    }
+
+    /// I64: a snapshot goes to the store only when the log on disk knows whose it is. A member from birth is born again instead.
+    fn check_created(&self, host: usize, order: &MachineOrder) -> Checked {
+        let MachineOrder::StoreSnapshot { replica, .. } = order else { return Ok(()) };
+        let is_known =
+            self.hosts[host].disk.log.replicas.get(&replica.group).is_some_and(|log| log.replica == *replica);
+        require(64, is_known || replica.incarnation.0 == 1, || {
+            format!("host {host} stores a snapshot for {replica:?}, of which its log knows nothing")
+        })
     }
 
     /// Schedules the next tick, unless an earlier or equal one is on its way.
@@ -499,6 +531,7 @@ impl World {
                 Ok(())
             }
             Work::Read(reader) => self.read_at_stage(host, reader),
+            Work::Wait(work) => self.wait_at_stage(host, work),
             Work::Publish(groups, inputs) => {
                 let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
                 process.publish();
@@ -556,6 +589,12 @@ impl World {
                 }
             }
         };
+        if let MachineOrder::ReadSnapshot { snapshot, .. } = order
+            && self.nemesis.stopped
+            && process.stage.machine(group).is_some()
+        {
+            process.turns.on_done(snapshot, &done, self.now)?;
+        }
         if matches!(order, MachineOrder::Destroy { .. }) && process.stage.machine(group).is_none() {
             self.hosts[host].flushed.remove(&group);
         }
@@ -599,6 +638,7 @@ impl World {
         }
         self.observer.ring_is_whole()?;
         self.watch_applied(host, &done);
+        self.show_waiters(host, &done)?;
         let takes_over =
             |applied: &AppliedEntry| applied.entry.kind == EntryKind::Decide && self.leads(host, applied.group);
         if !self.late_writes.is_empty() && done.results.iter().any(takes_over) {
@@ -712,9 +752,29 @@ impl World {
         match asked {
             Asked::Write { worker, attempt, .. } => self.write_refused(host, worker, attempt, reply),
             Asked::Read { reader } => self.read_answered(host, reader, reply),
+            Asked::Page(number) => {
+                self.page_answered(host, number, &reply);
+                Ok(())
+            }
+            Asked::Lock(caller) => {
+                self.tell_visitor(host, caller, Heard::Refused);
+                Ok(())
+            }
             Asked::Order => {
                 self.note([12, host as u64, 0], || format!("host {host}: order {reply:?}"));
                 Ok(())
+            }
+            Asked::HandOver { group, to, since } => {
+                self.note([12, host as u64, group.0], || format!("host {host}: {to} is to lead {group}: {reply:?}"));
+                require(49, reply != Reply::Done || self.observer.has_led(group, to, since), || {
+                    format!("who ordered that {to} lead group {group} hears that it does, and it does not")
+                })
+            }
+            Asked::Outdated => {
+                self.note([12, host as u64, 1], || format!("host {host}: outdated order {reply:?}"));
+                require(50, !matches!(reply, Reply::Done | Reply::Born { .. }), || {
+                    format!("host {host} has carried out an order for a range that was another by then: {reply:?}")
+                })
             }
             Asked::Members { group, since, added, removed } => {
                 self.note([12, host as u64, group.0], || format!("host {host}: members of {group}: {reply:?}"));
@@ -748,6 +808,7 @@ fn kind_of(input: &Input) -> u64 {
         Input::Synced { .. } => 3,
         Input::Room { .. } => 4,
         Input::Short { .. } => 26,
+        Input::Congested { .. } => 27,
         Input::Propose { .. } => 5,
         Input::Read { .. } => 6,
         Input::Applied { .. } => 7,
@@ -785,7 +846,16 @@ fn prepared(input: &Input) -> Option<(GroupId, Ballot, ConfigurationVersion)> {
 
 /// The newest configuration that a node knows decided.
 fn configuration_of(node: &Node, group: GroupId) -> Option<ConfigurationVersion> {
-    let status =
-        node.status(scatter_core::time::Now::default()).into_iter().find(|status| status.replica.group == group);
-    status?.configuration.map(|configuration| configuration.version)
+    status_of(node, group)?.configuration.map(|configuration| configuration.version)
+}
+
+/// The group and ballot that a node leads, if a snapshot brings it more than it knows decided.
+fn overtaken_by(node: &Node, input: &Input) -> Option<(GroupId, Ballot)> {
+    let Input::Installed { group, report } = input else { return None };
+    let status = status_of(node, *group)?;
+    (status.role == "leader" && report.applied > status.decided).then_some((*group, status.ballot))
+}
+
+pub(crate) fn status_of(node: &Node, group: GroupId) -> Option<ReplicaStatus> {
+    node.status(scatter_core::time::Now::default()).into_iter().find(|status| status.replica.group == group)
 }

@@ -5,6 +5,8 @@ use crate::disk::{Disk, DiskCopy};
 use crate::history::Time;
 use crate::policies::Policies;
 use crate::store::HostStore;
+use crate::turns::Turns;
+use crate::visitors::serving::{Caller, Visits, WaitWork};
 use scatter_core::config::Config;
 use scatter_core::effects::{Apply, MachineOrder};
 use scatter_core::entry::Room;
@@ -17,7 +19,7 @@ use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::stage::Stage as Machines;
 use scatter_core::store::map::MapView;
 use scatter_core::time::Instant;
-use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion, RequestId, Slot};
+use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, NodeId, RangeVersion, RequestId, Slot};
 use scatter_gossip::Gossip;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -33,6 +35,8 @@ pub enum Work {
     Attach(GroupId, Arc<ReadWord>),
     /// Read for a reader that the loop let go on.
     Read(u64),
+    /// Something about a request that waits.
+    Wait(WaitWork),
     /// Show readers where the data of groups lies, and tell the loop what came of the work that moved it.
     Publish(Vec<GroupId>, Vec<Input>),
 }
@@ -69,8 +73,23 @@ pub enum Asked {
         /// Which reader.
         reader: u64,
     },
+    /// A page that the word did not let through.
+    Page(u64),
+    /// The write of a client that has waited.
+    Lock(Caller),
     /// An operator.
     Order,
+    /// An operator who wants another member to lead.
+    HandOver {
+        /// The group.
+        group: GroupId,
+        /// Who is to lead.
+        to: NodeId,
+        /// The ballot that was promised then.
+        since: Ballot,
+    },
+    /// An operator who looked at a group before it changed.
+    Outdated,
     /// An operator who changes the members of a group.
     Members {
         /// The group.
@@ -196,6 +215,12 @@ pub struct Process {
     pub readers: BTreeMap<u64, Reader>,
     /// The next reader's number.
     pub next_reader: u64,
+    /// Pages under way, and requests that wait.
+    pub visits: Visits,
+    /// Who waits for a snapshot, or reads one.
+    pub turns: Turns,
+    /// The last slots that it proposed in each group that it leads, in its last ballot.
+    pub proposed: BTreeMap<GroupId, (Ballot, BTreeSet<Slot>)>,
     /// By the node at the other end.
     pub connections: BTreeMap<NodeId, Connection>,
     /// Where other nodes were last heard to live.
@@ -256,8 +281,13 @@ impl Process {
     /// The group here that owns a key, as far as readers were shown: of several the one with the latest claim.
     #[must_use]
     pub fn find(&self, key: &Key) -> Option<GroupId> {
-        let position = key.position();
-        let owners = self.served.iter().filter(|(_, served)| served.range.contains(&position));
+        self.find_at(&key.position())
+    }
+
+    /// The same of a position.
+    #[must_use]
+    pub fn find_at(&self, position: &Position) -> Option<GroupId> {
+        let owners = self.served.iter().filter(|(_, served)| served.range.contains(position));
         owners.max_by_key(|(group, served)| (served.range_version, **group)).map(|(group, _)| *group)
     }
 

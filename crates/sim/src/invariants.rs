@@ -83,6 +83,8 @@ struct GroupRecord {
     unproven: Vec<(Slot, Vec<Slot>)>,
     /// Operations of others that have held the group, and do not any more.
     let_go: BTreeSet<OperationId>,
+    /// Whoever goes on has missed the last of it.
+    outdated: bool,
 }
 
 impl GroupRecord {
@@ -170,6 +172,12 @@ impl Observer {
         self.groups.get(&group).map_or(&[], |record| &record.configurations)
     }
 
+    /// When a group was first seen.
+    #[must_use]
+    pub fn seen(&self, group: GroupId) -> Option<Time> {
+        Some(self.groups.get(&group)?.clock?.0)
+    }
+
     /// The newest configuration known decided.
     #[must_use]
     pub fn configuration(&self, group: GroupId) -> Option<&Configuration> {
@@ -182,6 +190,9 @@ impl Observer {
     /// I7: its fingerprint differs from another replica's at the same slot.
     pub fn machine(&mut self, host: usize, state: &GroupState, fingerprint: u64, now: Time) -> Checked {
         let group = state.group;
+        if self.is_outdated(group) {
+            return Ok(());
+        }
         let record = self.group(group);
         if record.configurations.is_empty() {
             record.configurations.push((state.applied, state.configuration.clone()));
@@ -219,6 +230,7 @@ impl Observer {
         self.check_versions(state)?;
         self.check_assembled(state)?;
         self.check_held_once(state)?;
+        Self::check_forgotten(state)?;
         self.keep(state, now);
         let record = self.group(state.group);
         let (since, shown) = *record.clock.get_or_insert((now, state.log_time));
@@ -239,6 +251,15 @@ impl Observer {
         require(38, held.is_none() || known.configuration == state.configuration, || {
             let changed = (&known.configuration, &state.configuration);
             format!("the members of group {} changed during an operation: {changed:?}, {held:?}", state.group)
+        })
+    }
+
+    /// I54: the takeovers that a group has forgotten lie before those of its own that it remembers.
+    fn check_forgotten(state: &GroupState) -> Checked {
+        let mut remembered = state.gained.iter().map(|gain| gain.operation);
+        let wrong = remembered.find(|it| it.coordinator == state.group && it.slot <= state.forgotten_gains);
+        require(54, wrong.is_none(), || {
+            format!("group {} has forgotten through {}, and remembers {wrong:?}", state.group, state.forgotten_gains)
         })
     }
 
@@ -300,6 +321,15 @@ impl Observer {
                 self.group(*loser).ended = true;
             }
         }
+    }
+
+    /// All that is left of a group has missed what became of it. What it decides is no measure any more, and what it was is.
+    pub fn outdates(&mut self, group: GroupId) {
+        self.group(group).outdated = true;
+    }
+
+    fn is_outdated(&self, group: GroupId) -> bool {
+        self.groups.get(&group).is_some_and(|record| record.outdated)
     }
 
     /// A group has lost its majority for good: these voters are left.
@@ -435,6 +465,9 @@ impl Observer {
     /// I1: another entry was decided there. I2: no majority has accepted it in one ballot. I11: configurations do not
     /// follow each other.
     pub fn revealed(&mut self, host: usize, group: GroupId, slot: Slot, entry: &Entry) -> Checked {
+        if self.is_outdated(group) {
+            return Ok(());
+        }
         let condemned = &self.condemned;
         let record = self.groups.entry(group).or_default();
         let found = digest(entry);
@@ -506,10 +539,17 @@ impl Observer {
     /// A leader makes the first entry of its ballot: the configuration that had to elect it. `None` if it has begun before.
     pub fn begins(&mut self, group: GroupId, ballot: Ballot, first: Slot) -> Option<Configuration> {
         let record = self.group(group);
-        if !record.led.insert(ballot) {
+        if !record.led.insert(ballot) || record.outdated {
             return None;
         }
         record.configuration_for(first).cloned()
+    }
+
+    /// Whether a node has led a group in a ballot that is not older than this one.
+    #[must_use]
+    pub fn has_led(&self, group: GroupId, node: NodeId, since: Ballot) -> bool {
+        let led = self.groups.get(&group).map(|record| &record.led);
+        led.is_some_and(|led| led.range(since..).any(|ballot| ballot.node == node))
     }
 
     /// I26: the leader of `ballot` makes entries of its own.
@@ -539,7 +579,7 @@ impl Observer {
     pub fn holds_decided(&self, host: usize, group: GroupId, slot: Slot, entry: &Entry) -> Checked {
         let known = self.groups.get(&group).and_then(|record| record.slots.get(slot.0 as usize));
         let decided = known.map_or(0, |record| record.decided);
-        require(1, decided == 0 || decided == digest(entry), || {
+        require(1, decided == 0 || decided == digest(entry) || self.is_outdated(group), || {
             format!("the log of host {host} passes {entry:?} for what was decided at slot {slot} of group {group}")
         })
     }
@@ -550,7 +590,7 @@ impl Observer {
     /// I8: versions do not rise. I10: a request was applied twice.
     pub fn applied(&mut self, group: GroupId, slot: Slot, entry: &Entry, outcomes: &[Outcome]) -> Result<bool, Broken> {
         let record = self.groups.entry(group).or_default();
-        if slot <= record.judged || entry.kind != EntryKind::Commands {
+        if slot <= record.judged || entry.kind != EntryKind::Commands || record.outdated {
             record.judged = record.judged.max(slot);
             return Ok(false);
         }
@@ -594,7 +634,7 @@ impl Observer {
             record.acknowledged = slot;
             record.acknowledgements.push((now, slot));
         }
-        if record.ended {
+        if record.ended || record.outdated {
             // Its positions are another group's, and what was acknowledged shows in the end.
             return Ok(());
         }

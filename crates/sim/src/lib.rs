@@ -24,5 +24,7 @@ pub mod surroundings;
 pub mod trace;
 pub mod transport;
 pub mod trials;
+pub mod turns;
+pub mod visitors;
 pub mod workload;
 pub mod world;

@@ -25,6 +25,7 @@ use scatter_core::birth::Origin;
 use scatter_core::config::ReadMode;
 use scatter_core::entry::Room;
 use scatter_core::group::Role;
+use scatter_core::input::Input;
 use scatter_core::types::{ConfigurationVersion, FeatureLevel, GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -109,8 +110,8 @@ pub struct Nemesis {
     gap: Time,
     /// No more faults.
     pub stopped: bool,
-    /// A founder was wiped during birth: no cluster may come to be.
-    pub spoiled: bool,
+    /// Founders wiped before a cluster was born, with when: perhaps none will be.
+    pub spoiled: Vec<(NodeId, Time)>,
     /// Nodes that lost their disk, with the host they lived on.
     pub replaced: Vec<(usize, NodeId)>,
     /// Sets of voters that were ordered lately, with when and for whom: any of them may come to be.
@@ -138,9 +139,17 @@ pub struct Nemesis {
     /// The votes of the first of these groups on what the second asks are lost until then.
     silenced: Option<(GroupId, GroupId, Time)>,
     /// Nobody hears what this host acknowledges until then.
-    hushed: Option<(usize, Time)>,
+    pub(crate) hushed: Option<(usize, Time)>,
     /// This host hears nothing of what the members of a group say to each other until then.
     deprived: Option<(GroupId, usize, Time)>,
+    /// This host gets neither entries nor snapshots of a group, and all else that its members say.
+    pub(crate) untaught: Option<(GroupId, usize)>,
+    /// This host becomes that once it was sent the group's next Resolve: it accepts the entry, and never hears that it is decided.
+    pub(crate) unresolved: Option<(GroupId, usize)>,
+    /// This host's store is not flushed, though others are.
+    pub(crate) unflushed: Option<usize>,
+    /// Proposals of seals are lost.
+    pub(crate) loses_seals: bool,
     /// The last proposal of a cover on each link.
     proposals: BTreeMap<(usize, usize), Packet>,
     /// Hosts that nobody starts.
@@ -149,8 +158,14 @@ pub struct Nemesis {
     expected: Option<changes::Expected>,
     /// The last configuration of each group of which an operator heard that it is in force.
     told: BTreeMap<GroupId, ConfigurationVersion>,
+    /// Some disk was full, and others may not have heard that it is not.
+    has_filled: bool,
     /// No snapshot reaches this host.
     pub(crate) starved: Option<usize>,
+    /// Proposals of covers are lost.
+    pub(crate) uncovers: bool,
+    /// While counting takes long: what it has come to on each host, which the loop has yet to hear.
+    pub(crate) counts: Option<Vec<(usize, Input)>>,
     /// The highest feature level that all nodes ever understood.
     pub(crate) level_told: FeatureLevel,
 }
@@ -165,7 +180,7 @@ impl Nemesis {
             further: (plan.further.clone(), Random::new(plan.further_seed)),
             gap: plan.fault_gap,
             stopped: false,
-            spoiled: false,
+            spoiled: Vec::new(),
             replaced: Vec::new(),
             ordered: Vec::new(),
             armed: None,
@@ -181,11 +196,18 @@ impl Nemesis {
             silenced: None,
             hushed: None,
             deprived: None,
+            untaught: None,
+            unresolved: None,
+            unflushed: None,
+            loses_seals: false,
             proposals: BTreeMap::new(),
             away: BTreeSet::new(),
             expected: None,
             told: BTreeMap::new(),
+            has_filled: false,
             starved: None,
+            uncovers: false,
+            counts: None,
             level_told: FeatureLevel::default(),
         }
     }
@@ -270,13 +292,12 @@ impl World {
 
     /// Whether what a host is told of a group is lost.
     pub(crate) fn is_deprived(&self, host: usize, group: GroupId) -> bool {
-        let deprived = self.nemesis.deprived.filter(|_| !self.nemesis.stopped);
-        deprived.is_some_and(|(of, who, until)| of == group && who == host && self.now < until)
+        self.nemesis.deprived.is_some_and(|(of, who, until)| of == group && who == host && self.now < until)
     }
 
     /// Whether what a host acknowledges is lost.
     pub(crate) fn is_hushed(&self, host: usize) -> bool {
-        self.nemesis.hushed.is_some_and(|(hushed, until)| hushed == host && self.now < until && !self.nemesis.stopped)
+        self.nemesis.hushed.is_some_and(|(hushed, until)| hushed == host && self.now < until)
     }
 
     fn any_host(&mut self) -> usize {
@@ -491,6 +512,7 @@ impl World {
             Fault::HangDisk => self.hosts[host].disk_hangs_until = end,
             Fault::FailSync => self.hosts[host].sync_fails = true,
             _ => {
+                self.nemesis.has_filled = true;
                 // Of some no one disk is full, but those of a majority.
                 let all = self.hosts.len();
                 let count = if host % 3 == 2 { all / 2 + 1 } else { 1 };
@@ -736,6 +758,9 @@ impl World {
     pub fn heal(&mut self) -> Checked {
         self.note([24, 0, 0], || "everything heals".to_owned());
         self.nemesis.stopped = true;
+        self.nemesis.deprived = None;
+        self.nemesis.silenced = None;
+        self.nemesis.hushed = None;
         self.network.heal();
         self.release_held();
         self.workload.rests_until = 0;

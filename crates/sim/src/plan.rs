@@ -24,6 +24,9 @@ pub const SECOND: Time = 1_000_000_000;
 /// Sets the draw of disasters apart.
 const DISASTERS: u64 = 0xd15a_57e2;
 
+/// Sets the draw of listings apart.
+const LISTINGS: u64 = 0x115f_1295;
+
 /// Sets the draw of whether a whole ring sees further faults apart, and what is drawn for them.
 const FURTHER: u64 = 0xfa17_5e7d;
 
@@ -86,15 +89,21 @@ profiles! {
     Releases => "releases",
     /// The first group is born among faults.
     Birth => "birth",
+    /// The weather of the ring, with clients that scan and wait.
+    Listing => "listing",
     /// All of it.
     Everything => "everything",
 }
 
 impl Profile {
     /// Those that a seed draws from one with another. Whole rings cost more, and disasters are not what the protocol promises to
-    /// survive: they are drawn by themselves.
+    /// survive: they are drawn by themselves, and so are listings.
     fn drawn() -> Vec<Self> {
-        Self::ALL.iter().copied().filter(|profile| !matches!(profile, Self::Churn | Self::Disaster)).collect()
+        Self::ALL
+            .iter()
+            .copied()
+            .filter(|profile| !matches!(profile, Self::Churn | Self::Disaster | Self::Listing))
+            .collect()
     }
 }
 
@@ -289,7 +298,11 @@ impl Plan {
         let drawn = if random.permille(350) { Profile::Everything } else { *random.pick(&Profile::drawn()) };
         let drawn = if Random::new(seed ^ DISASTERS).permille(25) { Profile::Disaster } else { drawn };
         let drawn = if crate::churn::is_drawn(seed) { Profile::Churn } else { drawn };
+        let drawn = if Random::new(seed ^ LISTINGS).permille(60) { Profile::Listing } else { drawn };
         let profile = profile.unwrap_or(drawn);
+        if profile == Profile::Listing {
+            return Self { profile, trial: Some(Trial::Queue), ..Self::draw(seed, Some(Profile::Ring)) };
+        }
         let everything = profile == Profile::Everything;
         let birth = profile == Profile::Birth || (everything && random.permille(150));
         let founders = if random.permille(250) { 5 } else { 3 };

@@ -13,29 +13,76 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// The weather in which a bug shows; `None`: any.
 fn habitat(bug: Bug) -> Option<Profile> {
     match bug {
-        Bug::RecoveryPresumesAbort | Bug::RecoveryAsksNobody | Bug::CondemnedHeard | Bug::RecoversUncondemned => {
-            Some(Profile::Disaster)
-        }
+        Bug::RecoveryPresumesAbort
+        | Bug::RecoveryAsksNobody
+        | Bug::CondemnedHeard
+        | Bug::RecoversUncondemned
+        | Bug::ClaimsIgnored
+        | Bug::SparedForgotten
+        | Bug::AheadIgnored
+        | Bug::ForgetsInOldSlots
+        | Bug::RecoveredSplitsUnknown
+        | Bug::RecoveredEndsUnknown
+        | Bug::AskedIsOrdered => Some(Profile::Disaster),
         // A set of members must be proposed behind a slot that takes another value, or be decided while few know.
         Bug::AdoptsStaleConfiguration
         | Bug::LeaseOfAdopted
         | Bug::RemovalToldUnsynced
         | Bug::ChangeDoneUntold
         | Bug::AdoptedAsksNobody
+        | Bug::SetBehindUndecided
         | Bug::UnbornRetires => Some(Profile::Membership),
-        Bug::SeedsAskedAlone => Some(Profile::Ring),
-        Bug::FullDiskHeldUp => Some(Profile::Disks),
+        // Their trials need hosts to spare.
+        Bug::LostChildAwaited
+        | Bug::MergedChildUntold
+        | Bug::BlankSkipsChild
+        | Bug::DismissedGainerAwaited
+        | Bug::MergedGainerAwaited
+        | Bug::LeftoversKeepEachOther
+        | Bug::MergedGainerNeedsNothing => Some(Profile::Membership),
+        Bug::SeedsAskedAlone | Bug::OvertakenLeads => Some(Profile::Ring),
+        Bug::FullDiskHeldUp
+        | Bug::ShortKeepsNothing
+        | Bug::ReserveEstimated
+        | Bug::FullestNotCounted
+        | Bug::HalvedAsHuge => Some(Profile::Disks),
+        Bug::ReverseAsksCursorsOwner
+        | Bug::ArcListedWhole
+        | Bug::PagePassesGroupEnd
+        | Bug::NotedAfterLook
+        | Bug::ParkedWriteApplied
+        | Bug::UnchangedUnread
+        | Bug::ExpiryWakesNobody
+        | Bug::TicketForgotten
+        | Bug::DeposedKeepsWaiters => Some(Profile::Listing),
         Bug::PatienceFixed => Some(Profile::Slow),
         Bug::ExpiryAwaitsRest
         | Bug::RoundsPutOffClock
         | Bug::SealStopsExpiry
         | Bug::MovesWhileSilent
+        | Bug::LeavesUntold
+        | Bug::DeadHoldMembers
+        | Bug::OffsetsExact
         | Bug::AppliedAsBefore => Some(Profile::Busy),
         Bug::TooNewTakenIn => Some(Profile::Releases),
-        // It takes a leader whose lease is longer than others grant.
-        Bug::LeaseToldUngranted => Some(Profile::Clocks),
+        // It takes a leader whose lease is longer than others grant, or whose clock is slower than theirs.
+        Bug::LeaseToldUngranted | Bug::LeaseNotCut => Some(Profile::Clocks),
         Bug::FreshBeforeReplay => Some(Profile::Crashes),
-        Bug::LaggardElected => Some(Profile::Snapshots),
+        Bug::LaggardElected | Bug::SnapshotLosesPlace | Bug::SnapshotsOvertaken | Bug::LogCutBehindSnapshot => {
+            Some(Profile::Snapshots)
+        }
+        Bug::OutageNotCounted
+        | Bug::TimeToldBehind
+        | Bug::ClockOfSeal
+        | Bug::KnownLaneTrusted
+        | Bug::CoverSparesTooLong => Some(Profile::Partitions),
+        Bug::HandOverToldEarly
+        | Bug::HungMemberCounts
+        | Bug::HungLeaderCounts
+        | Bug::SetNeedsUnassembled
+        | Bug::SplitBeforeAssembled
+        | Bug::ChildForgottenEarly
+        | Bug::CongestionBrakesAll => Some(Profile::HandOver),
         // Only what concerns several machines can fail half-way.
         Bug::DoneLostWithError => Some(Profile::Ring),
         // It takes a crash between what the log holds and what the store has applied, again and again.

@@ -55,6 +55,7 @@ pub(crate) fn draw(plan: &mut Plan) {
         | Profile::Disaster
         | Profile::Slow
         | Profile::Busy
+        | Profile::Listing
         | Profile::Birth => 0,
     };
     if !random.permille(permille) {
@@ -74,7 +75,8 @@ impl World {
     /// What the program of a new host understands.
     pub(crate) fn any_release(&mut self) -> FeatureLevel {
         let Releases { oldest, newest, .. } = self.plan.releases;
-        if oldest == newest || self.random.permille(500) { newest } else { oldest }
+        // Once all has healed nobody would upgrade one that is too old, and the operator would invite it for ever.
+        if oldest == newest || self.random.permille(500) || self.nemesis.stopped { newest } else { oldest }
     }
 
     /// What all programs understand, as the nodes hear of each other in time.

@@ -90,10 +90,10 @@ fn live(world: &mut World) -> Checked {
     begin(world)?;
     world.run_until(world.plan.duration)?;
     world.heal()?;
-    if world.nemesis.spoiled {
+    if !world.nemesis.spoiled.is_empty() {
         // A founder that lost its disk during birth may leave a cluster that is never born, and that is as it should be.
         world.run_until(world.now + 20 * SECOND)?;
-        if world.groups().is_empty() {
+        if world.groups().is_empty() || world.is_stillborn() {
             return Ok(());
         }
     }
@@ -127,19 +127,23 @@ fn begin(world: &mut World) -> Checked {
     let first = world.random.below(SECOND);
     world.at(first, Event::Nemesis);
     world.begin_lives();
+    world.begin_visits();
     Ok(())
 }
 
 /// I20: after healing every session gets a write done in every group, and lost members are replaced.
-fn progress(world: &mut World) -> Checked {
+pub(crate) fn progress(world: &mut World) -> Checked {
     world.workload.reset_progress();
     let end = world.now + PROGRESS_BOUND;
     while world.now < end {
         world.run_until(world.now + 500 * MILLISECOND)?;
         let groups = !world.groups().is_empty();
         if groups && world.has_progressed() && world.is_repaired() {
+            world.workload.hurries = false;
             return Ok(());
         }
+        // Some pause for so long that chance alone would keep them from a small group.
+        world.workload.hurries = world.now + PROGRESS_BOUND / 2 > end;
         if world.plan.policies.is_none() {
             world.repair()?;
         }

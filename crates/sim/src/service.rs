@@ -4,6 +4,7 @@ use crate::host::{Asked, Process, Reader, Stage, Work};
 use crate::invariants::{Broken, Checked, is_recorded, require};
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::transport::Packet;
+use crate::visitors::Heard;
 use crate::workload::{Act, Answer, ClientRequest};
 use crate::world::{Event, World};
 use bytes::Bytes;
@@ -49,7 +50,7 @@ impl World {
                     let place = self.hosts.len() + session;
                     let writes = matches!(request, ClientRequest::Write { .. });
                     let packet = Packet::Request { worker, attempt, request };
-                    if writes && self.random.permille(self.plan.late_permille) {
+                    if writes && self.random.permille(self.plan.late_permille) && !self.workload.hurries {
                         // The client asks again before it arrives, if it ever does.
                         self.late_writes.push((place, packet));
                     } else {
@@ -177,9 +178,11 @@ impl World {
         outcome: Outcome,
     ) -> Checked {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
-        let Some(Asked::Write { worker, attempt, since, position }) = process.requests.remove(&request) else {
-            return Ok(());
-        };
+        let asked = process.requests.remove(&request);
+        if let Some(Asked::Lock(caller)) = asked {
+            self.tell_visitor(host, caller, Heard::Locked(matches!(outcome, Outcome::Written { .. })));
+        }
+        let Some(Asked::Write { worker, attempt, since, position }) = asked else { return Ok(()) };
         self.acknowledged(group, slot)?;
         if let Some(position) = position.filter(|_| is_recorded(&outcome)) {
             self.observer.answers(host, group, &position, since)?;

@@ -6,10 +6,12 @@ use crate::host::Connection;
 use crate::invariants::{Checked, require};
 use crate::network::Fate;
 use crate::plan::MILLISECOND;
+use crate::visitors::{Heard, Question};
 use crate::workload::{Answer, ClientRequest};
 use crate::world::{Event, World};
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::effects::{Effects, Outgoing};
+use scatter_core::entry::EntryKind;
 use scatter_core::input::Input;
 use scatter_core::message::{Hello, HelloError, Message, PeerMessage};
 use scatter_core::ops::messages::GroupMessage;
@@ -97,6 +99,24 @@ pub enum Packet {
         /// What.
         request: ClientRequest,
     },
+    /// A client that scans or waits asks.
+    Visit {
+        /// Which.
+        visitor: usize,
+        /// Which attempt.
+        attempt: u64,
+        /// What.
+        question: Question,
+    },
+    /// It hears.
+    Visited {
+        /// Which.
+        visitor: usize,
+        /// Which attempt.
+        attempt: u64,
+        /// What.
+        heard: Heard,
+    },
     /// A client hears.
     Reply {
         /// Which worker.
@@ -126,6 +146,32 @@ impl World {
         if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
             && self.is_deprived(to, envelope.from.group)
         {
+            return;
+        }
+        if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
+            && self.nemesis.untaught == Some((envelope.from.group, to))
+            && matches!(
+                envelope.message,
+                Message::Accept { .. } | Message::Decided { .. } | Message::SnapshotChunk { .. }
+            )
+        {
+            return;
+        }
+        if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
+            && self.nemesis.unresolved == Some((envelope.from.group, to))
+            && let Message::Accept { entries, .. } = &envelope.message
+            && entries.iter().any(|entry| entry.kind == EntryKind::Resolve)
+        {
+            self.nemesis.untaught = self.nemesis.unresolved.take();
+        }
+        if self.nemesis.loses_seals
+            && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
+            && let Message::Accept { entries, .. } = &envelope.message
+            && entries.iter().any(|entry| entry.kind == EntryKind::Prepare)
+        {
+            return;
+        }
+        if self.nemesis.uncovers && matches!(packet, Packet::Peer { message: PeerMessage::Cover { .. }, .. }) {
             return;
         }
         if self.is_hushed(from)
@@ -273,7 +319,8 @@ impl World {
                 Ok(())
             }
             Packet::Request { worker, attempt, request } => self.client_request(to, worker, attempt, request),
-            Packet::Reply { .. } => Ok(()),
+            Packet::Visit { visitor, attempt, question } => self.on_visit(to, (visitor, attempt), question),
+            Packet::Reply { .. } | Packet::Visited { .. } => Ok(()),
         }
     }
 
@@ -392,6 +439,7 @@ impl World {
     fn arrive_at_client(&mut self, _from: usize, packet: Packet) -> Checked {
         match packet {
             Packet::Reply { worker, attempt, answer } => self.client_reply(worker, attempt, answer),
+            Packet::Visited { visitor, attempt, heard } => self.visited(visitor, attempt, heard),
             _ => Ok(()),
         }
     }

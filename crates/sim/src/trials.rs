@@ -1,5 +1,20 @@
 //! Trials: nothing fails any more but one thing that is taken away on purpose, and the groups must do without it in time.
 
+mod crowd;
+mod full;
+mod hung;
+mod missed;
+mod outage;
+mod owed;
+mod probes;
+mod queue;
+mod replay;
+mod seen;
+mod trio;
+mod twin;
+mod uncounted;
+mod uncovered;
+
 use crate::history::Time;
 use crate::invariants::{Checked, require, voters};
 use crate::plan::{MILLISECOND, Plan, Profile, SECOND};
@@ -15,6 +30,12 @@ use scatter_core::types::{GroupId, NodeId};
 
 /// Sets the stream of what is drawn here apart.
 const STREAM: u64 = 0x7e1a_1000;
+
+/// Sets the draw of trials apart that other weather has.
+const OTHERS: u64 = 0x7e1a_2000;
+
+/// Sets the draw of trials apart that make their own groups and keys.
+const STAGED: u64 = 0x7e1a_3000;
 
 /// For how long clients do not pause.
 const HURRY: Time = 8 * SECOND;
@@ -42,6 +63,58 @@ pub enum Trial {
     /// A member was away for longer than the log reaches back, and starts again and again without ever getting a snapshot, when
     /// everybody else loses power.
     Laggard,
+    /// Many replicas want a snapshot of one host at once, while clients do not pause.
+    Crowd,
+    /// Nobody hears anybody for long, and something was left undecided.
+    Outage,
+    /// Orders are given by what somebody saw before the ring changed.
+    Seen,
+    /// A group is lost but for a member that has missed what became of it.
+    Outdated,
+    /// Two groups are to rest on a member whose reserve holds what it lacks of one of them only.
+    SharedReserve,
+    /// Disks fill up, not all alike, while a value is under way that no reserve holds.
+    TooLarge,
+    /// A boundary moves before a group that has shrunk since its split is counted.
+    Uncounted,
+    /// Nobody hears anybody for long, in the middle of a takeover.
+    LongSeal,
+    /// A cover ends and no other is agreed, where heartbeats are rare.
+    Uncovered,
+    /// Both sides of a takeover are lost, and the gainer is recovered long before the loser.
+    HalfRecovered,
+    /// A recovered group takes over more often than it remembers.
+    Forgetful,
+    /// A takeover brings back a lane that was forgotten, and then a write of it comes once more.
+    LateTwin,
+    /// A member of quiet groups starts anew, is slow to apply again what it had, and is taken for its former self.
+    SlowReplay,
+    /// A set of members is ordered that needs one whose log is not written.
+    HungLog,
+    /// A set of members is ordered that needs one that has not applied a split.
+    HungStore,
+    /// A group is to split off what its leader alone has assembled.
+    EarlySplit,
+    /// A group needs a member on whose host much waits for another machine.
+    Congested,
+    /// A member has missed a split, whose child has moved out of reach.
+    LostChild,
+    /// A member has missed that two groups merged each other's child, and all who saw it are gone.
+    CrossedChildren,
+    /// A removed member knows of two groups only that each began to merge the other.
+    Leftovers,
+    /// A group's only member crashes with two takeovers in a row in memory.
+    TakenTwice,
+    /// A member has missed a group's birth and its split, and gets no copy of the child.
+    Grandchild,
+    /// A member knows of two takeovers only that they began, and is removed from one of the groups.
+    StaleBegin,
+    /// A member misses a shift, and that the gainer replaces it and is merged away.
+    MergedGainer,
+    /// A group splits again and again, while its leader alone applies that.
+    ManyChildren,
+    /// Scans come to their end, and several wait for a lock while its leader is lost.
+    Queue,
 }
 
 /// Some plans have a trial.
@@ -55,12 +128,50 @@ pub(crate) fn draw(plan: &mut Plan) {
         Profile::Snapshots if random.permille(300) => Some(Trial::Laggard),
         _ => None,
     };
+    plan.trial = plan.trial.or_else(|| draw_other(plan)).or_else(|| draw_staged(plan));
     let may_miss =
         !matches!(plan.profile, Profile::Birth | Profile::Disaster | Profile::Churn) && plan.policies.is_none();
     plan.misses_one = may_miss && !plan.birth && random.permille(200);
     if plan.trial == Some(Trial::Laggard) {
         plan.config.log_retain_slots = random.spread(1, 16);
     }
+}
+
+fn draw_other(plan: &Plan) -> Option<Trial> {
+    let mut random = Random::new(plan.seed ^ OTHERS);
+    let trial = match plan.profile {
+        Profile::Snapshots => Trial::Crowd,
+        Profile::Partitions => Trial::Outage,
+        Profile::Ring => Trial::Seen,
+        Profile::Disaster => Trial::Outdated,
+        _ => return None,
+    };
+    (plan.policies.is_none() && random.permille(300)).then_some(trial)
+}
+
+fn draw_staged(plan: &Plan) -> Option<Trial> {
+    let mut random = Random::new(plan.seed ^ STAGED);
+    let trials: &[Trial] = match plan.profile {
+        Profile::Crashes => &[Trial::SlowReplay],
+        Profile::Disks => &[Trial::SharedReserve, Trial::TooLarge, Trial::Uncounted],
+        Profile::Partitions if plan.lanes_kept <= twin::MOST_LANES => &[Trial::LateTwin],
+        Profile::Partitions => &[Trial::LongSeal, Trial::Uncovered],
+        Profile::Disaster => &[Trial::HalfRecovered, Trial::Forgetful],
+        Profile::HandOver if plan.policies.is_none() => {
+            &[Trial::HungLog, Trial::HungStore, Trial::EarlySplit, Trial::Congested]
+        }
+        Profile::Membership if plan.policies.is_none() => {
+            &[Trial::LostChild, Trial::CrossedChildren, Trial::Leftovers, Trial::TakenTwice]
+        }
+        _ => return None,
+    };
+    let trial = random.permille(500).then(|| *random.pick(trials));
+    let further: &[Trial] = match plan.profile {
+        Profile::Membership => &[Trial::Grandchild, Trial::StaleBegin, Trial::MergedGainer],
+        Profile::HandOver => &[Trial::ManyChildren],
+        _ => return trial,
+    };
+    trial.or_else(|| random.permille(500).then(|| *random.pick(further)))
 }
 
 impl World {
@@ -76,6 +187,32 @@ impl World {
             Some(Trial::Gone) => self.move_without(),
             Some(Trial::BackAndForth) => self.go_back_and_forth(),
             Some(Trial::Laggard) => self.lead_without(),
+            Some(Trial::Crowd) => self.serve_a_crowd(),
+            Some(Trial::Outage) => self.be_without_leader(),
+            Some(Trial::Seen) => self.order_as_seen(),
+            Some(Trial::Outdated) => self.recover_outdated(),
+            Some(Trial::SharedReserve) => self.share_a_reserve(),
+            Some(Trial::TooLarge) => self.remove_behind_too_much(),
+            Some(Trial::Uncounted) => self.move_uncounted(),
+            Some(Trial::LongSeal) => self.stay_sealed(),
+            Some(Trial::Uncovered) => self.lose_covers(),
+            Some(Trial::HalfRecovered) => self.recover_gainer_first(),
+            Some(Trial::LateTwin) => self.repeat_after_takeover(),
+            Some(Trial::SlowReplay) => self.replay_slowly(),
+            Some(Trial::Forgetful) => self.forget_after_recovery(),
+            Some(Trial::HungLog) => self.with_trio(Self::change_with_hung_log),
+            Some(Trial::HungStore) => self.with_trio(Self::change_with_hung_store),
+            Some(Trial::EarlySplit) => self.with_trio(Self::split_unassembled),
+            Some(Trial::Congested) => self.with_trio(Self::write_beside_congested),
+            Some(Trial::LostChild) => self.with_short_logs(Self::miss_a_child),
+            Some(Trial::CrossedChildren) => self.with_short_logs(Self::miss_crossed_children),
+            Some(Trial::Grandchild) => self.with_short_logs(Self::miss_a_grandchild),
+            Some(Trial::Queue) => self.finish_visits().and_then(|()| self.with_trio(Self::queue_for_a_lock)),
+            Some(Trial::StaleBegin) => self.with_short_logs(Self::miss_an_abort_and_a_shift),
+            Some(Trial::MergedGainer) => self.with_short_logs(Self::miss_a_shift_and_a_merge),
+            Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
+            Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
+            Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),
         }
     }
 
@@ -111,7 +248,7 @@ impl World {
     }
 
     /// The group that owns a position, and has not sealed it.
-    fn server_of(&self, position: &Position) -> Option<GroupId> {
+    pub(crate) fn server_of(&self, position: &Position) -> Option<GroupId> {
         let serves = |state: &&GroupState| {
             let sealed = state.pending.as_ref().and_then(Pending::sealed);
             state.range.contains(position) && !sealed.is_some_and(|sealed| sealed.contains(position))
@@ -131,7 +268,11 @@ impl World {
         }
         let Some(host) = self.spare_host(gainer).filter(|_| self.is_sealed(loser)) else { return self.hurry() };
         self.send_away(host);
-        self.hurry()?;
+        if Random::new(self.plan.seed ^ OTHERS).permille(500) {
+            self.owe(gainer, loser, host)?;
+        } else {
+            self.hurry()?;
+        }
         self.bring_back(host)
     }
 
@@ -182,7 +323,7 @@ impl World {
     }
 
     /// Waits until no operation is under way, but not for ever. Clients are quiet meanwhile.
-    fn come_to_rest(&mut self) -> Checked {
+    pub(crate) fn come_to_rest(&mut self) -> Checked {
         let end = self.now + 5 * SECOND;
         self.workload.rests_until = end;
         self.run_until(self.now + SECOND / 2)?;

@@ -159,6 +159,8 @@ pub struct Workload {
     pub stopped: bool,
     /// Clients do not pause, and some of what they write is to go soon.
     pub hurries: bool,
+    /// How long that lives, at least and at most, in milliseconds.
+    pub lives_ms: (u64, u64),
     /// Clients write nothing new.
     pub only_reads: bool,
     /// Clients begin nothing before.
@@ -236,6 +238,7 @@ impl Workload {
             last_time: 0,
             stopped: false,
             hurries: false,
+            lives_ms: (100, 1_000),
             only_reads: false,
             rests_until: 0,
             next_short_lived: SHORT_LIVED,
@@ -263,6 +266,11 @@ impl Workload {
         self.workers[worker].session
     }
 
+    /// There are more keys from now on.
+    pub fn widen(&mut self, keys: u32) {
+        self.keys = self.keys.max(keys);
+    }
+
     /// Begins to count who gets something done.
     pub fn reset_progress(&mut self) {
         for worker in &mut self.workers {
@@ -287,7 +295,7 @@ impl Workload {
     }
 
     /// A time for the history: later than all given before.
-    fn stamp_time(&mut self, now: Time) -> Time {
+    pub(crate) fn stamp_time(&mut self, now: Time) -> Time {
         self.last_time = now.max(self.last_time + 1);
         self.last_time
     }
@@ -580,7 +588,7 @@ impl Workload {
             Change::Put { value, .. } => Change::Put { value, expires: true },
             Change::Delete => Change::Delete,
         };
-        let ttl_ms = Some(self.random.between(100, 1_000));
+        let ttl_ms = Some(self.random.between(self.lives_ms.0, self.lives_ms.1));
         let asked = Asked::Put { key: key_of(key), value, ttl_ms, condition: Condition::Always };
         let record = self.record(worker, Request::Single(key, Guard::Always, change), now);
         self.start(worker, Some(record), key, Some((asked, None)), false, now);
@@ -702,6 +710,11 @@ impl Workload {
     /// Appends a read of every key in the end, made by the world itself.
     pub fn final_read(&mut self, key: KeyIndex, found: Option<Found>, now: Time) {
         let invoked = self.stamp_time(now);
+        self.shown(key, found.as_ref(), invoked, now);
+    }
+
+    /// Appends a read that none of the workers made.
+    pub(crate) fn shown(&mut self, key: KeyIndex, found: Option<&Found>, invoked: Time, now: Time) {
         let at = self.stamp_time(now);
         let response = found.map_or(Response::Absent, |found| Response::Value {
             version: found.version.0,
@@ -742,6 +755,8 @@ pub fn puts_of(entry: &Entry, outcomes: &[Outcome]) -> Vec<Applied> {
             _ => {}
         }
     }
+    // What trials write for themselves is in no history.
+    puts.retain(|(key, ..)| *key != KeyIndex::MAX);
     puts
 }
 

@@ -17,6 +17,7 @@ use crate::plan::{Plan, SECOND};
 use crate::random::Random;
 use crate::trace::Trace;
 use crate::transport::Packet;
+use crate::visitors::Visitors;
 use crate::workload::{Workload, key_of};
 use scatter_core::config::Config;
 use scatter_core::durable::{NodeRecord, Write};
@@ -75,6 +76,12 @@ pub enum Event {
     LifeEnds(usize, u64),
     /// A client worker wakes.
     Worker(usize, u64),
+    /// A client that scans or waits wakes.
+    Visitor(usize, u64),
+    /// A page is read.
+    Page(usize, u64, u64),
+    /// Time has passed for those who wait at a process.
+    Waiters(usize, u64),
     /// The nemesis acts.
     Nemesis,
     /// A fault ends.
@@ -96,8 +103,15 @@ impl Event {
             | Self::Gossip(host, epoch)
             | Self::Policies(host, epoch)
             | Self::Neighbours(host, epoch)
+            | Self::Waiters(host, epoch)
+            | Self::Page(host, epoch, _)
             | Self::Reader(host, epoch, _) => Some((*host, *epoch)),
-            Self::Arrive { .. } | Self::LifeEnds(..) | Self::Worker(..) | Self::Nemesis | Self::Undo(_) => None,
+            Self::Arrive { .. }
+            | Self::LifeEnds(..)
+            | Self::Worker(..)
+            | Self::Visitor(..)
+            | Self::Nemesis
+            | Self::Undo(_) => None,
         }
     }
 }
@@ -152,6 +166,8 @@ pub struct World {
     pub directory: BTreeMap<NodeId, usize>,
     /// The clients.
     pub workload: Workload,
+    /// Those who scan and wait.
+    pub visitors: Visitors,
     /// Every put that was carried out.
     pub applied_puts: Vec<Applied>,
     /// Writes that are on their way for longer than their clients wait, each with where it comes from.
@@ -190,6 +206,7 @@ impl World {
             addresses: BTreeMap::new(),
             directory: BTreeMap::new(),
             workload,
+            visitors: Visitors::new(plan.seed),
             applied_puts: Vec::new(),
             late_writes: Vec::new(),
             nemesis,
@@ -385,6 +402,12 @@ impl World {
             Event::Neighbours(host, _) => self.suggest_neighbours(host),
             Event::LifeEnds(host, life) => self.life_ends(host, life),
             Event::Worker(worker, token) => self.worker(worker, token),
+            Event::Visitor(visitor, attempt) => {
+                self.visit(visitor, attempt);
+                Ok(())
+            }
+            Event::Page(host, _, page) => self.read_page(host, page),
+            Event::Waiters(host, _) => self.tick_waiters(host),
             Event::Nemesis => self.nemesis_acts(),
             Event::Undo(undo) => self.undo(undo),
         }

@@ -14,6 +14,7 @@ use crate::hello::{Hello, Identity};
 use crate::reply::{ClientReply, ReplyBody};
 use crate::request::{ClientBody, ClientRequest};
 use crate::socket;
+use crate::trace;
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use socket2::SockRef;
@@ -202,6 +203,8 @@ enum Place {
 struct Handle {
     shared: Arc<Shared>,
     identity: Identity,
+    /// The wire version both speak.
+    version: u16,
 }
 
 impl Drop for Handle {
@@ -254,7 +257,7 @@ impl Connection {
         let welcomed = handshake::connect(&mut stream, &hello)
             .await
             .map_err(|error| ConnectError::Handshake { address: address.to_owned(), error })?;
-        let mut buffer = welcomed.buffer;
+        let (mut buffer, version) = (welcomed.buffer, welcomed.version);
         buffer.set_limit(options.frame_limit);
         let (reader, writer) = stream.into_split();
         count(&options.metrics.connected, 1);
@@ -274,7 +277,7 @@ impl Connection {
             options,
         });
         tokio::spawn(run(Arc::clone(&shared), reader, buffer));
-        Ok(Self { place: Place::Remote(Arc::new(Handle { shared, identity: welcomed.identity })) })
+        Ok(Self { place: Place::Remote(Arc::new(Handle { shared, identity: welcomed.identity, version })) })
     }
 
     /// The connection to a node in the same process. It never closes.
@@ -289,6 +292,21 @@ impl Connection {
         match &self.place {
             Place::Remote(handle) => &handle.identity,
             Place::Local(node) => node.identity(),
+        }
+    }
+
+    /// Whether the node knows [`ClientBody::Traced`]. It must not be sent to others: they would end the connection.
+    #[must_use]
+    pub fn knows_traces(&self) -> bool {
+        self.speaks(trace::SINCE)
+    }
+
+    /// Whether the node knows all that a wire version has ([`ClientBody::since`]).
+    #[must_use]
+    pub fn speaks(&self, version: u16) -> bool {
+        match &self.place {
+            Place::Remote(handle) => handle.version >= version,
+            Place::Local(_) => true,
         }
     }
 
@@ -421,6 +439,10 @@ impl Shared {
     /// What the connection's task is to write next; `None` when nothing waits or the connection is over.
     fn take(&self) -> Option<BytesMut> {
         let mut state = self.state.lock();
+        if state.closed.is_some() {
+            // Callers were told that the rest was not sent.
+            return None;
+        }
         let bytes = if state.rest.is_empty() {
             state.taken = state.appended;
             state.batch.take()

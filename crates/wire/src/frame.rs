@@ -75,7 +75,7 @@ pub struct Versions {
 
 impl Versions {
     /// What this build speaks.
-    pub const OURS: Self = Self { lowest: 1, highest: 1 };
+    pub const OURS: Self = Self { lowest: 1, highest: 3 };
 
     /// The highest version both speak.
     pub fn agree(self, theirs: Self) -> Result<u16, FrameError> {

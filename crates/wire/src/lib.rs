@@ -18,9 +18,16 @@
 //! The layout of everything after the handshake belongs to the wire version; it never changes within one. The handshake's
 //! own frames only ever grow at the end, and a reader ignores what it does not know there.
 //!
+//! | version | has |
+//! | --- | --- |
+//! | 1, since f889bf5 | all that is not named below |
+//! | 2, since e098228 | `ClientBody::Traced` and `ReplyBody::Timed`: requests that somebody follows ([`trace`]) |
+//! | 3, since 4a62188 | `ClientBody::Scan`, `Wait` and `Leave`, and their replies |
+//!
 //! * [`frame`]: lengths, limits, buffers.
 //! * [`hello`] and [`handshake`]: who is there.
 //! * [`request`] and [`reply`]: the client protocol.
+//! * [`trace`]: requests that somebody follows.
 //! * [`dial`]: from an address to a connection, for all who connect.
 //! * [`connection`] and [`pool`]: the client's end, shared by gateway, command line and nodes that forward.
 
@@ -33,6 +40,7 @@ pub mod pool;
 pub mod reply;
 pub mod request;
 pub mod socket;
+pub mod trace;
 
 pub use connection::{
     CallError, ConnectError, Connection, ConnectionMetrics, ConnectionOptions, LocalNode, LocalReply,
@@ -47,3 +55,4 @@ pub use reply::{
 };
 pub use request::{AdminRequest, Boundary, ClientBody, ClientRequest, Consistency, MAX_BOUNDARY_BYTES, NewMember};
 pub use scatter_core::ops::order::Side;
+pub use trace::{SpanContext, Timed, Times, Trace, TraceId, Traced};

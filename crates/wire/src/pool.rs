@@ -83,7 +83,7 @@ impl Pool {
         }
     }
 
-    /// Lets go of the connection to `address`. Calls under way on it go on.
+    /// Lets go of the connection to `address`. It ends, with the calls under way, once nobody else holds it.
     pub fn forget(&self, address: &str) {
         self.inner.addresses.lock().remove(address);
     }

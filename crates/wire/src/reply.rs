@@ -1,12 +1,15 @@
 //! What a node answers to clients.
 
+use crate::trace::Timed;
 use scatter_core::command::{Found, Outcome};
 use scatter_core::group::Descriptor;
 use scatter_core::ops::OperationId;
 use scatter_core::ring::KeyRange;
+use scatter_core::scan::Page;
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
+use scatter_core::wait::Woken;
 use scatter_core::{codec_enum, codec_struct};
 use std::fmt;
 
@@ -100,6 +103,31 @@ pub enum ReplyBody {
         /// The groups here and their neighbours that own the position or lie next to it, the likeliest first. Only a few.
         descriptors: Vec<Descriptor>,
     },
+    /// To a [`crate::request::ClientBody::Traced`] that asked for times.
+    Timed {
+        /// One of the others, and where the time went.
+        reply: Box<Timed>,
+    },
+    /// To [`crate::request::ClientBody::Scan`].
+    Page {
+        /// The keys, and what is left of the scan.
+        page: Page,
+        /// The group that served it.
+        group: GroupId,
+        /// The group's versions then.
+        epoch: Epoch,
+        /// How it was served.
+        path: ReadPath,
+        /// As of a [`ReplyBody::Value`].
+        staleness_ms: Option<u64>,
+    },
+    /// To [`crate::request::ClientBody::Wait`].
+    Woken {
+        /// Whether the request is worth making, and its place in the line.
+        woken: Woken,
+    },
+    /// To [`crate::request::ClientBody::Leave`].
+    Left,
 }
 
 codec_enum!(ReplyBody {
@@ -109,6 +137,10 @@ codec_enum!(ReplyBody {
     4 => Description { description },
     5 => Administered { json },
     6 => Located { descriptors },
+    7 => Timed { reply },
+    8 => Page { page, group, epoch, path, staleness_ms },
+    9 => Woken { woken },
+    10 => Left,
 });
 
 impl ReplyBody {

@@ -1,12 +1,15 @@
 //! What clients ask of a node.
 
+use crate::trace::Traced;
 use bytes::{Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
 use scatter_core::command::Command;
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ops::order::Side;
-use scatter_core::ring::{Key, MAX_KEY_BYTES, Position};
+use scatter_core::ring::{Key, MAX_POSITION_BYTES, Position};
+use scatter_core::scan::{PageLimits, Scan};
 use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion, RequestId};
+use scatter_core::wait::Ask;
 use scatter_core::{codec_enum, codec_struct};
 
 /// One request. Several travel in a frame.
@@ -51,6 +54,30 @@ pub enum ClientBody {
         /// Where.
         position: Boundary,
     },
+    /// One of the others that somebody follows. Only for nodes that speak wire version [`crate::trace::SINCE`].
+    Traced {
+        /// What is asked, and what it tells of itself.
+        request: Box<Traced>,
+    },
+    /// The first page of a scan.
+    Scan {
+        /// The keys that are yet to be listed.
+        scan: Scan,
+        /// How many of them.
+        limits: PageLimits,
+        /// How fresh they must be.
+        consistency: Consistency,
+    },
+    /// Asks the leader to say when a request that waits is worth making.
+    Wait {
+        /// For which key, and how long.
+        ask: Ask,
+    },
+    /// A request waits no more.
+    Leave {
+        /// Its number, as in [`Ask::waiter`].
+        waiter: u64,
+    },
 }
 
 codec_enum!(ClientBody {
@@ -59,6 +86,10 @@ codec_enum!(ClientBody {
     3 => Describe,
     4 => Administer { request },
     5 => Locate { position },
+    6 => Traced { request },
+    7 => Scan { scan, limits, consistency },
+    8 => Wait { ask },
+    9 => Leave { waiter },
 });
 
 impl ClientBody {
@@ -72,7 +103,26 @@ impl ClientBody {
     pub fn command(&self) -> Option<Result<Command, scatter_core::codec::DecodeError>> {
         match self {
             Self::Write { command } => Some(Command::from_all(command.clone())),
-            Self::Read { .. } | Self::Describe | Self::Administer { .. } | Self::Locate { .. } => None,
+            Self::Traced { request } => request.body.command(),
+            Self::Read { .. }
+            | Self::Describe
+            | Self::Administer { .. }
+            | Self::Locate { .. }
+            | Self::Scan { .. }
+            | Self::Wait { .. }
+            | Self::Leave { .. } => None,
+        }
+    }
+
+    /// The first wire version that has it. A node that speaks an earlier one would end the connection.
+    #[must_use]
+    pub fn since(&self) -> u16 {
+        match self {
+            Self::Read { .. } | Self::Write { .. } | Self::Describe | Self::Administer { .. } | Self::Locate { .. } => {
+                1
+            }
+            Self::Traced { request } => request.body.since().max(crate::trace::SINCE),
+            Self::Scan { .. } | Self::Wait { .. } | Self::Leave { .. } => 3,
         }
     }
 }
@@ -94,7 +144,7 @@ pub enum Consistency {
 codec_enum!(Consistency { 1 => Linearizable, 2 => Bounded { max_staleness_ms }, 3 => Any });
 
 /// The longest position of which anybody speaks: 8 bytes of hash and the longest key.
-pub const MAX_BOUNDARY_BYTES: usize = 8 + MAX_KEY_BYTES;
+pub const MAX_BOUNDARY_BYTES: usize = MAX_POSITION_BYTES;
 
 /// A position of bounded length: where an arc begins or ends, or what is looked for.
 #[derive(Clone, PartialEq, Eq, Debug)]

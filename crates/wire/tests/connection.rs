@@ -6,8 +6,9 @@ use scatter_core::types::{NodeId, RequestId};
 use scatter_wire::frame::{Frame, Versions, decode_batch};
 use scatter_wire::handshake::{self, HandshakeError, Introduced};
 use scatter_wire::{
-    CallError, ClientBody, ClientReply, ClientRequest, ConnectError, Connection, ConnectionMetrics, ConnectionOptions,
-    FrameBatch, FrameBuffer, FrameError, Hello, Identity, Pool, Refused, RefusedReason, ReplyBody,
+    Answer, CallError, ClientBody, ClientReply, ClientRequest, ConnectError, Connection, ConnectionMetrics,
+    ConnectionOptions, FrameBatch, FrameBuffer, FrameError, Hello, Identity, Pool, Refused, RefusedReason, ReplyBody,
+    trace,
 };
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -88,9 +89,14 @@ fn write(text: impl Into<String>) -> ClientBody {
 fn text(body: &ClientBody) -> String {
     match body {
         ClientBody::Write { command } => String::from_utf8(command.to_vec()).expect("text"),
-        ClientBody::Read { .. } | ClientBody::Describe | ClientBody::Administer { .. } | ClientBody::Locate { .. } => {
-            panic!("not a write")
-        }
+        ClientBody::Read { .. }
+        | ClientBody::Describe
+        | ClientBody::Administer { .. }
+        | ClientBody::Locate { .. }
+        | ClientBody::Scan { .. }
+        | ClientBody::Wait { .. }
+        | ClientBody::Leave { .. }
+        | ClientBody::Traced { .. } => panic!("not a write"),
     }
 }
 
@@ -290,8 +296,24 @@ async fn a_newer_version_hears_why_it_is_refused() {
     stream.read_to_end(&mut answer).await.expect("an answer, then the end");
     drop(stream);
     let answer = String::from_utf8_lossy(&answer).into_owned();
-    assert!(answer.contains("no version in common: theirs are 2 to 4, ours 1 to 1"), "{answer}");
+    assert!(answer.contains("no version in common: theirs are 4 to 6, ours 1 to 3"), "{answer}");
     assert!(matches!(server.await.expect("no panic"), HandshakeError::Frame(FrameError::Version { .. })));
+}
+
+#[tokio::test]
+async fn a_node_of_the_first_version_is_known_not_to_know_traces() {
+    let (listener, address) = listen().await;
+    for (highest, knows) in [(1, false), (trace::SINCE, true)] {
+        let node = async {
+            let (mut stream, _) = listener.accept().await.expect("a connection");
+            let answer = Frame::encode(&Answer::Welcome { identity: identity() }).to_bytes();
+            stream.write_all(&Versions { lowest: 1, highest }.preamble()).await.expect("written");
+            stream.write_all(&answer).await.expect("written");
+            stream
+        };
+        let (connection, _stream) = tokio::join!(Connection::connect(&address, options()), node);
+        assert_eq!(connection.expect("connected").knows_traces(), knows, "1 to {highest}");
+    }
 }
 
 #[tokio::test]

@@ -9,16 +9,20 @@ use scatter_core::group::{Configuration, Descriptor, Member, Role};
 use scatter_core::ops::OperationId;
 use scatter_core::ops::claims::{Claim, RecoveryOrder};
 use scatter_core::ring::{Key, KeyRange, Position};
+use scatter_core::scan::{Page, PageLimits, RowsBuilder, Scan};
 use scatter_core::time::LogTime;
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot, Version,
 };
+use scatter_core::wait::{Ask, Until, Woken};
 use scatter_wire::frame::decode_batch;
 use scatter_wire::{
     AdminRequest, Answer, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch,
     Hello, Identity, MAX_BOUNDARY_BYTES, NewMember, NodeInfo, NodeState, PeerHello, PendingInfo, ReadPath, Refusal,
-    Refused, RefusedReason, ReplicaInfo, ReplicaRole, ReplyBody, Side,
+    Refused, RefusedReason, ReplicaInfo, ReplicaRole, ReplyBody, Side, SpanContext, Timed, Times, Trace, TraceId,
+    Traced,
 };
+use std::time::Duration;
 
 fn bytes() -> impl Strategy<Value = Bytes> {
     prop::collection::vec(any::<u8>(), 0..60).prop_map(Bytes::from)
@@ -159,6 +163,22 @@ fn admin() -> impl Strategy<Value = AdminRequest> {
     ]
 }
 
+fn trace() -> impl Strategy<Value = Trace> {
+    let span = any::<(u128, u64)>().prop_map(|(trace, span)| SpanContext { trace, span });
+    ("[!-~]{1,128}", option::of(span), any::<bool>()).prop_map(|(id, span, times)| Trace {
+        id: TraceId::new(id.into()).expect("an id"),
+        span,
+        times,
+    })
+}
+
+fn scan() -> impl Strategy<Value = Scan> {
+    ("[a/]{0,5}", any::<bool>()).prop_map(|(prefix, reverse)| {
+        let scan = Scan::prefix(prefix).expect("a scan");
+        if reverse { scan.reversed() } else { scan }
+    })
+}
+
 fn request() -> impl Strategy<Value = ClientRequest> {
     let consistency = prop_oneof![
         Just(Consistency::Linearizable),
@@ -166,17 +186,34 @@ fn request() -> impl Strategy<Value = ClientRequest> {
         Just(Consistency::Any),
     ];
     let body = prop_oneof![
+        (scan(), any::<([u32; 3], bool)>(), consistency.clone()).prop_map(
+            |(scan, ([rows, bytes, records], keys_only), consistency)| {
+                ClientBody::Scan { scan, limits: PageLimits { rows, bytes, records, keys_only }, consistency }
+            }
+        ),
+        (key(), any::<(u64, Option<u64>, u32, bool)>()).prop_map(|(key, (waiter, version, patience_ms, writes))| {
+            let (ticket, condition) = (version.map(Version), scatter_core::command::Condition::Absent);
+            let until =
+                if writes { Until::Holds { condition, idempotency: None } } else { Until::Differs { seen: ticket } };
+            ClientBody::Wait { ask: Ask { waiter, key, until, ticket, patience_ms } }
+        }),
+        any::<u64>().prop_map(|waiter| ClientBody::Leave { waiter }),
         (key(), consistency).prop_map(|(key, consistency)| ClientBody::Read { key, consistency }),
         bytes().prop_map(|command| ClientBody::Write { command }),
         Just(ClientBody::Describe),
         admin().prop_map(|request| ClientBody::Administer { request }),
         boundary().prop_map(|position| ClientBody::Locate { position }),
     ];
-    (any::<u64>(), any::<u32>(), any::<u8>(), body).prop_map(|(id, budget_ms, hops, body)| ClientRequest {
-        id: RequestId(id),
-        budget_ms,
-        hops,
-        body,
+    (any::<(u64, u32, u8)>(), option::of(trace()), body).prop_map(|((id, budget_ms, hops), trace, body)| {
+        ClientRequest {
+            id: RequestId(id),
+            budget_ms,
+            hops,
+            body: match trace {
+                Some(trace) => ClientBody::Traced { request: Box::new(Traced { trace, body }) },
+                None => body,
+            },
+        }
     })
 }
 
@@ -324,11 +361,30 @@ fn reply_body() -> impl Strategy<Value = ReplyBody> {
             }),
         ".{0,40}".prop_map(|json| ReplyBody::Administered { json }),
         descriptors().prop_map(|descriptors| ReplyBody::Located { descriptors }),
+        (bytes(), option::of(scan()), any::<(u64, Option<u64>)>()).prop_map(|(value, rest, (group, staleness_ms))| {
+            let mut rows = RowsBuilder::new(false);
+            rows.push(b"key", Version(group), Default::default(), staleness_ms, &value);
+            let (page, epoch) = (Page { rows: rows.finish(), rest }, Default::default());
+            ReplyBody::Page { page, group: GroupId(group), epoch, path: ReadPath::Quorum, staleness_ms }
+        }),
+        any::<(bool, u64)>()
+            .prop_map(|(may_hold, ticket)| ReplyBody::Woken { woken: Woken { may_hold, ticket: Version(ticket) } }),
+        Just(ReplyBody::Left),
     ]
 }
 
 fn reply() -> impl Strategy<Value = ClientReply> {
-    (any::<u64>(), reply_body()).prop_map(|(id, body)| ClientReply { id: RequestId(id), body })
+    let times = any::<[u32; 4]>().prop_map(|micros| {
+        let [queue, sync, agree, apply] = micros.map(|micros| Duration::from_micros(micros.into()));
+        Times { queue, sync, agree, apply }
+    });
+    (any::<u64>(), option::of(times), reply_body()).prop_map(|(id, times, body)| ClientReply {
+        id: RequestId(id),
+        body: match times {
+            Some(times) => ReplyBody::Timed { reply: Box::new(Timed { times, body }) },
+            None => body,
+        },
+    })
 }
 
 /// `value` reads back; cut short anywhere it is refused.

@@ -36,8 +36,52 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: critical}
             exp_annotations:
               summary: "a: a group has had no leader for a minute"
-              description: Part of the keys cannot be written. An election takes less than a second, so something keeps it from ending.
+              description: Its keys cannot be written. An election takes less than a second, so nodes are down or it does not come to an end.
               runbook_url: "docs/runbooks.md#no-leader"
+  - name: "ScatterNoLeader: all nodes are down"
+    interval: 15s
+    input_series:
+      - {series: 'up{scatter_cluster="a", job="scatter-node", instance="node-1"}', values: '0x20'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ScatterNoLeader
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, severity: critical}
+            exp_annotations:
+              summary: "a: a group has had no leader for a minute"
+              description: Its keys cannot be written. An election takes less than a second, so nodes are down or it does not come to an end.
+              runbook_url: "docs/runbooks.md#no-leader"
+  - name: "ScatterNoLeader: all nodes are gone, and with them what told of them"
+    interval: 15s
+    input_series:
+      - {series: 'scatter_problems{scatter_cluster="a", kind="no_ring"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ScatterNoLeader
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, severity: critical}
+            exp_annotations:
+              summary: "a: a group has had no leader for a minute"
+              description: Its keys cannot be written. An election takes less than a second, so nodes are down or it does not come to an end.
+              runbook_url: "docs/runbooks.md#no-leader"
+  - name: "ScatterNoLeader does not fire: only Prometheus reaches no node"
+    interval: 15s
+    input_series:
+      - {series: 'up{scatter_cluster="a", job="scatter-node", instance="node-1"}', values: '0x20'}
+      - {series: 'scatter_ring_groups{scatter_cluster="a"}', values: '3x20'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ScatterNoLeader
+        exp_alerts: []
+  - name: "ScatterNoLeader does not fire: only the admin program reaches no node"
+    interval: 15s
+    input_series:
+      - {series: 'up{scatter_cluster="a", job="scatter-node", instance="node-1"}', values: '1x20'}
+      - {series: 'scatter_problems{scatter_cluster="a", kind="no_ring"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ScatterNoLeader
+        exp_alerts: []
   - name: "ScatterNoLeader does not fire: one node is cut off from the others"
     interval: 15s
     input_series:
@@ -317,6 +361,16 @@ tests:
               summary: "a: leaders change all the time"
               description: Each change holds up writes for about half a second. A disk, a network or a processor is too slow for the elections.
               runbook_url: "docs/runbooks.md#leaders-that-flap"
+  - name: "ScatterLeadersFlap does not fire: each member hands over for its restart, and is given the lead back"
+    interval: 15s
+    input_series:
+      - {series: 'scatter_leader_changes_total{scatter_cluster="a", instance="node-1"}', values: '0x10 0+1x18 18x60'}
+      - {series: 'scatter_replicas{scatter_cluster="a", instance="node-1"}', values: '3x100'}
+      - {series: 'process_start_time_seconds{scatter_cluster="a", job="scatter-node", instance="node-2"}', values: '-86400x12 190x80'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: ScatterLeadersFlap
+        exp_alerts: []
   - name: "ScatterLeadersFlap does not fire: one after each of five restarts"
     interval: 15s
     input_series:
@@ -362,7 +416,7 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
               summary: "a: the admin program does not see the ring"
-              description: Clients notice nothing. But alerts on lost majorities, gaps and missing replicas depend on what it sees.
+              description: Clients notice nothing, if the nodes run. But alerts on majorities, gaps and replicas depend on what it sees.
               runbook_url: "docs/runbooks.md#admin-blind"
   - name: "ScatterAdminBlind: no node that answers it knows a group"
     interval: 15s
@@ -376,7 +430,22 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
               summary: "a: the admin program does not see the ring"
-              description: Clients notice nothing. But alerts on lost majorities, gaps and missing replicas depend on what it sees.
+              description: Clients notice nothing, if the nodes run. But alerts on majorities, gaps and replicas depend on what it sees.
+              runbook_url: "docs/runbooks.md#admin-blind"
+  - name: "ScatterAdminBlind: it runs, and has looked at no node for a while"
+    interval: 15s
+    input_series:
+      - {series: 'up{scatter_cluster="a", job="scatter-admin", instance="admin"}', values: '1x80'}
+      - {series: 'scatter_problems{scatter_cluster="a", kind="no_ring"}', values: '0x80'}
+      - {series: 'scatter_ring_look_timestamp_seconds{scatter_cluster="a"}', values: '0+15x20 300x60'}
+    alert_rule_test:
+      - eval_time: 13m
+        alertname: ScatterAdminBlind
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, severity: warning}
+            exp_annotations:
+              summary: "a: the admin program does not see the ring"
+              description: Clients notice nothing, if the nodes run. But alerts on majorities, gaps and replicas depend on what it sees.
               runbook_url: "docs/runbooks.md#admin-blind"
   - name: "ScatterAdminBlind does not fire: it starts again within two minutes"
     interval: 15s

@@ -16,15 +16,21 @@ groups:
           runbook_url: docs/runbooks.md#no-majority
 
       - alert: ScatterNoLeader
-        # A node that sees no leader may be cut off itself; two of them, or the admin program, mean the group.
+        # A node that sees no leader may be cut off itself; two of them, or the admin program, mean the group. When all nodes are
+        # down nobody tells of groups: then it counts that neither Prometheus nor the admin program reaches one.
         expr: |
           max by (scatter_cluster) (scatter_problems{kind="no_leader"}) > 0
           or sum by (scatter_cluster) (1 - scatter_has_leader) > 1
+          or (
+            count by (scatter_cluster) (up{job="scatter-node"} or scatter_problems{kind="no_ring"} > 0)
+            unless on (scatter_cluster) up{job="scatter-node"} == 1
+            unless on (scatter_cluster) scatter_ring_groups > 0
+          )
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: a group has had no leader for a minute"
-          description: Part of the keys cannot be written. An election takes less than a second, so something keeps it from ending.
+          description: Its keys cannot be written. An election takes less than a second, so nodes are down or it does not come to an end.
           runbook_url: docs/runbooks.md#no-leader
 
       - alert: ScatterRingGap
@@ -146,10 +152,14 @@ groups:
           runbook_url: docs/runbooks.md#disk-full-soon
 
       - alert: ScatterLeadersFlap
+        # In a rolling restart each member of a group may hand over and be given the lead back: after a start twice as many are allowed.
         expr: |
-          max by (scatter_cluster) (
-            increase(scatter_leader_changes_total[15m]) / clamp_min(scatter_replicas, 3)
-          ) > 4
+          max by (scatter_cluster) (increase(scatter_leader_changes_total[15m]) / clamp_min(scatter_replicas, 3)) > 8
+          or (
+            max by (scatter_cluster) (increase(scatter_leader_changes_total[15m]) / clamp_min(scatter_replicas, 3)) > 4
+            unless on (scatter_cluster)
+              time() - max by (scatter_cluster) (process_start_time_seconds{job="scatter-node"}) < 900
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -169,11 +179,12 @@ groups:
       - alert: ScatterAdminBlind
         expr: |
           max by (scatter_cluster) (scatter_problems{kind=~"no_ring|incomplete"}) > 0
+          or time() - max by (scatter_cluster) (scatter_ring_look_timestamp_seconds) > 120
           or count by (scatter_cluster) (max_over_time(up{job="scatter-admin"}[1d]))
             unless on (scatter_cluster) up{job="scatter-admin"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: the admin program does not see the ring"
-          description: Clients notice nothing. But alerts on lost majorities, gaps and missing replicas depend on what it sees.
+          description: Clients notice nothing, if the nodes run. But alerts on majorities, gaps and replicas depend on what it sees.
           runbook_url: docs/runbooks.md#admin-blind

@@ -3,14 +3,20 @@
 {{- define "scatter.gateway.Deployment" -}}
 {{- if .Values.gateway.enabled }}
 {{- $settings := fromYaml (include "scatter.gateway.settings" .) }}
+{{- $name := printf "%s-gateway" (include "scatter.name" .) }}
 apiVersion: apps/v1
 kind: Deployment
-metadata: {{ include "scatter.metadata" (list . "gateway" (printf "%s-gateway" (include "scatter.name" .)) dict) | nindent 2 }}
+metadata: {{ include "scatter.metadata" (list . "gateway" $name dict) | nindent 2 }}
 spec:
   selector:
     matchLabels: {{ include "scatter.selector" (list . "gateway") | nindent 6 }}
   {{- if not .Values.gateway.autoscaling.enabled }}
   replicas: {{ int .Values.gateway.replicas }}
+  {{- else }}
+  # As many as there are, for the autoscaler to go on from: without a number Kubernetes would leave one.
+  {{- with lookup "apps/v1" "Deployment" .Release.Namespace $name }}
+  replicas: {{ int .spec.replicas }}
+  {{- end }}
   {{- end }}
   strategy:
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}

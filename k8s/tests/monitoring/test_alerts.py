@@ -22,6 +22,10 @@ def test_prometheus_takes_the_rules() -> None:
     promtool("check", "rules", ALERTS)
 
 
+def test_prometheus_takes_what_compose_gives_it() -> None:
+    promtool("check", "config", "--syntax-only", TOP / "docker/prometheus.yml")
+
+
 @pytest.mark.parametrize("path", TESTS, ids=lambda path: path.stem)
 def test_alerts_fire_when_they_should(path: object) -> None:
     promtool("test", "rules", path)

@@ -2,6 +2,7 @@
 const PAUSE_MS = 1000,
   WITHOUT_EVENTS_MS = 5000,
   HEALTH_MS = 15000,
+  QUIET_MS = 30000,
   ANSWER_MS = 15000,
   TICK_MS = 10000;
 let goneSince = null,
@@ -80,17 +81,19 @@ async function refresh() {
   }
   isAsking = false;
   // Events say when to ask again; without them the clock does.
-  if (!isLive) refreshSoon(WITHOUT_EVENTS_MS);
+  if (!isLive || goneSince) refreshSoon(WITHOUT_EVENTS_MS);
   return undefined;
 }
 // Disks, releases and clocks: each node is asked for them, so seldom.
 async function refreshHealth() {
   healthAt = performance.now();
-  const health = await ask("/v1/health").catch(() => ({ nodes: [] }));
+  const health = await ask("/v1/health").catch(() => null);
+  // That finds out whether the admin program is gone.
+  if (!health) return refreshSoon(PAUSE_MS);
   known.health = new Map(health.nodes.map((node) => [node.id, node]));
-  // No event tells when that is over.
+  // That this is over is worth knowing soon.
   if (health.nodes.some((node) => node.problem || node.disk_full)) refreshSoon(HEALTH_MS);
-  showAll();
+  return showAll();
 }
 function refreshSoon(wait) {
   const at = performance.now() + wait;
@@ -132,9 +135,12 @@ function listen() {
   });
 }
 
-// How long ago something began.
 setInterval(() => {
-  if (known.ring && !document.hidden) showTroubles(Boolean(goneSince));
+  if (!known.ring || document.hidden) return;
+  // How long ago something began.
+  showTroubles(Boolean(goneSince));
+  // No event tells of a disk that fills, and the stream of an admin program that hangs is as quiet as that of a cluster that is well.
+  if (!goneSince && performance.now() - healthAt > QUIET_MS) refreshHealth();
 }, TICK_MS);
 by("again").addEventListener("click", () => {
   healthAt = -Infinity;

@@ -35,6 +35,11 @@ function learn(ring, nodes) {
   known.isBlind = isBlind;
   known.ring = { ...ring, groups: members };
   known.problems = ring.problems;
+  // Where a node lives is told by those that answer: there may be none.
+  for (const node of nodes) {
+    const before = known.node.get(node.id);
+    if (before && !node.peer) [node.peer, node.http, node.zone] = [before.peer, before.http, before.zone];
+  }
   known.nodes = isBlind && nodes.length === 0 ? known.nodes : nodes;
   known.node = new Map(known.nodes.map((node) => [node.id, node]));
   const hosts = new Map();

@@ -3,6 +3,8 @@ const MOST_OF_A_KIND = 1024,
   MOST_LINES = 80;
 // How far an operation and the events that it leads to may be apart.
 const ECHO_MS = 8000;
+// How far events of one look at the nodes may be apart.
+const ONE_LOOK_MS = 200;
 const told = [];
 
 function note(event, data) {
@@ -46,13 +48,22 @@ function likeness({ event, problem, to }) {
 function lines(id) {
   const operations = told.filter((entry) => entry.kind),
     bundles = [];
-  const own = told.filter((entry) => (!id || entry.text.includes(id)) && !isEcho(entry, operations)).sort((a, b) => b.at - a.at);
+  // What goes out of sight with the last node is not over.
+  const blind = told.filter((entry) => entry.event === "problem_began" && entry.problem === "no_ring"),
+    isUnseen = (entry) => entry.event === "problem_ended" && blind.some((one) => Math.abs(one.at - entry.at) < ONE_LOOK_MS);
+  const own = told
+    .filter((entry) => (!id || entry.text.includes(id)) && !isEcho(entry, operations) && !isUnseen(entry))
+    .sort((a, b) => b.at - a.at);
+  // What one look has found comes mixed, and belongs together all the same.
+  const latest = new Map();
   for (const entry of own) {
-    const last = bundles[bundles.length - 1],
-      [first] = last || [{}];
-    const isAlike = TOGETHER[entry.event] && likeness(first) === likeness(entry) && first.at - entry.at < 1500;
-    if (isAlike) last.push(entry);
-    else bundles.push([entry]);
+    const like = likeness(entry),
+      alike = TOGETHER[entry.event] && latest.get(like);
+    if (alike && alike[0].at - entry.at < (alike === bundles.at(-1) ? 1500 : ONE_LOOK_MS)) alike.push(entry);
+    else {
+      bundles.push([entry]);
+      latest.set(like, bundles.at(-1));
+    }
   }
   const single = bundles.flatMap((bundle) => (bundle.length > 2 ? [bundle] : bundle.map((entry) => [entry])));
   return single.slice(0, id ? 12 : MOST_LINES).map((bundle) => {

@@ -4,7 +4,7 @@ const TROUBLES = {
     grade: "down",
     title: (all) => (all.length > 1 ? "These addresses were asked" : "Nobody who was asked answered"),
     notice: "The admin program cannot tell. If the nodes are down, nothing can be read or written.",
-    todo: () => ["Start the nodes, or give the admin program peer addresses of nodes that run (", code("cluster.seeds"), ")."],
+    todo: () => ["Start the nodes. If they run, check ", code("cluster.seeds"), " and ", code("cluster.name"), " of the admin program."],
   },
   gap: {
     grade: "gap",
@@ -38,7 +38,7 @@ const TROUBLES = {
   disk_full: {
     grade: "down",
     title: (all) => (all.length === 1 ? "A disk is full" : many(all.length, "disk") + " are full"),
-    notice: "These nodes refuse writes. Reading and deleting work.",
+    notice: "Writes are refused in groups most of whose members have no room. Reading and deleting work.",
     todo: () => ["Make room there, or drain the node: others then take over what it holds."],
   },
   dead: {
@@ -116,7 +116,8 @@ function troubleOf(problem) {
     case "under_replicated":
       return group && group.members.some((member) => !member.reachable) ? null : "under_replicated";
     case "unreachable": {
-      if (!problem.node) return known.ring.problems.some((one) => one.kind === "no_ring") ? "silent" : "silent_seed";
+      if (known.problems.some((one) => one.kind === "no_ring")) return "silent";
+      if (!problem.node) return "silent_seed";
       const node = known.node.get(problem.node);
       return node && node.state === "dead" ? "dead" : "unreachable";
     }
@@ -163,6 +164,7 @@ function whereOf(trouble) {
     part = groups.reduce((sum, id) => sum + (known.group.get(id) || { width: 0 }).width, 0);
   if (kind === "silent") {
     const asked = problems.filter((problem) => problem.kind !== "no_ring").map((problem) => make("li", null, named(capital(problem.text))));
+    if (asked.length > 8) asked.splice(6, Infinity, make("li", null, "and " + many(asked.length - 6, "other")));
     return asked.length ? make("ul", null, asked) : "No node that is known, and no seed.";
   }
   if (nodes.length) {
@@ -178,9 +180,15 @@ function whereOf(trouble) {
   );
 }
 
+// Whether the voters that answer and have room are no majority.
+function lacksRoom(group, full) {
+  const voters = group.members.filter((member) => member.role !== "learner");
+  return voters.filter((member) => member.reachable && !full.includes(member.node)).length * 2 <= voters.length;
+}
+
 // How the cluster is, as a sign and in a sentence.
 function headline(all, isGone) {
-  const has = (grade) => all.some((one) => one.grade === grade);
+  const has = (grade) => all.some((one) => one.grade === grade && one.kind !== "disk_full");
   if (isGone) return ["down", "The admin program does not answer"];
   if (all.some((one) => one.kind === "silent"))
     return ["down", known.isBlind ? "No node answers any more" : "No node of this cluster answers"];
@@ -189,7 +197,9 @@ function headline(all, isGone) {
     if (lost > 0.9999) return ["down", "No key can be served"];
     return ["down", "Part of the keys cannot be served" + (lost ? ": " + percent(lost) + " of the ring" : "")];
   }
-  return has("weak") ? ["weak", "All keys are served, but something needs care"] : ["well", "All is well"];
+  const full = all.find((one) => one.kind === "disk_full");
+  if (full && known.groups.some((group) => lacksRoom(group, full.nodes))) return ["down", "Writes are refused for lack of room"];
+  return full || has("weak") ? ["weak", "All keys are served, but something needs care"] : ["well", "All is well"];
 }
 
 // What a trouble opens: its group or node, the part of the ring, or of many groups all in the table.

@@ -1,10 +1,12 @@
 //! What groups cost, and how they move: idle groups, many against one, warm routing, split, merge, the replacement of a dead
-//! member. All with three nodes and a gateway on this machine, judged against the bars in [`report`].
+//! member, and what it takes to watch them. All with three nodes and a gateway on this machine, judged against the bars in
+//! [`report`].
 
 pub mod cost;
 pub mod moves;
 pub mod replace;
 pub mod report;
+pub mod watch;
 
 use std::io;
 use std::net::SocketAddr;
@@ -40,6 +42,8 @@ pub enum Part {
     Moves,
     /// The replacement of a dead member under load.
     Replace,
+    /// The admin program's look at many groups, and scrapes.
+    Watch,
 }
 
 /// What is measured, and how much of it.
@@ -114,6 +118,8 @@ pub struct Findings {
     pub moves: Option<moves::Moves>,
     /// The replacement.
     pub replace: Option<replace::Replacement>,
+    /// Looks and scrapes.
+    pub watch: Option<watch::Watching>,
 }
 
 /// Measures all parts that are wanted, each with clusters of its own in `folder`.
@@ -126,6 +132,7 @@ pub fn measure(settings: &Settings, programs: &Programs, folder: &Path) -> Resul
             Part::Many => findings.many = Some(cost::many(settings, programs, &folder)?),
             Part::Moves => findings.moves = Some(moves::moves(settings, programs, &folder)?),
             Part::Replace => findings.replace = Some(replace::replace(settings, programs, &folder)?),
+            Part::Watch => findings.watch = Some(watch::watch(settings, programs, &folder)?),
         }
         // Its data would be in the way of what comes next.
         std::fs::remove_dir_all(folder)?;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Findings;
 use super::moves::{Disks, Trial};
-use crate::machine::Facts;
+use crate::machine::{self, Facts};
 use crate::report::{Table, grouped, spread};
 use crate::workload::Op;
 
@@ -40,8 +40,22 @@ fn mebibytes(bytes: f64) -> String {
 }
 
 impl Report {
-    /// All of it as Markdown.
-    pub fn markdown(&self) -> String {
+    /// Each part of the document that it has something for, as Markdown: what is watched stands by itself.
+    pub fn parts(&self) -> Vec<(&'static str, String)> {
+        let Findings { idle, many, moves, replace, watch } = &self.findings;
+        let costs = idle.is_some() || many.is_some() || moves.is_some() || replace.is_some();
+        let costs = costs.then(|| (machine::GROUPS, self.markdown()));
+        let watching = watch.as_ref().map(|watch| {
+            let load =
+                "three nodes, a gateway and the admin program, of which nobody asks for anything else.".to_owned();
+            let facts = Facts { load, ..self.facts.clone() };
+            (machine::WATCHING, facts.markdown() + &watch.markdown())
+        });
+        costs.into_iter().chain(watching).collect()
+    }
+
+    /// What groups cost and how they move, as Markdown.
+    fn markdown(&self) -> String {
         let mut text = self.facts.markdown();
         text += &format!("- Load average at the end {}.\n", self.load_after);
         let mut part = |title: &str, table: String| {

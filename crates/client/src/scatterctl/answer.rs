@@ -50,6 +50,11 @@ pub(crate) fn is_own(server: Server, status: StatusCode, headers: &HeaderMap) ->
     }
 }
 
+/// Whether it is the head of a page of keys.
+pub(crate) fn is_page(status: StatusCode, headers: &HeaderMap) -> bool {
+    status == StatusCode::OK && headers.contains_key("scatter-group") && media_type(headers) == Some("application/json")
+}
+
 /// What the body is encoded as, if it is not as the server wrote it.
 pub(crate) fn encoding(headers: &HeaderMap) -> Option<&str> {
     header(headers, &CONTENT_ENCODING).filter(|encoding| !encoding.eq_ignore_ascii_case("identity"))

@@ -88,8 +88,14 @@ pub(crate) enum Command {
     Put(Put),
     /// Reads a key; its bytes go to standard output as they are
     Get(Get),
-    /// Removes a key
+    /// Removes a key, or all that begin with --prefix
     Delete(Delete),
+    /// Lists keys
+    Scan(Scan),
+    /// Writes keys with their values as JSON lines
+    Export(Export),
+    /// Sets the keys that an export has written
+    Import(Import),
     /// Shows the ring and what is wrong with it
     Ring(Ring),
     /// Shows all groups, or one with its replicas
@@ -160,18 +166,98 @@ pub(crate) struct Put {
     /// Makes the write safe to repeat from anywhere under the same text
     #[arg(long, value_name = "TEXT")]
     pub(crate) idempotency_key: Option<String>,
+    /// Tells where the time went
+    #[arg(long)]
+    pub(crate) trace: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Get {
     /// The key
     pub(crate) key: OsString,
-    /// How fresh the value must be
+    #[command(flatten)]
+    pub(crate) freshness: Freshness,
+    /// Tells where the time went
+    #[arg(long)]
+    pub(crate) trace: bool,
+}
+
+/// How fresh a read must be.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Freshness {
+    /// How fresh the answer must be
     #[arg(long, value_enum, default_value_t = Consistency::Linearizable)]
-    pub(crate) consistency: Consistency,
-    /// For bounded reads: how old the value may be
+    consistency: Consistency,
+    /// For bounded reads: how old the answer may be
     #[arg(long, value_name = "TIME", value_parser = duration, required_if_eq("consistency", "bounded"))]
-    pub(crate) max_staleness: Option<Duration>,
+    max_staleness: Option<Duration>,
+}
+
+impl Freshness {
+    /// The parameters that ask for it.
+    pub(crate) fn query(self) -> Vec<(&'static str, String)> {
+        let staleness = ("max_staleness", format!("{}ms", self.max_staleness.unwrap_or_default().as_millis()));
+        match self.consistency {
+            Consistency::Linearizable => Vec::new(),
+            Consistency::Any => vec![("consistency", "any".into())],
+            Consistency::Bounded => vec![("consistency", "bounded".into()), staleness],
+        }
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Scan {
+    /// Only keys that begin so. With a slash in it they come in order; without, all keys are looked through
+    pub(crate) prefix: Option<OsString>,
+    /// Only keys of this one's partition, from it on
+    #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
+    pub(crate) start: Option<OsString>,
+    /// Only keys of this one's partition, below it
+    #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
+    pub(crate) end: Option<OsString>,
+    /// The last key first
+    #[arg(long)]
+    pub(crate) reverse: bool,
+    /// Leaves values out
+    #[arg(long)]
+    pub(crate) keys_only: bool,
+    /// At most so many keys
+    #[arg(long, value_name = "KEYS", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) limit: u64,
+    /// All keys, however many
+    #[arg(long, conflicts_with = "limit")]
+    pub(crate) all: bool,
+    /// Goes on where the same scan ended before
+    #[arg(long)]
+    pub(crate) cursor: Option<String>,
+    #[command(flatten)]
+    pub(crate) freshness: Freshness,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Export {
+    /// Only keys that begin so
+    pub(crate) prefix: Option<OsString>,
+    /// Writes into this file, which is there only once it is whole [default: standard output]
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+    /// Goes on with an export into this file that broke off
+    #[arg(long, requires = "file")]
+    pub(crate) resume: bool,
+    #[command(flatten)]
+    pub(crate) freshness: Freshness,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Import {
+    /// JSON lines, each with key and value and perhaps ttl_ms; all are checked before one is written [default: standard input]
+    pub(crate) file: Option<PathBuf>,
+    /// Leaves keys that exist as they are
+    #[arg(long)]
+    pub(crate) create: bool,
+    /// Goes on with an import of this file that broke off
+    #[arg(long, requires = "file")]
+    pub(crate) resume: bool,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -185,9 +271,16 @@ pub(crate) enum Consistency {
 }
 
 #[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("which").required(true).args(["key", "prefix"]))]
 pub(crate) struct Delete {
     /// The key
-    pub(crate) key: OsString,
+    pub(crate) key: Option<OsString>,
+    /// All keys that begin so, one by one; tells how many they are, and asks
+    #[arg(long, conflicts_with_all = ["if_version", "idempotency_key"])]
+    pub(crate) prefix: Option<OsString>,
+    /// Does not ask
+    #[arg(short, long)]
+    pub(crate) yes: bool,
     /// Only if the key has exactly this version
     #[arg(long, value_name = "VERSION")]
     pub(crate) if_version: Option<u64>,
@@ -451,7 +544,7 @@ pub(crate) struct Bench {
 const LONGEST_MS: u64 = u32::MAX as u64;
 
 /// The longest time that a value may be told to live, as the data API has it: a hundred years.
-const LONGEST_TTL_MS: u64 = 36_500 * 86_400_000;
+pub(crate) const LONGEST_TTL_MS: u64 = 36_500 * 86_400_000;
 
 /// Reads `500ms`, `5s`, `2m`, `1h`, `1d`, `1w`, or several of them: `2h30m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
@@ -519,6 +612,12 @@ mod tests {
             "scatterctl get a --consistency any --gateway http://h:1",
             "scatterctl get a --consistency bounded --max-staleness 5s --timeout 2s",
             "scatterctl delete a --if-version 9",
+            "scatterctl delete --prefix a/ --yes",
+            "scatterctl scan",
+            "scatterctl scan a/ --all --keys-only --reverse -o json",
+            "scatterctl scan --start a/1 --end a/5 --limit 3 --consistency any",
+            "scatterctl export a/ --file x --resume",
+            "scatterctl import x --create --resume",
             "scatterctl ring --check",
             "scatterctl groups",
             "scatterctl groups abc",
@@ -561,6 +660,14 @@ mod tests {
             "scatterctl get",
             "scatterctl get a --consistency bounded",
             "scatterctl get a --consistency some",
+            "scatterctl delete",
+            "scatterctl delete a --prefix b",
+            "scatterctl delete --prefix b --if-version 1",
+            "scatterctl scan a/ --start a/1",
+            "scatterctl scan --limit 0",
+            "scatterctl scan --all --limit 5",
+            "scatterctl export --resume",
+            "scatterctl import --resume",
             "scatterctl members abc",
             "scatterctl split",
             "scatterctl split abc --at 00 --key b",

@@ -1,9 +1,10 @@
 //! put, get, delete.
 
 use crate::answer::{Answer, version};
-use crate::arguments::{Consistency, Delete, Get, Put};
+use crate::arguments::{Delete, Get, Put};
 use crate::output::Output;
 use crate::remote::{Effect, Remote, header};
+use crate::trace::{Follow, Told};
 use crate::{Exit, Failure};
 use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH, LAST_MODIFIED};
@@ -32,15 +33,30 @@ pub(crate) async fn put(remote: &Remote, output: &Output, put: Put) -> Result<()
     if let Some(idempotency) = &put.idempotency_key {
         request = request.header("Idempotency-Key", quoted(idempotency));
     }
+    let mut follow = Follow::new(put.trace);
     let value = tokio::task::spawn_blocking(move || value_of(put))
         .await
         .map_err(|error| Failure::new(Exit::Error, error.to_string()))??;
-    let answer = remote.send(request.body(value), Effect::Writes).await?;
+    let answer = remote.send(follow.mark(request.body(value)), Effect::Writes).await;
+    let answer = answer.inspect_err(|_| follow.failed())?;
     let created = answer.status == reqwest::StatusCode::CREATED;
     let version = version(&answer.headers);
-    let document = json!({ "key": shown(&key), "version": version, "created": created });
+    let mut document = json!({ "key": shown(&key), "version": version, "created": created });
+    let told = follow.told(&answer.headers);
+    if let Some(told) = &told {
+        document["trace"] = told.document();
+    }
     let version = version.map_or_else(|| "-".to_owned(), |version| version.to_string());
-    output.done(&document, &format!("{} version {version}", if created { "created" } else { "replaced" }))
+    output.done(&document, &format!("{} version {version}", if created { "created" } else { "replaced" }))?;
+    talk_of(told, output);
+    Ok(())
+}
+
+/// Tells a person where the time went; programs have read it in the document.
+fn talk_of(told: Option<Told>, output: &Output) {
+    if let Some(told) = told.filter(|_| !output.is_json()) {
+        crate::output::talk(told.text().trim_end());
+    }
 }
 
 fn value_of(put: Put) -> Result<Vec<u8>, Failure> {
@@ -70,18 +86,15 @@ fn value_of(put: Put) -> Result<Vec<u8>, Failure> {
 }
 
 pub(crate) async fn get(remote: &Remote, output: &Output, get: Get) -> Result<(), Failure> {
-    let mut request = remote.data(Method::GET, &get.key)?;
-    match get.consistency {
-        Consistency::Linearizable => {}
-        Consistency::Any => request = request.query(&[("consistency", "any")]),
-        Consistency::Bounded => {
-            let staleness = milliseconds(get.max_staleness.unwrap_or_default());
-            request = request.query(&[("consistency", "bounded"), ("max_staleness", &staleness)]);
-        }
-    }
-    let Answer { headers, body: value, .. } = remote.send(request, Effect::Reads).await?;
+    let request = remote.data(Method::GET, &get.key)?.query(&get.freshness.query());
+    let mut follow = Follow::new(get.trace);
+    let answer = remote.send(follow.mark(request), Effect::Reads).await;
+    let Answer { headers, body: value, .. } = answer.inspect_err(|_| follow.failed())?;
+    let told = follow.told(&headers);
     if !output.is_json() {
-        return output.value(&value);
+        output.value(&value)?;
+        talk_of(told, output);
+        return Ok(());
     }
     let mut document = json!({
         "key": shown(&get.key),
@@ -95,11 +108,18 @@ pub(crate) async fn get(remote: &Remote, output: &Output, get: Get) -> Result<()
         // JSON has no bytes.
         Err(_) => document["value_hex"] = value.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into(),
     }
+    if let Some(told) = told {
+        document["trace"] = told.document();
+    }
     output.json(&document)
 }
 
 pub(crate) async fn delete(remote: &Remote, output: &Output, delete: Delete) -> Result<(), Failure> {
-    let mut request = remote.data(Method::DELETE, &delete.key)?;
+    if let Some(prefix) = &delete.prefix {
+        return crate::keys::delete_all(remote, output, prefix, delete.yes).await;
+    }
+    let key = delete.key.unwrap_or_default();
+    let mut request = remote.data(Method::DELETE, &key)?;
     if let Some(version) = delete.if_version {
         request = request.header(IF_MATCH, format!("\"{version}\""));
     }
@@ -107,7 +127,7 @@ pub(crate) async fn delete(remote: &Remote, output: &Output, delete: Delete) -> 
         request = request.header("Idempotency-Key", quoted(idempotency));
     }
     remote.send(request, Effect::Writes).await?;
-    output.done(&json!({ "key": shown(&delete.key), "deleted": true }), "deleted")
+    output.done(&json!({ "key": shown(&key), "deleted": true }), "deleted")
 }
 
 fn milliseconds(span: Duration) -> String {

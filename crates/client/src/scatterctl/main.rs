@@ -10,11 +10,13 @@ mod data;
 mod dev;
 mod doctor;
 mod drain;
+mod keys;
 mod manual;
 mod output;
 mod remote;
 mod reshape;
 mod ring;
+mod trace;
 
 use arguments::{Arguments, Command};
 use clap::{CommandFactory as _, Parser as _};
@@ -99,6 +101,9 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Put(put) => data::put(&connections.gateway()?, &output, put).await,
         Command::Get(get) => data::get(&connections.gateway()?, &output, get).await,
         Command::Delete(delete) => data::delete(&connections.gateway()?, &output, delete).await,
+        Command::Scan(scan) => keys::scan(&connections.gateway()?, &output, scan).await,
+        Command::Export(export) => keys::export(&connections.gateway()?, &output, export).await,
+        Command::Import(import) => keys::import(&connections.gateway()?, &output, import).await,
         Command::Ring(ring) => ring::ring(&connections.admin()?, &output, ring).await,
         Command::Groups(groups) => ring::groups(&connections.admin()?, &output, groups).await,
         Command::Nodes => ring::nodes(&connections.admin()?, &output).await,

@@ -21,10 +21,15 @@ impl Output {
 
     /// Bytes as they are. That the reader has gone, as `head` does once it has enough, is no failure.
     pub(crate) fn raw(&self, bytes: &[u8]) -> Result<(), Failure> {
+        self.offer(bytes).map(drop)
+    }
+
+    /// The same, and tells whether the reader is still there.
+    pub(crate) fn offer(&self, bytes: &[u8]) -> Result<bool, Failure> {
         let mut out = io::stdout().lock();
         match out.write_all(bytes).and_then(|()| out.flush()) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(unwritten(&error)),
-            Ok(()) | Err(_) => Ok(()),
+            written => Ok(written.is_ok()),
         }
     }
 
@@ -66,7 +71,8 @@ pub(crate) fn talk(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+/// Rows under a head, as text.
+pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|name| name.to_uppercase()).collect();
     let lines = || std::iter::once(&head).chain(rows);
     let width = |column: usize| {

@@ -86,12 +86,22 @@ impl Remote {
 
     /// A request to the data API.
     pub(crate) fn data(&self, method: Method, key: &OsStr) -> Result<RequestBuilder, Failure> {
-        let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT);
         let key = Key::new(key.as_bytes().to_vec()).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
         let path = encoded_key(key.bytes())
             .ok_or_else(|| Failure::new(Exit::Usage, "the keys `.` and `..` cannot be written in a URL"))?;
-        let request = self.http.request(method, format!("{}/v1/kv/{path}", self.address.base)).timeout(timeout + GRACE);
-        Ok(request.header("Request-Timeout", format!("{}ms", timeout.as_millis())))
+        Ok(self.data_at(method, &format!("/{path}")))
+    }
+
+    /// The same for any key that a scan lists, those too that no path can name.
+    pub(crate) fn data_of(&self, method: Method, key: &[u8]) -> RequestBuilder {
+        self.data_at(method, &format!("/{}", encoded_key(key).unwrap_or_else(|| format!("?key={}", encoded(key)))))
+    }
+
+    /// A request whose address goes on with `rest` behind that of all keys.
+    pub(crate) fn data_at(&self, method: Method, rest: &str) -> RequestBuilder {
+        let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT);
+        let request = self.http.request(method, format!("{}/v1/kv{rest}", self.address.base)).timeout(timeout + GRACE);
+        request.header("Request-Timeout", format!("{}ms", timeout.as_millis()))
     }
 
     /// A question to the admin program.
@@ -110,7 +120,8 @@ impl Remote {
     pub(crate) async fn send(&self, request: RequestBuilder, effect: Effect) -> Result<Answer, Failure> {
         let response = request.send().await.map_err(|error| self.unsent(&error, effect))?;
         let (status, headers) = (response.status(), response.headers().clone());
-        if !answer::is_own(self.server, status, &headers) {
+        let is_page = response.url().path().ends_with("/v1/kv") && answer::is_page(status, &headers);
+        if !is_page && !answer::is_own(self.server, status, &headers) {
             return Err(self.foreign(status, &headers, effect));
         }
         if let Some(encoding) = answer::encoding(&headers) {

@@ -117,10 +117,7 @@ fn show_plan(output: &Output, plan: &Value) -> Result<(), Failure> {
 /// Asks on the terminal. Without one nobody can say yes.
 pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
-        return Err(Failure::new(
-            Exit::Usage,
-            "this changes who holds data or owns keys; give --yes where nobody can be asked",
-        ));
+        return Err(Failure::new(Exit::Usage, format!("{what} Give --yes where nobody can be asked")));
     }
     talk(&format!("{what} Go on? Type yes:"));
     let mut answer = String::new();

@@ -17,13 +17,14 @@ use scatter_core::types::{
 use scatter_wire::frame::decode_batch;
 use scatter_wire::handshake;
 use scatter_wire::{
-    AdminRequest, ClientBody, ClientReply, ClientRequest, Consistency, DEFAULT_FRAME_LIMIT, Description, Epoch,
-    FrameBatch, Hello, Identity, LocalNode, LocalReply, NodeInfo, NodeState, PendingInfo, ReadPath, Refusal,
-    ReplicaInfo, ReplicaRole, ReplyBody,
+    AdminRequest, Answer, ClientBody, ClientReply, ClientRequest, Consistency, DEFAULT_FRAME_LIMIT, Description, Epoch,
+    Frame, FrameBatch, Hello, Identity, LocalNode, LocalReply, NodeInfo, NodeState, PendingInfo, ReadPath, Refusal,
+    ReplicaInfo, ReplicaRole, ReplyBody, Timed, Times, Trace, Versions, trace,
 };
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -31,6 +32,14 @@ use tokio::task::JoinHandle;
 
 pub(crate) const GROUP: GroupId = GroupId(0xabc);
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
+
+/// Where nodes say that the time went.
+pub(crate) const TIMES: Times = Times {
+    queue: Duration::from_micros(1),
+    sync: Duration::from_micros(20),
+    agree: Duration::from_micros(300),
+    apply: Duration::from_micros(4000),
+};
 
 /// What happens to the next write that a leader receives.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -106,6 +115,10 @@ pub(crate) struct Cluster {
     /// What a node's status has beside that: members of a JSON object, each behind a comma.
     pub(crate) told: Mutex<BTreeMap<NodeId, String>>,
     pub(crate) neighbour: Mutex<Option<Neighbour>>,
+    /// The highest wire version that nodes speak to whoever connects from here on.
+    pub(crate) speaks: AtomicU16,
+    /// What traced requests told of themselves.
+    pub(crate) traces: Mutex<Vec<Trace>>,
 }
 
 impl Cluster {
@@ -122,6 +135,8 @@ impl Cluster {
             decisions: Mutex::default(),
             told: Mutex::default(),
             neighbour: Mutex::default(),
+            speaks: AtomicU16::new(Versions::OURS.highest),
+            traces: Mutex::default(),
         });
         for id in 1..=count {
             let address = cluster.run_node(NodeId(id), &format!("{}:0", cluster.host)).await;
@@ -272,7 +287,9 @@ impl Cluster {
         let Hello::Client { cluster_name, .. } = introduced.hello else { panic!("only clients come") };
         assert_eq!(cluster_name, "fake");
         let identity = identity(cluster_name, id, address.clone());
-        if handshake::welcome(&mut stream, identity).await.is_err() {
+        let versions = Versions { lowest: 1, highest: self.speaks.load(Ordering::Relaxed) };
+        let welcome = Frame::encode(&Answer::Welcome { identity }).to_bytes();
+        if stream.write_all(&[&versions.preamble(), &welcome[..]].concat()).await.is_err() {
             return;
         }
         let mut buffer = introduced.buffer;
@@ -319,7 +336,21 @@ impl Cluster {
     fn answer(&self, id: NodeId, address: &str, request: &ClientRequest) -> Option<ReplyBody> {
         match &request.body {
             ClientBody::Describe => Some(ReplyBody::Description { description: self.describe(id, address) }),
+            ClientBody::Scan { .. } | ClientBody::Wait { .. } | ClientBody::Leave { .. } => None,
             ClientBody::Locate { .. } => Some(ReplyBody::Located { descriptors: vec![self.descriptor()] }),
+            ClientBody::Traced { request: traced } => {
+                if self.speaks.load(Ordering::Relaxed) < trace::SINCE {
+                    // It does not decode.
+                    return None;
+                }
+                self.traces.lock().push(traced.trace.clone());
+                let body = self.answer(id, address, &ClientRequest { body: traced.body.clone(), ..request.clone() })?;
+                Some(if traced.trace.times {
+                    ReplyBody::Timed { reply: Box::new(Timed { times: TIMES, body }) }
+                } else {
+                    body
+                })
+            }
             ClientBody::Read { key, consistency } => {
                 let stale = *consistency == Consistency::Any
                     || (matches!(consistency, Consistency::Bounded { .. }) && self.group.lock().bounded_anywhere);

@@ -169,7 +169,7 @@ impl<S: Store> Applying<'_, S> {
             }
         }
         // A takeover can bring back an earlier state of a lane that was forgotten here: what is later than that may be a repeat, too.
-        let tells = known.is_some() && !self.state.is_corrected();
+        let tells = known.is_some() && (!self.state.is_corrected() || planted::on(Bug::KnownLaneTrusted));
         if attempt.stamp <= self.state.forgotten && !tells {
             return Some(Outcome::Forgotten { stamp: acceptable });
         }

@@ -139,6 +139,16 @@ pub(super) fn index_key(tablet: TabletId, age: (LogTime, Version), rest: &[u8]) 
     layout::deadline_key(tablet, Space::IdempotencyDeadlines, age, rest)
 }
 
+impl<S: Store> super::Machine<S> {
+    /// Whether a write of `key` is recorded under an idempotency key: another one under it would only hear of that.
+    pub fn remembers(&self, key: &Key, idempotency: &Idempotency) -> Result<bool, StoreError> {
+        let Some(piece) = self.tablets().find(&key.position().0) else { return Ok(false) };
+        let at =
+            layout::in_space(piece.tablet, Space::Idempotency, &rest_of(key, idempotency.method, &idempotency.key));
+        Ok(self.store().get(&at)?.is_some())
+    }
+}
+
 impl<S: Store> Applying<'_, S> {
     /// Carries out a command whose positions the group owns, once for each idempotency key.
     pub(super) fn operate_once(&mut self, command: &Command, version: Version) -> Result<Outcome, StoreError> {

@@ -2,7 +2,7 @@
 
 use super::apply::Applying;
 use super::layout::{self, SPACE_PREFIX, Space, damaged};
-use super::machine::Limits;
+use super::machine::{Limits, Machine};
 use super::tablets::{LATEST_DEADLINE, TabletMap, shifted};
 use crate::command::{Condition, Found, Operation, Outcome, Write};
 use crate::planted::{self, Bug};
@@ -33,7 +33,7 @@ pub(super) struct Head {
 
 impl Head {
     /// Appends the record of `value`.
-    fn put_record(&self, value: &[u8], out: &mut Vec<u8>) {
+    pub(super) fn put_record(&self, value: &[u8], out: &mut Vec<u8>) {
         out.push(if self.deadline.is_some() { FORMAT_WITH_DEADLINE } else { FORMAT });
         out.put_u64_le(self.version.0);
         out.put_u64_le(self.modified.0);
@@ -162,11 +162,19 @@ pub fn read_served(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<O
 
 /// Whether `condition` holds for a key that is `current`.
 fn holds(condition: Condition, current: Option<&Current>) -> bool {
-    match condition {
-        Condition::Always => true,
-        Condition::VersionIs { version } => current.is_some_and(|current| current.version == version),
-        Condition::Exists => current.is_some(),
-        Condition::Absent => current.is_none(),
+    condition.holds(current.map(|current| current.version))
+}
+
+impl<S: Store> Machine<S> {
+    /// The version of a key, without its value: `None` inside if it is not there, outside if it is sealed or another group's.
+    pub fn version_of(&self, key: &Key) -> Result<Option<Option<Version>>, StoreError> {
+        let (position, served) = (key.position(), self.served());
+        let Some(piece) = served.find(&position.0) else { return Ok(None) };
+        let mut found = Ok(None);
+        self.store().inspect(&layout::in_space(piece.tablet, Space::Values, &position.0), &mut |record| {
+            found = Head::parse(record).map(|(head, _)| Some(head.version)).ok_or_else(|| damaged("a value record"));
+        })?;
+        found.map(Some)
     }
 }
 

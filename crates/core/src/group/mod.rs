@@ -9,6 +9,7 @@ mod lanes;
 mod layout;
 pub mod machine;
 mod middle;
+mod page;
 pub mod read_word;
 mod release;
 mod reshape;
@@ -22,6 +23,7 @@ pub use kv::{read, read_served};
 pub use machine::{Applied, Limits, Machine};
 pub(crate) use machine::{forget_merged, merged_replicas, was_merged};
 pub use middle::middle;
+pub use page::read_page;
 pub use release::{StoreSpan, unused_spans};
 pub use reshape::Beside;
 pub use snapshot::{

@@ -253,6 +253,17 @@ impl Node {
         }
     }
 
+    /// Answers for a replica that was merged away, where none is left to. This does not wait until everybody has assembled: the asker's node may be
+    /// the one that has not, and cannot before it knows.
+    pub(super) fn tell_merged(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
+        let merger = self.tombstones.get(gone.group).and_then(|tombstone| tombstone.merged);
+        if merger.or_else(|| self.absorber_of(gone.group)).is_some() && !planted::on(Bug::MergedChildUntold) {
+            let message = Message::Merged { decided: Slot(0) };
+            let message = PeerMessage::Replica { envelope: Envelope { from: gone, to, message } };
+            effects.messages.push(Outgoing { to: to.node, address: None, bulk: false, message });
+        }
+    }
+
     /// Tells a replica that asks whether it is still a member what one that lived here knew last: it may have nobody else to
     /// ask.
     pub(super) fn tell_of_removal(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {

@@ -58,6 +58,7 @@ impl Node {
             lease_on_disk: 0,
             cluster_level: FeatureLevel::FIRST,
             short: false,
+            congested: false,
             touched: BTreeSet::new(),
             wanted: Vec::new(),
             looking: Looking::default(),

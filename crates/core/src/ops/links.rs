@@ -72,10 +72,17 @@ fn wanted(state: &GroupState) -> [Option<Told>; 2] {
 impl Replica {
     /// Whether both neighbours have told this leader that they know its group as it is. One that is sealed does not before it has heard
     /// how that ended.
-    pub(crate) fn is_known_around(&self, state: &GroupState) -> bool {
+    fn is_known_around(&self, state: &GroupState) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let known = &leader.operations.telling.known;
         wanted(state).iter().zip(known).all(|(wanted, known)| wanted.is_none() || wanted == known)
+    }
+
+    /// Why this group must neither end nor split yet, if so. It alone remembers the one it was recovered from, and a neighbour that is still
+    /// sealed has to find it next to itself and ask.
+    pub(crate) fn awaited_by_neighbour(&self, state: &GroupState) -> Option<&'static str> {
+        let awaited = !state.recovered.is_empty() && !self.is_known_around(state);
+        awaited.then_some("the group was recovered, and a neighbour has yet to hear of it")
     }
 
     /// Whether each neighbour knows a member of the set that is to come: else none of them would be found.

@@ -15,6 +15,7 @@ use crate::codec_enum;
 use crate::effects::{Refused, Reply};
 use crate::entry::{EntryKind, Room};
 use crate::group::{Configuration, GroupState, Link, Role as MemberRole};
+use crate::paxos::election::majority;
 use crate::paxos::leader::{Leader, Peer};
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
@@ -123,6 +124,7 @@ impl Replica {
         (seen, loser): (Option<RangeVersion>, Option<(GroupId, RangeVersion)>),
         cx: &mut Context<'_>,
     ) {
+        let seen = seen.filter(|_| !planted::on(Bug::RangeSeenIgnored));
         let refused = match (&self.role, &self.report) {
             (Role::Leader(leader), Some(_)) if self.applied < leader.barrier => {
                 Some(Refused::Later("the leader has just been elected".to_owned()))
@@ -133,6 +135,7 @@ impl Replica {
             (Role::Leader(leader), Some(report)) => {
                 let busy = leader.change.is_some() || leader.operations.order.is_some() || leader.structural.is_some();
                 self.order_refusal(&report.state, &order, busy || leader.hand_over.is_some() || self.recovery.is_some())
+                    .or_else(|| self.split_too_early(&report.state, &order, cx))
             }
             _ => Some(self.refused_not_leader()),
         };
@@ -188,7 +191,28 @@ impl Replica {
                 learners.then_some("the group has learners")
             }
         };
-        why.map(|why| Refused::Invalid(why.to_owned()))
+        let awaited = self.awaited_by_neighbour(state).filter(|_| matches!(order, Order::Split { .. }));
+        let awaited = awaited.filter(|_| !planted::on(Bug::RecoveredSplitsUnknown));
+        why.map(|why| Refused::Invalid(why.to_owned())).or_else(|| awaited.map(|why| Refused::GivenUp(why.to_owned())))
+    }
+
+    /// A member that has not assembled what the group took over votes for a split, and bears no child: that might be born on one node alone.
+    /// Nor does a group forget a child before a majority holds it: no snapshot waits for one that is forgotten.
+    fn split_too_early(&self, state: &GroupState, order: &Order, cx: &Context<'_>) -> Option<Refused> {
+        let (Role::Leader(leader), Order::Split { .. }) = (&self.role, order) else { return None };
+        let gained = state.gained.last().filter(|_| !planted::on(Bug::SplitBeforeAssembled)).map(|gain| gain.at);
+        let forgets = state.children.len() >= super::MAX_CHILDREN && !planted::on(Bug::ChildForgottenEarly);
+        let forgotten = state.children.first().filter(|_| forgets).map(|(_, at)| *at);
+        let at = gained.max(forgotten)?;
+        let has = |node: NodeId| match leader.peers.get(&node) {
+            Some(peer) => peer.applied >= at,
+            None => node == self.name.node && self.assembled_through(cx) >= at,
+        };
+        let why = match forgotten == Some(at) {
+            true => "most members have yet to apply the group's earlier splits",
+            false => "most members have yet to assemble what the group took over",
+        };
+        (!majority(&state.configuration, has)).then(|| Refused::Later(why.to_owned()))
     }
 
     /// Gives up a takeover that is being prepared: nothing has begun, and something more urgent is to be done.
@@ -314,7 +338,8 @@ impl Replica {
         if inspected.busy {
             return self.pause_order("the neighbour is busy with another operation", cx);
         }
-        if order.neighbour_version.is_some_and(|seen| seen != inspected.link.range_version) {
+        let seen = order.neighbour_version.filter(|_| !planted::on(Bug::NeighbourSeenIgnored));
+        if seen.is_some_and(|seen| seen != inspected.link.range_version) {
             let why = "the neighbour's range has changed since the order was given".to_owned();
             return self.end_order(Reply::Refused(Refused::Invalid(why)), cx);
         }
@@ -332,7 +357,9 @@ impl Replica {
             let lags = peer.room < Room::Enough || peer.applied < reshaped || peer.through < truncated;
             (silent || lags) && !planted::on(Bug::MovesWhileSilent)
         };
-        if boundary.is_some() && matches!(&self.role, Role::Leader(leader) if leader.peers.values().any(falls_behind)) {
+        let lags = self.assembled_through(cx) < reshaped
+            || matches!(&self.role, Role::Leader(leader) if leader.peers.values().any(falls_behind));
+        if boundary.is_some() && lags {
             return self.pause_order("a member of this group does not answer, lags behind or has a full disk", cx);
         }
         let aligned = super::transitions::same_voters(&state.configuration.members, &inspected.link.members);

@@ -1,7 +1,7 @@
 //! The participant's leader: votes, and learns what was decided.
 
 use super::messages::{GroupMessage, Standing, Vote};
-use super::{OperationId, Pending, Prepare, Resolve};
+use super::{OperationId, Pending, Prepare, Resolve, Surrender};
 use crate::codec::Encode;
 use crate::entry::EntryKind;
 use crate::group::{GroupState, Link};
@@ -108,7 +108,7 @@ impl Replica {
         if let Some(Pending::Loses { operation: held, surrender, .. }) = &state.pending
             && *held == operation
         {
-            let vote = Vote::Yes { surrender: surrender.clone() };
+            let vote = self.vote_yes(surrender, cx);
             return self.tell_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
         }
         let Role::Leader(leader) = &self.role else { return };
@@ -118,12 +118,11 @@ impl Replica {
             return;
         }
         let busy = moving || self.lock_under_way() || self.recovery.is_some();
-        // What a group remembers of the one it was recovered from ends with it, and a neighbour that is still sealed has to ask for it.
-        let asked = prepare.takeover.merge && !state.recovered.is_empty() && !self.is_known_around(&state);
+        let ends = prepare.takeover.merge && !planted::on(Bug::RecoveredEndsUnknown);
         let refusal = if busy {
             Some("the group is busy with another change")
-        } else if asked {
-            Some("the group was recovered, and a neighbour has yet to hear of it")
+        } else if let Some(why) = self.awaited_by_neighbour(&state).filter(|_| ends) {
+            Some(why)
         } else {
             state.prepare_refusal(&prepare)
         };
@@ -136,6 +135,13 @@ impl Replica {
         leader.propose_own(EntryKind::Prepare, prepare.to_bytes());
     }
 
+    /// A vote tells the clock as it is now: the seal may be long ago, and keys that move have grown older since.
+    fn vote_yes(&self, surrender: &Surrender, cx: &Context<'_>) -> Vote {
+        let now = self.log_time_now(cx).filter(|_| !planted::on(Bug::ClockOfSeal));
+        let log_time = now.unwrap_or(surrender.log_time);
+        Vote::Yes { surrender: Surrender { log_time, ..surrender.clone() } }
+    }
+
     /// Tells the vote as soon as the entry that made it is applied.
     pub(crate) fn answer_prepared(&mut self, state: &GroupState, cx: &mut Context<'_>) {
         if self.under_way(EntryKind::Prepare) {
@@ -145,7 +151,7 @@ impl Replica {
         let Some((operation, node)) = leader.operations.voting.take() else { return };
         let vote = match &state.pending {
             Some(Pending::Loses { operation: held, surrender, .. }) if *held == operation => {
-                Vote::Yes { surrender: surrender.clone() }
+                self.vote_yes(surrender, cx)
             }
             Some(_) | None => Vote::No { reason: "the group has changed".to_owned() },
         };

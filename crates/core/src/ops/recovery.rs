@@ -113,7 +113,8 @@ impl Recovery {
 
     /// What the survivors may go on with of the group's range. Or else why there is nothing.
     fn left(&self, state: &GroupState) -> Result<Left, String> {
-        let left = claims::left_beside(state.group, (&state.range, state.range_version), &self.claims)?;
+        let claims = if planted::on(Bug::ClaimsIgnored) { &[][..] } else { &self.claims };
+        let left = claims::left_beside(state.group, (&state.range, state.range_version), claims)?;
         let whole = matches!(&left, Left::Part(kept) if kept.range == state.range) && self.spared.is_empty();
         if whole || self.understand(state) {
             return Ok(left);
@@ -143,18 +144,21 @@ impl Replica {
         let condemned = condemned.iter().chain(to_condemn).copied().collect();
         let known = self.configuration.iter().filter(|known| known.version <= order.configuration_version);
         let left = known.flat_map(Configuration::voters).map(|member| member.node);
-        let spared: Vec<NodeId> = left.filter(|node| !order.voters.contains(node)).collect();
+        let is_spared = |node: &NodeId| !order.voters.contains(node) && !planted::on(Bug::SparedForgotten);
+        let spared: Vec<NodeId> = left.filter(is_spared).collect();
         let claims = order.claims;
         let too_many = || format!("an order names at most {MAX_CLAIMS} claims of other groups, not {}", claims.len());
         let refusal = (claims.len() > MAX_CLAIMS).then(too_many);
         if let Some(why) = refusal.or_else(|| self.recovery_refusal(&order.survivors, &spared, &condemned, cx)) {
             cx.reply(request, Reply::Refused(Refused::Invalid(why)));
-        } else if let Some((from, _)) = order.ahead.filter(|(_, slot)| *slot > self.decided) {
+        } else if let Some((from, _)) =
+            order.ahead.filter(|(_, slot)| *slot > self.decided && !planted::on(Bug::AheadIgnored))
+        {
             // What was decided and only learners have is kept, and nothing that it replaced is found in the survivors' logs.
             self.send(from, Message::CatchUp { first: self.decided.next() }, cx);
             let why = format!("node {} knows more of what was decided: that is fetched first", from.node);
             cx.reply(request, Reply::Refused(Refused::Later(why)));
-        } else if order.asks_for.is_some() {
+        } else if order.asks_for.is_some() && !planted::on(Bug::AskedIsOrdered) {
             cx.reply(request, Reply::Done);
         } else {
             let deadline = cx.now.instant.after(cx.config.change_patience);

@@ -349,7 +349,7 @@ impl GroupState {
         let takeover = prepare.takeover.clone();
         let part = |counter: u64| match takeover.merge {
             true => counter,
-            false if self.is_corrected() => half(counter),
+            false if self.is_corrected() && !planted::on(Bug::HalvedAsHuge) => half(counter),
             false => counter / 2,
         };
         let after_gainer = takeover.moving.start == prepare.gainer.range.end;
@@ -406,7 +406,7 @@ impl GroupState {
         let corrected = self.is_corrected();
         for gain in self.gained.drain(..too_many) {
             // Those of a group that this one was recovered from have slots of another log.
-            if gain.operation.coordinator == self.group || !corrected {
+            if gain.operation.coordinator == self.group || !corrected || planted::on(Bug::ForgetsInOldSlots) {
                 self.forgotten_gains = self.forgotten_gains.max(gain.operation.slot);
             }
         }
@@ -422,7 +422,8 @@ impl GroupState {
             Obligation::Tell { operation, loser, committed: Some(slot) }
         });
         let offset_micros = self.log_time.0.wrapping_sub(surrender.log_time.0).cast_signed();
-        let offset_micros = if corrected { coarse(offset_micros) } else { offset_micros };
+        let offset_micros =
+            if corrected && !planted::on(Bug::OffsetsExact) { coarse(offset_micros) } else { offset_micros };
         Some(Reshaped::Gained { operation, takeover, surrender: surrender.clone(), offset_micros })
     }
 

@@ -307,7 +307,10 @@ impl Replica {
     pub(crate) fn append(&mut self, ballot: Ballot, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
         assert_eq!(first, self.cursor.through.next(), "the stream has no gap (invariant I5)");
         assert_eq!(ballot, self.promised, "entries are accepted in the promised ballot (invariant I3)");
-        self.entered_at = cx.now.instant;
+        let held = |(slot, entry): (u64, &Entry)| self.log.get(Slot(slot)).is_some_and(|(_, own)| own == entry);
+        if !(first.0..).zip(&entries).all(held) {
+            self.entered_at = cx.now.instant;
+        }
         let mut slot = first;
         for entry in &entries {
             self.log.set(slot, ballot, entry.clone());

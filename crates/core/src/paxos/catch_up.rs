@@ -17,6 +17,7 @@
 
 use crate::durable::Write;
 use crate::effects::MachineOrder;
+use crate::entry::EntryKind;
 use crate::entry::{Entry, Room};
 use crate::group::{Chunk, GroupState};
 use crate::input::MachineReport;
@@ -95,7 +96,7 @@ impl Replica {
         cx.effects.presses |= stands;
         let version = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
         let last = Slot(next.0 + fresh.len() as u64 - 1);
-        self.entered_at = cx.now.instant;
+        self.entered_at = self.entered_with(&fresh, cx);
         let mut slot = next;
         for entry in &fresh {
             // Decided in some ballot; every higher one has the same value, so the promised ballot tells no lie.
@@ -179,6 +180,7 @@ impl Replica {
             return;
         }
         self.stalled = Some((slot, cx.now.instant.after(cx.config.snapshot_patience / 4)));
+        self.name_the_spent(cx);
         let leader = match &self.role {
             Role::Follower(follower) => follower.leader,
             Role::Candidate(_) | Role::Leader(_) | Role::Retired(_) | Role::Merged(_) => None,
@@ -283,9 +285,11 @@ impl Replica {
         children: &[(GroupId, Slot)],
         cx: &mut Context<'_>,
     ) -> bool {
-        // One that came to be here without anything has none of a child. One that waits to be given its machine again had all that
-        // its log holds as decided.
-        let had = |at: Slot| self.report.is_some() || self.log.truncated() < at && at <= self.hard.decided;
+        // A newcomer has none of a child, and votes only once a majority has applied the split. A member from birth votes as soon
+        // as it has its state, and then counts as one that holds the children. One that waits to be given its machine again had all
+        // that its log holds as decided.
+        let counts = self.name.incarnation == Incarnation(1) && !planted::on(Bug::BlankSkipsChild);
+        let had = |at: Slot| self.report.is_some() || self.log.truncated() < at && (counts || at <= self.hard.decided);
         let ahead = |at: Slot| self.applied < at && at <= slot && had(at);
         let missing = |child: GroupId| {
             // A child that can have its state only after this group has taken back a part of it would wait for ever.
@@ -318,11 +322,30 @@ impl Replica {
         !awaited.is_empty()
     }
 
-    /// Whether the group was merged away by others. A majority decided the seal and has all of the group in its logs; who never
-    /// held any of its log was not part of one.
+    /// Whether others have ended the group, or gone on without this replica. A majority decided that and had all of the group; a replica that
+    /// never held any of its log was not part of one.
     fn was_never_counted_on(&self) -> bool {
         let never_held = self.log.last().is_none() && self.log.truncated().max(self.hard.decided) <= Slot(1);
-        self.told_merged && self.report.is_none() && never_held
+        let is_removed = self.removal.is_some() && !planted::on(Bug::LostChildAwaited);
+        (self.told_merged || is_removed) && self.report.is_none() && never_held
+    }
+
+    /// This replica is held up, perhaps for a gainer beside it that will never take over: the machines hear which those are.
+    fn name_the_spent(&self, cx: &mut Context<'_>) {
+        // What is replayed may still take over: others have counted on that.
+        if !self.awaits_replay(cx) {
+            let spent = cx.beside.values().filter(|gainer| gainer.is_spent());
+            cx.effects.orders.extend(spent.map(|gainer| MachineOrder::Spent { replica: gainer.name }));
+        }
+    }
+
+    /// Whether nobody needs this replica to take over anything any more. A majority has assembled before a member is dismissed, and every voter
+    /// before a group is merged away. A recovery waits for neither, but each survivor holds its entry.
+    fn is_spent(&self) -> bool {
+        let last = self.log.last().and_then(|slot| self.log.get(slot));
+        let survives = last.is_some_and(|(_, entry)| entry.kind == EntryKind::Recover);
+        let is_dismissed = self.dismissed && !planted::on(Bug::DismissedGainerAwaited);
+        is_dismissed || self.told_merged && !survives && !planted::on(Bug::MergedGainerAwaited)
     }
 
     fn merges_or_retires(&self) -> bool {
@@ -387,6 +410,9 @@ impl Replica {
         cx: &mut Context<'_>,
     ) {
         self.awaits = awaits;
+        if awaits.is_some() {
+            self.name_the_spent(cx);
+        }
         let Some(fetch) = &mut self.fetch else { return };
         if fetch.snapshot != snapshot {
             return;
@@ -430,7 +456,12 @@ impl Replica {
         self.entered_at = cx.now.instant;
         let waited = self.report.is_none();
         let version = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
-        let overtaken = report.applied > self.decided;
+        let overtaken = report.applied > self.decided && !planted::on(Bug::OvertakenLeads);
+        if overtaken && matches!(self.role, Role::Leader(_)) {
+            // Somebody else has decided more. What this one's followers hold of its ballot need not be that, and the leases that it has may
+            // be of former members.
+            self.step_down(None, cx);
+        }
         // Readers on their way must not mix the old data with the new.
         self.word.withdraw();
         self.word.set_applied(report.applied);
@@ -459,11 +490,6 @@ impl Replica {
             let decided = self.hard.decided;
             self.advance_decided(decided, cx);
             self.resume_stream(cx);
-        }
-        if overtaken && matches!(self.role, Role::Leader(_)) {
-            // Somebody else has decided more. What this one's followers hold of its ballot need not be that, and the leases that it has may
-            // be of former members.
-            self.step_down(None, cx);
         }
         // What a leader adopted may have been decided by a former one, and be part of the snapshot.
         self.after_structural(cx);

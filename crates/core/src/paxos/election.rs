@@ -522,6 +522,20 @@ impl Replica {
         }
     }
 
+    /// Since when time counts that no entry tells of, once these stand behind what is decided. Time without a leader does: since the last entry
+    /// that this replica had all the while, but for what those tell that have just come from other logs.
+    pub(crate) fn entered_with(&self, entries: &[Entry], cx: &Context<'_>) -> Instant {
+        let own = self.log.above(self.decided).map(|(_, _, entry)| entry);
+        let had = own.zip(entries).take_while(|(own, entry)| own == entry).count();
+        let next = Slot(self.decided.0 + had as u64 + 1);
+        if had < entries.len() && self.log.get(next).is_some() {
+            // It had something else there, and may have had that for less long.
+            return cx.now.instant;
+        }
+        let told = entries[had..].iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));
+        self.entered_at.after(Duration::from_micros(told)).min(cx.now.instant)
+    }
+
     /// Phase 1 is done: proposes anew what it found, then an entry of its own.
     fn lead(&mut self, ballot: Ballot, accepted: BTreeMap<Slot, (Ballot, Entry)>, cx: &mut Context<'_>) {
         let first = self.decided.next();
@@ -541,16 +555,15 @@ impl Replica {
                 }
             }
         }
-        // The time since the last entry counts if this replica had it all the while, not if it has just come from another log.
-        let last = Slot(self.decided.0 + entries.len() as u64);
-        let held =
-            self.log.get(last).is_some_and(|(held, _)| accepted.get(&last).is_some_and(|(ballot, _)| ballot == held));
-        let entered_at = if entries.is_empty() || held { self.entered_at } else { cx.now.instant };
+        let is_counted = entries.is_empty() || !planted::on(Bug::OutageNotCounted);
+        let entered_at = if is_counted { self.entered_with(&entries, cx) } else { cx.now.instant };
         if !entries.is_empty() {
             // However much that is: else nobody might lead. Others here take the less.
             let adopted = entries.iter().filter(|entry| !cx.room.admits(entry)).map(Entry::weight);
             *cx.taken += adopted.sum::<usize>();
             self.append(ballot, first, entries, cx);
+            // Whoever leads next goes by it, too, if no entry has told of that time until then.
+            self.entered_at = entered_at;
         }
         self.fruitless = 0;
         self.conclude_hand_over(Some(self.name.node), cx);

@@ -21,7 +21,8 @@ use crate::group::GroupState;
 use crate::message::Message;
 use crate::ops::coordinator::Operations;
 use crate::paxos::counting::Count;
-use crate::paxos::membership::{Change, HandingOver, Structural};
+use crate::paxos::hand_over::HandingOver;
+use crate::paxos::membership::{Change, Structural};
 use crate::paxos::progress::Progress;
 use crate::paxos::round::{Due, Rounds};
 use crate::planted::{self, Bug};
@@ -38,6 +39,13 @@ const LATEST_STAMP: u64 = 253_402_300_799_000_000;
 /// Log time is slewed toward the wall clock by at most one part in this many.
 const SLEW: u64 = 20;
 
+/// The same while keys have a time to live, which may be off by so much.
+const SLEW_WITH_DEADLINES: u64 = 2_000;
+
+/// The most time that an entry tells of while others before it are undecided. It may be left over behind another leader's entry that tells of the same
+/// time, which then counts twice.
+const MOST_ADVANCE_BEHIND: Duration = Duration::from_secs(2);
+
 /// From how many commands in the last entry on the next ones wait for company: below it, waiting costs more than it saves.
 const LINGER_FROM: usize = 8;
 
@@ -47,7 +55,10 @@ const SHARED_FROM: usize = 7;
 /// Microseconds for which a key outlives its deadline: of one that came from another group it may be told too early by as much.
 const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TAKEOVER_MICROS.unsigned_abs();
 
-/// How often a quiet group with deadlines makes an entry for the sake of log time.
+/// How often a quiet group makes an entry for the sake of log time, which else falls behind with each member that is started anew.
+const IDLE_CLOCK_ENTRY_EVERY: Duration = Duration::from_secs(3600);
+
+/// The same if it has deadlines.
 const CLOCK_ENTRY_EVERY: Duration = Duration::from_secs(60);
 
 /// How long what a member's disk had no room for is neither read from this one's nor sent again.
@@ -93,6 +104,8 @@ pub(crate) struct Peer {
     /// Until when beats say what the group's own heartbeat would ([`crate::cover`]).
     pub(crate) spared_until: Instant,
     pub(crate) answered_at: Instant,
+    /// When it last told of a further entry of this leader's on its disk.
+    pub(super) wrote_at: Option<Instant>,
     pub(crate) level: FeatureLevel,
     /// How much room its disk has, as it said last.
     pub(crate) room: Room,
@@ -134,6 +147,7 @@ impl Peer {
             granted_until: Instant(0),
             spared_until: Instant(0),
             answered_at: now,
+            wrote_at: None,
             level: FeatureLevel(0),
             room: Room::Enough,
             process: 0,
@@ -156,6 +170,16 @@ impl Peer {
     /// Whether it has said anything to this leader yet.
     pub(crate) fn has_answered(&self) -> bool {
         self.level > FeatureLevel(0)
+    }
+
+    /// The boot of the process that gave out a number.
+    fn boot_of(&self, number: u64) -> u64 {
+        number >> if self.level <= FeatureLevel::FIRST { FIRST_BOOT_BITS } else { BOOT_BITS }
+    }
+
+    /// Whether the process that gave out a number is the one that told how far it is.
+    pub(crate) fn gave(&self, number: u64) -> bool {
+        self.process == self.boot_of(number) || planted::on(Bug::FreshBeforeReplay)
     }
 
     /// Whether it has said anything a moment ago.
@@ -259,6 +283,8 @@ pub(crate) struct Leader {
     advanced_micros: u64,
     /// Log time at the beginning of this ballot; known once the barrier is applied.
     log_time_base: Option<u64>,
+    /// Whether anything has a time to live, as far as is applied.
+    expires: bool,
     expiry_asked: bool,
     pub(crate) count: Count,
     pub(crate) change: Option<Change>,
@@ -304,6 +330,7 @@ impl Leader {
             advances: VecDeque::new(),
             advanced_micros: 0,
             log_time_base: None,
+            expires: true,
             expiry_asked: false,
             count: Count::Idle,
             change: None,
@@ -341,7 +368,7 @@ impl Leader {
         let Some(base) = self.log_time_base else { return (elapsed, None) };
         let plain = base.saturating_add(self.advanced_micros).saturating_add(elapsed);
         let wall = cx.now.wall.0.min(LATEST_STAMP);
-        let slew = elapsed / SLEW;
+        let slew = elapsed / if self.expires { SLEW_WITH_DEADLINES } else { SLEW };
         let advance = if planted::on(Bug::LogTimeJumps) {
             elapsed + wall.saturating_sub(plain)
         } else if wall > plain {
@@ -352,9 +379,21 @@ impl Leader {
         (advance, Some(LogTime(base.saturating_add(self.advanced_micros).saturating_add(advance))))
     }
 
-    fn clock(&mut self, slot: Slot, cx: &Context<'_>) -> EntryClock {
-        let (advance_micros, _) = self.advance(cx);
-        self.clocked_at = Some(cx.now.instant);
+    /// Whether the next entry would tell of more than [`MOST_ADVANCE_BEHIND`].
+    fn owes_much_time(&self, cx: &Context<'_>) -> bool {
+        self.clocked_at.is_some_and(|at| cx.now.instant.since(at) > MOST_ADVANCE_BEHIND)
+            && !planted::on(Bug::TimeToldBehind)
+    }
+
+    fn clock(&mut self, slot: Slot, behind_undecided: bool, cx: &Context<'_>) -> EntryClock {
+        let mut advance_micros = 0;
+        if behind_undecided && self.owes_much_time(cx) {
+            // A barrier cannot wait for what it adopts. The next entry does, and tells of the time.
+            self.propose_own(EntryKind::Noop, Bytes::new());
+        } else {
+            (advance_micros, _) = self.advance(cx);
+            self.clocked_at = Some(cx.now.instant);
+        }
         self.advanced_micros = self.advanced_micros.saturating_add(advance_micros);
         self.advances.push_back((slot, self.advanced_micros));
         EntryClock { stamp: Version(cx.now.wall.0.min(LATEST_STAMP)), advance_micros }
@@ -429,6 +468,12 @@ impl Replica {
         self.try_decide(cx);
     }
 
+    /// The log time that an entry made now would have, if this replica leads and knows it.
+    pub(crate) fn log_time_now(&self, cx: &Context<'_>) -> Option<LogTime> {
+        let Role::Leader(leader) = &self.role else { return None };
+        leader.advance(cx).1
+    }
+
     /// No longer leads: nobody may read here, and those who wait are told what is known.
     pub(crate) fn leave_office(&mut self, leader: Leader, cx: &mut Context<'_>) {
         self.word.withdraw();
@@ -464,7 +509,7 @@ impl Replica {
     ) -> Slot {
         let slot = self.cursor.through.next();
         let Role::Leader(leader) = &mut self.role else { return slot };
-        let clock = leader.clock(slot, cx);
+        let clock = leader.clock(slot, self.decided < self.cursor.through, cx);
         let ballot = leader.ballot;
         if !waiting.is_empty() {
             if planted::on(Bug::ReplyBeforeDecided) {
@@ -563,9 +608,11 @@ impl Replica {
             return;
         }
         let Some(peer) = leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return };
+        // After a silence nobody can tell when it wrote what it tells of.
+        let was_heard = cx.now.instant.since(peer.answered_at) <= cx.config.election_max * 4;
         peer.level = accepted.level;
         peer.room = accepted.room;
-        let process = accepted.ask >> if accepted.level <= FeatureLevel::FIRST { FIRST_BOOT_BITS } else { BOOT_BITS };
+        let process = peer.boot_of(accepted.ask);
         // A process that started anew may have yet to apply what its former self had.
         let since = if peer.process == process { peer.applied } else { Slot(0) };
         (peer.process, peer.applied) = (process, since.max(accepted.applied));
@@ -573,6 +620,9 @@ impl Replica {
         let last_stamp = leader.last_stamp;
         let Some(peer) = leader.peers.get_mut(&from.node) else { return };
         peer.asked(accepted.ask, last_stamp, cx);
+        if was_heard && accepted.through > peer.through && accepted.through >= leader.barrier {
+            peer.wrote_at = Some(cx.now.instant);
+        }
         peer.acknowledged(accepted.through);
         peer.progress.on_gap(decided.0.saturating_sub(peer.through.0), cx.now.instant);
         if let Some(want) = accepted.want
@@ -604,7 +654,9 @@ impl Replica {
         self.order_expired(cx);
         let applied = self.applied;
         let log_time = self.report.as_ref().map(|report| report.log_time);
+        let expires = self.report.as_ref().is_none_or(|report| report.next_expiry.is_some());
         let Role::Leader(leader) = &mut self.role else { return };
+        leader.expires = expires;
         let mut sum = None;
         while let Some((slot, total)) = leader.advances.front().copied() {
             if slot > applied {
@@ -652,9 +704,13 @@ impl Replica {
 
     /// The same, of those that hold all the positions the group has: what decides who may leave.
     fn assembled_tally(&self, configuration: &crate::group::Configuration, cx: &Context<'_>) -> Slot {
+        self.tally_of(configuration, self.to_assemble(), self.assembled_through(cx))
+    }
+
+    /// The slot that a member must have applied to hold all the positions of the group.
+    pub(super) fn to_assemble(&self) -> Slot {
         let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
-        let needed = if planted::on(Bug::UnassembledCounts) { Slot(0) } else { reshaped };
-        self.tally_of(configuration, needed, self.assembled_through(cx))
+        if planted::on(Bug::UnassembledCounts) { Slot(0) } else { reshaped }
     }
 
     /// The last slot that a majority of `configuration` has on disk, of members that have applied `needed`.
@@ -741,17 +797,23 @@ impl Replica {
             leader.lingers_until = None;
             let changes = leader.change.as_ref().is_some_and(Change::waits_for_decisions);
             let closed = (leader.structural.is_some() || changes) && !planted::on(Bug::WindowOfTwo);
-            if closed || leader.hand_over.is_some() || in_flight >= cx.config.pipeline_entries {
+            let window = if leader.owes_much_time(cx) { 1 } else { cx.config.pipeline_entries };
+            if closed || leader.hand_over.is_some() || in_flight >= window {
+                return;
+            }
+            // Whoever promises another leader tells of all that is undecided in one message, which must fit a frame.
+            let undecided = self.log.bytes_above(self.decided);
+            let next = match leader.own.front() {
+                Some((EntryKind::Expire, body)) => body.len(),
+                Some(_) => 0,
+                None => leader.next_batch_bytes(cx.config.entry_bytes),
+            };
+            if in_flight > 0 && undecided + next > MOST_UNDECIDED_BYTES && next > 0 {
                 return;
             }
             if let Some((kind, body)) = leader.own.pop_front() {
                 self.propose_one(kind, body, cx);
                 continue;
-            }
-            // Whoever promises another leader tells of all that is undecided in one message, which must fit a frame.
-            let undecided = self.log.bytes_above(self.decided);
-            if in_flight > 0 && undecided + leader.next_batch_bytes(cx.config.entry_bytes) > MOST_UNDECIDED_BYTES {
-                return;
             }
             // While entries are under way, or right after the last, a further one is worth its messages and syncs only if it
             // takes as many commands as the last: many small entries would cost more than they gain.
@@ -917,13 +979,16 @@ impl Replica {
         self.keep_time(cx);
     }
 
-    /// Time that passes without an entry only the members remember, and lose when they are started anew. A group with deadlines makes an
-    /// entry now and then that tells of nothing else.
+    /// Time that passes without an entry only the members remember, and lose when they are started anew. So a group makes an entry now and then that
+    /// tells of nothing else: often if it has deadlines.
     fn keep_time(&mut self, cx: &Context<'_>) {
         let expires = self.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
         let Role::Leader(leader) = &mut self.role else { return };
-        let late = leader.clocked_at.is_some_and(|at| cx.now.instant.since(at) >= CLOCK_ENTRY_EVERY);
-        if expires && late && leader.is_quiet() {
+        let every = if expires { CLOCK_ENTRY_EVERY } else { IDLE_CLOCK_ENTRY_EVERY };
+        let late = leader.clocked_at.is_some_and(|at| cx.now.instant.since(at) >= every);
+        // Many idle groups would use up the reserve of a full log.
+        let has_room = || leader.peers.values().map(|peer| peer.room).fold(cx.room, Room::min) > Room::Reserve;
+        if late && (expires || has_room()) && leader.queue.is_empty() && leader.own.is_empty() {
             leader.propose_own(EntryKind::Noop, Bytes::new());
         }
     }

@@ -1,4 +1,4 @@
-//! Change of members, hand-over of leadership, and the end of a removed replica.
+//! Change of members.
 //!
 //! ```text
 //! order: add D, remove A            group {A, B, C}, led by B
@@ -14,21 +14,26 @@
 //! more that there is no room. The change is then given up at once, and its newcomers leave again.
 //!
 //! Nothing is proposed past a configuration that is not decided. Before it is proposed the read word is withdrawn and the
-//! lease forgotten. A leader that is no longer a member hands over and retires like the others.
+//! lease forgotten. A leader that is no longer a member hands over ([`super::hand_over`]) and retires like the
+//! others ([`super::retirement`]).
 
 use crate::codec::{Decode, Encode};
-use crate::durable::{Merger, Write};
 use crate::effects::{Refused, Reply};
 use crate::entry::{EntryKind, Room};
 use crate::group::{Configuration, Member, Role as MemberRole};
-use crate::message::{Message, Ticket};
+use crate::message::Ticket;
 use crate::ops::Obligation;
+use crate::ops::recovery::slot_here;
+use crate::paxos::election::majority;
+use crate::paxos::hand_over::HandingOver;
 use crate::paxos::leader::Peer;
 use crate::paxos::progress::Progress;
+use crate::paxos::room::may_take;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
 use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, NodeId, ReplicaName, RequestId, Slot};
+use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// The structural entry a leader waits for.
@@ -57,10 +62,14 @@ pub(crate) struct Change {
     marked_before: Slot,
     /// Only answers to later messages show that those who are to decide the set are alive.
     asked: Option<Instant>,
+    /// When an empty entry was last made to see whose disks still write.
+    probed: Option<Instant>,
     /// A newcomer whose node takes in no more replicas.
     no_room: Option<NodeId>,
-    /// Until when the next set waits for all before it to be decided.
-    waits_until: Option<Instant>,
+    /// The next set waits for all before it to be decided.
+    waits: bool,
+    /// Members with full disks that the final set cannot do without. They are pressed to take what they lack.
+    needed: Vec<NodeId>,
     stage: ChangeStage,
 }
 
@@ -77,31 +86,37 @@ impl Change {
             marked: (now, Slot(u64::MAX)),
             marked_before: Slot(u64::MAX),
             asked: None,
+            probed: None,
             no_room: None,
-            waits_until: None,
+            waits: false,
+            needed: Vec::new(),
             stage: ChangeStage::Inviting,
         }
     }
 
     /// Whether nothing is to be proposed, so that the next set comes right behind what is decided.
     pub(crate) fn waits_for_decisions(&self) -> bool {
-        self.waits_until.is_some()
+        self.waits
+    }
+
+    /// Whether the final set waits for this member to take what it lacks out of its reserve.
+    pub(super) fn presses(&self, node: NodeId) -> bool {
+        self.stage == ChangeStage::Learning && self.needed.contains(&node)
+    }
+
+    /// Lets writes go on, and presses nobody: the next set is not about to be proposed.
+    fn stand_back(&mut self) {
+        self.waits = false;
+        self.needed.clear();
     }
 
     /// Whether the next set must wait. Behind something undecided it could be left over: a later leader fills the slots before it with other
-    /// entries, and one after that adopts it, though its members may be gone. It does not wait for long: what is undecided may
-    /// itself wait for room that only an entry behind it brings.
-    fn must_wait(&mut self, undecided: bool, cx: &Context<'_>) -> bool {
-        if !undecided {
-            self.waits_until = None;
-            return false;
-        }
-        let until = *self.waits_until.get_or_insert(cx.now.instant.after(cx.config.election_max));
-        let waits = cx.now.instant < until;
-        if !waits {
-            self.waits_until = None;
-        }
-        waits
+    /// entries, and one after that adopts it, though its members may be gone. Full disks take meanwhile what is undecided out of
+    /// their reserves ([`super::room`]).
+    fn must_wait(&mut self, undecided: bool) -> bool {
+        let never = planted::on(Bug::SetBehindUndecided) || planted::on(Bug::AdoptsStaleConfiguration);
+        self.waits = undecided && !never;
+        self.waits
     }
 }
 
@@ -158,40 +173,6 @@ impl Change {
             self.deadline = self.deadline.max(moved.after(cx.config.change_patience)).min(self.limit);
         }
     }
-}
-
-/// An order to let another member lead, under way.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct HandingOver {
-    /// Who ordered it; nobody, if another group asked for it.
-    pub(crate) request: Option<RequestId>,
-    pub(crate) to: NodeId,
-    pub(crate) deadline: Instant,
-}
-
-/// What a member was told by members of a set that does without it. Until a majority of them has said so it goes on as if it had not been told: the
-/// one who said it may be lost before anybody else knows, and then the others need its vote.
-#[derive(Clone, Debug)]
-pub(crate) struct Removal {
-    /// The first set that it was told of.
-    removed_by: ConfigurationVersion,
-    /// The newest one.
-    newest: Configuration,
-    /// Who has said that they applied it.
-    told: BTreeMap<NodeId, ConfigurationVersion>,
-}
-
-/// Removed: waits until the others hold what it holds.
-#[derive(Clone, Debug)]
-pub(crate) struct Retired {
-    /// The configuration that does without it.
-    removed_by: ConfigurationVersion,
-    /// Which members have told that they applied it.
-    told: BTreeMap<NodeId, ConfigurationVersion>,
-    pub(crate) since: Instant,
-    pub(crate) ask_at: Instant,
-    /// Who ordered, of the leader that this was, the change that removed it: done once the others know.
-    request: Option<RequestId>,
 }
 
 impl Replica {
@@ -298,26 +279,6 @@ impl Replica {
         }
     }
 
-    /// Lets the member that has most take over, of those that fit.
-    pub(super) fn hand_over_to_best(&mut self, fits: impl Fn(&Peer) -> bool, cx: &mut Context<'_>) {
-        let Some(configuration) = self.configuration.clone() else { return };
-        let Role::Leader(leader) = &self.role else { return };
-        let ticket = Ticket { ballot: leader.ballot, stamp: Instant(u64::MAX) };
-        let best = leader
-            .peers
-            .values()
-            .filter(|peer| configuration.is_voter(peer.name) && fits(peer))
-            .max_by_key(|peer| (peer.has_answered_lately(cx), peer.through, peer.name))
-            .map(|peer| (peer.name, peer.next));
-        if let Some((name, next)) = best {
-            self.send_accept(name, next, Vec::new(), cx);
-            let stamp = if let Role::Leader(leader) = &self.role { leader.last_stamp } else { Instant(0) };
-            self.word.withdraw();
-            self.send(name, Message::HandOver { ticket: Ticket { stamp, ..ticket } }, cx);
-        }
-        self.step_down(None, cx);
-    }
-
     /// An operator's order to change the members.
     pub(crate) fn on_change_members(
         &mut self,
@@ -381,7 +342,9 @@ impl Replica {
     /// The last takeover of a part of a neighbour that this one has yet to hear of.
     fn untold(&self) -> Option<Slot> {
         let owed = self.report.as_ref()?.state.outbox.iter().filter_map(|owed| match owed {
-            Obligation::Tell { committed, .. } => *committed,
+            Obligation::Tell { operation, committed, .. } => {
+                committed.map(|at| slot_here(self.name.group, operation, at))
+            }
             Obligation::Bury { .. } => None,
         });
         owed.max()
@@ -400,8 +363,6 @@ impl Replica {
         // Else it is this leader that was silent, or stood still.
         let hears = self.hears_majority(cx.config.election_min, cx);
         let Role::Leader(leader) = &mut self.role else { return };
-        // What is undecided for want of room waits for something behind it.
-        let undecided = undecided && leader.room == Room::Enough;
         let Some(change) = &mut leader.change else { return };
         if barred < leader.barrier && change.stage == ChangeStage::Inviting && cx.now.instant >= change.deadline {
             // Nothing of it was proposed, and nobody can tell when anything will be.
@@ -418,9 +379,13 @@ impl Replica {
         // somebody who had it must be left to tell.
         let has = |node: &NodeId, at| match leader.peers.get(node) {
             // Who is dead cannot tell anybody.
-            Some(peer) => peer.applied >= at && cx.now.instant.since(peer.answered_at) <= cx.config.change_patience,
+            Some(peer) => {
+                let lives = cx.now.instant.since(peer.answered_at) <= cx.config.change_patience;
+                peer.applied >= at && (lives || planted::on(Bug::DeadHoldMembers))
+            }
             None => *node == own && barred >= at,
         };
+        let untold = untold.filter(|_| !planted::on(Bug::LeavesUntold));
         let leaves_untold = untold.is_some_and(|at| change.remove.iter().any(|node| has(node, at)));
         let locked = (locked || leaves_untold) && !matches!(change.stage, ChangeStage::Telling(_));
         let request = change.request;
@@ -432,7 +397,7 @@ impl Replica {
                     leader.peers.get(&node).is_some_and(|peer| peer.applied >= slot)
                 }
             };
-            if crate::paxos::election::majority(&configuration, knows) {
+            if majority(&configuration, knows) {
                 leader.change = None;
                 cx.reply_to(request, Reply::Done);
             }
@@ -444,12 +409,14 @@ impl Replica {
         }
         let silent = change.silent(&leader.peers, cx).filter(|_| hears);
         if cx.now.instant >= change.deadline || silent.is_some() {
+            let waits = change.waits;
             leader.change = None;
             let why = match silent {
                 Some(node) => format!("nothing is heard of node {node}"),
                 None if leaves_untold => {
                     "a neighbour that this group has taken over from has yet to hear of it, and waits for members that are silent: remove those first".to_owned()
                 }
+                None if waits => "what was written before could not be decided".to_owned(),
                 None => "newcomers did not catch up, or no majority of the new set answers".to_owned(),
             };
             cx.reply_to(request, Reply::Refused(Refused::GivenUp(format!("{why}; newcomers stay learners"))));
@@ -457,11 +424,11 @@ impl Replica {
         }
         if locked {
             // What lifts it has to be decided first, and so does what clients write meanwhile.
-            change.waits_until = None;
+            change.stand_back();
             return;
         }
         if let Some(node) = change.no_room {
-            if change.must_wait(undecided, cx) {
+            if change.must_wait(undecided) {
                 return;
             }
             self.turn_back(node, &configuration, cx);
@@ -469,7 +436,7 @@ impl Replica {
         }
         match change.stage {
             ChangeStage::Inviting => {
-                if change.must_wait(undecided, cx) {
+                if change.must_wait(undecided) {
                     return;
                 }
                 change.stage = ChangeStage::Learning;
@@ -484,7 +451,7 @@ impl Replica {
                 }
             }
             ChangeStage::Learning if reachable => self.switch_when_ready(near, &configuration, cx),
-            ChangeStage::Learning => change.waits_until = None,
+            ChangeStage::Learning => change.stand_back(),
             // Goes on when the entry is decided.
             ChangeStage::Switching | ChangeStage::Telling(_) => {}
         }
@@ -521,183 +488,74 @@ impl Replica {
         }
     }
 
-    /// Proposes the final set once the newcomers have caught up and a majority of it answers.
+    /// Proposes the final set once the members that are to decide it have shown that they can: it can be neither taken back nor replaced.
     fn switch_when_ready(&mut self, near: Slot, configuration: &Configuration, cx: &mut Context<'_>) {
         let level = self.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
-        let (own, undecided) = (self.name.node, self.decided < self.cursor.through);
+        let (own, decided, undecided) = (self.name.node, self.decided, self.decided < self.cursor.through);
+        let now = cx.now.instant;
+        let reshaped = if planted::on(Bug::SetNeedsUnassembled) { Slot(0) } else { self.to_assemble() };
+        let hung_counts = planted::on(Bug::HungMemberCounts);
+        let own_assembled = self.assembled_through(cx) >= reshaped;
+        let has_probe = matches!(&self.role, Role::Leader(leader) if leader.has_own(EntryKind::Noop));
+        let own_holds = own_assembled && (self.cursor.durable >= Some(decided) || planted::on(Bug::HungLeaderCounts));
         let Role::Leader(leader) = &mut self.role else { return };
-        // What is undecided for want of room waits for something behind it.
-        let undecided = undecided && leader.room == Room::Enough;
         let Some(change) = &mut leader.change else { return };
-        let (add, remove) = (change.add.clone(), change.remove.clone());
-        let next = with_voters(configuration, &add, &remove);
-        // Once proposed the set can be neither taken back nor replaced, so the newcomers must have caught up, and a
-        // majority of what results must be alive to accept it. Whoever was heard a moment ago may have died since, so
-        // only answers to what is said from now on count, and if the newcomers take their time all are asked anew.
+        let (add, next) = (change.add.clone(), with_voters(configuration, &change.add, &change.remove));
+        // Whoever was heard a moment ago may have died since, so only answers to what is said from now on count, and if the
+        // newcomers take their time all are asked anew.
         let asked = *change.asked.get_or_insert_with(|| {
             leader.rounds.wanted = true;
             leader.last_stamp
         });
-        let near_by = |node: NodeId| {
-            leader.peers.get(&node).is_some_and(|peer| {
-                peer.has_answered_lately(cx) && peer.stamp > asked && peer.through >= near && peer.level >= level
-            })
+        let answers = |peer: &Peer| peer.stamp > asked && peer.has_answered_lately(cx);
+        // Whether all newcomers and a majority of the final set answer, have caught up, and fit.
+        let is_carried = |own_fits: bool, fits: &dyn Fn(&Peer) -> bool| {
+            let carries = |peer: &Peer| answers(peer) && peer.through >= near && peer.level >= level && fits(peer);
+            let counts =
+                |node: NodeId| if node == own { own_fits } else { leader.peers.get(&node).is_some_and(carries) };
+            add.iter().all(|(node, _)| counts(*node)) && majority(&next, counts)
         };
-        let caught_up = add.iter().all(|(node, _)| near_by(*node));
-        let alive = crate::paxos::election::majority(&next, |node| node == own || near_by(node));
+        let is_full = |peer: &Peer| peer.room < Room::Enough;
+        let is_behind = |peer: &Peer| is_full(peer) && peer.through < decided;
+        let has_assembled = |peer: &Peer| peer.applied >= reshaped;
         // The present set has to decide it too. A leader that is cut off from it would leave behind a set that somebody adopts when the
         // newcomers are long gone.
-        let heard = |node: NodeId| {
-            let answers = |peer: &Peer| peer.stamp > asked && peer.has_answered_lately(cx);
-            node == own || leader.peers.get(&node).is_some_and(answers)
+        let decides = majority(configuration, |node| node == own || leader.peers.get(&node).is_some_and(answers));
+        if !(decides && is_carried(own_assembled, &|peer| has_assembled(peer) || is_behind(peer))) {
+            return change.stand_back();
+        }
+        // A member whose disk hangs goes on answering.
+        let (probed, lately) = (change.probed, cx.config.election_max * 4);
+        let writes = |peer: &Peer| peer.wrote_at.is_some_and(|at| now.since(at) <= lately) || hung_counts;
+        let works = |peer: &Peer| has_assembled(peer) && writes(peer);
+        // All groups of a node share its reserve: only a full member's answer tells that it had room for what it lacked.
+        let estimated = planted::on(Bug::ReserveEstimated);
+        let is_fit = |peer: &Peer| if probed.is_some() { works(peer) } else { has_assembled(peer) };
+        let needs_full = !is_carried(own_assembled, &|peer| !is_full(peer) && is_fit(peer));
+        let is_needed = |node: &NodeId| needs_full && !estimated && leader.peers.get(node).is_some_and(is_full);
+        change.needed = next.voters().map(|voter| voter.node).filter(is_needed).collect();
+        let takes = |peer: &Peer| needs_full && (writes(peer) || estimated) && may_take(peer, &self.log, decided);
+        let will_hold = |peer: &Peer| if is_behind(peer) { takes(peer) } else { works(peer) };
+        let holds = |peer: &Peer| {
+            if is_behind(peer) { estimated } else { works(peer) && (peer.through >= decided || hung_counts) }
         };
-        let decides = crate::paxos::election::majority(configuration, heard);
-        if !(caught_up && alive && decides) {
-            change.waits_until = None;
-        } else if change.waits_until.is_none() && cx.now.instant.since(asked) > cx.config.election_min {
+        if !is_carried(own_assembled, &will_hold) {
+            change.waits = false;
+            if !has_probe && probed.is_none_or(|at| now.since(at) > lately / 2) {
+                change.probed = Some(now);
+                leader.propose_own(EntryKind::Noop, Bytes::new());
+            }
+        } else if !change.waits && now.since(asked) > cx.config.election_min {
             change.asked = None;
-        } else if !change.must_wait(undecided, cx) {
+        } else if !change.must_wait(undecided || !is_carried(own_holds, &holds)) {
             change.stage = ChangeStage::Switching;
             self.propose_configuration(&next, cx);
         }
     }
 
-    /// An operator's order to let another member lead.
-    pub(crate) fn on_order_hand_over(&mut self, request: RequestId, to: NodeId, cx: &mut Context<'_>) {
-        let (votes, recovering) = (self.member_votes(to), self.recovery.is_some());
-        let own = to == self.name.node;
-        let Role::Leader(leader) = &mut self.role else {
-            let refused = self.refused_not_leader();
-            cx.reply(request, Reply::Refused(refused));
-            return;
-        };
-        if own {
-            cx.reply(request, Reply::Done);
-        } else if !votes
-            || recovering
-            || leader.hand_over.is_some()
-            || leader.structural.is_some()
-            || leader.change.is_some()
-        {
-            let why = if votes { "the group is busy with another change" } else { "the node is no voter of the group" };
-            cx.reply(request, Reply::Refused(Refused::Invalid(why.to_owned())));
-        } else {
-            let deadline = cx.now.instant.after(cx.config.election_max * 4);
-            leader.hand_over = Some(HandingOver { request: Some(request), to, deadline });
-        }
-    }
-
-    /// A leader whose machine stands still has things decided and can answer nobody. If it does for longer than an election takes,
-    /// it lets somebody lead who has assembled what it lacks.
-    pub(crate) fn hand_on_if_stalled(&mut self, cx: &Context<'_>) {
-        let (stalled, configuration) = (self.stalled, &self.configuration);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some((slot, _)) = stalled else {
-            leader.stalled_since = None;
-            return;
-        };
-        let since = *leader.stalled_since.get_or_insert(cx.now.instant);
-        let busy = leader.hand_over.is_some() || leader.structural.is_some() || leader.change.is_some();
-        // Only the one whom a recovery began with can bring it to its end.
-        let busy = busy || self.recovery.is_some();
-        if busy || cx.now.instant.since(since) < cx.config.election_max {
-            return;
-        }
-        let votes =
-            |peer: &&Peer| configuration.as_ref().is_some_and(|configuration| configuration.is_voter(peer.name));
-        let assembled = leader.peers.values().filter(|peer| peer.applied >= slot).filter(votes);
-        if let Some(to) = assembled.max_by_key(|peer| (peer.through, peer.name)).map(|peer| peer.name.node) {
-            let deadline = cx.now.instant.after(cx.config.election_max * 4);
-            leader.hand_over = Some(HandingOver { request: None, to, deadline });
-        }
-    }
-
-    /// Lets go of leadership once the target has everything. True if it did.
-    pub(crate) fn advance_hand_over(&mut self, cx: &mut Context<'_>) -> bool {
-        let (through, decided) = (self.cursor.through, self.decided);
-        let Role::Leader(leader) = &mut self.role else { return false };
-        let Some(hand_over) = leader.hand_over else { return false };
-        if cx.now.instant >= hand_over.deadline {
-            leader.hand_over = None;
-            let why = "the target did not catch up in time".to_owned();
-            cx.reply_to(hand_over.request, Reply::Refused(Refused::GivenUp(why)));
-            return false;
-        }
-        // In a quiet group that is true of who died long ago, too.
-        let ready = |peer: &&Peer| peer.through == through && peer.has_answered_lately(cx);
-        let Some(peer) = leader.peers.get(&hand_over.to).filter(ready) else { return false };
-        if decided != through {
-            return false;
-        }
-        let (name, next) = (peer.name, peer.next);
-        self.word.withdraw();
-        self.send_accept(name, next, Vec::new(), cx);
-        let Role::Leader(leader) = &mut self.role else { return false };
-        let ticket = Ticket { ballot: leader.ballot, stamp: leader.last_stamp };
-        leader.hand_over = None;
-        self.send(name, Message::HandOver { ticket }, cx);
-        // It is done once the other one leads.
-        self.handed_over =
-            Some(HandingOver { deadline: cx.now.instant.after(cx.config.election_max * 4), ..hand_over });
-        if planted::on(Bug::HandOverRenewed) {
-            return false;
-        }
-        self.step_down(Some(name), cx);
-        true
-    }
-
-    /// Somebody leads after this replica had handed over, or nobody in time.
-    pub(crate) fn conclude_hand_over(&mut self, leader: Option<NodeId>, cx: &mut Context<'_>) {
-        if let Some(handed) = self.handed_over.take() {
-            cx.reply_to(handed.request, if leader == Some(handed.to) { Reply::Done } else { Reply::Lost });
-        }
-    }
-
-    /// Becomes a removed replica.
-    pub(crate) fn retire(&mut self, cx: &mut Context<'_>) {
-        let Some(configuration) = &self.configuration else { return };
-        let removed_by = configuration.version;
-        self.word.withdraw();
-        self.step_down(None, cx);
-        self.fetch = None;
-        self.owed = None;
-        let now = cx.now.instant;
-        self.role =
-            Role::Retired(Retired { removed_by, told: BTreeMap::new(), since: now, ask_at: now, request: None });
-        if planted::on(Bug::RemovedForgetsAtOnce) {
-            self.bury_with(None, cx);
-        }
-    }
-
-    pub(crate) fn tick_retired(&mut self, cx: &mut Context<'_>) {
-        let Role::Retired(retired) = &mut self.role else { return };
-        if cx.now.instant < retired.ask_at {
-            return;
-        }
-        // Who ordered its removal waits for the answer.
-        let awaited = retired.request.is_some();
-        let patience = if awaited { cx.config.heartbeat * 2 } else { cx.config.membership_patience / 3 };
-        retired.ask_at = cx.now.instant.after(patience);
-        self.ask_membership(cx);
-    }
-
-    /// Asks everybody what configuration they have applied.
-    pub(crate) fn ask_membership(&mut self, cx: &mut Context<'_>) {
-        for other in self.others() {
-            self.ask_membership_of(other, cx);
-        }
-        self.ask_successors(cx);
-    }
-
-    /// Asks one replica what configuration it has applied.
-    pub(crate) fn ask_membership_of(&mut self, other: ReplicaName, cx: &mut Context<'_>) {
-        let configuration = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
-        self.send(other, Message::AskMembership { configuration }, cx);
-    }
-
     /// A replica was invited by a leader whose change of members never came about. It cannot tell that from one that is still to come, and would
     /// stay for ever; a later version of the same set, without it, tells.
-    fn rule_out(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
+    pub(super) fn rule_out(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
         let Some(configuration) = self.configuration.clone() else { return };
         let rests = self.decided == self.cursor.through && !self.is_locked() && self.recovery.is_none();
         let Role::Leader(leader) = &self.role else { return };
@@ -706,257 +564,6 @@ impl Replica {
         let invited = from.incarnation.0 > configuration.version.0 && configuration.member(from.node).is_none();
         if invited && rests && settled {
             self.propose_configuration(&with_voters(&configuration, &[], &[]), cx);
-        }
-    }
-
-    pub(crate) fn on_ask_membership(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
-        self.rule_out(from, cx);
-        let Some(report) = &self.report else { return };
-        let configuration = report.state.configuration.clone();
-        // A removed replica forgets what it holds on the strength of this answer, so it must outlive a crash of this node:
-        // what was applied in memory alone would leave the one that is asked with an undecided entry and nobody to ask.
-        let newest = self.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
-        let assembled = self.assembled_through(cx) >= report.applied;
-        let told = newest && self.is_configured_for_good() && assembled;
-        if !configuration.has(from) && !told {
-            return;
-        }
-        // Silence would do for a member that knows as much; a removed one waits for the answer.
-        if configuration.version > version || !configuration.has(from) {
-            self.send(from, Message::Membership { configuration }, cx);
-        }
-    }
-
-    /// Whether the newest configuration known here is still known to be decided after a crash.
-    pub(crate) fn is_configured_for_good(&self) -> bool {
-        self.configuration_slot <= self.decided_on_disk.max(self.flushed)
-    }
-
-    /// Tells a replica that speaks as a member that this one knows better. True if the speaker is no member or this
-    /// replica is retired.
-    pub(crate) fn tell_membership_if_removed(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
-        let retired = matches!(self.role, Role::Retired(_));
-        let Some(report) = &self.report else { return false };
-        let known = if retired { self.configuration.as_ref() } else { Some(&report.state.configuration) };
-        // Whoever is told so may forget all it holds: the disk must know, as for an answer to somebody who asks.
-        let for_good = self.is_configured_for_good() || planted::on(Bug::RemovalToldUnsynced);
-        if let Some(known) = known.filter(|known| retired || for_good && !known.has(from)) {
-            let configuration = known.clone();
-            self.send(from, Message::Membership { configuration }, cx);
-            return retired;
-        }
-        false
-    }
-
-    /// A member told what configuration it has applied.
-    pub(crate) fn on_membership(&mut self, from: ReplicaName, configuration: Configuration, cx: &mut Context<'_>) {
-        let version = configuration.version;
-        let known = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
-        let mut heard = None;
-        if version > known {
-            if !self.is_removed_by(&configuration) {
-                self.catch_up_with(from, &configuration, cx);
-                return;
-            }
-            // Who does not know that it votes may do so all the same: a member from the beginning may have yet to replay how its group was
-            // born, and others may need its vote though it holds nothing.
-            let from_birth = self.name.incarnation == Incarnation(1);
-            let knows = self.configuration.is_some() || from_birth && !planted::on(Bug::UnbornRetires);
-            let counts = knows && !matches!(self.role, Role::Retired(_) | Role::Merged(_));
-            if matches!(&self.role, Role::Leader(leader) if leader.structural.is_some_and(|it| it.adopted)) {
-                // What it adopted was decided long ago, and whoever says so may be the only one that it reaches.
-                self.send(from, Message::CatchUp { first: self.decided.next() }, cx);
-            }
-            if counts {
-                heard = self.hear_of_removal(from, &configuration, cx);
-                if heard.is_none() {
-                    return;
-                }
-            }
-            // The others went on without this replica; what it lacks it will never get. The set to ask is the newer one.
-            self.configuration = Some(configuration);
-            self.configuration_slot = self.configuration_slot.max(self.decided);
-            if !matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
-                self.retire(cx);
-            }
-        }
-        let Some(newest) = self.configuration.clone() else { return };
-        let Role::Retired(retired) = &mut self.role else { return };
-        retired.told.extend(heard.unwrap_or_default());
-        if version >= retired.removed_by {
-            retired.told.insert(from.node, version);
-        }
-        let told = &retired.told;
-        if crate::paxos::election::majority(&newest, |node| told.contains_key(&node)) {
-            self.answer_for_removal(cx);
-            self.forget(cx);
-        }
-    }
-
-    /// A member of a later set says that this voter is not in it. Who said so, once those are a majority of the newest set told of.
-    fn hear_of_removal(
-        &mut self,
-        from: ReplicaName,
-        configuration: &Configuration,
-        cx: &mut Context<'_>,
-    ) -> Option<BTreeMap<NodeId, ConfigurationVersion>> {
-        let version = configuration.version;
-        let removal = self.removal.get_or_insert_with(|| Removal {
-            removed_by: version,
-            newest: Configuration { version: ConfigurationVersion(0), ..configuration.clone() },
-            told: BTreeMap::new(),
-        });
-        if version >= removal.removed_by {
-            removal.told.insert(from.node, version);
-        }
-        let is_newer = version > removal.newest.version;
-        if is_newer {
-            removal.newest = configuration.clone();
-        }
-        let (newest, told) = (&removal.newest, &removal.told);
-        if crate::paxos::election::majority(newest, |node| told.contains_key(&node)) {
-            return self.removal.take().map(|removal| removal.told);
-        }
-        if is_newer {
-            self.ask_at = cx.now.instant.after(cx.config.heartbeat * 2);
-            self.ask_successors(cx);
-        }
-        None
-    }
-
-    /// Asks the members of the set that this voter is said not to be in.
-    pub(crate) fn ask_successors(&mut self, cx: &mut Context<'_>) {
-        let Some(removal) = &self.removal else { return };
-        let known = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
-        for member in removal.newest.members.iter().filter(|member| member.node != self.name.node) {
-            let to = ReplicaName { node: member.node, incarnation: member.incarnation, ..self.name };
-            self.send_to((to, Some(member.address.clone())), Message::AskMembership { configuration: known }, cx);
-        }
-    }
-
-    /// The members that are left know that they are: who ordered it of the leader that this was hears that it is done.
-    fn answer_for_removal(&mut self, cx: &mut Context<'_>) {
-        if let Role::Retired(retired) = &mut self.role {
-            cx.reply_to(retired.request.take(), Reply::Done);
-        }
-    }
-
-    /// A later configuration has this replica: asks whoever told of it for what lies between. A teller that is no member there
-    /// may hold nothing any more, or be the last that does; so all those are asked as well that are.
-    fn catch_up_with(&self, teller: ReplicaName, configuration: &Configuration, cx: &mut Context<'_>) {
-        let first = self.decided.next();
-        self.send(teller, Message::CatchUp { first }, cx);
-        if configuration.has(teller) {
-            return;
-        }
-        for member in configuration.members.iter().filter(|member| member.node != self.name.node) {
-            let to = ReplicaName { node: member.node, incarnation: member.incarnation, ..self.name };
-            self.send_to((to, Some(member.address.clone())), Message::CatchUp { first }, cx);
-        }
-    }
-
-    /// Whether `configuration` does without this replica. One from before it was added says nothing; the one that it is named
-    /// after has it, if it was ever a member.
-    pub(crate) fn is_removed_by(&self, configuration: &Configuration) -> bool {
-        configuration.version.0 >= self.name.incarnation.0 && !configuration.has(self.name)
-    }
-
-    /// The last incarnation on this node that the removal of this replica rules out. The newest configuration it was told of
-    /// may have the node again, under a later incarnation: that one may live.
-    pub(crate) fn ruled_out(&self) -> Incarnation {
-        let Some(configuration) = &self.configuration else { return self.name.incarnation };
-        match configuration.member(self.name.node) {
-            Some(again) if again.incarnation > self.name.incarnation => Incarnation(again.incarnation.0 - 1),
-            Some(_) | None => Incarnation(configuration.version.0),
-        }
-    }
-
-    /// Everything this replica holds is safe with others: it goes for good.
-    fn forget(&mut self, cx: &mut Context<'_>) {
-        // What other machines here were made of from this log must outlive it.
-        if !self.is_needed_here(cx) {
-            self.bury_with(None, cx);
-        }
-    }
-
-    /// Ends this replica for good.
-    fn bury_with(&mut self, merged: Option<Merger>, cx: &mut Context<'_>) {
-        if std::mem::replace(&mut self.gone, true) {
-            return;
-        }
-        self.answer_for_removal(cx);
-        self.conclude_hand_over(None, cx);
-        self.merger = merged;
-        if !planted::on(Bug::TombstoneForgotten) {
-            let (replica, removed_by, configuration) = (self.name, self.ruled_out(), self.configuration.clone());
-            cx.write(Write::Tombstone { replica, removed_by, merged, configuration });
-        }
-    }
-
-    /// The machine was taken over by the group's gainer beside it.
-    pub(crate) fn on_merged(&mut self, merger: Merger, cx: &mut Context<'_>) {
-        self.word.withdraw();
-        self.settle(cx);
-        self.conclude_recovery(merger, cx);
-        self.step_down(None, cx);
-        self.fetch = None;
-        self.owed = None;
-        self.stalled = None;
-        self.report = None;
-        self.answer_for_removal(cx);
-        self.role = Role::Merged(merger);
-    }
-
-    /// Nobody needs what this replica of a merged group holds any more.
-    pub(crate) fn on_settled(&mut self, merger: Merger, cx: &mut Context<'_>) {
-        self.word.withdraw();
-        self.bury_with(Some(merger), cx);
-    }
-
-    /// Its group is gone elsewhere, with all that it had. Who is needed here for something else asks again.
-    pub(crate) fn on_gone(&mut self, merger: Merger, cx: &mut Context<'_>) {
-        if !self.is_needed_here(cx) {
-            self.on_settled(merger, cx);
-        }
-    }
-
-    /// The survivors of its group go on without this replica.
-    pub(crate) fn on_left_out(&mut self, cx: &mut Context<'_>) {
-        self.word.withdraw();
-        self.bury_with(None, cx);
-    }
-
-    /// A replica whose group ended here votes no more. It helps those that lag.
-    pub(crate) fn answer_merged(&mut self, from: ReplicaName, message: Message, cx: &mut Context<'_>) {
-        match message {
-            Message::CatchUp { first } => self.on_catch_up(from, first, cx),
-            Message::PreVote { .. }
-            | Message::Prepare { .. }
-            | Message::Accept { .. }
-            | Message::AskMembership { .. }
-            | Message::SnapshotPull { .. } => {
-                let decided = self.decided;
-                self.send(from, Message::Merged { decided }, cx);
-            }
-            Message::PreVoted { .. }
-            | Message::Promise { .. }
-            | Message::Refuse { .. }
-            | Message::Accepted { .. }
-            | Message::Decided { .. }
-            | Message::Truncated { .. }
-            | Message::SnapshotChunk { .. }
-            | Message::HandOver { .. }
-            | Message::Membership { .. }
-            | Message::Merged { .. } => {}
-        }
-    }
-
-    /// Another member's group ended there: what this one lacks up to the seal is still to be had from it.
-    pub(crate) fn on_merged_away(&mut self, from: ReplicaName, decided: Slot, cx: &mut Context<'_>) {
-        self.told_merged = true;
-        if decided > self.decided {
-            let first = self.decided.next();
-            self.send(from, Message::CatchUp { first }, cx);
         }
     }
 }

@@ -8,6 +8,9 @@ use crate::effects::{Refused, Reply};
 use crate::entry::{Entry, Room};
 use crate::paxos::election::majority;
 use crate::paxos::leader::Peer;
+use crate::paxos::log::Log;
+use crate::paxos::membership::Change;
+use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::types::{NodeId, Slot};
 use std::time::Duration;
@@ -28,6 +31,14 @@ const MOST_REFUSED: Duration = Duration::from_secs(5);
 /// Whether so much that waits for a disk without room may share the reserve.
 pub(crate) const fn fits_reserve(bytes: usize) -> bool {
     bytes <= MOST_TAKEN
+}
+
+/// Whether a full member is likely to take soon, out of its reserve, what it lacks of what is decided.
+pub(super) fn may_take(peer: &Peer, log: &Log, decided: Slot) -> bool {
+    let in_memory = peer.through >= decided || log.get(peer.through.next()).is_some();
+    let lacks = log.above(peer.through).take_while(|(slot, _, _)| *slot <= decided);
+    let fits = lacks.map(|(_, _, entry)| entry.weight()).sum::<usize>() <= MOST_PRESSED;
+    in_memory && fits && peer.refuses_since().is_none()
 }
 
 impl Context<'_> {
@@ -98,8 +109,15 @@ impl Replica {
     /// The same if entries from `first` on were read from the disk for it: what it lacks is not all in memory.
     pub(super) fn press_with(&self, node: NodeId, first: Slot, read: &[Entry], cx: &Context<'_>) -> Slot {
         let Role::Leader(leader) = &self.role else { return Slot(0) };
-        let Some(peer) = leader.peers.get(&node).filter(|_| leader.room < Room::Enough) else { return Slot(0) };
-        let needless = peer.room < leader.room && leader.structural.is_none();
+        let Some(peer) = leader.peers.get(&node) else { return Slot(0) };
+        // A new set may need members that the present one can do without.
+        let is_set_open = leader.structural.is_some_and(|structural| structural.members);
+        let is_awaited = leader.change.as_ref().is_some_and(|change| change.presses(node));
+        let room = if is_set_open || is_awaited { leader.room.min(peer.room) } else { leader.room };
+        if room == Room::Enough {
+            return Slot(0);
+        }
+        let needless = peer.room < room && leader.structural.is_none();
         if needless || cx.now.instant < peer.again_at {
             return Slot(0);
         }
@@ -116,13 +134,14 @@ impl Replica {
                 return Slot(0);
             }
             next = slot.next();
-            if !leader.room.admits(entry) {
+            if !room.admits(entry) {
                 has_no_room = true;
             } else if has_no_room {
                 press = slot;
             }
         }
-        let waits = !(leader.own.is_empty() && leader.queue.is_empty());
+        let set_waits = is_awaited || leader.change.as_ref().is_some_and(Change::waits_for_decisions);
+        let waits = set_waits || !(leader.own.is_empty() && leader.queue.is_empty());
         if has_no_room && waits { self.cursor.through } else { press }
     }
 
@@ -141,7 +160,14 @@ impl Replica {
             let long = peer.refuses_since().is_some_and(|since| now.since(since) >= MOST_REFUSED);
             long && now.since(peer.answered_at) <= lately
         };
-        let is_refused = majority(configuration, |node| leader.peers.get(&node).is_some_and(refuses));
+        let Some(held) = leader.peers.values().filter(|peer| refuses(peer)).map(|peer| peer.through).max() else {
+            return false;
+        };
+        // A member with less room than the majority is not even pressed.
+        let is_spared =
+            |peer: &Peer| peer.room < leader.room && peer.through <= held && now.since(peer.answered_at) <= lately;
+        let lacks = |peer: &Peer| refuses(peer) || is_spared(peer) && !planted::on(Bug::FullestNotCounted);
+        let is_refused = majority(configuration, |node| leader.peers.get(&node).is_some_and(lacks));
         if is_refused {
             self.hand_over_to_best(refuses, cx);
             self.no_promise_before = self.no_promise_before.max(now.after(cx.config.election_max * 2));

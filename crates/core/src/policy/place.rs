@@ -6,7 +6,7 @@
 
 use super::nodes::{NodeHint, below};
 use super::roster::Roster;
-use super::{Settings, Situation};
+use super::{Settings, Side, Situation};
 use crate::rng::Rng;
 
 /// How much busier one of two candidates must be before that counts more than the number of its replicas.
@@ -39,10 +39,14 @@ pub fn incoming_limit(settings: &Settings, needed: bool) -> u32 {
 
 /// Whether a replica of the group may be put on the node at all.
 pub(super) fn may_host(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint, needed: bool) -> bool {
+    hint.replicas < situation.settings.max_replicas_per_node && is_able(situation, roster, hint, needed)
+}
+
+/// The same, however many replicas it has.
+fn is_able(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint, needed: bool) -> bool {
     let Situation { group, settings, .. } = *situation;
     hint.usable()
         && !roster.has(hint.node)
-        && hint.replicas < settings.max_replicas_per_node
         && hint.incoming < incoming_limit(settings, needed)
         && hint.free_disk_bytes >= settings.reserved_disk_bytes.saturating_add(group.load.bytes)
 }
@@ -88,12 +92,37 @@ pub(super) fn pick_many<'a>(
     let mut picked: Vec<&'a NodeHint> = Vec::new();
     while picked.len() < wanted {
         let fits = |hint: &NodeHint| picked.iter().all(|other| other.node != hint.node);
-        let Some(hint) = pick(situation, roster, &place, rng, fits) else { break };
+        let idle = pick(situation, roster, &place, rng, fits);
+        let Some(hint) = idle.or_else(|| borrow(situation, roster, &place, rng, fits)) else { break };
         place.beside.push(hint);
         place.zone = None;
         picked.push(hint);
     }
     picked
+}
+
+/// Where each node serves one group, none is idle for long. A group that would be too small takes a member of another then, rather of a
+/// neighbour that can spare it, and so lets go of it.
+fn borrow<'a>(
+    situation: &Situation<'a>,
+    roster: &Roster<'_>,
+    place: &Place<'_>,
+    rng: &mut Rng,
+    fits: impl Fn(&NodeHint) -> bool,
+) -> Option<&'a NodeHint> {
+    let Situation { group, nodes, settings, .. } = *situation;
+    if !settings.one_group_per_node() || place.beside.len() >= settings.min_size {
+        return None;
+    }
+    let fits = |hint: &NodeHint| hint.replicas == 1 && is_able(situation, roster, hint, true) && fits(hint);
+    let neighbours = [Side::Successor, Side::Predecessor].into_iter().filter_map(|side| group.neighbour(side));
+    let large = neighbours.filter(|neighbour| neighbour.voters().count() > settings.min_size);
+    let spare = large.flat_map(|neighbour| neighbour.voters()).filter_map(|node| situation.hint(node));
+    let mut found: Vec<&NodeHint> = spare.filter(|hint| fits(hint)).collect();
+    if found.is_empty() {
+        found = nodes.sample(settings.candidates, true, rng, fits);
+    }
+    found.into_iter().min_by_key(|hint| place.crowd(hint))
 }
 
 /// The one with clearly less to do; else the one with clearly fewer replicas; else the older one, since of nodes whose

@@ -142,6 +142,7 @@ impl fmt::Display for Reason {
             Self::Nearer { here, there } => {
                 write!(f, "round trips of {} µs instead of {} µs", there.as_micros(), here.as_micros())
             }
+            Self::NoCandidate { wanted: 1 } => write!(f, "a node is wanted, and none fits"),
             Self::NoCandidate { wanted } => write!(f, "{wanted} nodes are wanted, and none fits"),
             Self::TooSmall { left, least } => write!(f, "{left} members would be left, fewer than {least}"),
             Self::NoMajorityLeft => f.write_str("those left would have no majority that answers"),

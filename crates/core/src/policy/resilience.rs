@@ -9,6 +9,7 @@
 //! | fewer members than the target | grown to the target, in one change |
 //! | a draining node | its leaders move at once, its replicas as soon as there is a node for them; without one it waits |
 //! | nobody to replace a dead member | removed if that lets the others spare one more, and the minimum is kept |
+//! | below the minimum without an idle node, where each node serves one group | a member of another group helps out |
 //! | a learner left over | removed |
 //! | two members in one zone | one is moved, if a node in a zone with fewer members is known |
 //! | more members than the target | the worst placed leave |
@@ -202,7 +203,7 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng
 /// Where each node serves one group, lets go of one that two groups have taken on, if it can be spared.
 fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
     let Situation { own, group, settings, now, .. } = *situation;
-    let others = roster.seats.iter().filter(|seat| seat.node() != own.node).filter_map(|seat| seat.hint);
+    let members = roster.seats.iter().filter_map(|seat| seat.hint);
     let limit = settings.max_replicas_per_node;
     // Both would let go of it, and both take it on again when it is idle: the lower one does, if it can.
     let goes_elsewhere = |node: NodeId| {
@@ -212,9 +213,9 @@ fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, 
             .filter(|neighbour| neighbour.voters().count() > settings.min_size)
             .any(|neighbour| neighbour.voters().any(|voter| voter == node))
     };
-    let shared = others
+    let shared = members
         .filter(|hint| hint.replicas > limit && !goes_elsewhere(hint.node))
-        .max_by_key(|hint| (hint.replicas, hint.node));
+        .max_by_key(|hint| (hint.node != own.node, hint.replicas, hint.node));
     let spare = shared.filter(|_| roster.size() > settings.min_size);
     if !memory.has_held(Condition::Surplus, spare.is_some(), settings.damping, now, rng) {
         return None;
@@ -267,10 +268,10 @@ fn split_at_maximum(
         return None;
     }
     let idle = nodes.fewest_replicas() == Some(0);
-    if !memory.has_held(Condition::Idle, idle || roster.size() > settings.max_size, settings.damping, now, rng) {
+    if !memory.has_held(Condition::Idle, idle || roster.size() > settings.full_size(), settings.damping, now, rng) {
         return None;
     }
-    let (size, maximum) = (roster.size(), settings.max_size);
+    let (size, maximum) = (roster.size(), settings.full_size());
     if size < maximum {
         let place = Place { beside: roster.staying(&[]), zone: None, needed: false };
         let joins = pick(situation, roster, &place, rng, |hint| hint.replicas == 0)?;

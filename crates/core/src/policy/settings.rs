@@ -170,6 +170,12 @@ impl Settings {
         limits.into_iter().find(|(_, limit)| *limit == 0).map_or(Ok(()), |(name, _)| Err(SettingsError::Zero(name)))
     }
 
+    /// How many members a group takes in before it splits, where each node serves one group: enough for two.
+    #[must_use]
+    pub fn full_size(&self) -> usize {
+        self.max_size.max(2 * self.min_size).min(crate::group::state::MAX_MEMBERS)
+    }
+
     /// Whether each node serves one group alone, as in the paper.
     #[must_use]
     pub fn one_group_per_node(&self) -> bool {

@@ -5,4 +5,5 @@ pub mod position;
 pub mod routing;
 
 pub use key_range::KeyRange;
-pub use position::{Key, KeyError, MAX_KEY_BYTES, Position};
+pub(crate) use position::HASH_BYTES;
+pub use position::{Key, KeyError, MAX_KEY_BYTES, MAX_POSITION_BYTES, Position};

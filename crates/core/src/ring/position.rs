@@ -9,7 +9,10 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const MAX_KEY_BYTES: usize = 4096;
 
 /// Bytes of partition hash in front of the key in a [`Position`].
-const HASH_BYTES: usize = 8;
+pub(crate) const HASH_BYTES: usize = 8;
+
+/// The longest position of which anybody speaks: that of the longest key.
+pub const MAX_POSITION_BYTES: usize = HASH_BYTES + MAX_KEY_BYTES;
 
 /// Why bytes are not a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

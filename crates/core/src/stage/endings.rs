@@ -21,12 +21,33 @@ pub(super) struct Endings {
     leaving: BTreeSet<ReplicaName>,
     /// The store failed before all was done.
     is_interrupted: bool,
+    /// After a crash some machine might keep a part for a gainer.
+    may_owe: bool,
+    /// A group has ended meanwhile.
+    must_flush: bool,
 }
 
 impl<S: Store> Stage<S> {
     /// A machine ends where the next [`Stage::settle`] finds it.
     pub(super) fn end_later(&mut self, group: GroupId, merger: Merger) {
         self.endings.merged.insert(group, merger);
+    }
+
+    /// An entry ends a group, which it may only if that owes nothing. A replay might find otherwise, and stand still: it does not know which gainers
+    /// were spent, and takes blank ones for unborn. So nobody hears of the entry before it is durable, unless no debt can come back.
+    pub(super) fn note_ending(&mut self) {
+        self.endings.must_flush |= self.endings.may_owe && !planted::on(Bug::EndedOwing);
+    }
+
+    /// An outcome is applied, whose replay may keep a part for its gainer.
+    pub(super) fn note_outcome(&mut self) {
+        self.endings.may_owe = true;
+    }
+
+    /// The store holds durably what the machines hold.
+    pub(super) fn note_durable(&mut self) {
+        self.endings.must_flush = false;
+        self.endings.may_owe = self.machines.values().any(|machine| machine.owes(|_| Some(Slot(0))));
     }
 
     /// Does what the store has refused before, if there is something.
@@ -39,6 +60,10 @@ impl<S: Store> Stage<S> {
         self.endings.is_interrupted = true;
         self.sinks.clear_useless(&self.store)?;
         self.end_noted(done)?;
+        if self.endings.must_flush {
+            self.store.flush()?;
+            self.note_durable();
+        }
         let absorbs = |machine: &&Machine<S>| {
             let mut absorbed = machine.state().absorbed.iter();
             absorbed.any(|(loser, _)| self.machines.contains_key(loser))
@@ -76,6 +101,10 @@ impl<S: Store> Stage<S> {
                 done.moved.push(group);
                 done.inputs.push(Input::Merged { loser, into: merger.into, at: merger.at });
             }
+            if !self.machines.contains_key(&merger.into) {
+                // Without an heir to wait for the log goes at once: children that were born of it must be durable.
+                self.store.flush()?;
+            }
             self.endings.merged.remove(&group);
         }
         Ok(())
@@ -112,15 +141,25 @@ impl<S: Store> Stage<S> {
     pub(super) fn drop_machine(&mut self, group: GroupId) {
         self.begin_move(group);
         self.machines.remove(&group);
+        self.spent.remove(&group);
         self.queues.remove(&group);
         self.sources.forget(group);
         self.counts.forget(group);
     }
 
+    /// Whether a group's machine need not take over anything any more. So it is with one that stays only for what it owes.
+    pub(super) fn is_spent(&self, group: GroupId) -> bool {
+        match self.machines.get(&group).map(Machine::name) {
+            Some(name) => self.spent.get(&group) == Some(&name.incarnation) || self.endings.leaving.contains(&name),
+            None => self.spent.contains_key(&group),
+        }
+    }
+
     /// Whether a gainer here has yet to take over what a machine parted for it. After a crash its entry may come back later than
     /// what the machine's own log, or another gainer's, goes on with.
     pub(super) fn owes(&self, machine: &Machine<S>) -> bool {
-        machine.owes(|gainer| self.gainer_applied(gainer)) && !planted::on(Bug::EndedOwing)
+        machine.owes(|gainer| self.gainer_applied(gainer).filter(|_| !self.is_spent(gainer)))
+            && !planted::on(Bug::EndedOwing)
     }
 
     /// How far a gainer on this node is; nowhere yet, if it is still to be born again.

@@ -269,7 +269,7 @@ impl<S: Store> Stage<S> {
     fn awaits(&self, operation: OperationId) -> bool {
         self.state(operation.coordinator).is_some_and(|gainer| {
             let pends = gainer.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-            gainer.applied < operation.slot || pends
+            (gainer.applied < operation.slot || pends) && !self.is_spent(operation.coordinator)
         })
     }
 }

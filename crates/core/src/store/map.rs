@@ -304,6 +304,27 @@ impl Read for MapView {
     }
 }
 
+impl super::Browse for MapView {
+    fn browse(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
+    ) -> Result<(), StoreError> {
+        if !reverse {
+            return self.scan(start, end, visit);
+        }
+        let mut pairs = Vec::new();
+        self.scan(start, end, &mut |key, value| {
+            pairs.push((key.to_vec(), value.to_vec()));
+            Visit::Continue
+        })?;
+        pairs.iter().rev().find(|(key, value)| visit(key, value) == Visit::Stop);
+        Ok(())
+    }
+}
+
 impl Read for MapStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let shared = lock(&self.shared);

@@ -396,7 +396,8 @@ impl Cluster {
         // Who runs and has left the group says so.
         let left = |node: NodeId| {
             let letter = render::letter(node);
-            self.hosts[&letter].process.is_some() && self.statuses(letter).iter().all(|it| it.replica.group != group)
+            self.hosts.get(&letter).is_some_and(|host| host.process.is_some())
+                && self.statuses(letter).iter().all(|it| it.replica.group != group)
         };
         let runs = self.hosts.keys().flat_map(|letter| self.statuses(*letter));
         let holds = runs.filter(|it| it.replica.group == group && it.applied > Slot(0) && it.role != "merged");
@@ -522,7 +523,7 @@ impl Cluster {
 
     /// The hello of a fresh connection. False if it is refused, or the caller is dead.
     fn greet(&mut self, from: char, to: char) -> bool {
-        let Some(caller) = self.hosts[&from].process.as_ref() else { return true };
+        let Some(caller) = self.hosts.get(&from).and_then(|host| host.process.as_ref()) else { return true };
         let Some(answerer) = self.hosts[&to].process.as_ref() else { return false };
         let boots = (caller.boot, answerer.boot);
         if self.network.greeted(from, to, boots) {

@@ -159,6 +159,26 @@ fn nodes_that_listen_everywhere_tell_where_they_are() {
 }
 
 #[test]
+fn who_has_only_dead_founders_and_a_name_of_many_nodes_finds_the_ring() {
+    if !has_own_network("addresses::who_has_only_dead_founders_and_a_name_of_many_nodes_finds_the_ring") {
+        return;
+    }
+    let answering = UdpSocket::bind("127.0.0.2:53").expect("the first name server's address");
+    std::thread::spawn(|| serve_names(answering));
+    let mut cluster = Cluster::start(3);
+    // Nobody listens on the first three ports, nor at one of the two addresses that the last name has.
+    let seeds = format!("gone.example:1,gone.example:2,gone.example:3,all.example:{}", cluster.nodes[1].peer.port());
+    for program in [Cluster::prepare_gateway, Cluster::prepare_admin] {
+        let member = program(&mut cluster);
+        member.set("cluster.seeds", &seeds);
+        member.start();
+        member.wait_ready();
+    }
+    let gateway = cluster.gateway.as_ref().expect("a gateway").http;
+    put_patiently(gateway, "a", b"1");
+}
+
+#[test]
 fn a_founder_without_its_name_is_alive_and_waits_for_it() {
     if !has_own_network("addresses::a_founder_without_its_name_is_alive_and_waits_for_it") {
         return;

@@ -181,6 +181,11 @@ fn a_log_whose_mark_is_gone() {
 }
 
 #[test]
+fn a_store_without_its_log() {
+    becomes_another_node(|node| std::fs::remove_dir_all(node.data.join("log")).expect("a log"));
+}
+
+#[test]
 fn a_truncated_table_file() {
     becomes_another_node(|node| files(&node.data.join("store"), ".sst").iter().for_each(|path| halve(path)));
 }

@@ -66,7 +66,10 @@ fn run(work: &Receiver<Reading<RocksView>>, serving: &Serving, inbox: &Inbox, mu
         });
         match read {
             Ok(()) => {}
-            Err(StoreError::Damaged(what)) => inbox.push(Event::Fatal(format!("the data store is damaged: {what}"))),
+            Err(StoreError::Damaged(what)) => {
+                serving.store.note_damage(&what);
+                inbox.push(Event::Fatal(format!("the data store is damaged: {what}")));
+            }
             // Whoever fetches it asks again.
             Err(error) => tracing::error!(%error, "a piece of a snapshot could not be read"),
         }

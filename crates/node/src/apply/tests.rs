@@ -250,16 +250,17 @@ fn large(count: u64) -> Vec<(Slot, Entry)> {
     (1..=count).map(|slot| (Slot(slot), entry(EntryKind::Noop, body.clone()))).collect()
 }
 
+/// What hands work to a worker that is yet to run, and that work.
+fn handle(worker: &Worker) -> (ApplyHandle, Receiver<(Instant, Job)>) {
+    let (jobs, work) = channel();
+    let (unapplied, standing) = (worker.unapplied.clone(), worker.standing.clone());
+    (ApplyHandle { jobs, serving: worker.serving.clone(), unapplied, standing }, work)
+}
+
 #[test]
 fn a_store_lags_when_it_is_far_behind_what_others_decide_and_until_it_has_caught_up() {
     let Scene { worker, _directory } = Scene::new();
-    let (jobs, work) = channel();
-    let handle = ApplyHandle {
-        jobs,
-        serving: worker.serving.clone(),
-        unapplied: worker.unapplied.clone(),
-        standing: worker.standing.clone(),
-    };
+    let (handle, work) = handle(&worker);
     let hand_over = |count, waiting| {
         let apply = Apply { group: GroupId(9), entries: large(count), waiting };
         handle.push(Job::Apply(vec![apply], Vec::new()));
@@ -275,6 +276,32 @@ fn a_store_lags_when_it_is_far_behind_what_others_decide_and_until_it_has_caught
     drop(handle);
     worker.run(&work);
     assert_eq!(unapplied.load(Ordering::Relaxed), 0);
+}
+
+#[test]
+fn a_machine_that_stands_still_congests_until_it_is_gone() {
+    let mut ahead = Scene::new();
+    let sealed = ahead.seal();
+    ahead.apply(LOSER, sealed);
+    let Scene { worker, _directory } = Scene::new();
+    let first = worker.stage.state(GAINER).unwrap().applied.next();
+    let (handle, work) = handle(&worker);
+    let thread = std::thread::spawn(move || worker.run(&work));
+    let done = |job| {
+        let (answer, marks) = channel();
+        handle.push(job);
+        handle.push(Job::Marks(answer));
+        marks.recv().unwrap();
+    };
+    let behind = large(200).into_iter().map(|(_, entry)| entry);
+    let entries = (first.0..).map(Slot).zip(std::iter::once(ahead.commit()).chain(behind)).collect();
+    done(Job::Apply(vec![Apply { group: GAINER, entries, waiting: Vec::new() }], Vec::new()));
+    assert!(handle.is_congested(false), "what waits for the other group counts");
+    assert!(!handle.lags(true), "the other group has to go on");
+    done(Job::Order(MachineOrder::Destroy { replica: name(GAINER) }));
+    assert!(!handle.is_congested(true));
+    drop(handle);
+    thread.join().unwrap();
 }
 
 #[test]
@@ -295,4 +322,22 @@ fn what_waited_goes_to_the_store_in_runs() {
     assert_eq!((entries, waiting), (apply.entries.clone(), apply.waiting.clone()));
     let one = Apply { entries: vec![(Slot(1), entry(EntryKind::Noop, Bytes::from(vec![0; 9 << 20])))], ..apply };
     assert_eq!(super::runs(&one).len(), 1, "an entry is not parted");
+}
+
+/// A log that a snapshot had kept is cut only upon such a report.
+#[test]
+fn marks_are_told_again_though_nothing_was_applied() {
+    let Scene { worker, _directory } = Scene::new();
+    let (handle, work) = handle(&worker);
+    let inbox = Inbox::new();
+    let flusher = start_flusher(worker.store.clone(), handle, inbox.clone(), Duration::ZERO).unwrap();
+    for (_, job) in work.iter().take(2) {
+        let Job::Marks(answer) = job else { panic!("another job") };
+        answer.send(worker.stage.marks()).unwrap();
+    }
+    // Without an answer it ends.
+    drop(work.recv().unwrap());
+    flusher.join().unwrap();
+    let is_told = |event: &&Event| matches!(event, Event::Input(Input::Flushed { group: GAINER, .. }));
+    assert_eq!(inbox.take(Vec::new()).iter().filter(is_told).count(), 2);
 }

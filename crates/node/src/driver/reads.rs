@@ -15,6 +15,7 @@
 use super::{Driver, Pending};
 use crate::apply::{ApplyHandle, Job};
 use crate::events::{Leave, Reader, Waiter};
+use crate::follow::Step;
 use crate::service::{Here, failed};
 use crate::serving::{Depth, Served, Serving, Unread};
 use scatter_core::Input;
@@ -35,7 +36,8 @@ pub(super) struct Readers {
 
 impl Driver {
     /// Somebody wants to read.
-    pub(super) fn gather_reader(&mut self, group: GroupId, reader: Reader) {
+    pub(super) fn gather_reader(&mut self, group: GroupId, mut reader: Reader) {
+        reader.reach(Step::Handed);
         if self.readers.waiting >= self.node.config().queue_reads {
             return reader.refuse(|| ReplyBody::refused(Refusal::Overloaded));
         }
@@ -55,9 +57,11 @@ impl Driver {
     pub(super) fn let_read(&mut self, group: GroupId, readers: Vec<Reader>) {
         self.readers.waiting -= readers.len();
         let (mut served, mut beside) = (None, Vec::new());
-        for reader in readers {
+        for mut reader in readers {
+            reader.reach(Step::Decided);
             match reader {
                 Reader::Beside(reader) => beside.push(reader),
+                Reader::Lists(told) => drop(told.send(Ok(()))),
                 Reader::Asks(key, waiter) => {
                     let served = served.get_or_insert_with(|| self.serving.group(group));
                     match served {

@@ -212,7 +212,7 @@ fn awaited(founders: &[String], seeds: &[String]) -> Option<String> {
     let (waits, addresses) = if founders.is_empty() {
         ("the node finds its cluster by its seeds, of which one must answer; nobody has yet at", seeds)
     } else {
-        ("the cluster is born once all that are to found it, and all seeds, have answered; nobody has yet at", founders)
+        ("the cluster is born once all that are to found it, and all seeds, answer; nobody does at", founders)
     };
     (!addresses.is_empty()).then(|| format!("{waits} {}", addresses.join(", ")))
 }

@@ -63,6 +63,8 @@ pub struct NodeCounts {
     failed: Counters,
     ballots: Counters,
     reads: Counters,
+    pages: Counters,
+    rows: Counters,
     snapshots: [Counters; SNAPSHOT_COUNTS],
     /// Group operations that began, were committed, were aborted.
     operations: [Counters; 3],
@@ -74,6 +76,8 @@ pub struct NodeCounts {
     apply: Durations,
     /// Pieces of work that wait for the apply thread.
     jobs: AtomicU64,
+    /// Requests that wait for keys.
+    waiters: AtomicU64,
 }
 
 impl NodeCounts {
@@ -100,6 +104,14 @@ impl NodeCounts {
                 "path",
                 &ServedRead::NAMES,
             )?,
+            pages: labelled(
+                "scatter_scan_pages_total",
+                "Pages of scans read from replicas here, by the way they were allowed.",
+                "path",
+                &ServedRead::NAMES,
+            )?,
+            rows: plain("scatter_scan_rows_total", "Keys listed in those pages.")?,
+            waiters: AtomicU64::new(0),
             snapshots: [
                 plain("scatter_snapshots_sent_total", "Snapshots begun for other replicas.")?,
                 plain("scatter_snapshots_sent_bytes_total", "Bytes of snapshots handed out to other replicas.")?,
@@ -155,7 +167,8 @@ impl NodeCounts {
 
     /// Shows all of it.
     pub fn register(&self, registry: &Registry) -> prometheus::Result<()> {
-        let counters = [&self.decided, &self.failed, &self.ballots, &self.reads, &self.policies];
+        let counters =
+            [&self.decided, &self.failed, &self.ballots, &self.reads, &self.pages, &self.rows, &self.policies];
         let counters = counters.into_iter().chain(&self.snapshots).chain(&self.operations).cloned().map(boxed);
         let sizes = [&self.entry_commands, &self.apply_entries].map(|sizes| boxed(sizes.clone()));
         let durations =
@@ -200,6 +213,23 @@ impl NodeCounts {
     /// A replica here answered a read.
     pub fn on_read(&self, way: ServedRead) {
         self.reads.raise(way as usize);
+    }
+
+    /// A replica here read a page of so many rows.
+    pub fn on_page(&self, way: ServedRead, rows: usize) {
+        self.pages.raise(way as usize);
+        self.rows.add(0, rows as u64);
+    }
+
+    /// So many requests wait for keys.
+    pub fn set_waiters(&self, waiters: usize) {
+        self.waiters.store(waiters as u64, Ordering::Relaxed);
+    }
+
+    /// How many requests wait for keys.
+    #[must_use]
+    pub fn waiters(&self) -> u64 {
+        self.waiters.load(Ordering::Relaxed)
     }
 
     /// A group led from here was split.

@@ -35,6 +35,7 @@ struct Look {
     /// Groups with a replica here whose leader is known.
     with_leader: usize,
     jobs: u64,
+    waiters: u64,
     inbox: usize,
     store: RocksStatistics,
     /// How large the disk is, and how much of it is free.
@@ -50,6 +51,7 @@ impl Look {
             with_leader: groups.iter().filter(|served| is_led(&served.group)).count(),
             groups,
             jobs: serving.counts.jobs(),
+            waiters: serving.counts.waiters(),
             inbox,
             store: serving.store.statistics(),
             disk: serving.store.disk_bytes().unwrap_or_default(),
@@ -154,6 +156,11 @@ fn consensus() -> Vec<Reading<Look>> {
             "scatter_requests_waiting",
             "Commands, reads and orders that wait for the protocol.",
             |look: &Look| look.view.waiting as f64,
+        ),
+        Reading::gauge(
+            "scatter_key_waiters",
+            "Requests that wait here for a key to change, or for their turn to write it.",
+            |look: &Look| look.waiters as f64,
         ),
         Reading::gauge(
             "scatter_apply_lag_slots",

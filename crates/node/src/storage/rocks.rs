@@ -10,6 +10,7 @@
 //! as long as memory for them is left, and then refuses them.
 
 mod background;
+mod browsing;
 mod damage;
 pub mod drops;
 mod failed_reads;
@@ -22,6 +23,7 @@ mod opening;
 mod row_cache;
 
 use background::Background;
+use browsing::RecentPages;
 use bytes::Bytes;
 use drops::Waiting;
 use failed_reads::FailedReads;
@@ -96,6 +98,7 @@ struct Inner {
     /// Kept for the counters that hang on it.
     options: Options,
     cache: Cache,
+    recent_pages: RecentPages,
     rows: RowCache,
     write_options: WriteOptions,
     read_options: ReadOptions,
@@ -133,6 +136,7 @@ impl RocksStore {
             db,
             options,
             cache,
+            recent_pages: RecentPages::default(),
             rows: RowCache::new(row_bytes),
             write_options,
             read_options: ReadOptions::default(),

@@ -92,7 +92,7 @@ struct State {
 impl Client {
     fn reply(&self, id: RequestId, weight: usize, body: ReplyBody) {
         let mut state = self.state.lock();
-        state.requests -= 1;
+        state.requests -= usize::from(weight > 0);
         state.request_bytes -= weight;
         if state.closed {
             return;
@@ -116,11 +116,19 @@ impl Client {
             return body;
         }
         match body {
-            ReplyBody::Value { .. } | ReplyBody::Description { .. } | ReplyBody::Located { .. } => {
+            ReplyBody::Timed { reply } => self.withhold(state, reply.body),
+            ReplyBody::Value { .. }
+            | ReplyBody::Page { .. }
+            | ReplyBody::Description { .. }
+            | ReplyBody::Located { .. } => {
                 self.metrics.client_values_withheld.add(1);
                 ReplyBody::refused(Refusal::Overloaded)
             }
-            ReplyBody::Outcome { .. } | ReplyBody::Refused { .. } | ReplyBody::Administered { .. } => body,
+            ReplyBody::Outcome { .. }
+            | ReplyBody::Refused { .. }
+            | ReplyBody::Administered { .. }
+            | ReplyBody::Woken { .. }
+            | ReplyBody::Left => body,
         }
     }
 
@@ -154,7 +162,7 @@ impl Client {
             })
             .collect();
         let mut state = self.state.lock();
-        state.requests += batch.len();
+        state.requests += batch.iter().filter(|incoming| incoming.responder.weight > 0).count();
         state.request_bytes += batch.iter().map(|incoming| incoming.responder.weight).sum::<usize>();
         // Replies given at once need no waking: the task writes them right after.
         state.awake = true;
@@ -294,12 +302,23 @@ impl Session<'_> {
     }
 }
 
+/// Nothing for a request that waits for a key, which does not count as open: it would keep its client's other requests from being read. The
+/// service bounds those.
 fn weight(request: &ClientRequest) -> usize {
+    let body = match &request.body {
+        ClientBody::Traced { request } => &request.body,
+        body => body,
+    };
     REQUEST_WEIGHT
-        + match &request.body {
+        + match body {
             ClientBody::Read { key, .. } => key.bytes().len(),
             ClientBody::Write { command } => command.len(),
             ClientBody::Locate { position } => position.position().0.len(),
-            ClientBody::Describe | ClientBody::Administer { .. } => 0,
+            ClientBody::Wait { .. } => return 0,
+            ClientBody::Describe
+            | ClientBody::Administer { .. }
+            | ClientBody::Traced { .. }
+            | ClientBody::Scan { .. }
+            | ClientBody::Leave { .. } => 0,
         }
 }

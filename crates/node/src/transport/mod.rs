@@ -207,8 +207,10 @@ impl Transport {
 
     /// Remembers where a node may listen, unless a better place is known: one at which it was not looked for in vain.
     pub fn suggest_address(&self, node: NodeId, address: impl Into<String>) {
-        let lost = self.inner.links.borrow().get(&(node, Channel::Control)).is_some_and(|link| link.has_failed());
-        if lost || self.address(node).is_none() {
+        // A connection that stands says nothing of where the next one can be made.
+        let has_failed =
+            |channel| self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.has_failed());
+        if has_failed(Channel::Control) || has_failed(Channel::Bulk) || self.address(node).is_none() {
             self.set_address(node, address);
         }
     }

@@ -9,9 +9,9 @@ mod layers;
 pub use error::{BadValue, ConfigurationError, Origin};
 use layers::{File, Known, Override};
 
-use crate::LogSettings;
 use crate::check::Probe;
 use crate::http::HttpSettings;
+use crate::{LogSettings, TraceSettings};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
@@ -23,8 +23,21 @@ const PREFIX: &str = "SCATTER_";
 
 /// The sections of all of Scatter's programs. In an environment that several of them share, a variable for a section of another
 /// one is none of this program's business, and only one for a section that none of them has is a mistake.
-const SECTIONS: &[&str] =
-    &["admin", "api", "client", "cluster", "consensus", "gossip", "http", "log", "node", "peer", "policy", "storage"];
+const SECTIONS: &[&str] = &[
+    "admin",
+    "api",
+    "client",
+    "cluster",
+    "consensus",
+    "gossip",
+    "http",
+    "log",
+    "node",
+    "peer",
+    "policy",
+    "storage",
+    "trace",
+];
 
 /// Who the program is, for `--help`, `--version` and `/version`.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +71,11 @@ pub trait Settings: DeserializeOwned {
 
     /// The `[log]` section.
     fn log(&self) -> &LogSettings;
+
+    /// The `[trace]` section; a program without it sends no spans.
+    fn trace(&self) -> Option<&TraceSettings> {
+        None
+    }
 
     /// The `[http]` section, by which `--check` finds the running program; a program without it cannot be asked.
     fn http(&self) -> Option<&HttpSettings> {

@@ -8,6 +8,7 @@ use std::io::Write as _;
 struct Sample {
     http: crate::http::HttpSettings,
     log: LogSettings,
+    trace: TraceSettings,
     group: Group,
 }
 
@@ -36,6 +37,10 @@ seeds = ["127.0.0.1:7001"]
 
     fn log(&self) -> &LogSettings {
         &self.log
+    }
+
+    fn trace(&self) -> Option<&TraceSettings> {
+        Some(&self.trace)
     }
 
     fn http(&self) -> Option<&crate::http::HttpSettings> {

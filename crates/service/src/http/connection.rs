@@ -3,6 +3,7 @@
 use super::body::OnEnd;
 use super::server::Shared;
 use super::{Body, Handler, head};
+use crate::trace;
 use bytes::{Buf as _, Bytes};
 use http::header::{CONNECTION, EXPECT, HeaderValue};
 use http::{Request, Response};
@@ -15,7 +16,7 @@ use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::future::{Future as _, poll_fn};
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
@@ -274,7 +275,13 @@ async fn turn<H: Handler>(io: Watched, handler: Arc<H>) -> (Turn, Watched) {
         let (watch, shared) = (Arc::clone(&watch), Arc::clone(&shared));
         move |request| {
             let (handler, watch, shared) = (Arc::clone(&handler), Arc::clone(&watch), Arc::clone(&shared));
-            async move { Ok::<_, Infallible>(answer(&*handler, request, &watch, &shared).await) }
+            async move {
+                let current = trace::Current::of(&request);
+                let mut answer = pin!(answer(&*handler, request, &watch, &shared));
+                let mut response = poll_fn(|cx| current.poll(|| answer.as_mut().poll(cx))).await;
+                current.end(&mut response);
+                Ok::<_, Infallible>(response)
+            }
         }
     });
     let mut connection = http1::Builder::new()

@@ -85,6 +85,12 @@ impl Site {
         self
     }
 
+    /// Tells when the program is about to end.
+    #[must_use]
+    pub const fn shutdown(&self) -> &Shutdown {
+        &self.shutdown
+    }
+
     /// Answers one request.
     pub async fn respond<B>(&self, request: Request<B>) -> Response<Body>
     where

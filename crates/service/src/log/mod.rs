@@ -4,6 +4,7 @@
 mod lines;
 mod panics;
 
+use crate::trace;
 use lines::LOG;
 use serde::{Deserialize, Serialize};
 use std::io::{self, IsTerminal as _, Write};
@@ -73,14 +74,16 @@ pub enum LogFormat {
 pub fn start(settings: &LogSettings) {
     let filter = within(&settings.level.0, STATIC_MAX_LEVEL);
     let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("info"));
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| Line).log_internal_errors(false);
-    let started = match settings.format {
+    let format = settings.format;
+    let lines =
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || Line(format)).log_internal_errors(false);
+    let started = match format {
         LogFormat::Text => lines.with_ansi(io::stderr().is_terminal()).try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
     };
     // An error means that a subscriber is there: a test's, or a first call's.
     if started.is_ok() {
-        panics::log(settings.format);
+        panics::log(format);
     }
 }
 
@@ -114,17 +117,33 @@ pub(crate) fn dropped() -> u64 {
 }
 
 /// Takes one event, which the subscriber writes in one piece.
-struct Line;
+struct Line(LogFormat);
 
 impl Write for Line {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        LOG.push(line.to_vec());
+        LOG.push(trace::with_id(|id| named(line, self.0, id)).unwrap_or_else(|| line.to_vec()));
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// The line with the id of the request for which it was written, unless it has one.
+fn named(line: &[u8], format: LogFormat, id: &str) -> Vec<u8> {
+    const NAME: &[u8] = b"request_id";
+    let end: &[u8] = match format {
+        LogFormat::Text => b"\n",
+        LogFormat::Json => b"}\n",
+    };
+    let has_one = line.windows(NAME.len()).any(|part| part == NAME);
+    let Some(begin) = line.strip_suffix(end).filter(|_| !has_one) else { return line.to_vec() };
+    let name = match format {
+        LogFormat::Text => format!(" request_id={id}"),
+        LogFormat::Json => format!(",\"request_id\":{}", serde_json::Value::from(id)),
+    };
+    [begin, name.as_bytes(), end].concat()
 }
 
 #[cfg(test)]
@@ -139,6 +158,16 @@ mod tests {
         for text in ["", "loud", "info,", "scatter=loud", "info;debug", "scatter="] {
             let error = Level::try_from(text.to_owned()).expect_err(text);
             assert!(error.contains("off, error, warn"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_line_names_its_request_once() {
+        let told = |line: &str, format| String::from_utf8(named(line.as_bytes(), format, "a\"b")).expect("text");
+        assert_eq!(told("one x=1\n", LogFormat::Text), "one x=1 request_id=a\"b\n");
+        assert_eq!(told("{\"x\":1}\n", LogFormat::Json), "{\"x\":1,\"request_id\":\"a\\\"b\"}\n");
+        for line in ["{\"request_id\":\"c\"}\n", "{\"x\""] {
+            assert_eq!(told(line, LogFormat::Json), line);
         }
     }
 

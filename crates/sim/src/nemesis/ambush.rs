@@ -5,12 +5,11 @@
 
 use super::Undo;
 use crate::history::Time;
-use crate::host::{Asked, Host};
+use crate::host::Host;
 use crate::invariants::{Checked, voters};
 use crate::plan::{Fault, MICROSECOND, MILLISECOND, Profile, SECOND};
 use crate::world::{Event, World};
 use scatter_core::group::Machine;
-use scatter_core::input::Input;
 use scatter_core::ops::Pending;
 use scatter_core::ops::order::Side;
 use scatter_core::types::{GroupId, Incarnation, NodeId, RangeVersion};
@@ -604,10 +603,9 @@ impl World {
         to.map_or(Ok(()), |to| self.hand_over_to(group, to))
     }
 
-    pub(super) fn hand_over_to(&mut self, group: GroupId, to: usize) -> Checked {
+    pub(crate) fn hand_over_to(&mut self, group: GroupId, to: usize) -> Checked {
         let (Some(host), Some(to)) = (self.leader_of(group), self.hosts[to].node_id()) else { return Ok(()) };
-        let Some(request) = self.ask(host, Asked::Order) else { return Ok(()) };
-        self.input(host, Input::HandOver { request, group, to })
+        self.ask_to_hand_over(host, group, to)
     }
 
     /// Another operation on one of two groups that are about one already.
@@ -634,13 +632,14 @@ impl World {
     /// Whether a host's data store is not flushed, and it loses what that took up since if it dies.
     pub(crate) fn is_forgetful(&self, host: usize) -> bool {
         let forgets = self.nemesis.forgetful_until > self.now && !self.nemesis.stopped;
-        forgets && self.nemesis.remembers != Some(host)
+        forgets && self.nemesis.remembers != Some(host) || self.nemesis.unflushed == Some(host)
     }
 
     /// Whether the votes of one group on what another asks are lost.
     pub(crate) fn is_silenced(&self, from: GroupId, to: GroupId) -> bool {
-        let silenced = self.nemesis.silenced.filter(|_| !self.nemesis.stopped);
-        silenced.is_some_and(|(speaker, hearer, until)| speaker == from && hearer == to && self.now < until)
+        self.nemesis
+            .silenced
+            .is_some_and(|(speaker, hearer, until)| speaker == from && hearer == to && self.now < until)
     }
 }
 

@@ -5,6 +5,8 @@
 //! that is checked must hold through it. The operator does as `docs/protocol/recovery.md` says: condemns the lost nodes everywhere,
 //! and orders the recovery once all survivors know. One of the lost comes back with its disk.
 
+mod outdated;
+
 use super::Undo;
 use crate::host::Asked;
 use crate::invariants::{Checked, holds, voters};
@@ -26,6 +28,8 @@ pub(super) struct Lost {
     groups: BTreeMap<GroupId, Vec<NodeId>>,
     /// Nodes that nobody is to listen to again.
     condemned: BTreeSet<NodeId>,
+    /// The operator has yet to turn to this group.
+    postponed: Option<GroupId>,
     disasters: usize,
 }
 
@@ -142,21 +146,42 @@ impl World {
         }
         for (group, survivors) in self.nemesis.lost.groups.clone() {
             let hosts: Vec<usize> = survivors.iter().filter_map(|node| self.home_of(*node)).collect();
-            if hosts.is_empty() || !hosts.iter().all(|host| self.knows_condemned(*host)) {
+            let waits = self.nemesis.lost.postponed == Some(group);
+            if waits || hosts.is_empty() || !hosts.iter().all(|host| self.knows_condemned(*host)) {
                 continue;
             }
             let base = *self.nemesis.random.pick(&hosts);
             let Some(request) = self.ask(base, Asked::Order) else { continue };
             self.note([32, base as u64, group.0], || format!("order to {group}: recover with {survivors:?}"));
-            let order = RecoveryOrder { survivors, claims: self.claims(), ..RecoveryOrder::default() };
+            let order = self.recovery_of(group, survivors);
             self.input(base, Input::Recover { request, group, order })?;
         }
         self.recover_the_living()
     }
 
+    /// An order to go on with these, with all that anybody knows of the group.
+    fn recovery_of(&self, group: GroupId, survivors: Vec<NodeId>) -> RecoveryOrder {
+        let known = self.observer.configuration(group);
+        let statuses = self.hosts.iter().filter_map(|host| {
+            let status = host.process.as_ref()?.node.status(host.clock.now(self.now));
+            status.into_iter().find(|status| status.replica.group == group)
+        });
+        let living = statuses.filter(|status| !self.nemesis.lost.condemned.contains(&status.replica.node));
+        let ahead = living.max_by_key(|status| status.decided).map(|status| (status.replica, status.decided));
+        RecoveryOrder {
+            survivors,
+            claims: self.claims(),
+            configuration_version: known.map(|known| known.version).unwrap_or_default(),
+            voters: known.map(voters).unwrap_or_default(),
+            ahead,
+            asks_for: None,
+        }
+    }
+
     /// The operator takes living members for lost: whoever is asked must see that nobody has condemned them.
     fn recover_the_living(&mut self) -> Checked {
-        let Some(group) = self.any_group() else { return Ok(()) };
+        let group = self.any_group().filter(|group| !self.nemesis.lost.groups.contains_key(group));
+        let Some(group) = group else { return Ok(()) };
         let voters = self.observer.configuration(group).map(voters).unwrap_or_default();
         let hosts: Vec<usize> = voters.iter().filter_map(|node| self.home_of(*node)).collect();
         if hosts.is_empty() {
@@ -166,14 +191,9 @@ impl World {
         let (Some(node), Some(request)) = (self.hosts[base].node_id(), self.ask(base, Asked::Order)) else {
             return Ok(());
         };
-        self.input(
-            base,
-            Input::Recover {
-                request,
-                group,
-                order: RecoveryOrder { survivors: vec![node], ..RecoveryOrder::default() },
-            },
-        )
+        // It may be one that is lost, whose survivor has missed something.
+        let order = self.recovery_of(group, vec![node]);
+        self.input(base, Input::Recover { request, group, order })
     }
 
     /// What living nodes know of groups. The survivors know it all, so it must not change what comes of a recovery.

@@ -42,7 +42,7 @@ impl World {
     }
 
     /// The node of a host, if it may join groups.
-    pub(super) fn candidate(&self, host: usize) -> Option<(NodeId, String)> {
+    pub(crate) fn candidate(&self, host: usize) -> Option<(NodeId, String)> {
         let target = &self.hosts[host];
         // An operator names a node by an address that stays.
         let home = target.address == target.home;
@@ -53,7 +53,7 @@ impl World {
     }
 
     /// Asks the leader for other members.
-    pub(super) fn change_members(
+    pub(crate) fn change_members(
         &mut self,
         group: GroupId,
         add: Vec<(NodeId, String)>,
@@ -119,8 +119,19 @@ impl World {
         let Some(configuration) = self.observer.configuration(group).cloned() else { return Ok(()) };
         let all = voters(&configuration);
         let to = *self.nemesis.random.pick(&all);
-        let Some(host) = (0..self.hosts.len()).rfind(|host| self.leads(*host, group)) else { return Ok(()) };
-        let Some(request) = self.ask(host, Asked::Order) else { return Ok(()) };
+        let Some(host) = self.leader_of(group) else { return Ok(()) };
+        self.ask_to_hand_over(host, group, to)
+    }
+
+    /// Asks the leader of a group, on this host, to let another node lead.
+    pub(super) fn ask_to_hand_over(&mut self, host: usize, group: GroupId, to: NodeId) -> Checked {
+        let Some(process) = &self.hosts[host].process else { return Ok(()) };
+        let promised = process.node.leadership(group).map(|(_, promised)| promised);
+        let asked = match promised.filter(|_| process.node.id() != to) {
+            Some(since) => Asked::HandOver { group, to, since },
+            None => Asked::Order,
+        };
+        let Some(request) = self.ask(host, asked) else { return Ok(()) };
         self.input(host, Input::HandOver { request, group, to })
     }
 }

@@ -9,7 +9,7 @@ use crate::random::Random;
 use crate::transport::Packet;
 use crate::world::{Event, World};
 use scatter_core::message::PeerMessage;
-use scatter_core::types::GroupId;
+use scatter_core::types::{GroupId, NodeId};
 
 impl World {
     /// Those whom the leader loses stand for election once their grants have ended; the restarted one is the vote they lack,
@@ -56,11 +56,34 @@ impl World {
         let in_birth = self.groups().is_empty()
             && self.hosts.iter().all(|host| host.disk.log.node.as_ref().is_none_or(|record| record.cluster.is_none()));
         let host = self.nemesis.random.index(self.plan.founders);
-        if in_birth && self.hosts[host].disk.log.node.is_some() {
-            self.nemesis.spoiled = true;
+        let node = self.hosts[host].disk.log.node.as_ref().map(|record| record.node);
+        if let Some(node) = node.filter(|_| in_birth) {
+            self.nemesis.spoiled.push((node, self.now));
             self.wipe(host);
             self.at(self.now + MILLISECOND, Event::Undo(Undo::Start(host)));
         }
+    }
+
+    /// Whether the cluster never had a majority, since founders lost their disks so shortly before it was born that nobody could
+    /// know.
+    #[must_use]
+    pub fn is_stillborn(&self) -> bool {
+        // Somebody who was paused may have heard late of what was said before.
+        let paused = self.hosts.iter().map(|host| host.paused_until).max().unwrap_or_default();
+        self.groups().into_iter().any(|group| {
+            let (Some(born), Some((_, genesis))) =
+                (self.observer.seen(group), self.observer.configurations(group).first())
+            else {
+                return false;
+            };
+            let founders = genesis.members.len();
+            let lost = |before: Time| {
+                let is_lost =
+                    |(node, at): &&(NodeId, Time)| genesis.member(*node).is_some() && (*at).max(paused) < before;
+                self.nemesis.spoiled.iter().filter(is_lost).count()
+            };
+            lost(Time::MAX) * 2 >= founders && lost(born.saturating_sub(3 * SECOND)) * 2 < founders
+        })
     }
 
     /// What the first leader proposed stays in its log, undecided, behind what its successor decides.

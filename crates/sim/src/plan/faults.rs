@@ -95,7 +95,7 @@ pub(super) fn faults_of(profile: Profile) -> Vec<Fault> {
                 FailCalls, FailCalls,
             ]
         }
-        Profile::Ring => vec![
+        Profile::Ring | Profile::Listing => vec![
             Ambush,
             Ambush,
             Ambush,

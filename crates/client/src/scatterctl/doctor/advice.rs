@@ -106,8 +106,8 @@ const ALL: [(&str, &str, &str, &str); 20] = [
     (
         "mixed_releases",
         "What is new in the later release is used only when all nodes run it.",
-        "Finish the upgrade, one node at a time, each when the one before is ready:",
-        "scatterctl nodes",
+        "Finish the upgrade, one node at a time, each when the one before is ready. To see how many are left:",
+        "scatterctl doctor",
     ),
     (
         "idle_node",

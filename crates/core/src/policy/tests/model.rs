@@ -248,7 +248,11 @@ impl Model {
                     assert!(!group.members.contains(node), "a member already: {proposal:?}");
                     let hint = nodes.get(*node).unwrap();
                     assert!(hint.usable(), "dead or draining: {proposal:?}");
-                    assert!(hint.replicas < self.settings.max_replicas_per_node, "full: {proposal:?}");
+                    // Where each node serves one group, a group that has too few members borrows.
+                    let staying = group.members.iter().filter(|node| !remove.contains(node)).count();
+                    let borrows = self.settings.one_group_per_node() && staying < self.settings.min_size;
+                    let most = self.settings.max_replicas_per_node + u32::from(borrows);
+                    assert!(hint.replicas < most, "full: {proposal:?}");
                     assert!(hint.incoming < self.settings.max_incoming_per_node, "overrun: {proposal:?}");
                 }
                 let staying = group.members.iter().filter(|node| !remove.contains(node));

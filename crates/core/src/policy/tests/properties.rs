@@ -174,6 +174,39 @@ proptest! {
     }
 
     #[test]
+    fn groups_that_lost_members_find_others_where_each_node_serves_one(
+        nodes in 7..16_u64, dies in any::<prop::sample::Index>(), drains in any::<bool>(), seed in any::<u64>(),
+    ) {
+        let settings = Settings { min_size: 3, max_size: 7, max_replicas_per_node: 1, ..settings() };
+        let mut model = cluster(nodes, 0, 0, settings, seed);
+        model.found((1..=3).map(NodeId), warm());
+        prop_assert!(model.settle(QUIET, HOUR * 8), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        let (now, node) = (model.now, NodeId(dies.index(usize::try_from(nodes).unwrap()) as u64 + 1));
+        let node = model.nodes.get_mut(&node).unwrap();
+        (node.draining, node.dead_since) = (drains, (!drains).then_some(now));
+        prop_assert!(model.settle(QUIET, HOUR * 8), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        let usable = usable(&model);
+        for group in &model.ring {
+            prop_assert!(group.members.len() >= 3, "{:?}", model.ring);
+            prop_assert!(group.members.iter().all(|node| usable.contains(node)), "{:?}", model.ring);
+        }
+        for node in usable.into_iter().filter(|node| model.replicas(*node) > 1) {
+            let can_spare = |group: &&Group| group.members.contains(&node) && group.members.len() > 3;
+            prop_assert!(!model.ring.iter().any(|group| can_spare(&group)), "{node} serves two: {:?}", model.ring);
+        }
+    }
+
+    #[test]
+    fn a_small_maximum_does_not_keep_nodes_idle(nodes in 7..16_u64, maximum in 3..6_usize, seed in any::<u64>()) {
+        let settings = Settings { min_size: 3, max_size: maximum, max_replicas_per_node: 1, ..settings() };
+        let mut model = cluster(nodes, 0, 0, settings, seed);
+        model.found((1..=3).map(NodeId), warm());
+        prop_assert!(model.settle(QUIET, HOUR * 8), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.nodes.keys().all(|node| model.replicas(*node) == 1), "{:?}", model.ring);
+        prop_assert!(model.ring.len() > 1);
+    }
+
+    #[test]
     fn the_layout_of_one_group_per_node_fills_and_splits(nodes in 4..16_u64, seed in any::<u64>()) {
         let settings = Settings { min_size: 3, max_size: 7, max_replicas_per_node: 1, ..settings() };
         let mut model = cluster(nodes, 0, 0, settings, seed);

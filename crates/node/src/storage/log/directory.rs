@@ -174,6 +174,8 @@ impl Directory {
         // A file that cannot be removed stays counted, and is found and recycled after the next start.
         if std::fs::remove_file(&segment.path).is_ok() {
             self.taken_bytes.fetch_sub(segment.capacity, Ordering::Relaxed);
+            // The id of a torn segment is given out again, so its file must not come back. A disk that fails here fails the next write too.
+            let _ = self.sync();
         }
     }
 

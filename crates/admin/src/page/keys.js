@@ -1,0 +1,80 @@
+// The keys of a partition, a page at a time. Values are fetched only when somebody asks for one.
+const KEYS_SHOWN = 50,
+  VALUE_SHOWN = 4096,
+  MOST_ASKS = 20;
+const inKeys = (css) => by("keys").querySelector(css);
+// Where each page so far begins: its cursor, and how many keys came before.
+let listing = { prefix: "", pages: [] };
+
+const escaped = (base64, mark, plain) =>
+  atob(base64).replace(plain, (byte) => mark + byte.charCodeAt(0).toString(16).padStart(2, "0"));
+const textOf = (row, name) => row[name] ?? escaped(row[name + "_base64"], "\\x", /[^ -~]/g);
+
+async function showValue(row, cell) {
+  const key = row.key === undefined ? escaped(row.key_base64, "%", /[^]/g) : encodeURIComponent(row.key);
+  let shown;
+  try {
+    // Of all that begin like a key it is the first.
+    const [found] = (await ask("/v1/keys?limit=1&prefix=" + key)).keys;
+    const value = found && textOf(found, "key") === textOf(row, "key") ? textOf(found, "value") : null;
+    if (value) shown = [code(value.slice(0, VALUE_SHOWN)), value.length > VALUE_SHOWN && make("small", null, "… and more")];
+    else shown = make("small", null, value === null ? "The key is gone" : "Empty");
+  } catch (error) {
+    shown = named(error.message);
+  }
+  cell.replaceChildren(make("div", { tabindex: "-1" }, shown));
+  cell.firstChild.focus({ preventScroll: true });
+}
+function keyRow(row) {
+  const key = textOf(row, "key"),
+    button = make("button", { class: "quiet", "aria-label": "Show the value of " + key }, "Show"),
+    cell = make("td", null, button);
+  button.addEventListener("click", () => showValue(row, cell));
+  return make(
+    "tr",
+    null,
+    make("td", null, code(key)),
+    make("td", { class: "number" }, bytes(row.bytes)),
+    make("td", { title: "Version " + row.version }, moment(Date.parse(row.modified))),
+    make("td", null, row.ttl_ms === null ? "–" : span(row.ttl_ms)),
+    cell,
+  );
+}
+
+// Shows the last of these pages.
+async function listKeys(prefix, pages) {
+  const asked = (listing = { prefix, pages }),
+    rows = [];
+  let { cursor, before } = pages.at(-1),
+    said = "";
+  try {
+    // An answer ends where its group does.
+    for (let asks = 0; cursor !== undefined && rows.length < KEYS_SHOWN && asks < MOST_ASKS; asks += 1) {
+      const page = await ask("/v1/keys?" + new URLSearchParams({ prefix, cursor, limit: KEYS_SHOWN - rows.length, keys_only: true }));
+      rows.push(...page.keys);
+      cursor = page.cursor;
+    }
+  } catch (error) {
+    said = "The listing breaks off: " + error.message + ". ";
+  }
+  if (listing !== asked) return;
+  listing.next = { cursor, before: before + rows.length };
+  const isLast = cursor === undefined;
+  if (rows.length) said += `Keys ${count(before + 1)} to ${count(before + rows.length)} of ${prefix}${isLast ? ", the last" : ""}`;
+  else if (isLast) said = `No ${before ? "further " : ""}key begins with ${prefix}`;
+  put(inKeys(".rest"), said);
+  inKeys("tbody").replaceChildren(...rows.map(keyRow));
+  inKeys(".scroll").hidden = !rows.length;
+  inKeys(".scroll").scrollTop = 0;
+  const pressed = document.activeElement;
+  inKeys("[name=back]").hidden = pages.length === 1;
+  inKeys("[name=on]").hidden = isLast;
+  if (pressed.hidden) inKeys(rows.length ? ".scroll" : "input").focus();
+}
+inKeys("form").addEventListener("submit", (event) => {
+  event.preventDefault();
+  const typed = inKeys("input").value;
+  listKeys(typed.includes("/") ? typed : typed + "/", [{ cursor: "", before: 0 }]);
+});
+inKeys("[name=on]").addEventListener("click", () => listing.next && listKeys(listing.prefix, [...listing.pages, listing.next]));
+inKeys("[name=back]").addEventListener("click", () => listing.pages.length > 1 && listKeys(listing.prefix, listing.pages.slice(0, -1)));

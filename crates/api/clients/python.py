@@ -1,0 +1,76 @@
+"""Makes a Python client from a gateway's /openapi.json alone, and uses it with the cluster that `make run` starts."""
+
+import importlib
+import io
+import os
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+PORTS = [7001, 7002, 7003, 7101, 7102, 7103, 8080, 8081]
+
+
+def is_free(port: int) -> bool:
+    with socket.socket() as trial:
+        return trial.connect_ex(("127.0.0.1", port)) != 0
+
+
+def generate(gateway: str, folder: Path):
+    tools = Path(sys.executable).parent
+    command = [tools / "openapi-python-client", "generate", "--url", f"{gateway}/openapi.json", "--fail-on-warning"]
+    environment = {**os.environ, "PATH": f"{tools}:{os.environ['PATH']}", "no_proxy": "127.0.0.1"}
+    subprocess.run([*command, "--meta", "none", "--output-path", folder / "scatter"], check=True, env=environment)
+    sys.path.insert(0, str(folder))
+
+
+def use(gateway: str):
+    names = ("put", "get", "scan", "delete")
+    put, get, scan, delete = (importlib.import_module(f"scatter.api.default.{name}") for name in names)
+    file = importlib.import_module("scatter.types").File
+    client = importlib.import_module("scatter").Client(base_url=gateway, httpx_args={"trust_env": False})
+
+    def write(key: str, value: bytes, **more) -> int:
+        return put.sync_detailed(key, client=client, body=file(payload=io.BytesIO(value)), **more).status_code
+
+    values = {f"my users/{number}": f"Ada {number}".encode() for number in range(5)}
+    assert [write(key, value) for key, value in values.items()] == [201] * 5
+    assert write("bytes", b"\x00\xff", ttl="1h") == 201
+    assert write("bytes", b"", if_none_match="*", wait="50ms") == 412
+    assert get.sync("bytes", client=client).payload.read() == b"\x00\xff"
+
+    listed, page = [], scan.sync(client=client, prefix="my users/", limit=2, reverse=True)
+    while True:
+        listed += [(row.key, row.value.encode()) for row in page.keys]
+        if not page.cursor:
+            break
+        page = scan.sync(client=client, prefix="my users/", limit=2, reverse=True, cursor=page.cursor)
+    assert listed == list(values.items())[::-1], listed
+    (row,) = scan.sync(client=client, prefix="bytes").keys
+    assert (row.value_base64, row.bytes_, row.ttl_ms > 0) == ("AP8=", 2, True), row
+    assert "from 1 to 10000" in scan.sync(client=client, limit=0).detail
+
+    assert delete.sync_detailed("bytes", client=client).status_code == 204
+    assert get.sync("bytes", client=client).status == 404
+
+
+def main(scatterctl: str):
+    offset = next(offset for offset in range(34_000, 50_000, 200) if all(is_free(port + offset) for port in PORTS))
+    with tempfile.TemporaryDirectory() as folder:
+        command = [scatterctl, "dev", "--data", f"{folder}/data", "--ports", str(offset)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as cluster:
+            try:
+                assert any("Scatter is ready" in line for line in cluster.stdout), "the cluster did not start"
+                gateway = f"http://127.0.0.1:{8080 + offset}"
+                generate(gateway, Path(folder))
+                use(gateway)
+            finally:
+                cluster.send_signal(signal.SIGINT)
+                cluster.communicate()
+    print("openapi: the generated client puts, gets, waits, scans and deletes")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,134 @@
+//! The data API's metrics.
+
+use crate::backend::ReadPath;
+use http::Method;
+use scatter_service::Kind;
+use scatter_service::metrics::{Counters, Durations, Reading, Sampled};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+/// What was called, for metrics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Called {
+    Get,
+    Head,
+    Put,
+    Delete,
+    Other,
+    Scan,
+    /// A read or write with `?wait=`.
+    Wait,
+}
+
+impl Called {
+    const NAMES: [&str; 7] = ["get", "head", "put", "delete", "other", "scan", "wait"];
+}
+
+impl From<&Method> for Called {
+    fn from(method: &Method) -> Self {
+        match *method {
+            Method::GET => Self::Get,
+            Method::HEAD => Self::Head,
+            Method::PUT => Self::Put,
+            Method::DELETE => Self::Delete,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// The statuses that are counted apart; all others share the last counter.
+const STATUSES: [(u16, &str); 19] = [
+    (200, "200"),
+    (201, "201"),
+    (204, "204"),
+    (304, "304"),
+    (400, "400"),
+    (404, "404"),
+    (405, "405"),
+    (408, "408"),
+    (409, "409"),
+    (412, "412"),
+    (413, "413"),
+    (415, "415"),
+    (421, "421"),
+    (422, "422"),
+    (429, "429"),
+    (500, "500"),
+    (503, "503"),
+    (504, "504"),
+    (0, "other"),
+];
+
+/// The data API's metrics.
+#[derive(Clone)]
+pub struct ApiMetrics {
+    requests: Counters,
+    seconds: Durations,
+    pub(crate) reads: Counters,
+    shed: Counters,
+    /// Bytes of request bodies in memory; the budget counts here.
+    pub(crate) body_bytes: Arc<AtomicUsize>,
+}
+
+impl ApiMetrics {
+    /// Creates the metrics and registers them.
+    pub fn register(registry: &prometheus::Registry) -> prometheus::Result<Self> {
+        let operations: Vec<_> = Called::NAMES.iter().map(|name| vec![*name]).collect();
+        let by_status: Vec<_> =
+            Called::NAMES.iter().flat_map(|name| STATUSES.iter().map(|(_, status)| vec![*name, *status])).collect();
+        let paths: Vec<_> = ReadPath::ALL.iter().map(|path| vec![path.name()]).collect();
+        let metrics = Self {
+            requests: Counters::new(
+                "scatter_requests_total",
+                "Requests of the data API, by operation and status.",
+                &["operation", "status"],
+                &by_status,
+            )?,
+            seconds: Durations::new(
+                "scatter_request_seconds",
+                "Time from a request's head to its reply, by operation.",
+                &["operation"],
+                &operations,
+            )?,
+            reads: Counters::new(
+                "scatter_reads_total",
+                "Reads answered over the data API, by the way they were answered.",
+                &["path"],
+                &paths,
+            )?,
+            shed: Counters::new(
+                "scatter_requests_shed_total",
+                "Requests of the data API refused because too much work was under way, by operation.",
+                &["operation"],
+                &operations,
+            )?,
+            body_bytes: Arc::default(),
+        };
+        registry.register(Box::new(metrics.requests.clone()))?;
+        registry.register(Box::new(metrics.seconds.clone()))?;
+        registry.register(Box::new(metrics.reads.clone()))?;
+        registry.register(Box::new(metrics.shed.clone()))?;
+        let bodies = Reading::gauge(
+            "scatter_request_body_bytes",
+            "Bytes of request bodies in memory.",
+            |bytes: &Arc<AtomicUsize>| bytes.load(Ordering::Relaxed) as f64,
+        );
+        let body_bytes = metrics.body_bytes.clone();
+        Sampled::register(registry, vec![bodies], move || body_bytes.clone())?;
+        Ok(metrics)
+    }
+
+    pub(crate) fn refused(&self, called: Called, kind: Kind) {
+        if matches!(kind, Kind::Overloaded | Kind::Quota) {
+            self.shed.raise(called as usize);
+        }
+    }
+
+    pub(crate) fn answered(&self, called: Called, status: u16, took: Duration) {
+        let other = STATUSES.len() - 1;
+        let status = STATUSES.iter().position(|(known, _)| *known == status).unwrap_or(other);
+        self.requests.raise(called as usize * STATUSES.len() + status);
+        self.seconds.observe(called as usize, took);
+    }
+}

@@ -1,0 +1,138 @@
+//! `GET /v1/kv?…`: one page of keys as a JSON document, or page after page as JSON lines.
+
+mod question;
+mod rows;
+
+use crate::backend::{Backend, Failure, Reason, ScanReply, ScanRequest};
+use crate::reply::{self, Asked};
+use crate::request::Headers;
+use crate::settings::ApiSettings;
+use bytes::Bytes;
+use http::Response;
+use http::header::{self, HeaderMap, HeaderValue};
+use question::Question;
+use scatter_core::scan::{Rows, Scan};
+use scatter_service::http::Body;
+use scatter_service::{Kind, Problem};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The media type of JSON lines.
+pub(crate) const LINES: &str = "application/x-ndjson";
+
+/// Bytes of rows that are made into lines at a time.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Answers scans through a backend.
+pub struct Scans<B> {
+    backend: B,
+    settings: ApiSettings,
+    /// Taken from before a page is read until its client has it, or is gone.
+    room: Arc<Semaphore>,
+}
+
+impl<B: Backend> Scans<B> {
+    /// Scans within these limits.
+    pub fn new(backend: B, settings: &ApiSettings) -> Self {
+        Self { backend, settings: settings.clone(), room: Arc::new(Semaphore::new(settings.maximum_scans)) }
+    }
+
+    /// Answers a request with this query and these headers.
+    pub async fn respond(&self, query: Option<&str>, headers: &HeaderMap) -> Result<Response<Body>, Problem> {
+        let (question, timeout) = (Question::read(query)?, Headers::read(headers)?.timeout(&self.settings)?);
+        let place = self.room.clone().try_acquire_owned().map_err(|_| {
+            let problem = Problem::new(Kind::Overloaded, "too many scans are under way (`api.maximum_scans`)");
+            problem.with_retry_after(Some(Duration::from_secs(1))).with_cursor(question.cursor(&question.rest))
+        })?;
+        let scanning = Scanning { backend: self.backend.clone(), question, timeout, _place: place };
+        let ScanReply { rows, rest, group, epoch, staleness } = scanning.page(&scanning.question.rest).await?;
+        let consistency = scanning.question.consistency;
+        let (media_type, body) = if wants_lines(headers) {
+            (LINES, scanning.lines(rows, rest))
+        } else {
+            let text = rows::document(&rows, rest.map(|rest| scanning.question.cursor(&rest)).as_deref());
+            ("application/json", Body::from(Bytes::from_owner(Document { text, _scanning: scanning })))
+        };
+        let mut response = Response::new(body);
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        reply::read_origin(headers, consistency, group, epoch, staleness);
+        Ok(response)
+    }
+}
+
+/// Whether `Accept` names JSON lines, and does not rule them out.
+fn wants_lines(headers: &HeaderMap) -> bool {
+    let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    accepted.flat_map(|value| value.split(',')).any(|range| {
+        let mut parts = range.split(';').map(str::trim);
+        let is_zero = |part: &str| part.strip_prefix("q=").is_some_and(|weight| weight.parse() == Ok(0.0));
+        parts.next().is_some_and(|name| name.eq_ignore_ascii_case(LINES)) && !parts.any(is_zero)
+    })
+}
+
+/// One scan under way.
+struct Scanning<B> {
+    backend: B,
+    question: Question,
+    /// For each page.
+    timeout: Duration,
+    _place: OwnedSemaphorePermit,
+}
+
+/// A page as JSON, which keeps its place until it is sent.
+struct Document<B> {
+    text: Vec<u8>,
+    _scanning: Scanning<B>,
+}
+
+impl<B> AsRef<[u8]> for Document<B> {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
+}
+
+impl<B: Backend> Scanning<B> {
+    /// The next page, or the problem with the cursor to go on from.
+    async fn page(&self, rest: &Scan) -> Result<ScanReply, Problem> {
+        let Question { limit, keys_only, consistency, .. } = self.question;
+        let limit = limit.unwrap_or(question::DEFAULT_LIMIT);
+        let deadline = Instant::now() + self.timeout;
+        let page = self.backend.scan(ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline }).await;
+        page.map_err(|failure| {
+            // A group whose members are silent lacks a majority no less than one whose members say so.
+            let is_late = failure.reason == Reason::Deadline;
+            let failure = if is_late { Failure { reason: Reason::Unavailable, ..failure } } else { failure };
+            reply::failure(failure, Asked::Read).with_cursor(self.question.cursor(rest))
+        })
+    }
+
+    /// A line for each key. The next page is read only when the client has taken this one; with a `limit` there is none, but a last line
+    /// with the cursor. A page that fails ends the stream with its problem.
+    fn lines(self, rows: Rows, rest: Option<Scan>) -> Body {
+        let chunks = futures::stream::unfold((self, rows, rest), async |(scanning, mut rows, mut rest)| {
+            while rows.is_empty() {
+                let next = rest.take()?;
+                let mut last = match scanning.question.limit {
+                    Some(_) => format!(r#"{{"cursor":"{}"}}"#, scanning.question.cursor(&next)).into_bytes(),
+                    None => match scanning.page(&next).await {
+                        Ok(page) => {
+                            (rows, rest) = (page.rows, page.rest);
+                            continue;
+                        }
+                        Err(problem) => problem.document(),
+                    },
+                };
+                last.push(b'\n');
+                return Some((Ok::<_, Infallible>(last), (scanning, rows, rest)));
+            }
+            let chunk = rows::lines(&rows.split_first(CHUNK_BYTES));
+            Some((Ok(chunk), (scanning, rows, rest)))
+        });
+        Body::stream(axum::body::Body::from_stream(chunks))
+    }
+}

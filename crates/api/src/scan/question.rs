@@ -1,0 +1,119 @@
+//! The query of a scan, checked.
+
+use crate::backend::Consistency;
+use crate::request::{self, brief, malformed};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use scatter_core::scan::{MAX_PAGE_ROWS, Scan, ScanError};
+use scatter_service::Problem;
+
+/// The most rows of a page if the query does not say.
+pub(super) const DEFAULT_LIMIT: u32 = 1_000;
+
+/// One request for keys.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Question {
+    /// All that is asked for.
+    whole: Scan,
+    /// That from the cursor on.
+    pub(super) rest: Scan,
+    pub(super) limit: Option<u32>,
+    pub(super) keys_only: bool,
+    pub(super) consistency: Consistency,
+}
+
+impl Question {
+    pub(super) fn read(query: Option<&str>) -> Result<Self, Problem> {
+        // Libraries write a space in a query so.
+        let query = query.map(|query| query.replace('+', "%20"));
+        let names =
+            ["prefix", "start", "end", "cursor", "limit", "keys_only", "reverse", "consistency", "max_staleness"];
+        let [prefix, start, end, cursor, limit, keys_only, reverse, consistency, max_staleness] =
+            request::raw_parameters(query.as_deref(), names)?;
+        let [prefix, start, end, cursor] = [prefix, start, end, cursor].map(|it| it.filter(|it| !it.is_empty()));
+        let [limit, keys_only, reverse, consistency, max_staleness] =
+            [limit, keys_only, reverse, consistency, max_staleness]
+                .map(|value| value.map(|value| String::from_utf8_lossy(&value).into_owned()));
+        let refused = |error: ScanError| malformed(error.to_string());
+        let whole = match (prefix, start.is_some() || end.is_some()) {
+            (Some(_), true) => return Err(malformed("a scan takes `prefix`, or `start` and `end`, not both")),
+            (None, true) => Scan::between(start.as_deref(), end.as_deref()),
+            (prefix, false) => Scan::prefix(prefix.unwrap_or_default()),
+        };
+        let whole = whole.map_err(refused)?;
+        let whole = if flag("reverse", reverse)? { whole.reversed() } else { whole };
+        let rest = match cursor.map(|cursor| URL_SAFE_NO_PAD.decode(cursor)) {
+            None => whole.clone(),
+            Some(cursor) => whole.resume(&cursor.unwrap_or_default()).map_err(refused)?,
+        };
+        Ok(Self {
+            whole,
+            rest,
+            limit: limit.map(|text| rows(&text)).transpose()?,
+            keys_only: flag("keys_only", keys_only)?,
+            consistency: request::consistency_of(consistency, max_staleness)?,
+        })
+    }
+
+    /// The text by which the same question goes on with `rest`.
+    pub(super) fn cursor(&self, rest: &Scan) -> String {
+        URL_SAFE_NO_PAD.encode(self.whole.cursor(rest))
+    }
+}
+
+fn flag(name: &str, value: Option<String>) -> Result<bool, Problem> {
+    match value.map(|value| value.to_ascii_lowercase()).as_deref() {
+        None | Some("false" | "0") => Ok(false),
+        Some("" | "true" | "1") => Ok(true),
+        Some(other) => {
+            Err(malformed(format!("the query parameter `{name}` = `{}` is not true or false", brief(other))))
+        }
+    }
+}
+
+fn rows(text: &str) -> Result<u32, Problem> {
+    text.parse().ok().filter(|rows| (1..=MAX_PAGE_ROWS).contains(rows)).ok_or_else(|| {
+        malformed(format!("the query parameter `limit` = `{}` is not a number from 1 to {MAX_PAGE_ROWS}", brief(text)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_is_read_as_libraries_write_it() {
+        let read = |query| Question::read(Some(query)).expect(query);
+        assert_eq!(Question::read(None).expect("all keys").rest, Scan::all());
+        assert_eq!(read("prefix=&cursor=&start=&end=").rest, Scan::all());
+        assert_eq!(Ok(read("prefix=a+b%2F%2B%ff").rest), Scan::prefix(&b"a b/+\xff"[..]));
+        let asked = read("start=a/1&reverse&keys_only=True&limit=10000");
+        assert_eq!(Ok(asked.rest), Scan::between(Some(b"a/1"), None).map(Scan::reversed));
+        assert_eq!((asked.keys_only, asked.limit, read("keys_only=0").keys_only), (true, Some(10_000), false));
+    }
+
+    #[test]
+    fn bad_queries_are_told_what_is_allowed() {
+        let users = Question::read(Some("prefix=users/")).expect("a question");
+        let cursor = users.cursor(&users.rest);
+        assert_eq!(Question::read(Some(&format!("prefix=users/&cursor={cursor}"))), Ok(users));
+        for (query, part) in [
+            ("start=a/1&end=b/1", "alike up to a first slash"),
+            ("start=a/2&end=a/1", "`start` must come before `end`"),
+            ("prefix=a/&start=a/1", "not both"),
+            ("limit=0", "from 1 to 10000"),
+            ("limit=10001", "from 1 to 10000"),
+            ("limit=-1", "from 1 to 10000"),
+            ("reverse=perhaps", "`perhaps` is not true or false"),
+            ("consistency=bounded", "needs `max_staleness`"),
+            ("after=a", "known are prefix, start, end"),
+            ("prefix=%f", "not well encoded"),
+            ("cursor=!", "`cursor` is damaged"),
+            (&format!("prefix=other/&cursor={cursor}"), "belongs to another"),
+            (&format!("prefix=users/&reverse&cursor={cursor}"), "belongs to another"),
+        ] {
+            let problem = Question::read(Some(query)).expect_err(query);
+            assert!(problem.kind.status() == 400 && problem.detail.contains(part), "{query}: {problem:?}");
+        }
+    }
+}

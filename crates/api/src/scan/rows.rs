@@ -1,0 +1,151 @@
+//! Rows as JSON. Bytes come back as they were: as text where they are UTF-8, else in base64 under another name.
+
+use crate::reply::whole_seconds;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use scatter_core::scan::{Row, Rows};
+use std::time::SystemTime;
+
+/// About how many bytes a row has more as JSON than packed.
+const NAMES_BYTES: usize = 80;
+
+/// A page: `{"keys": […], "cursor": "…"}`.
+pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
+    let mut writer = Writer::new(rows);
+    writer.put(r#"{"keys":["#);
+    for (index, row) in rows.iter().enumerate() {
+        if index > 0 {
+            writer.put(",");
+        }
+        writer.row(&row);
+    }
+    writer.put("]");
+    if let Some(cursor) = cursor {
+        writer.put(",");
+        writer.bytes("cursor", cursor.as_bytes());
+    }
+    writer.put("}\n");
+    writer.out
+}
+
+/// A line for each row.
+pub(super) fn lines(rows: &Rows) -> Vec<u8> {
+    let mut writer = Writer::new(rows);
+    for row in rows.iter() {
+        writer.row(&row);
+        writer.put("\n");
+    }
+    writer.out
+}
+
+struct Writer {
+    out: Vec<u8>,
+    /// The last time that was written, and its text: neighbours are often of the same second.
+    modified: (Option<SystemTime>, String),
+}
+
+impl Writer {
+    fn new(rows: &Rows) -> Self {
+        Self { out: Vec::with_capacity(rows.bytes() + (rows.len() + 2) * NAMES_BYTES), modified: (None, String::new()) }
+    }
+
+    fn put(&mut self, text: &str) {
+        self.out.extend_from_slice(text.as_bytes());
+    }
+
+    fn number(&mut self, name: &str, number: u64) {
+        self.put(name);
+        self.put(itoa::Buffer::new().format(number));
+    }
+
+    fn row(&mut self, row: &Row<'_>) {
+        self.put("{");
+        self.bytes("key", row.key);
+        self.number(r#","version":"#, row.version.0);
+        let modified = whole_seconds(row.modified);
+        if self.modified.0 != Some(modified) {
+            self.modified = (Some(modified), humantime::format_rfc3339_seconds(modified).to_string());
+        }
+        self.put(r#","modified":""#);
+        self.out.extend_from_slice(self.modified.1.as_bytes());
+        self.number(r#"","bytes":"#, row.bytes.into());
+        match row.ttl_ms {
+            Some(ttl_ms) => self.number(r#","ttl_ms":"#, ttl_ms),
+            None => self.put(r#","ttl_ms":null"#),
+        }
+        if let Some(value) = row.value {
+            self.put(",");
+            self.bytes("value", value);
+        }
+        self.put("}");
+    }
+
+    fn bytes(&mut self, name: &str, bytes: &[u8]) {
+        self.put("\"");
+        self.put(name);
+        // Without an early end many bytes are looked at in one step.
+        let is_plain =
+            bytes.iter().fold(true, |all, byte| all & (b' '..0x80).contains(byte) & !matches!(byte, b'"' | b'\\'));
+        if is_plain {
+            self.put(r#"":""#);
+            self.out.extend_from_slice(bytes);
+            self.put("\"");
+        } else if let Ok(text) = std::str::from_utf8(bytes) {
+            self.put(r#"":"#);
+            // A text always goes into a vector.
+            let _ = serde_json::to_writer(&mut self.out, text);
+        } else {
+            self.put(r#"_base64":""#);
+            let at = self.out.len();
+            self.out.resize(at + bytes.len().div_ceil(3) * 4, 0);
+            // There is just the room that it takes.
+            let _ = STANDARD.encode_slice(bytes, &mut self.out[at..]);
+            self.put("\"");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use scatter_core::scan::RowsBuilder;
+    use scatter_core::time::LogTime;
+    use scatter_core::types::Version;
+    use serde_json::{Value, json};
+
+    fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
+        prop_oneof![any::<Vec<u8>>(), any::<String>().prop_map(Vec::from), "[\\x00-\\x7f]*".prop_map(Vec::from)]
+    }
+
+    #[test]
+    fn a_page_has_the_names_that_users_know() {
+        let mut rows = RowsBuilder::new(true);
+        rows.push(b"a/1", Version(7), LogTime(86_401_900_000), Some(30), b"Ada");
+        rows.push(b"\xff", Version(8), LogTime(u64::MAX), None, b"");
+        let read: Value = serde_json::from_slice(&document(&rows.finish(), Some("c"))).expect("JSON");
+        let keys = json!([
+            { "key": "a/1", "version": 7, "modified": "1970-01-02T00:00:01Z", "bytes": 3, "ttl_ms": 30 },
+            { "key_base64": "/w==", "version": 8, "modified": "9999-12-31T23:59:59Z", "bytes": 0, "ttl_ms": null },
+        ]);
+        assert_eq!(read, json!({ "keys": keys, "cursor": "c" }));
+        assert_eq!(document(&Rows::default(), None), b"{\"keys\":[]}\n");
+    }
+
+    proptest! {
+        #[test]
+        fn bytes_come_back_as_they_were(key in any_bytes(), value in any_bytes()) {
+            let mut rows = RowsBuilder::new(false);
+            rows.push(&key, Version(1), LogTime(1), None, &value);
+            let line = lines(&rows.finish());
+            prop_assert_eq!(line.iter().position(|byte| *byte == b'\n'), Some(line.len() - 1));
+            let row: Value = serde_json::from_slice(&line).expect("JSON");
+            for (name, bytes) in [("key", key), ("value", value)] {
+                match String::from_utf8(bytes) {
+                    Ok(text) => prop_assert_eq!(&row[name], &text),
+                    Err(error) => prop_assert_eq!(&row[format!("{name}_base64")], &STANDARD.encode(error.as_bytes())),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! `?wait=`: how long a request may wait, how many may, and when they are sent away.
+
+use crate::budget::{Budget, Taken};
+use crate::request::{Headers, malformed};
+use crate::settings::ApiSettings;
+use scatter_service::http::HttpSettings;
+use scatter_service::{Kind, Problem, Shutdown};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// The most of a `Request-Timeout` that is kept for the last read or write.
+const LAST_WORD: Duration = Duration::from_secs(1);
+
+/// Room for requests that wait.
+pub(crate) struct WaitingRoom {
+    places: Semaphore,
+    /// Half of what all bodies may take: writes that do not wait have the rest.
+    bodies: Budget,
+    settings: ApiSettings,
+    shutdown: Shutdown,
+    linger: Duration,
+}
+
+/// One request's share of the room.
+pub(crate) struct Seat<'a> {
+    /// When the wait ends.
+    pub(crate) until: Instant,
+    /// When the request does.
+    pub(crate) deadline: Instant,
+    _held: (SemaphorePermit<'a>, Taken<'a>),
+}
+
+impl WaitingRoom {
+    pub(crate) fn new(settings: &ApiSettings, http: &HttpSettings, shutdown: Shutdown) -> Self {
+        let bodies = (settings.maximum_buffered_bytes / 2).max(settings.maximum_value_bytes);
+        Self {
+            places: Semaphore::new(settings.maximum_waiting_requests),
+            bodies: Budget::new(bodies, Arc::default()),
+            settings: settings.clone(),
+            shutdown,
+            linger: Duration::from_millis(http.linger_ms),
+        }
+    }
+
+    /// Lets a request wait with a body of so many bytes. The default timeout comes on top of the wait; a `Request-Timeout` bounds both.
+    pub(crate) fn seat(
+        &self,
+        wait: Duration,
+        headers: &Headers,
+        started: Instant,
+        bytes: usize,
+    ) -> Result<Seat<'_>, Problem> {
+        // Else a lock whose header was forgotten would be taken from its holder.
+        if !headers.has_condition() {
+            return Err(malformed("`wait` needs something to wait for: `If-None-Match` or `If-Match`"));
+        }
+        let most = self.settings.maximum_wait_ms;
+        if wait > Duration::from_millis(most) {
+            return Err(malformed(format!("the query parameter `wait` is over {most}ms (`api.maximum_wait_ms`)")));
+        }
+        let timeout = headers.timeout(&self.settings)?;
+        let whole = if headers.has_timeout() { timeout } else { wait + timeout };
+        let wait = wait.min(whole - LAST_WORD.min(timeout / 2));
+        let place = self.places.try_acquire().map_err(|_| {
+            Problem::new(Kind::Overloaded, "too many requests wait (`api.maximum_waiting_requests`)")
+                .with_retry_after(Some(Duration::from_secs(1)))
+        })?;
+        let mut taken = self.bodies.open();
+        taken.take(bytes)?;
+        Ok(Seat { until: started + wait, deadline: started + whole, _held: (place, taken) })
+    }
+
+    /// Resolves when the program takes no more connections: those who wait are to come again, and find another.
+    pub(crate) async fn closes(&self) {
+        self.shutdown.requested().await;
+        tokio::time::sleep(self.linger.saturating_sub(self.shutdown.requested_ago())).await;
+    }
+}

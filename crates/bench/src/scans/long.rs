@@ -1,0 +1,107 @@
+//! One scan of very many keys through a gateway, as JSON lines, while others read and write single keys there.
+
+use std::fmt::Write as _;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::{Failure, Values, fill};
+use crate::cluster::{Cluster, Programs, System};
+use crate::load::{self, Length, Plan, Target};
+use crate::measure::Summary;
+use crate::report::spread;
+use crate::workload::{Op, Workload};
+use crate::{interrupt, process};
+
+const VALUE_BYTES: usize = 64;
+/// How long each run of single keys is.
+const RUN: Duration = Duration::from_secs(2);
+/// How many runs there are before the scan, and after it.
+const RUNS_ALONE: usize = 6;
+/// How long compactions of what was written get to end.
+const SETTLE: Duration = Duration::from_secs(20);
+
+/// Starts Scatter, writes so many keys and scans them. Returns tables.
+pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, Failure> {
+    let cluster = Cluster::start(System::Scatter, programs, &folder.join("long"))?;
+    let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?.endpoint;
+    eprintln!("writing {keys} keys");
+    fill(cluster.nodes[0].endpoint, Values::Text, keys, VALUE_BYTES)?;
+    load::start(plan(gateway, Length::EachOnce))?.finish()?;
+    interrupt::sleep(SETTLE)?;
+    let members: Vec<_> = cluster.nodes.iter().chain(&cluster.gateway).collect();
+    // Each run with the resident memory of every process at its end.
+    let run = || -> Result<(Summary, Vec<u64>), Failure> {
+        interrupt::check()?;
+        let length = Length::Timed { warm_up: RUN / 10, duration: RUN };
+        let summary = load::start(plan(gateway, length))?.finish()?.summary(RUN);
+        let memory = members.iter().map(|member| Ok(process::memory(member.server.pid())?.resident));
+        Ok((summary, memory.collect::<Result<_, Failure>>()?))
+    };
+    let mut alone = (0..RUNS_ALONE).map(|_| run()).collect::<Result<Vec<_>, _>>()?;
+    let scanning = std::thread::spawn(move || stream(gateway));
+    let mut beside = vec![run()?];
+    while !scanning.is_finished() {
+        beside.push(run()?);
+    }
+    let (listed, took) = scanning.join().map_err(|_| "the scan panicked")??;
+    if listed != keys {
+        return Err(format!("the scan listed {listed} of {keys} keys").into());
+    }
+    for _ in 0..RUNS_ALONE {
+        alone.push(run()?);
+    }
+    let mut text = format!("{keys} keys with values of {VALUE_BYTES} bytes came in {:.0} s.\n\n", took.as_secs_f64());
+    text += "| single keys, median of the runs | alone | beside the scan | ratio | bar | met |\n| --- | --- | --- | --- | --- | --- |\n";
+    for op in [Op::Get, Op::Put] {
+        let [without, with] =
+            [&alone, &beside].map(|runs| spread(runs.iter().filter_map(|run| Some(run.0.of(op)?.p99_us / 1e3))));
+        let (without, with) = without.zip(with).map(|(a, b)| (a.median, b.median)).ok_or("no operation succeeded")?;
+        let met = if with < 1.5 * without { "yes" } else { "**no**" };
+        writeln!(text, "| {op}, p99 in ms | {without:.2} | {with:.2} | {:.2} | < 1.5 | {met} |", with / without)?;
+    }
+    let failures: u64 = alone.iter().chain(&beside).map(|run| run.0.failures()).sum();
+    writeln!(text, "\n{failures} of them failed.\n")?;
+    text += "| resident MiB | before the scan | half-way | at its end | at most |\n| --- | --- | --- | --- | --- |\n";
+    for (index, member) in members.iter().enumerate() {
+        let during: Vec<u64> = beside.iter().map(|run| run.1[index] >> 20).collect();
+        let (before, most) = (alone[RUNS_ALONE - 1].1[index] >> 20, during.iter().max().copied().unwrap_or_default());
+        writeln!(
+            text,
+            "| {} | {before} | {} | {} | {most} |",
+            member.server.name(),
+            during[during.len() / 2],
+            during[during.len() - 1]
+        )?;
+    }
+    Ok(text)
+}
+
+fn plan(gateway: SocketAddr, length: Length) -> Plan {
+    Plan {
+        target: Target::Http(vec![gateway]),
+        connections: 64,
+        threads: 1,
+        workload: Workload { keys: 10_000, value_bytes: 256, put_percent: 50 },
+        length,
+        deadline: Duration::from_secs(5),
+        moments: false,
+        among: None,
+    }
+}
+
+/// Takes the whole partition as fast as it comes. How many keys it has, and how long that took.
+fn stream(gateway: SocketAddr) -> Result<(u64, Duration), Failure> {
+    let (mut stream, begun) = (TcpStream::connect(gateway)?, Instant::now());
+    stream.write_all(
+        b"GET /v1/kv?prefix=text/ HTTP/1.1\r\nhost: bench\r\naccept: application/x-ndjson\r\nconnection: close\r\n\r\n",
+    )?;
+    let (mut reader, mut line, mut keys) = (BufReader::with_capacity(1 << 18, stream), Vec::new(), 0);
+    // Chunks end where lines do, so the lengths between them are lines of their own.
+    while reader.read_until(b'\n', &mut line)? > 0 {
+        keys += u64::from(line.starts_with(br#"{"key":"#));
+        line.clear();
+    }
+    Ok((keys, begun.elapsed()))
+}

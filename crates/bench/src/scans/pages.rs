@@ -1,0 +1,193 @@
+//! Pages of 1,000 keys from a random place, beside etcd's `Range` over the same keys.
+
+use std::fmt::Write as _;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+
+use super::{Failure, Values, fill};
+use crate::cluster::{Cluster, Programs, System};
+use crate::report::spread;
+use crate::response::parse_head;
+use crate::{etcd, interrupt, process};
+
+/// Keys of a page.
+const PAGE: u64 = 1_000;
+/// Keys of each kind of value.
+const KEYS: u64 = 50_000;
+const VALUE_BYTES: usize = 256;
+const CONNECTIONS: usize = 4;
+
+/// Who is asked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Way {
+    Etcd,
+    Leader,
+    Gateway,
+}
+
+/// How much work the clients do. They share the processors with the servers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Reader {
+    /// Receives the whole answer, and looks only at the number of keys.
+    Counts,
+    /// Takes it apart, and checks the length of every value.
+    Parses,
+}
+
+/// Each with its name and its bar.
+const WAYS: [(Way, &str, f64); 3] =
+    [(Way::Etcd, "etcd, leader", 0.0), (Way::Leader, "scatter, leader", 4.0), (Way::Gateway, "scatter, gateway", 3.0)];
+
+/// Starts both systems and measures them in turn. Returns a table.
+pub fn measure(programs: &Programs, folder: &Path, rounds: usize, duration: Duration) -> Result<String, Failure> {
+    let peer = Cluster::start(System::Etcd, programs, &folder.join("etcd"))?;
+    let scatter = Cluster::start(System::Scatter, programs, &folder.join("scatter"))?;
+    let mut table =
+        "| values | client | asked | million keys/s | server CPU, µs per key | ratio to etcd (min – max) | bar | met |\n"
+            .to_owned();
+    table += "| --- | --- | --- | --- | --- | --- | --- | --- |\n";
+    for values in [Values::Text, Values::Binary] {
+        eprintln!("writing {KEYS} keys of {} to both", values.name());
+        fill(scatter.nodes[0].endpoint, values, KEYS, VALUE_BYTES)?;
+        etcd::fill(
+            peer.nodes[peer.leader()?].endpoint,
+            (0..KEYS).map(|number| (values.key(number), values.value(VALUE_BYTES))),
+        )?;
+        for reader in [Reader::Parses, Reader::Counts] {
+            table += &compare((&peer, &scatter), (values, reader), rounds, duration)?;
+        }
+    }
+    Ok(table)
+}
+
+/// Measures all ways in turn. Returns a row of the table for each.
+fn compare(
+    (peer, scatter): (&Cluster, &Cluster),
+    (values, reader): (Values, Reader),
+    rounds: usize,
+    duration: Duration,
+) -> Result<String, Failure> {
+    let (mut table, client) = (String::new(), format!("{reader:?}").to_lowercase());
+    let mut found = [const { Vec::new() }; WAYS.len()];
+    for index in (0..rounds).flat_map(|round| (0..WAYS.len()).map(move |turn| (round + turn) % WAYS.len())) {
+        let way = WAYS[index].0;
+        let cluster = if way == Way::Etcd { peer } else { scatter };
+        let gateway = cluster.gateway.as_ref().filter(|_| way == Way::Gateway);
+        let endpoint = gateway.unwrap_or(&cluster.nodes[cluster.leader()?]).endpoint;
+        let pids = cluster.pids(gateway.is_some());
+        read_for(way, endpoint, (values, reader), duration / 5)?;
+        let (before, begun) = (process::cpu_time_of(&pids)?, Instant::now());
+        let keys = read_for(way, endpoint, (values, reader), duration)? as f64;
+        let (rate, used) = (keys / begun.elapsed().as_secs_f64(), process::cpu_time_of(&pids)? - before);
+        eprintln!("{}, {}: {rate:.0} keys/s", values.name(), WAYS[index].1);
+        found[index].push((rate, used.as_secs_f64() * 1e6 / keys));
+    }
+    for ((way, name, bar), runs) in WAYS.into_iter().zip(&found) {
+        let rate = spread(runs.iter().map(|run| run.0)).ok_or("no round")?.median;
+        let cpu = spread(runs.iter().map(|run| run.1)).ok_or("no round")?.median;
+        let ratio = spread(runs.iter().zip(&found[0]).map(|(run, etcd)| run.0 / etcd.0)).ok_or("no round")?;
+        let verdict = match way {
+            Way::Etcd => "| | ".to_owned(),
+            Way::Leader | Way::Gateway => {
+                let met = if ratio.median >= bar { "yes" } else { "**no**" };
+                format!("{:.2} ({:.2} – {:.2}) | ≥ {bar} | {met} ", ratio.median, ratio.min, ratio.max)
+            }
+        };
+        writeln!(table, "| {} | {client} | {name} | {:.2} | {cpu:.2} | {verdict}|", values.name(), rate / 1e6)?;
+    }
+    Ok(table)
+}
+
+/// Reads pages for so long on every connection. How many keys that were; a wrong answer is an error.
+fn read_for(
+    way: Way,
+    endpoint: SocketAddr,
+    (values, reader): (Values, Reader),
+    duration: Duration,
+) -> Result<u64, Failure> {
+    let until = Instant::now() + duration;
+    let work = || -> Result<u64, Failure> {
+        // Whether the page is as it should be.
+        type Pager = Box<dyn FnMut(&str, &str) -> Result<bool, Failure>>;
+        let expected = [VALUE_BYTES; PAGE as usize];
+        let mut page: Pager = if way == Way::Etcd {
+            let mut ranges = etcd::Ranges::new(endpoint)?;
+            Box::new(move |start, end| match reader {
+                Reader::Counts => Ok(ranges.count(start, end)? == expected.len()),
+                Reader::Parses => Ok(ranges.read(start, end)? == expected),
+            })
+        } else {
+            let (mut stream, mut buffer) = (TcpStream::connect(endpoint)?, vec![0; 2 << 20]);
+            stream.set_nodelay(true)?;
+            Box::new(move |start, end| {
+                let body = scan(&mut stream, &mut buffer, start, end)?;
+                // No key or value of these has a brace.
+                let is_whole = || {
+                    body.len() > expected.len() * VALUE_BYTES
+                        && memchr::memchr_iter(b'{', body).count() == expected.len() + 1
+                };
+                Ok(if reader == Reader::Counts { is_whole() } else { lengths(body)? == expected })
+            })
+        };
+        let mut keys = 0;
+        while Instant::now() < until {
+            interrupt::check()?;
+            let first = rand::random_range(0..=KEYS - PAGE);
+            if !page(&values.key(first), &values.key(first + PAGE))? {
+                return Err(format!("{way:?} gives other keys than were written").into());
+            }
+            keys += PAGE;
+        }
+        Ok(keys)
+    };
+    std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..CONNECTIONS).map(|_| scope.spawn(work)).collect();
+        workers.into_iter().map(|worker| worker.join().map_err(|_| "a worker panicked")?).sum()
+    })
+}
+
+#[derive(Deserialize)]
+struct Page<'a> {
+    #[serde(borrow)]
+    keys: Vec<Row<'a>>,
+}
+
+#[derive(Deserialize)]
+struct Row<'a> {
+    value: Option<&'a str>,
+    value_base64: Option<&'a str>,
+}
+
+/// Asks for one page, and gives the answer's body.
+fn scan<'a>(stream: &mut TcpStream, buffer: &'a mut [u8], start: &str, end: &str) -> Result<&'a [u8], Failure> {
+    stream.write_all(
+        format!("GET /v1/kv?start={start}&end={end}&limit={PAGE} HTTP/1.1\r\nhost: bench\r\n\r\n").as_bytes(),
+    )?;
+    let mut filled = 0;
+    let head = loop {
+        match stream.read(&mut buffer[filled..])? {
+            0 => return Err("the connection ends inside an answer".into()),
+            read => filled += read,
+        }
+        if let Some(head) = parse_head(&buffer[..filled])? {
+            break head;
+        }
+    };
+    let whole =
+        buffer.get_mut(..head.head_bytes + usize::try_from(head.body_bytes)?).ok_or("the answer is too large")?;
+    stream.read_exact(whole.get_mut(filled..).ok_or("bytes after the answer")?)?;
+    Ok(&whole[head.head_bytes..])
+}
+
+/// The length of each value of a page.
+fn lengths(body: &[u8]) -> Result<Vec<usize>, Failure> {
+    let page: Page<'_> = serde_json::from_str(std::str::from_utf8(body)?)?;
+    let length = |row: &Row<'_>| {
+        row.value.map(str::len).or(row.value_base64.map(|text| text.trim_end_matches('=').len() * 3 / 4))
+    };
+    Ok(page.keys.iter().filter_map(length).collect())
+}

@@ -1,0 +1,53 @@
+//! How far an export or an import has come, in a small file beside the large one.
+
+use crate::{Exit, Failure};
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Everything before this place in the large file is done.
+#[derive(Serialize, Deserialize, Clone, Default, Debug)]
+pub(super) struct Bookmark {
+    /// Tells this piece of work from others with the same file.
+    pub(super) work: String,
+    pub(super) offset: u64,
+    /// Keys before it.
+    pub(super) keys: u64,
+    /// Of an import: those among them that were there already.
+    pub(super) existing: u64,
+    /// Of an export: where the scan goes on; `None` if it is through.
+    pub(super) cursor: Option<String>,
+}
+
+/// The path with more letters at its end.
+pub(super) fn beside(file: &Path, ending: &str) -> PathBuf {
+    let mut name = file.as_os_str().to_owned();
+    name.push(ending);
+    name.into()
+}
+
+pub(super) fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::new(Exit::Error, format!("cannot {doing} {}: {error}", path.display()))
+}
+
+impl Bookmark {
+    /// The one at `path`, which must be of this work.
+    pub(super) fn read(path: &Path, work: &str) -> Result<Self, Failure> {
+        let refused = |why: &str| {
+            Failure::new(Exit::Error, format!("cannot resume: {} {why}; begin anew without --resume", path.display()))
+        };
+        let text = match std::fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(refused("is not there")),
+            text => text.map_err(failed("read", path))?,
+        };
+        let bookmark: Self = serde_json::from_slice(&text).map_err(|_| refused("is damaged"))?;
+        if bookmark.work == work { Ok(bookmark) } else { Err(refused("is of another file, prefix or option")) }
+    }
+
+    /// Takes the place of the last one in one step.
+    pub(super) fn write(&self, path: &Path) -> io::Result<()> {
+        let new = beside(path, ".new");
+        std::fs::write(&new, serde_json::to_vec(self)?)?;
+        std::fs::rename(new, path)
+    }
+}

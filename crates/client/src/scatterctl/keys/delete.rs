@@ -1,0 +1,60 @@
+//! delete --prefix.
+
+use super::{Pages, Row, WRITES_AT_ONCE, counted, damaged, of_many, printable, progress, send_patiently};
+use crate::output::{self, Output};
+use crate::remote::{Effect, Remote};
+use crate::ring::confirm;
+use crate::{Exit, Failure};
+use futures::{StreamExt as _, TryStreamExt as _};
+use reqwest::Method;
+use serde_json::json;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+
+/// Counts the keys, asks, and then removes those that there are by then.
+pub(crate) async fn delete_all(remote: &Remote, output: &Output, prefix: &OsStr, is_sure: bool) -> Result<(), Failure> {
+    if prefix.is_empty() {
+        // More likely a variable that is not set than a wish.
+        return Err(Failure::new(Exit::Usage, "--prefix is empty, which would be every key"));
+    }
+    let listing = || Pages::new(remote).with("prefix", Some(prefix)).with("keys_only", Some("true"));
+    let (mut pages, bar) = (listing(), progress("counting", None));
+    while let Some(rows) = pages.next(u64::MAX).await? {
+        bar.inc(rows.len() as u64);
+    }
+    let (keys, shown) = (bar.position(), printable(prefix.as_bytes()));
+    drop(bar);
+    let plan = format!("`{shown}` is the beginning of {}, which would be deleted.", counted(keys));
+    match (keys, is_sure) {
+        (0, _) => {}
+        (_, true) => output::talk(&format!("deleting {}", counted(keys))),
+        (_, false) => confirm(&plan)?,
+    }
+    let mut deleted = 0;
+    if keys > 0 {
+        let ended = delete_listed(remote, listing(), keys, &mut deleted).await;
+        let rest = |text| format!("{text}; {} deleted so far, the same command deletes the rest", counted(deleted));
+        ended.map_err(|failure| Failure::new(of_many(failure.exit), rest(failure.text)))?;
+    }
+    output.done(&json!({ "prefix": shown, "deleted": deleted }), &format!("deleted {}", counted(deleted)))
+}
+
+async fn delete_listed(remote: &Remote, mut pages: Pages<'_>, keys: u64, deleted: &mut u64) -> Result<(), Failure> {
+    let bar = progress("deleting", Some(keys));
+    let delete = async |row: Row| {
+        let key = row.key().map_err(damaged)?;
+        match send_patiently(remote, || remote.data_of(Method::DELETE, &key), Effect::Writes).await {
+            Ok(_) => Ok(1),
+            Err(failure) if failure.exit == Exit::NotFound => Ok(0),
+            Err(failure) => Err(failure),
+        }
+    };
+    while let Some(rows) = pages.next(u64::MAX).await? {
+        let mut deletes = futures::stream::iter(rows).map(&delete).buffer_unordered(WRITES_AT_ONCE);
+        while let Some(gone) = deletes.try_next().await? {
+            *deleted += gone;
+            bar.inc(1);
+        }
+    }
+    Ok(())
+}

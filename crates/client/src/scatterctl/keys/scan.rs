@@ -1,0 +1,122 @@
+//! scan.
+
+use super::{Pages, Row, damaged, printable};
+use crate::Failure;
+use crate::arguments::Scan;
+use crate::output::{self, Output};
+use crate::remote::Remote;
+
+/// The most characters of a value in a table.
+const VALUE_SHOWN: usize = 60;
+
+/// The most rows that are gathered for the widths of a table's columns; further ones are written as they come.
+const ROWS_ALIGNED: usize = 1_000;
+
+pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result<(), Failure> {
+    let pages = Pages::new(remote).with("prefix", scan.prefix).with("start", scan.start).with("end", scan.end);
+    let pages =
+        pages.with("reverse", scan.reverse.then_some("true")).with("keys_only", scan.keys_only.then_some("true"));
+    let mut pages = pages.with_all(scan.freshness.query());
+    pages.cursor = Some(scan.cursor.unwrap_or_default());
+    let mut listing = Listing { output, keys_only: scan.keys_only, gathered: Vec::new(), has_begun: false };
+    let mut left = if scan.all { u64::MAX } else { scan.limit };
+    let mut failure = None;
+    while left > 0 {
+        match pages.next(left).await {
+            Ok(Some(rows)) => {
+                left = left.saturating_sub(rows.len() as u64);
+                listing.gathered.extend(rows);
+                if listing.gathered.len() >= if output.is_json() { 1 } else { ROWS_ALIGNED } || listing.is_heavy() {
+                    // Whoever reads has enough.
+                    if !listing.write()? {
+                        return Ok(());
+                    }
+                }
+            }
+            Ok(None) => break,
+            Err(first) if pages.cursor.as_deref() == Some("") || first.exit == crate::Exit::Usage => return Err(first),
+            Err(later) => {
+                failure = Some(later);
+                break;
+            }
+        }
+    }
+    listing.end(pages.cursor.as_deref())?;
+    match (failure, pages.cursor) {
+        (Some(failure), Some(cursor)) => {
+            Err(Failure::new(failure.exit, format!("{}; go on with --cursor {cursor}", failure.text)))
+        }
+        (None, Some(cursor)) if !output.is_json() => {
+            output::talk(&format!("there may be more: --all lists all, --cursor {cursor} the next"));
+            Ok(())
+        }
+        (failure, _) => failure.map_or(Ok(()), Err),
+    }
+}
+
+/// Keys on their way to standard output: a table, bare keys, or one JSON document like a page.
+struct Listing<'a> {
+    output: &'a Output,
+    keys_only: bool,
+    gathered: Vec<Row>,
+    has_begun: bool,
+}
+
+impl Listing<'_> {
+    /// Whether the values that are gathered take more than a few pages do.
+    fn is_heavy(&self) -> bool {
+        !self.keys_only && self.gathered.iter().filter_map(|row| row.bytes).sum::<u64>() > 16 << 20
+    }
+
+    /// Writes what is gathered. Whether anybody still reads.
+    fn write(&mut self) -> Result<bool, Failure> {
+        let (rows, mut text) = (std::mem::take(&mut self.gathered), Vec::new());
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        if self.output.is_json() {
+            for (index, row) in rows.iter().enumerate() {
+                text.extend_from_slice(if is_first && index == 0 { b"{\"keys\":[\n" } else { b",\n" });
+                row.write(&mut text);
+            }
+        } else if self.keys_only {
+            for row in &rows {
+                text.extend(printable(&row.key().map_err(damaged)?).bytes().chain(*b"\n"));
+            }
+        } else {
+            let cells = rows.iter().map(cells).collect::<Result<Vec<_>, _>>().map_err(damaged)?;
+            let table = output::table(&["key", "version", "modified", "ttl", "bytes", "value"], &cells);
+            text.extend(table.split_inclusive('\n').skip(usize::from(!is_first)).flat_map(str::bytes));
+        }
+        self.output.offer(&text)
+    }
+
+    fn end(mut self, cursor: Option<&str>) -> Result<(), Failure> {
+        if !self.gathered.is_empty() {
+            self.write()?;
+        }
+        if !self.output.is_json() {
+            if !self.has_begun && cursor.is_none() {
+                output::talk("no keys");
+            }
+            return Ok(());
+        }
+        let cursor =
+            cursor.map(|cursor| format!(",\"cursor\":{}", serde_json::Value::from(cursor))).unwrap_or_default();
+        self.output.line(&format!("{}]{cursor}}}", if self.has_begun { "\n" } else { "{\"keys\":[" }))
+    }
+}
+
+fn cells(row: &Row) -> Result<Vec<String>, String> {
+    let value = row.value()?;
+    // No character has more than four bytes.
+    let start = printable(&value[..value.len().min(4 * (VALUE_SHOWN + 1))]);
+    let mut shown: String = start.chars().take(VALUE_SHOWN).collect();
+    shown.extend((shown.len() < start.len()).then_some('…'));
+    Ok(vec![
+        printable(&row.key()?),
+        row.version.unwrap_or_default().to_string(),
+        row.modified.clone().unwrap_or_default(),
+        row.ttl_ms.map_or_else(|| "-".to_owned(), |ttl_ms| format!("{}s", ttl_ms.div_ceil(1_000))),
+        value.len().to_string(),
+        shown,
+    ])
+}

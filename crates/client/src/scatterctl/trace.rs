@@ -1,0 +1,172 @@
+//! `--trace`: where the time of one request went.
+
+use crate::output;
+use reqwest::RequestBuilder;
+use reqwest::header::HeaderMap;
+use serde_json::{Value, json};
+use std::time::Instant;
+
+/// What each step is, in the order in which a request takes them.
+const STEPS: [(&str, &str); 8] = [
+    ("client", "this program, and the way between it and the server"),
+    ("server", "the gateway, or the node that was asked"),
+    ("wait", "for a free lane, to learn who leads, and on attempts that came to nothing"),
+    ("way", "between the server and the node that answered"),
+    ("queue", "until the node could begin"),
+    ("sync", "until its disk had the entry"),
+    ("agree", "until a majority agreed"),
+    ("apply", "until it was applied, or read"),
+];
+
+/// A request that is followed, or not.
+pub(crate) struct Follow(Option<Following>);
+
+struct Following {
+    /// Chosen here, so that it is known even if no answer comes.
+    id: String,
+    begun: Instant,
+}
+
+/// What is learned of a request that was followed.
+pub(crate) struct Told {
+    id: String,
+    total: f64,
+    /// What `Server-Timing` says: names with milliseconds or a text.
+    notes: Vec<(String, Note)>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+enum Note {
+    Took(f64),
+    Is(String),
+}
+
+impl Follow {
+    pub(crate) fn new(is_asked: bool) -> Self {
+        Self(is_asked.then(|| Following { id: format!("{:032x}", rand::random::<u128>()), begun: Instant::now() }))
+    }
+
+    /// Asks the server for times.
+    pub(crate) fn mark(&mut self, request: RequestBuilder) -> RequestBuilder {
+        let Some(following) = &mut self.0 else { return request };
+        following.begun = Instant::now();
+        request.header("X-Request-Id", &following.id).header("Scatter-Trace", "times")
+    }
+
+    /// There is no answer, or a refusal: its id finds the request in the logs.
+    pub(crate) fn failed(&self) {
+        if let Some(following) = &self.0 {
+            output::talk(&format!("request {}", following.id));
+        }
+    }
+
+    /// What the answer's head tells of it.
+    pub(crate) fn told(self, headers: &HeaderMap) -> Option<Told> {
+        let Following { id, begun } = self.0?;
+        let total = begun.elapsed().as_secs_f64() * 1000.0;
+        let timing = headers.get_all("server-timing").iter().filter_map(|value| value.to_str().ok());
+        Some(Told { id, total, notes: timing.flat_map(notes).collect() })
+    }
+}
+
+/// Reads one `Server-Timing`: `name;dur=1.5, name;desc="text"`.
+fn notes(value: &str) -> impl Iterator<Item = (String, Note)> {
+    value.split(',').filter_map(|entry| {
+        let (name, told) = entry.trim().split_once(';')?;
+        let note = match told.trim().split_once('=')? {
+            ("dur", milliseconds) => Note::Took(milliseconds.parse().ok()?),
+            ("desc", text) => Note::Is(text.trim_matches('"').to_owned()),
+            _ => return None,
+        };
+        Some((name.to_owned(), note))
+    })
+}
+
+impl Told {
+    fn took(&self, name: &str) -> Option<f64> {
+        self.notes.iter().find_map(|(known, note)| match note {
+            Note::Took(took) if known == name => Some(*took),
+            Note::Took(_) | Note::Is(_) => None,
+        })
+    }
+
+    fn is(&self, name: &str) -> Option<&str> {
+        self.notes.iter().find_map(|(known, note)| match note {
+            Note::Is(what) if known == name => Some(what.as_str()),
+            Note::Took(_) | Note::Is(_) => None,
+        })
+    }
+
+    /// Each step that took place, with its milliseconds. An older server tells none.
+    fn steps(&self) -> Vec<(&'static str, f64, &'static str)> {
+        let Some(server) = self.took("total") else { return Vec::new() };
+        let beyond: f64 = STEPS.iter().filter_map(|(name, _)| self.took(name)).sum();
+        let took = |name| match name {
+            "client" => Some((self.total - server).max(0.0)),
+            "server" => Some((server - beyond).max(0.0)),
+            name => self.took(name),
+        };
+        STEPS.iter().filter_map(|(name, meaning)| Some((*name, took(name)?, *meaning))).collect()
+    }
+
+    pub(crate) fn document(&self) -> Value {
+        let steps: Vec<Value> =
+            self.steps().into_iter().map(|(name, took, _)| json!({ "step": name, "ms": rounded(took) })).collect();
+        json!({
+            "request_id": self.id,
+            "node": self.is("node"),
+            "group": self.is("group"),
+            "attempts": self.is("attempts").and_then(|count| count.parse::<u64>().ok()),
+            "ms": rounded(self.total),
+            "steps": steps,
+        })
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let mut text = format!("request {}", self.id);
+        for name in ["node", "group", "attempts"] {
+            text.extend(self.is(name).map(|what| format!(", {name} {what}")));
+        }
+        text.push('\n');
+        let row =
+            |name: &str, took: f64, meaning: &str| vec![name.to_owned(), format!("{took:.3}"), meaning.to_owned()];
+        let mut rows: Vec<_> = self.steps().into_iter().map(|(name, took, meaning)| row(name, took, meaning)).collect();
+        let unknown = if rows.is_empty() { "the server does not tell more" } else { "" };
+        rows.push(row("total", self.total, unknown));
+        text + &output::table(&["step", "ms", "what"], &rows)
+    }
+}
+
+/// To microseconds.
+fn rounded(milliseconds: f64) -> f64 {
+    (milliseconds * 1000.0).round() / 1000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMING: &str =
+        "total;dur=2, attempts;desc=\"1\", node;desc=\"7f\", group;desc=\"1\", wait;dur=0.25, way;dur=0.5, sync;dur=1";
+
+    #[test]
+    fn steps_add_up_to_the_whole() {
+        let told = Told { id: "r".into(), total: 3.0, notes: notes(TIMING).collect() };
+        let steps: Vec<_> = told.steps().into_iter().map(|(name, took, _)| (name, took)).collect();
+        assert_eq!(steps, [("client", 1.0), ("server", 0.25), ("wait", 0.25), ("way", 0.5), ("sync", 1.0)]);
+        let document = told.document();
+        assert_eq!((&document["node"], &document["attempts"], &document["ms"]), (&json!("7f"), &json!(1), &json!(3.0)));
+        assert_eq!(document["steps"][4], json!({ "step": "sync", "ms": 1.0 }));
+        let text = told.text();
+        assert!(text.starts_with("request r, node 7f, group 1, attempts 1\nSTEP "), "{text}");
+        assert!(text.ends_with("total   3.000\n"), "{text}");
+    }
+
+    #[test]
+    fn a_server_that_tells_nothing_leaves_the_whole() {
+        let told = Told { id: "r".into(), total: 3.0, notes: notes("cdn-cache;desc=HIT, x").collect() };
+        assert!(told.steps().is_empty());
+        assert_eq!(told.text(), "request r\nSTEP   MS     WHAT\ntotal  3.000  the server does not tell more\n");
+        assert_eq!(told.document()["steps"], json!([]));
+    }
+}

@@ -1,0 +1,213 @@
+//! One page of a scan, read off a replica's tablets.
+
+use super::TabletMap;
+use super::kv::Head;
+use super::layout::{self, SPACE_PREFIX, Space, damaged};
+use super::tablets::Place;
+use crate::planted::{self, Bug};
+use crate::ring::{HASH_BYTES, Position};
+use crate::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS, Page, PageLimits, RowsBuilder, Scan};
+use crate::store::{Browse, StoreError, Visit};
+use crate::time::LogTime;
+use bytes::Bytes;
+
+/// A page that has so many rows is likely to become full: it gets its room at once, and is not copied as it grows.
+const SAMPLE_ROWS: usize = 32;
+
+/// The next page of `scan` as `view` has it; `None` if its edge lies in none of the tablets. It ends where they do, and at the ring's end.
+/// `now` is the group's time, from which times to live are told.
+pub fn read_page(
+    view: &impl Browse,
+    tablets: &TabletMap,
+    scan: &Scan,
+    limits: PageLimits,
+    now: LogTime,
+) -> Result<Option<Page>, StoreError> {
+    if tablets.find(&scan.edge().0).is_none() {
+        return Ok(None);
+    }
+    let mut filling = Filling::new(scan, limits, now);
+    let mut rest = Some(scan.clone());
+    while let Some(left) = rest.as_ref().filter(|left| !left.is_empty()) {
+        let edge = left.edge();
+        let Some(piece) = tablets.find(&edge.0) else { break };
+        // A piece around the ring's end is two spans: the scan comes to the other one at another time.
+        let holds_edge =
+            |(from, to): &(Position, Option<Position>)| *from <= edge && to.as_ref().is_none_or(|to| edge < *to);
+        let (spans, others): (Vec<_>, Vec<_>) = piece.range.spans().into_iter().partition(holds_edge);
+        let Some(mut span) = spans.into_iter().next() else { break };
+        if planted::on(Bug::PagePassesGroupEnd) {
+            span = (Position::first(), None);
+        }
+        let (from, to) = left.within(span);
+        if let Some(at) = filling.fill(view, piece.place(), &from, to.as_ref())? {
+            rest = Some(left.cut_at(at));
+            break;
+        }
+        for (from, to) in others.iter().filter(|_| planted::on(Bug::ArcListedWhole)) {
+            filling.fill(view, piece.place(), from, to.as_ref())?;
+        }
+        let next = if scan.is_reverse() { Some(from) } else { to }.map(|at| left.cut_at(at));
+        if next == rest {
+            break;
+        }
+        rest = next;
+    }
+    Ok(Some(Page { rows: filling.rows.finish(), rest: rest.filter(|rest| !rest.is_empty()) }))
+}
+
+/// A page while it is read.
+struct Filling<'a> {
+    scan: &'a Scan,
+    now: LogTime,
+    rows: RowsBuilder,
+    most_rows: usize,
+    most_bytes: usize,
+    records_left: u32,
+    /// In reverse, the position that was looked at last.
+    last: Vec<u8>,
+}
+
+impl<'a> Filling<'a> {
+    fn new(scan: &'a Scan, limits: PageLimits, now: LogTime) -> Self {
+        Self {
+            scan,
+            now,
+            rows: RowsBuilder::new(limits.keys_only),
+            most_rows: limits.rows.clamp(1, MAX_PAGE_ROWS) as usize,
+            most_bytes: limits.bytes.clamp(1, MAX_PAGE_BYTES) as usize,
+            records_left: limits.records.clamp(1, MAX_PAGE_RECORDS),
+            last: Vec::new(),
+        }
+    }
+
+    /// Takes the keys of a span. If the page is full and there is one more, tells where the rest of the scan is cut off.
+    fn fill(
+        &mut self,
+        view: &impl Browse,
+        place: Place,
+        from: &Position,
+        to: Option<&Position>,
+    ) -> Result<Option<Position>, StoreError> {
+        let (start, end) = layout::positions(place.tablet, Space::Values, from, to);
+        let reverse = self.scan.is_reverse();
+        let mut ended = Ok(None);
+        view.browse(&start, &end, reverse, &mut |at, record| {
+            let position = &at[SPACE_PREFIX..];
+            if self.records_left == 0 || self.rows.has(self.most_rows, self.most_bytes) {
+                ended = Ok(Some(Position(Bytes::copy_from_slice(if reverse { &self.last } else { position }))));
+                return Visit::Stop;
+            }
+            let Some((key, (head, value_at))) = position.get(HASH_BYTES..).zip(Head::parse(record)) else {
+                ended = Err(damaged("a value record"));
+                return Visit::Stop;
+            };
+            self.records_left -= 1;
+            if reverse {
+                position.clone_into(&mut self.last);
+            }
+            if self.scan.admits(key) {
+                let left = |deadline| place.group_time(deadline).0.saturating_sub(self.now.0).div_ceil(1_000);
+                let (modified, ttl_ms) = (place.group_time(head.modified), head.deadline.map(left));
+                self.rows.push(key, head.version, modified, ttl_ms, &record[value_at..]);
+                if self.rows.count() == SAMPLE_ROWS {
+                    self.rows.reserve(self.most_rows, self.most_bytes);
+                }
+            }
+            Visit::Continue
+        })?;
+        ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::group::Piece;
+    use crate::ring::{Key, KeyRange};
+    use crate::store::map::{MapBatch, MapStore};
+    use crate::store::{Batch, Store};
+    use crate::types::{TabletId, Version};
+    use proptest::prelude::*;
+
+    /// Three partitions of eight keys, in ring order.
+    fn keys() -> Vec<Key> {
+        let mut keys: Vec<Key> = (0..24).map(|nth| Key::new(format!("p{}/{nth}", nth % 3)).expect("a key")).collect();
+        keys.sort_by_key(Key::position);
+        keys
+    }
+
+    /// Two tablets that both hold every key, as after a split; its version tells which one it was read from.
+    fn store() -> MapStore {
+        let mut batch = MapBatch::default();
+        for (key, tablet) in keys().iter().flat_map(|key| [(key, 0), (key, 1)]) {
+            let mut record = Vec::new();
+            let head = Head { version: Version(tablet), modified: LogTime(1_000), deadline: Some(LogTime(9_000)) };
+            head.put_record(b"value", &mut record);
+            batch.put(&layout::in_space(TabletId(tablet), Space::Values, &key.position().0), &record);
+        }
+        let store = MapStore::new();
+        store.write(batch).expect("written");
+        store
+    }
+
+    /// Groups of two pieces each, cut at these keys.
+    fn ring(cuts: &[usize]) -> Vec<TabletMap> {
+        let at = |nth: usize| keys()[cuts[nth % cuts.len()]].position();
+        let piece = |nth| Piece {
+            range: KeyRange { start: at(nth), end: at(nth + 1) },
+            tablet: TabletId(nth as u64 % 2),
+            offset_micros: 0,
+        };
+        (0..cuts.len()).map(piece).collect::<Vec<_>>().chunks(2).map(|pieces| TabletMap(pieces.to_vec())).collect()
+    }
+
+    #[test]
+    fn times_are_told_by_the_groups_clock() {
+        let tablets = TabletMap::single(KeyRange::whole(), TabletId(0)).shifted(1_000);
+        let told = |now| {
+            let page = read_page(&store().view(), &tablets, &Scan::all(), PageLimits::default(), LogTime(now));
+            let page = page.expect("it reads").expect("it is here");
+            assert_eq!((page.rows.len(), &page.rest), (24, &None));
+            page.rows.iter().next().map(|row| (row.modified.0, row.ttl_ms))
+        };
+        assert_eq!(told(3_500), Some((2_000, Some(7))));
+        assert_eq!(told(20_000), Some((2_000, Some(1))), "it is there until the entry that expires it");
+    }
+
+    proptest! {
+        #[test]
+        fn pages_list_each_key_once_however_the_ring_is_cut_between_them(
+            rings in prop::collection::vec(prop::collection::btree_set(0_usize..24, 1..6), 1..4),
+            prefix in prop::sample::select(&["", "p1", "p1/", "p2/1", "q/"][..]),
+            reverse: bool,
+            (rows, bytes, records) in (0_u32..9, 0_u32..60, 0_u32..9),
+        ) {
+            let rings: Vec<_> = rings.iter().map(|cuts| ring(&Vec::from_iter(cuts.iter().copied()))).collect();
+            let (view, limits) = (store().view(), PageLimits { rows, bytes, records, keys_only: false });
+            let scan = Scan::prefix(prefix).expect("a scan");
+            let mut rest = Some(if reverse { scan.reversed() } else { scan });
+            let mut listed = Vec::new();
+            for ring in rings.iter().cycle().take(100) {
+                let Some(scan) = &rest else { break };
+                let read = |tablets| Some((tablets, read_page(&view, tablets, scan, limits, LogTime(0)).ok()??));
+                let [(tablets, page)] = &ring.iter().filter_map(read).collect::<Vec<_>>()[..] else {
+                    panic!("one group has the next page");
+                };
+                prop_assert!(page.rows.len() <= rows.min(records).min(bytes.div_ceil(9)).max(1) as usize);
+                for row in page.rows.iter() {
+                    let key = Key::new(row.key.to_vec()).expect("a key");
+                    prop_assert_eq!(tablets.find(&key.position().0).map(|piece| piece.tablet.0), Some(row.version.0));
+                    listed.push(key);
+                }
+                rest.clone_from(&page.rest);
+            }
+            let mut expected = keys();
+            expected.retain(|key| key.bytes().starts_with(prefix.as_bytes()));
+            if reverse {
+                expected.reverse();
+            }
+            prop_assert_eq!((listed, rest), (expected, None));
+        }
+    }
+}

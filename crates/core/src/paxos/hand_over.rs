@@ -1,0 +1,136 @@
+//! Hand-over of leadership: by order, or because this leader cannot serve.
+
+use crate::effects::{Refused, Reply};
+use crate::message::{Message, Ticket};
+use crate::paxos::leader::Peer;
+use crate::planted::{self, Bug};
+use crate::replica::{Context, Replica, Role};
+use crate::time::Instant;
+use crate::types::{NodeId, RequestId};
+
+/// An order to let another member lead, under way.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HandingOver {
+    /// Who ordered it; nobody, if another group asked for it.
+    pub(crate) request: Option<RequestId>,
+    pub(crate) to: NodeId,
+    pub(crate) deadline: Instant,
+}
+
+impl Replica {
+    /// Lets the member that has most take over, of those that fit.
+    pub(super) fn hand_over_to_best(&mut self, fits: impl Fn(&Peer) -> bool, cx: &mut Context<'_>) {
+        let Some(configuration) = self.configuration.clone() else { return };
+        let Role::Leader(leader) = &self.role else { return };
+        let ticket = Ticket { ballot: leader.ballot, stamp: Instant(u64::MAX) };
+        let best = leader
+            .peers
+            .values()
+            .filter(|peer| configuration.is_voter(peer.name) && fits(peer))
+            .max_by_key(|peer| (peer.has_answered_lately(cx), peer.through, peer.name))
+            .map(|peer| (peer.name, peer.next));
+        if let Some((name, next)) = best {
+            self.send_accept(name, next, Vec::new(), cx);
+            let stamp = if let Role::Leader(leader) = &self.role { leader.last_stamp } else { Instant(0) };
+            self.word.withdraw();
+            self.send(name, Message::HandOver { ticket: Ticket { stamp, ..ticket } }, cx);
+        }
+        self.step_down(None, cx);
+    }
+
+    /// An operator's order to let another member lead.
+    pub(crate) fn on_order_hand_over(&mut self, request: RequestId, to: NodeId, cx: &mut Context<'_>) {
+        let (votes, recovering) = (self.member_votes(to), self.recovery.is_some());
+        let own = to == self.name.node;
+        let Role::Leader(leader) = &mut self.role else {
+            let refused = self.refused_not_leader();
+            cx.reply(request, Reply::Refused(refused));
+            return;
+        };
+        if own {
+            cx.reply(request, Reply::Done);
+        } else if !votes
+            || recovering
+            || leader.hand_over.is_some()
+            || leader.structural.is_some()
+            || leader.change.is_some()
+        {
+            let why = if votes { "the group is busy with another change" } else { "the node is no voter of the group" };
+            cx.reply(request, Reply::Refused(Refused::Invalid(why.to_owned())));
+        } else {
+            let deadline = cx.now.instant.after(cx.config.election_max * 4);
+            leader.hand_over = Some(HandingOver { request: Some(request), to, deadline });
+        }
+    }
+
+    /// A leader whose machine stands still has things decided and can answer nobody. If it does for longer than an election takes,
+    /// it lets somebody lead who has assembled what it lacks.
+    pub(crate) fn hand_on_if_stalled(&mut self, cx: &Context<'_>) {
+        let (stalled, configuration) = (self.stalled, &self.configuration);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some((slot, _)) = stalled else {
+            leader.stalled_since = None;
+            return;
+        };
+        let since = *leader.stalled_since.get_or_insert(cx.now.instant);
+        let busy = leader.hand_over.is_some() || leader.structural.is_some() || leader.change.is_some();
+        // Only the one whom a recovery began with can bring it to its end.
+        let busy = busy || self.recovery.is_some();
+        if busy || cx.now.instant.since(since) < cx.config.election_max {
+            return;
+        }
+        let votes =
+            |peer: &&Peer| configuration.as_ref().is_some_and(|configuration| configuration.is_voter(peer.name));
+        let assembled = leader.peers.values().filter(|peer| peer.applied >= slot).filter(votes);
+        if let Some(to) = assembled.max_by_key(|peer| (peer.through, peer.name)).map(|peer| peer.name.node) {
+            let deadline = cx.now.instant.after(cx.config.election_max * 4);
+            leader.hand_over = Some(HandingOver { request: None, to, deadline });
+        }
+    }
+
+    /// Lets go of leadership once the target has everything. True if it did.
+    pub(crate) fn advance_hand_over(&mut self, cx: &mut Context<'_>) -> bool {
+        let (through, decided) = (self.cursor.through, self.decided);
+        let Role::Leader(leader) = &mut self.role else { return false };
+        let Some(hand_over) = leader.hand_over else { return false };
+        if cx.now.instant >= hand_over.deadline {
+            leader.hand_over = None;
+            let why = "the target did not catch up in time".to_owned();
+            cx.reply_to(hand_over.request, Reply::Refused(Refused::GivenUp(why)));
+            return false;
+        }
+        // In a quiet group that is true of who died long ago, too.
+        let ready = |peer: &&Peer| peer.through == through && peer.has_answered_lately(cx);
+        let Some(peer) = leader.peers.get(&hand_over.to).filter(ready) else { return false };
+        if decided != through {
+            return false;
+        }
+        let (name, next) = (peer.name, peer.next);
+        self.word.withdraw();
+        self.send_accept(name, next, Vec::new(), cx);
+        let Role::Leader(leader) = &mut self.role else { return false };
+        let ticket = Ticket { ballot: leader.ballot, stamp: leader.last_stamp };
+        leader.hand_over = None;
+        self.send(name, Message::HandOver { ticket }, cx);
+        if planted::on(Bug::HandOverToldEarly) {
+            cx.reply_to(hand_over.request, Reply::Done);
+            self.step_down(Some(name), cx);
+            return true;
+        }
+        // It is done once the other one leads.
+        self.handed_over =
+            Some(HandingOver { deadline: cx.now.instant.after(cx.config.election_max * 4), ..hand_over });
+        if planted::on(Bug::HandOverRenewed) {
+            return false;
+        }
+        self.step_down(Some(name), cx);
+        true
+    }
+
+    /// Somebody leads after this replica had handed over, or nobody in time.
+    pub(crate) fn conclude_hand_over(&mut self, leader: Option<NodeId>, cx: &mut Context<'_>) {
+        if let Some(handed) = self.handed_over.take() {
+            cx.reply_to(handed.request, if leader == Some(handed.to) { Reply::Done } else { Reply::Lost });
+        }
+    }
+}

@@ -1,0 +1,353 @@
+//! The end of a replica: it learns that it was removed or its group merged away, stays while anybody needs it, and leaves a tombstone.
+
+use crate::durable::{Merger, Write};
+use crate::effects::Reply;
+use crate::group::Configuration;
+use crate::message::Message;
+use crate::paxos::election::majority;
+use crate::planted::{self, Bug};
+use crate::replica::{Context, Replica, Role};
+use crate::time::Instant;
+use crate::types::{ConfigurationVersion, Incarnation, NodeId, ReplicaName, RequestId, Slot};
+use std::collections::BTreeMap;
+
+/// What a member was told by members of a set that does without it. Until a majority of them has said so it goes on as if it had not been told: the
+/// one who said it may be lost before anybody else knows, and then the others need its vote.
+#[derive(Clone, Debug)]
+pub(crate) struct Removal {
+    /// The first set that it was told of.
+    removed_by: ConfigurationVersion,
+    /// The newest one.
+    newest: Configuration,
+    /// Who has said that they applied it.
+    told: BTreeMap<NodeId, ConfigurationVersion>,
+}
+
+/// Removed: waits until the others hold what it holds.
+#[derive(Clone, Debug)]
+pub(crate) struct Retired {
+    /// The configuration that does without it.
+    removed_by: ConfigurationVersion,
+    /// Which members have told that they applied it.
+    told: BTreeMap<NodeId, ConfigurationVersion>,
+    pub(crate) since: Instant,
+    pub(crate) ask_at: Instant,
+    /// Who ordered, of the leader that this was, the change that removed it: done once the others know.
+    pub(super) request: Option<RequestId>,
+}
+
+impl Replica {
+    /// Becomes a removed replica.
+    pub(crate) fn retire(&mut self, cx: &mut Context<'_>) {
+        let Some(configuration) = &self.configuration else { return };
+        let removed_by = configuration.version;
+        self.word.withdraw();
+        self.step_down(None, cx);
+        self.fetch = None;
+        self.owed = None;
+        let now = cx.now.instant;
+        self.role =
+            Role::Retired(Retired { removed_by, told: BTreeMap::new(), since: now, ask_at: now, request: None });
+        if planted::on(Bug::RemovedForgetsAtOnce) {
+            self.bury_with(None, cx);
+        }
+    }
+
+    pub(crate) fn tick_retired(&mut self, cx: &mut Context<'_>) {
+        let Role::Retired(retired) = &mut self.role else { return };
+        if cx.now.instant < retired.ask_at {
+            return;
+        }
+        // Who ordered its removal waits for the answer.
+        let awaited = retired.request.is_some();
+        let patience = if awaited { cx.config.heartbeat * 2 } else { cx.config.membership_patience / 3 };
+        retired.ask_at = cx.now.instant.after(patience);
+        self.ask_membership(cx);
+    }
+
+    /// Asks everybody what configuration they have applied.
+    pub(crate) fn ask_membership(&mut self, cx: &mut Context<'_>) {
+        for other in self.others() {
+            self.ask_membership_of(other, cx);
+        }
+        self.ask_successors(cx);
+    }
+
+    /// Asks one replica what configuration it has applied.
+    pub(crate) fn ask_membership_of(&mut self, other: ReplicaName, cx: &mut Context<'_>) {
+        let configuration = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
+        self.send(other, Message::AskMembership { configuration }, cx);
+    }
+
+    pub(crate) fn on_ask_membership(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
+        self.rule_out(from, cx);
+        let Some(report) = &self.report else { return };
+        let configuration = report.state.configuration.clone();
+        // A removed replica forgets what it holds on the strength of this answer, so it must outlive a crash of this node:
+        // what was applied in memory alone would leave the one that is asked with an undecided entry and nobody to ask.
+        let newest = self.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
+        let assembled = self.assembled_through(cx) >= report.applied;
+        let told = newest && self.is_configured_for_good() && assembled;
+        if !configuration.has(from) && !told {
+            return;
+        }
+        // Silence would do for a member that knows as much; a removed one waits for the answer.
+        if configuration.version > version || !configuration.has(from) {
+            self.send(from, Message::Membership { configuration }, cx);
+        }
+    }
+
+    /// Whether the newest configuration known here is still known to be decided after a crash.
+    pub(crate) fn is_configured_for_good(&self) -> bool {
+        self.configuration_slot <= self.decided_on_disk.max(self.flushed)
+    }
+
+    /// Tells a replica that speaks as a member that this one knows better. True if the speaker is no member or this
+    /// replica is retired.
+    pub(crate) fn tell_membership_if_removed(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
+        let retired = matches!(self.role, Role::Retired(_));
+        let Some(report) = &self.report else { return false };
+        let known = if retired { self.configuration.as_ref() } else { Some(&report.state.configuration) };
+        // Whoever is told so may forget all it holds: the disk must know, as for an answer to somebody who asks.
+        let for_good = self.is_configured_for_good() || planted::on(Bug::RemovalToldUnsynced);
+        if let Some(known) = known.filter(|known| retired || for_good && !known.has(from)) {
+            let configuration = known.clone();
+            self.send(from, Message::Membership { configuration }, cx);
+            return retired;
+        }
+        false
+    }
+
+    /// A member told what configuration it has applied.
+    pub(crate) fn on_membership(&mut self, from: ReplicaName, configuration: Configuration, cx: &mut Context<'_>) {
+        let version = configuration.version;
+        let known = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
+        let mut heard = None;
+        if version > known {
+            let adopted = matches!(&self.role, Role::Leader(leader) if leader.structural.is_some_and(|it| it.adopted));
+            if !self.is_removed_by(&configuration) {
+                if adopted && version > known.next() {
+                    self.make_way(cx);
+                }
+                self.catch_up_with(from, &configuration, cx);
+                return;
+            }
+            // Who does not know that it votes may do so all the same: a member from the beginning may have yet to replay how its group was
+            // born, and others may need its vote though it holds nothing.
+            let from_birth = self.name.incarnation == Incarnation(1);
+            let knows = self.configuration.is_some() || from_birth && !planted::on(Bug::UnbornRetires);
+            let counts = knows && !matches!(self.role, Role::Retired(_) | Role::Merged(_));
+            if adopted {
+                // What it adopted was decided long ago, and whoever says so may be the only one that it reaches.
+                self.send(from, Message::CatchUp { first: self.decided.next() }, cx);
+            }
+            if counts {
+                heard = self.hear_of_removal(from, &configuration, cx);
+                if heard.is_none() {
+                    return;
+                }
+            }
+            if let Role::Leader(leader) = &mut self.role {
+                // Answers that it had are not those of a majority of another set.
+                leader.forget_lease();
+            }
+            // The others went on without this replica; what it lacks it will never get. The set to ask is the newer one.
+            self.configuration = Some(configuration);
+            self.configuration_slot = self.configuration_slot.max(self.decided);
+            if !matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
+                self.retire(cx);
+            }
+        }
+        let Some(newest) = self.configuration.clone() else { return };
+        let Role::Retired(retired) = &mut self.role else { return };
+        retired.told.extend(heard.unwrap_or_default());
+        if version >= retired.removed_by {
+            retired.told.insert(from.node, version);
+        }
+        let told = &retired.told;
+        if majority(&newest, |node| told.contains_key(&node)) {
+            self.answer_for_removal(cx);
+            self.forget(cx);
+        }
+    }
+
+    /// The group has gone past the set that this leader adopted. Members that know better follow it, and must not wait until it has caught up.
+    fn make_way(&mut self, cx: &mut Context<'_>) {
+        self.step_down(None, cx);
+        if let Role::Follower(follower) = &mut self.role {
+            follower.election_at = follower.election_at.after(cx.config.election_max * 2);
+        }
+    }
+
+    /// A member of a later set says that this voter is not in it. Who said so, once those are a majority of the newest set told of.
+    fn hear_of_removal(
+        &mut self,
+        from: ReplicaName,
+        configuration: &Configuration,
+        cx: &mut Context<'_>,
+    ) -> Option<BTreeMap<NodeId, ConfigurationVersion>> {
+        let version = configuration.version;
+        let removal = self.removal.get_or_insert_with(|| Removal {
+            removed_by: version,
+            newest: Configuration { version: ConfigurationVersion(0), ..configuration.clone() },
+            told: BTreeMap::new(),
+        });
+        if version >= removal.removed_by {
+            removal.told.insert(from.node, version);
+        }
+        let is_newer = version > removal.newest.version;
+        if is_newer {
+            removal.newest = configuration.clone();
+        }
+        let (newest, told) = (&removal.newest, &removal.told);
+        if majority(newest, |node| told.contains_key(&node)) {
+            return self.removal.take().map(|removal| removal.told);
+        }
+        if is_newer {
+            self.ask_at = cx.now.instant.after(cx.config.heartbeat * 2);
+            self.ask_successors(cx);
+        }
+        None
+    }
+
+    /// Asks the members of the set that this voter is said not to be in.
+    pub(crate) fn ask_successors(&mut self, cx: &mut Context<'_>) {
+        let Some(removal) = &self.removal else { return };
+        let known = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
+        for member in removal.newest.members.iter().filter(|member| member.node != self.name.node) {
+            let to = ReplicaName { node: member.node, incarnation: member.incarnation, ..self.name };
+            self.send_to((to, Some(member.address.clone())), Message::AskMembership { configuration: known }, cx);
+        }
+    }
+
+    /// The members that are left know that they are: who ordered it of the leader that this was hears that it is done.
+    fn answer_for_removal(&mut self, cx: &mut Context<'_>) {
+        if let Role::Retired(retired) = &mut self.role {
+            cx.reply_to(retired.request.take(), Reply::Done);
+        }
+    }
+
+    /// A later configuration has this replica: asks whoever told of it for what lies between. A teller that is no member there
+    /// may hold nothing any more, or be the last that does; so all those are asked as well that are.
+    fn catch_up_with(&self, teller: ReplicaName, configuration: &Configuration, cx: &mut Context<'_>) {
+        let first = self.decided.next();
+        self.send(teller, Message::CatchUp { first }, cx);
+        if configuration.has(teller) {
+            return;
+        }
+        for member in configuration.members.iter().filter(|member| member.node != self.name.node) {
+            let to = ReplicaName { node: member.node, incarnation: member.incarnation, ..self.name };
+            self.send_to((to, Some(member.address.clone())), Message::CatchUp { first }, cx);
+        }
+    }
+
+    /// Whether `configuration` does without this replica. One from before it was added says nothing; the one that it is named
+    /// after has it, if it was ever a member.
+    pub(crate) fn is_removed_by(&self, configuration: &Configuration) -> bool {
+        configuration.version.0 >= self.name.incarnation.0 && !configuration.has(self.name)
+    }
+
+    /// The last incarnation on this node that the removal of this replica rules out. The newest configuration it was told of
+    /// may have the node again, under a later incarnation: that one may live.
+    pub(crate) fn ruled_out(&self) -> Incarnation {
+        let Some(configuration) = &self.configuration else { return self.name.incarnation };
+        match configuration.member(self.name.node) {
+            Some(again) if again.incarnation > self.name.incarnation => Incarnation(again.incarnation.0 - 1),
+            Some(_) | None => Incarnation(configuration.version.0),
+        }
+    }
+
+    /// Everything this replica holds is safe with others: it goes for good.
+    fn forget(&mut self, cx: &mut Context<'_>) {
+        self.dismissed = true;
+        // What other machines here were made of from this log must outlive it.
+        if !self.is_needed_here(cx) {
+            self.bury_with(None, cx);
+        }
+    }
+
+    /// Ends this replica for good.
+    fn bury_with(&mut self, merged: Option<Merger>, cx: &mut Context<'_>) {
+        if std::mem::replace(&mut self.gone, true) {
+            return;
+        }
+        if matches!(self.role, Role::Leader(_)) {
+            self.step_down(None, cx);
+        }
+        self.answer_for_removal(cx);
+        self.conclude_hand_over(None, cx);
+        self.merger = merged;
+        if !planted::on(Bug::TombstoneForgotten) {
+            let (replica, removed_by, configuration) = (self.name, self.ruled_out(), self.configuration.clone());
+            cx.write(Write::Tombstone { replica, removed_by, merged, configuration });
+        }
+    }
+
+    /// The machine was taken over by the group's gainer beside it.
+    pub(crate) fn on_merged(&mut self, merger: Merger, cx: &mut Context<'_>) {
+        self.word.withdraw();
+        self.settle(cx);
+        self.conclude_recovery(merger, cx);
+        self.step_down(None, cx);
+        self.fetch = None;
+        self.owed = None;
+        self.stalled = None;
+        self.report = None;
+        self.answer_for_removal(cx);
+        self.role = Role::Merged(merger);
+    }
+
+    /// Nobody needs what this replica of a merged group holds any more.
+    pub(crate) fn on_settled(&mut self, merger: Merger, cx: &mut Context<'_>) {
+        self.word.withdraw();
+        self.bury_with(Some(merger), cx);
+    }
+
+    /// Its group is gone elsewhere, with all that it had. Who is needed here for something else asks again.
+    pub(crate) fn on_gone(&mut self, merger: Merger, cx: &mut Context<'_>) {
+        self.dismissed = true;
+        if !self.is_needed_here(cx) {
+            self.on_settled(merger, cx);
+        }
+    }
+
+    /// The survivors of its group go on without this replica.
+    pub(crate) fn on_left_out(&mut self, cx: &mut Context<'_>) {
+        self.word.withdraw();
+        self.bury_with(None, cx);
+    }
+
+    /// A replica whose group ended here votes no more. It helps those that lag.
+    pub(crate) fn answer_merged(&mut self, from: ReplicaName, message: Message, cx: &mut Context<'_>) {
+        match message {
+            Message::CatchUp { first } => self.on_catch_up(from, first, cx),
+            Message::PreVote { .. }
+            | Message::Prepare { .. }
+            | Message::Accept { .. }
+            | Message::AskMembership { .. }
+            | Message::SnapshotPull { .. } => {
+                let decided = self.decided;
+                self.send(from, Message::Merged { decided }, cx);
+            }
+            Message::PreVoted { .. }
+            | Message::Promise { .. }
+            | Message::Refuse { .. }
+            | Message::Accepted { .. }
+            | Message::Decided { .. }
+            | Message::Truncated { .. }
+            | Message::SnapshotChunk { .. }
+            | Message::HandOver { .. }
+            | Message::Membership { .. }
+            | Message::Merged { .. } => {}
+        }
+    }
+
+    /// Another member's group ended there: what this one lacks up to the seal is still to be had from it.
+    pub(crate) fn on_merged_away(&mut self, from: ReplicaName, decided: Slot, cx: &mut Context<'_>) {
+        self.told_merged = true;
+        if decided > self.decided {
+            let first = self.decided.next();
+            self.send(from, Message::CatchUp { first }, cx);
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The rows of a page, packed into one byte string: a node writes them once, and nobody on the way allocates for any of them.
+//!
+//! ```text
+//! key's length u16 | value's length u32 | version u64 | modified u64 | ttl_ms u64, 0: none | key | value, unless keys only
+//! ```
+
+use crate::codec::{Decode, DecodeError, Encode};
+use crate::time::LogTime;
+use crate::types::Version;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+/// Bytes of a row before its key.
+const HEAD_BYTES: usize = 30;
+
+/// One key, as a scan lists it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Row<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The version of its last write.
+    pub version: Version,
+    /// The group's log time at that write.
+    pub modified: LogTime,
+    /// How long the value is.
+    pub bytes: u32,
+    /// About how long it has yet to live, at least 1; `None` if it stays.
+    pub ttl_ms: Option<u64>,
+    /// The value, unless only keys were asked for.
+    pub value: Option<&'a [u8]>,
+}
+
+/// The rows of a page.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Rows {
+    packed: Bytes,
+    keys_only: bool,
+    count: usize,
+}
+
+impl Rows {
+    /// How many there are.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// How much memory they take.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.packed.len()
+    }
+
+    /// The rows, in order.
+    pub fn iter(&self) -> impl Iterator<Item = Row<'_>> {
+        let mut rest = &self.packed[..];
+        std::iter::from_fn(move || take(&mut rest, self.keys_only))
+    }
+
+    /// Takes the first rows off, until they come to `bytes`.
+    #[must_use]
+    pub fn split_first(&mut self, bytes: usize) -> Self {
+        let (mut rest, mut count) = (&self.packed[..], 0);
+        while self.packed.len() - rest.len() < bytes && take(&mut rest, self.keys_only).is_some() {
+            count += 1;
+        }
+        self.count -= count;
+        Self { packed: self.packed.split_to(self.packed.len() - rest.len()), keys_only: self.keys_only, count }
+    }
+}
+
+/// Reads the next row, if a whole one is there.
+fn take<'a>(packed: &mut &'a [u8], keys_only: bool) -> Option<Row<'a>> {
+    let (mut head, rest) = packed.split_at_checked(HEAD_BYTES)?;
+    let (key, rest) = rest.split_at_checked(head.get_u16_le().into())?;
+    let bytes = head.get_u32_le();
+    let (value, rest) = rest.split_at_checked(if keys_only { 0 } else { bytes as usize })?;
+    let (version, modified, ttl_ms) = (Version(head.get_u64_le()), LogTime(head.get_u64_le()), head.get_u64_le());
+    *packed = rest;
+    let (ttl_ms, value) = ((ttl_ms > 0).then_some(ttl_ms), (!keys_only).then_some(value));
+    Some(Row { key, version, modified, bytes, ttl_ms, value })
+}
+
+impl Encode for Rows {
+    fn encode(&self, out: &mut BytesMut) {
+        self.keys_only.encode(out);
+        self.packed.encode(out);
+    }
+}
+
+impl Decode for Rows {
+    fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
+        let (keys_only, packed) = (bool::decode(from)?, Bytes::decode(from)?);
+        let mut rest = &packed[..];
+        let count = std::iter::from_fn(|| take(&mut rest, keys_only)).count();
+        if !rest.is_empty() {
+            return Err(DecodeError::Short("row"));
+        }
+        Ok(Self { packed, keys_only, count })
+    }
+}
+
+/// Rows under construction.
+#[derive(Debug)]
+pub struct RowsBuilder {
+    packed: Vec<u8>,
+    keys_only: bool,
+    count: usize,
+}
+
+impl RowsBuilder {
+    /// None yet.
+    #[must_use]
+    pub const fn new(keys_only: bool) -> Self {
+        Self { packed: Vec::new(), keys_only, count: 0 }
+    }
+
+    /// Makes room for so many rows like those that it has, within `bytes`.
+    pub fn reserve(&mut self, rows: usize, bytes: usize) {
+        let each = self.packed.len().div_ceil(self.count.max(1));
+        self.packed.reserve(each.saturating_mul(rows).min(bytes + each).saturating_sub(self.packed.len()));
+    }
+
+    /// How many rows it has.
+    #[must_use]
+    pub const fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Adds a key that the store has, so that its length and its value's fit their fields.
+    pub fn push(&mut self, key: &[u8], version: Version, modified: LogTime, ttl_ms: Option<u64>, value: &[u8]) {
+        let mut head = [0; HEAD_BYTES];
+        let mut fields = &mut head[..];
+        fields.put_u16_le(key.len() as u16);
+        fields.put_u32_le(value.len() as u32);
+        fields.put_u64_le(version.0);
+        fields.put_u64_le(modified.0);
+        fields.put_u64_le(ttl_ms.map_or(0, |ttl_ms| ttl_ms.max(1)));
+        self.packed.extend_from_slice(&head);
+        self.packed.extend_from_slice(key);
+        if !self.keys_only {
+            self.packed.extend_from_slice(value);
+        }
+        self.count += 1;
+    }
+
+    /// Whether there are so many rows, or so many bytes of their keys and values.
+    #[must_use]
+    pub const fn has(&self, rows: usize, bytes: usize) -> bool {
+        self.count >= rows || self.packed.len() - self.count * HEAD_BYTES >= bytes
+    }
+
+    /// The rows.
+    #[must_use]
+    pub fn finish(self) -> Rows {
+        Rows { packed: self.packed.into(), keys_only: self.keys_only, count: self.count }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn rows_read_back_whole_and_in_parts(pairs: Vec<(Vec<u8>, Vec<u8>)>, keys_only: bool, part in 1_usize..300) {
+            let mut builder = RowsBuilder::new(keys_only);
+            pairs.iter().for_each(|(key, value)| builder.push(key, Version(7), LogTime(8), Some(0), value));
+            let mut rows = Rows::from_all(builder.finish().to_bytes()).expect("rows");
+            prop_assert_eq!(rows.len(), pairs.len());
+            let mut expected = pairs.iter();
+            while !rows.is_empty() {
+                for (row, (key, value)) in rows.split_first(part).iter().zip(&mut expected) {
+                    let (bytes, value) = (value.len() as u32, (!keys_only).then_some(&value[..]));
+                    let (version, modified, ttl_ms) = (Version(7), LogTime(8), Some(1));
+                    prop_assert_eq!(row, Row { key, version, modified, bytes, ttl_ms, value });
+                }
+            }
+            prop_assert_eq!(expected.next(), None);
+        }
+
+        #[test]
+        fn other_bytes_are_refused_or_read_without_panic(packed: Vec<u8>) {
+            let rows = Rows { packed: packed.into(), keys_only: false, count: 0 };
+            if let Ok(rows) = Rows::from_all(rows.to_bytes()) {
+                prop_assert_eq!(rows.iter().count(), rows.len());
+            }
+        }
+    }
+}

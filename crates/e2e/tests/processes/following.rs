@@ -1,0 +1,217 @@
+//! One request on its way: ids in replies and logs, where the time went, and spans for a receiver that is there, slow or gone.
+
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::common::v1::any_value::Value as Text;
+use prost::Message as _;
+use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::http::{self, Request};
+use scatter_e2e::{programs, wait};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+
+const SENT: &str = "scatter_trace_spans_sent_total";
+const DROPPED: &str = "scatter_trace_spans_dropped_total";
+
+/// A span as the receiver got it.
+#[derive(Clone, Debug)]
+struct Seen {
+    program: String,
+    name: String,
+    trace: Vec<u8>,
+    span: Vec<u8>,
+    parent: Vec<u8>,
+}
+
+/// A receiver of spans on a port of its own.
+#[derive(Clone)]
+struct Receiver {
+    address: SocketAddr,
+    seen: Arc<Mutex<Vec<Seen>>>,
+}
+
+impl Receiver {
+    fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let receiver = Self { address: listener.local_addr().expect("bound"), seen: Arc::default() };
+        let taking = receiver.clone();
+        std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| taking.take(stream)));
+        receiver
+    }
+
+    /// One request; the connection ends with the answer.
+    fn take(&self, stream: TcpStream) {
+        let mut reader = BufReader::new(stream);
+        let (mut line, mut length) = (String::new(), 0);
+        reader.read_line(&mut line).expect("a request");
+        assert!(line.starts_with("POST /v1/traces "), "{line}");
+        while !line.trim().is_empty() {
+            line.clear();
+            reader.read_line(&mut line).expect("a header");
+            if let Some(value) = line.to_ascii_lowercase().strip_prefix("content-length:") {
+                length = value.trim().parse().expect("a length");
+            }
+        }
+        let mut body = vec![0; length];
+        reader.read_exact(&mut body).expect("a body");
+        let batch = ExportTraceServiceRequest::decode(&body[..]).expect("OTLP");
+        self.seen.lock().expect("no panic").extend(batch.resource_spans.into_iter().flat_map(seen));
+        reader.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").expect("sent");
+    }
+
+    fn seen(&self) -> Vec<Seen> {
+        self.seen.lock().expect("no panic").clone()
+    }
+}
+
+fn seen(from: opentelemetry_proto::tonic::trace::v1::ResourceSpans) -> Vec<Seen> {
+    let resource = from.resource.expect("who sends them");
+    let name = resource.attributes.into_iter().find(|attribute| attribute.key == "service.name");
+    let Some(Text::StringValue(program)) = name.and_then(|name| name.value?.value) else { panic!("no name") };
+    let spans = from.scope_spans.into_iter().flat_map(|scope| scope.spans);
+    let seen = spans.map(|span| {
+        assert!(0 < span.start_time_unix_nano && span.start_time_unix_nano <= span.end_time_unix_nano, "{span:?}");
+        let program = program.clone();
+        Seen { program, name: span.name, trace: span.trace_id, span: span.span_id, parent: span.parent_span_id }
+    });
+    seen.collect()
+}
+
+fn send_spans(member: &mut Member, to: SocketAddr) {
+    member.set("trace.otlp", &format!("http://{to}"));
+    member.set("trace.sample", "0");
+}
+
+#[test]
+fn the_spans_of_a_request_make_one_trace_over_all_programs() {
+    let receiver = Receiver::start();
+    let mut cluster = Cluster::prepare(3, &[]);
+    cluster.nodes.iter_mut().for_each(|node| send_spans(node, receiver.address));
+    cluster.start_nodes();
+    cluster.wait_ready();
+    let gateway = cluster.prepare_gateway();
+    send_spans(gateway, receiver.address);
+    gateway.start();
+    gateway.wait_ready();
+    let gateway = gateway.http;
+    put_patiently(gateway, "a", b"untraced");
+    let headers = ["traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"];
+    let put =
+        Request::new("PUT", "/v1/kv/a").with_body(b"traced").with_headers(&headers).ask(gateway).expect("an answer");
+    assert_eq!((put.status, put.header("x-request-id")), (200, Some("4bf92f3577b34da6a3ce929d0e0e4736")));
+    let wanted = ["PUT /v1/kv/{key}", "write", "queue", "apply"];
+    wait::until_true("all spans have come", || {
+        let names: BTreeSet<String> = receiver.seen().into_iter().map(|span| span.name).collect();
+        wanted.iter().all(|name| names.contains(*name))
+    });
+    let spans = receiver.seen();
+    assert!(spans.iter().all(|span| span.trace == 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736_u128.to_be_bytes()));
+    let named = |name: &str| spans.iter().find(|span| span.name == name).expect(name);
+    let (whole, write, apply) = (named(wanted[0]), named("write"), named("apply"));
+    assert_eq!((&*whole.program, &*write.program), ("scatter-gateway", "scatter-node"));
+    assert_eq!(whole.parent, 0x00f0_67aa_0ba9_02b7_u64.to_be_bytes());
+    assert_eq!((&write.parent, &apply.parent), (&whole.span, &write.span));
+    wait::until_true("they are counted", || http::metric(gateway, SENT).is_some_and(|sent| sent > 0));
+    assert_eq!(http::metric(gateway, DROPPED), Some(0));
+}
+
+/// Every request is traced, and the receiver takes none of the spans.
+fn lose_spans(to: SocketAddr) {
+    let mut cluster = Cluster::start(1);
+    let gateway = cluster.prepare_gateway();
+    send_spans(gateway, to);
+    gateway.set("trace.sample", "1");
+    gateway.start();
+    gateway.wait_ready();
+    let address = gateway.http;
+    wait::until_true("what is lost is counted", || {
+        // Requests go on all the while.
+        put_patiently(address, "a", b"value");
+        assert!(get_patiently(address, "a").is_some());
+        http::metric(address, DROPPED).is_some_and(|dropped| dropped > 0)
+    });
+    assert_eq!(http::metric(address, SENT), Some(0));
+    let gateway = cluster.gateway.as_mut().expect("it runs");
+    assert_eq!(gateway.terminate().code(), Some(0), "nor does its end wait for long");
+    assert_eq!(gateway.said().matches("spans are not taken").count(), 1, "{}", gateway.said());
+}
+
+#[test]
+fn a_receiver_that_never_answers_holds_nobody_up() {
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    lose_spans(silent.local_addr().expect("bound"));
+}
+
+#[test]
+fn a_receiver_that_is_gone_holds_nobody_up() {
+    // Bound and closed to new connections: nobody else gets the port meanwhile.
+    let port = scatter_e2e::ports::take();
+    lose_spans(port.address);
+}
+
+#[test]
+fn the_id_of_a_request_is_in_replies_and_logs() {
+    let mut cluster = Cluster::prepare(3, &[("log.format", "json"), ("log.level", "info,request=debug")]);
+    cluster.start_nodes();
+    cluster.wait_ready();
+    let gateway = cluster.start_gateway();
+    put_patiently(gateway, "a", b"value");
+    let ask = |to, path: &str, id: &str| {
+        Request::new("GET", path).with_headers(&[&format!("X-Request-Id: {id}")]).ask(to).expect("an answer")
+    };
+    for address in [gateway, cluster.nodes[0].http] {
+        let missing = ask(address, "/v1/kv/none", "mine-1");
+        assert_eq!((missing.status, missing.header("x-request-id")), (404, Some("mine-1")));
+        assert_eq!(missing.json()["request_id"], "mine-1");
+        for path in ["/v1/kv/a", "/livez", "/nothing"] {
+            let replaced = ask(address, path, "not good");
+            let id = replaced.header("x-request-id").expect("an id").to_owned();
+            assert!(id.len() == 32 && id.bytes().all(|digit| digit.is_ascii_hexdigit()), "{path}: {id}");
+            assert_eq!(replaced.json()["request_id"].as_str().unwrap_or(&id), id);
+        }
+    }
+    assert_eq!(ask(gateway, "/v1/kv/a", "mine-2").status, 200);
+    let logged = |node: &Member| {
+        let log = node.said();
+        let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        lines.any(|line| line["request_id"] == "mine-2" && line["answer"] == "value")
+    };
+    wait::until_true("the node that answered has logged it", || cluster.nodes.iter().any(logged));
+}
+
+#[test]
+fn scatterctl_tells_where_the_time_went() {
+    let mut cluster = Cluster::start(3);
+    let gateway = cluster.start_gateway();
+    let leader = cluster.nodes[cluster.leader()].id();
+    let run = |line: &[&str], to: SocketAddr| {
+        let gateway = format!("http://{to}");
+        let run = Command::new(programs::path("scatterctl")).args(line).args(["--gateway", &gateway]).output();
+        let run = run.expect("it runs");
+        assert!(run.status.success(), "{run:?}");
+        run
+    };
+    let json = |line: &[&str], to| -> Value { serde_json::from_slice(&run(line, to).stdout).expect("a document") };
+    for to in [gateway, cluster.nodes[0].http] {
+        // The first write of a program also learns where the group's time stands.
+        put_patiently(to, "a", b"value");
+        let put = json(&["put", "a", "b", "--trace", "-o", "json"], to);
+        let trace = &put["trace"];
+        assert_eq!((&trace["node"], &trace["attempts"]), (&Value::from(&*leader), &Value::from(1)), "{put}");
+        let steps = trace["steps"].as_array().expect("steps");
+        let took = |name: &str| steps.iter().find(|step| step["step"] == name).and_then(|step| step["ms"].as_f64());
+        // The leader's own disk may be the last.
+        let on_disks = took("sync").zip(took("agree")).map(|(sync, agree)| sync + agree);
+        assert!(on_disks.is_some_and(|took| took > 0.0), "{put}");
+        let sum: f64 = steps.iter().filter_map(|step| step["ms"].as_f64()).sum();
+        let whole = trace["ms"].as_f64().expect("the whole");
+        assert!((sum - whole).abs() < 0.1, "{sum} of {whole}: {put}");
+    }
+    let get = run(&["get", "a", "--trace"], gateway);
+    assert_eq!(get.stdout, b"b", "the value is what it was");
+    let told = String::from_utf8(get.stderr).expect("text");
+    assert!(told.contains(&format!("node {leader}")) && told.contains("\ntotal "), "{told}");
+}

@@ -1,0 +1,248 @@
+//! Scans: over a ring that changes, without a majority, for clients that do not read; and `scatterctl` on top of them.
+
+use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently};
+use scatter_e2e::http::{self, Connection, Request};
+use scatter_e2e::operator::Operator;
+use scatter_e2e::{programs, wait};
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Command, Output};
+
+/// Sets `count` keys of a partition. Their names, in order.
+fn fill(to: SocketAddr, partition: &str, count: usize, value: &[u8]) -> Vec<String> {
+    let keys: Vec<String> = (0..count).map(|nth| format!("{partition}/{nth:04}")).collect();
+    put_patiently(to, &keys[0], value);
+    std::thread::scope(|scope| {
+        for share in keys.chunks(count.div_ceil(16)) {
+            scope.spawn(move || {
+                let mut connection = Connection::new(to);
+                for key in share {
+                    let reply = connection.ask(Request::new("PUT", &format!("/v1/kv/{key}")).with_body(value));
+                    if !reply.is_ok_and(|reply| reply.status < 300) {
+                        put_patiently(to, key, value);
+                    }
+                }
+            });
+        }
+    });
+    keys
+}
+
+fn page(from: SocketAddr, query: &str, cursor: &str) -> Value {
+    let path = format!("/v1/kv?{query}&cursor={cursor}");
+    wait::until("a page comes", || {
+        let reply = http::get(from, &path).ok().filter(|reply| reply.status != 503)?;
+        assert_eq!(reply.status, 200, "{}", reply.text());
+        Some(reply.json())
+    })
+}
+
+fn keys_of(page: &Value) -> Vec<String> {
+    let rows = page["keys"].as_array().expect("a list");
+    rows.iter().map(|row| row["key"].as_str().expect("a key").to_owned()).collect()
+}
+
+/// All keys from a cursor on; `between` is called with the number of each page that has another behind it.
+fn list(from: SocketAddr, query: &str, cursor: &str, mut between: impl FnMut(usize)) -> Vec<String> {
+    let (mut keys, mut cursor) = (Vec::new(), cursor.to_owned());
+    for number in 0.. {
+        let page = page(from, query, &cursor);
+        keys.extend(keys_of(&page));
+        let Some(next) = page["cursor"].as_str() else { break };
+        cursor = next.to_owned();
+        between(number);
+    }
+    keys
+}
+
+fn split_at(operator: Operator, key: &str) {
+    let count = operator.settled().len();
+    let owner = http::get(operator.admin, &format!("/v1/lookup?key={key}")).expect("an answer").json();
+    operator.order(owner["group"].as_str().expect("an owner"), "split", &json!({ "key": key }).to_string());
+    let _ = operator.settled_with(count + 1);
+}
+
+#[test]
+fn each_key_comes_once_while_groups_split_and_merge_and_a_node_dies() {
+    let mut cluster = Cluster::start_with(3, &BY_HAND);
+    let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });
+    let users = fill(gateway, "users", 100, b"Ada");
+    let others = [fill(gateway, "a", 10, b""), fill(gateway, "users2", 10, b"")].concat();
+    let split = |page: usize| [50, 20, 21, 90, 42].get(page).into_iter().for_each(|at| split_at(operator, &users[*at]));
+    assert_eq!(list(gateway, "prefix=users/&limit=7", "", split), users);
+    let merge = |page| {
+        if let Some(last) = operator.settled().last().filter(|_| page < 2) {
+            operator.order(&last.id, "merge", "{}");
+        }
+    };
+    let mut backwards = list(gateway, "prefix=users/&limit=10&reverse", "", merge);
+    backwards.reverse();
+    assert_eq!(backwards, users);
+    // One of the groups lies around the ring's end by now.
+    let leader = cluster.leader();
+    let all = list(gateway, "limit=9&keys_only", "", |page| {
+        if page == 3 {
+            cluster.nodes[leader].kill();
+        }
+    });
+    let node = cluster.nodes[(leader + 1) % 3].http;
+    assert!(list(node, "reverse=true", "", |_| ()).iter().rev().eq(&all));
+    let (mut sorted, mut expected) = (all, [users.clone(), others].concat());
+    sorted.sort();
+    expected.sort();
+    assert_eq!(sorted, expected);
+    assert_eq!(list(node, "start=users/0019&end=users/0051", "", |_| ()), users[19..51]);
+    assert_eq!(list(node, "prefix=users&consistency=any", "", |_| ()).len(), 110);
+}
+
+#[test]
+fn a_row_tells_of_its_key_and_a_page_ends_at_its_bytes() {
+    let mut cluster = Cluster::start(1);
+    let gateway = cluster.start_gateway();
+    let version = put_patiently(gateway, "p/%ff?ttl=1h", b"\x00\xfe").version();
+    let row = page(gateway, "prefix=p/", "")["keys"][0].take();
+    assert_eq!((&row["key_base64"], &row["value_base64"], &row["bytes"]), (&json!("cC//"), &json!("AP4="), &json!(2)));
+    assert_eq!(row["version"].as_u64(), version);
+    assert!(row["ttl_ms"].as_u64().is_some_and(|left| (3_000_000..=3_600_000).contains(&left)), "{row}");
+    fill(gateway, "large", 5, &vec![b'x'; 600_000]);
+    assert_eq!(keys_of(&page(gateway, "prefix=large/", "")).len(), 2);
+    assert_eq!(keys_of(&page(gateway, "prefix=large/&keys_only", "")).len(), 5);
+}
+
+#[test]
+fn without_a_majority_a_scan_hears_where_to_go_on() {
+    let mut cluster = Cluster::start(3);
+    let gateway = cluster.start_gateway();
+    let keys = fill(gateway, "users", 20, b"Ada");
+    let first = page(gateway, "prefix=users/&limit=8", "");
+    let cursor = first["cursor"].as_str().expect("there is more");
+    let survivor = cluster.nodes[0].http;
+    let held = || keys_of(&page(survivor, "prefix=users/&consistency=any", cursor));
+    wait::until_true("the survivor has applied all", || held() == keys[8..]);
+    cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
+    let path = format!("/v1/kv?prefix=users/&cursor={cursor}");
+    let refused = Request::new("GET", &path).with_headers(&["Request-Timeout: 500ms"]).ask(gateway).expect("an answer");
+    assert_eq!((refused.status, &refused.json()["cursor"]), (503, &first["cursor"]), "{}", refused.text());
+    assert_eq!(held(), keys[8..]);
+    cluster.nodes[1].start();
+    assert_eq!(list(gateway, "prefix=users/", cursor, |_| ()), keys[8..]);
+}
+
+#[test]
+fn a_client_that_reads_nothing_or_goes_gives_its_place_back() {
+    let mut cluster = Cluster::start(1);
+    let gateway = cluster.prepare_gateway();
+    gateway.set("api.maximum_scans", "1");
+    gateway.set("http.write_idle_ms", "3000");
+    gateway.start();
+    gateway.wait_ready();
+    let (gateway, node) = (gateway.http, cluster.nodes[0].http);
+    fill(gateway, "large", 64, &vec![b'x'; 1 << 20]);
+    let small = || http::get(gateway, "/v1/kv?limit=1&keys_only").expect("an answer");
+    for goes in [true, false] {
+        let before = http::metric(node, "scatter_scan_rows_total").expect("a figure");
+        let stream = Request::new("GET", "/v1/kv").with_headers(&["Accept: application/x-ndjson"]).send(gateway);
+        wait::until_true("it has begun", || http::metric(node, "scatter_scan_rows_total") > Some(before));
+        if goes {
+            drop(stream);
+            wait::until_true("its place is free", || small().status == 200);
+        } else {
+            let ended = |reply: http::Reply| reply.status == 200 || !reply.text().contains("api.maximum_scans");
+            wait::until_true("it is given up", || ended(small()));
+            assert_eq!(small().status, 200);
+        }
+        let read = http::metric(node, "scatter_scan_rows_total").expect("a figure") - before;
+        assert!(read < 48, "{read} of 64 MiB were read for a client that took none");
+    }
+}
+
+fn scatterctl(gateway: SocketAddr, folder: &Path, line: &[&str]) -> Output {
+    let mut command = Command::new(programs::path("scatterctl"));
+    command.current_dir(folder).args(line).args(["--gateway", &format!("http://{gateway}")]).output().expect("it runs")
+}
+
+/// What a command prints that ends with this code: standard output, or else standard error.
+fn said(run: Output, code: i32) -> String {
+    assert_eq!(run.status.code(), Some(code), "{run:?}");
+    String::from_utf8(if code == 0 { run.stdout } else { run.stderr }).expect("text")
+}
+
+#[test]
+fn scatterctl_lists_exports_deletes_and_imports_any_keys() {
+    let mut cluster = Cluster::start(1);
+    let gateway = cluster.start_gateway();
+    let run =
+        |line: &str, code| said(scatterctl(gateway, cluster.folder(), &line.split(' ').collect::<Vec<_>>()), code);
+    let users = fill(gateway, "users", 130, b"line\none");
+    let odd = ["?key=..", "..%2F%ff%00", "a+b%20c", "users?ttl=1h"];
+    odd.iter().for_each(|key| drop(put_patiently(gateway, key, b"\xff\x1b")));
+    let table = run("scan users/", 0);
+    assert!(table.starts_with("KEY ") && table.lines().count() == 101 && table.contains(r"line\none"), "{table}");
+    assert_eq!(run("scan users/ --all --keys-only", 0).lines().collect::<Vec<_>>(), users);
+    let first: Value = serde_json::from_str(&run("scan users/ --limit 2 --reverse -o json", 0)).expect("JSON");
+    let next =
+        format!("scan users/ --limit 1 --reverse --keys-only --cursor {}", first["cursor"].as_str().expect("more"));
+    assert_eq!((keys_of(&first)[1].as_str(), run(&next, 0).as_str()), ("users/0128", "users/0127\n"));
+    assert_eq!(run("scan none/ -o json", 0), "{\"keys\":[]}\n");
+    assert!(run("scan --start a/1 --end b/1", 2).contains("first slash"));
+
+    assert_eq!(run("export --file all.jsonl", 0), "exported 134 keys into all.jsonl\n");
+    assert!(run("delete --prefix users", 2).contains("131 keys"), "nobody can be asked");
+    assert_eq!(run("delete --prefix users --yes", 0), "deleted 131 keys\n");
+    assert_eq!(run("delete --prefix . --yes", 0), "deleted 2 keys\n");
+    put_patiently(gateway, "users/0007", b"newer");
+    assert_eq!(run("import all.jsonl --create", 0), "imported 132 keys; 2 existed and stay as they were\n");
+    assert_eq!(get_patiently(gateway, "users/0007"), Some(b"newer".to_vec()));
+    for key in ["?key=..", "..%2F%ff%00", "a+b%20c", "users"] {
+        assert_eq!(get_patiently(gateway, key), Some(b"\xff\x1b".to_vec()), "{key}");
+    }
+    assert_eq!(run("export users", 0).matches(r#""ttl_ms":null"#).count(), 130, "one has its time to live again");
+
+    let write = |text: &str| std::fs::write(cluster.folder().join("typed.jsonl"), text).expect("written");
+    write("{\"key\":\"t/1\",\"value\":\"x\"}\n{\"key\":\"t/2\"}\n");
+    assert!(run("import typed.jsonl", 1).contains("line 2: `value` or `value_base64` is missing; nothing was written"));
+    write("{\"key\":\"t/1\",\"value\":\"x\",\"version\":1.7e15}\n{\"key\":\"t/2\",\"value\":\"x\",\"ttl\":\"1s\"}");
+    assert!(run("import typed.jsonl", 1).contains("line 2: unknown field `ttl`"));
+    assert_eq!(get_patiently(gateway, "t/1"), None);
+    let again: String = (0..50).map(|nth| format!("{{\"key\": \"t/1\", \"value\": \"{nth}\"}}\r\n\r\n")).collect();
+    write(&format!("\u{feff}{}", again.trim_end()));
+    assert_eq!(run("import typed.jsonl", 0), "imported 50 keys\n");
+    assert_eq!(get_patiently(gateway, "t/1"), Some(b"49".to_vec()), "the last line of a key counts");
+}
+
+#[test]
+fn an_import_and_an_export_that_broke_off_go_on() {
+    let mut cluster = Cluster::start(1);
+    let gateway = cluster.prepare_gateway();
+    gateway.set("api.maximum_value_bytes", "2000");
+    gateway.start();
+    gateway.wait_ready();
+    let (gateway, node, folder) = (gateway.http, cluster.nodes[0].http, cluster.folder());
+    let run = |to, line: &str, code| said(scatterctl(to, folder, &line.split(' ').collect::<Vec<_>>()), code);
+    let line =
+        |nth| json!({ "key": format!("k/{nth:04}"), "value": "x".repeat(if nth == 2_100 { 3_000 } else { 1_000 }) });
+    std::fs::write(folder.join("in"), (0..2_200).map(|nth| format!("{}\n", line(nth))).collect::<String>())
+        .expect("written");
+    put_patiently(gateway, "k/0000", b"");
+    let failed = run(gateway, "import in", 1);
+    assert!(
+        failed.contains("line 2101, key k/2100") && failed.contains("first 2048 keys; --resume goes on"),
+        "{failed}"
+    );
+    put_patiently(gateway, "k/0000", b"since");
+    assert!(run(node, "import in --resume --create", 1).contains("is of another"));
+    assert_eq!(run(node, "import in --resume", 0), "imported 2200 keys\n");
+    assert_eq!(get_patiently(gateway, "k/0000"), Some(b"since".to_vec()), "what was done is not done again");
+
+    // The file may grow to a page and a half.
+    let limited = format!("trap '' XFSZ; ulimit -f 1800; exec \"$0\" export --file out --gateway http://{node}");
+    let cut =
+        Command::new("bash").arg("-c").arg(limited).arg(programs::path("scatterctl")).current_dir(folder).output();
+    assert!(said(cut.expect("it runs"), 1).contains("--resume goes on"));
+    assert!(!folder.join("out").exists());
+    assert!(run(node, "export k/ --file out --resume", 1).contains("is of another"));
+    assert_eq!(run(node, "export --file out --resume", 0), "exported 2200 keys into out\n");
+    assert!(std::fs::read_to_string(folder.join("out")).expect("it is there") == run(node, "export", 0));
+    assert!(["in.resume", "out.partial", "out.partial.resume"].iter().all(|name| !folder.join(name).exists()));
+}

@@ -1,0 +1,184 @@
+//! `?wait=`: long polls and locks, through changes of leaders, and the examples of the documentation.
+
+use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently};
+use scatter_e2e::http::{self, Reply, Request, Sent};
+use scatter_e2e::operator::Operator;
+use scatter_e2e::wait;
+use std::net::SocketAddr;
+use std::process::{Child, Command, Stdio};
+
+const ABSENT: &str = "If-None-Match: *";
+
+/// Sends a request that may wait longer than the test does.
+fn begin(to: SocketAddr, method: &str, key: &str, headers: &[&str], body: &[u8]) -> Sent {
+    let path = format!("/v1/kv/{key}?wait=5m");
+    let request = Request { limit: wait::LIMIT, ..Request::new(method, &path) };
+    request.with_headers(headers).with_body(body).send(to).expect("sent")
+}
+
+fn reply(sent: Sent) -> Reply {
+    sent.reply().expect("an answer")
+}
+
+fn until_waiting(cluster: &Cluster, count: u64) {
+    let nodes = cluster.nodes.iter().filter(|node| node.is_running());
+    let waiting = || nodes.clone().filter_map(|node| http::metric(node.http, "scatter_key_waiters")).sum::<u64>();
+    wait::until_true(&format!("{count} wait"), || waiting() == count);
+}
+
+fn release(at: SocketAddr) {
+    wait::until_true("the lock is free", || http::delete(at, "lock").is_ok_and(|reply| reply.status == 204));
+}
+
+#[test]
+fn long_polls_hear_of_changes_through_a_split_and_the_death_of_the_leader() {
+    let mut cluster = Cluster::start_with(3, &BY_HAND);
+    let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });
+    let known = |key| format!("If-None-Match: {}", put_patiently(gateway, key, b"old").header("etag").expect("a tag"));
+    let (changes, goes) = (known("k/1"), known("k/3"));
+    let (leader, group) = (cluster.leader(), cluster.group().0);
+    let polls = [
+        begin(gateway, "GET", "k/1", &[&changes], b""),
+        begin(cluster.nodes[(leader + 1) % 3].http, "GET", "k/2", &["If-Match: *"], b""),
+        begin(gateway, "GET", "k/3", &[&goes], b""),
+    ];
+    until_waiting(&cluster, 3);
+    operator.order(&group, "split", r#"{"key": "k/2"}"#);
+    until_waiting(&cluster, 3);
+    cluster.nodes[leader].kill();
+    until_waiting(&cluster, 3);
+    let unchanged =
+        Request::new("GET", "/v1/kv/k/1?wait=50ms").with_headers(&[&changes]).ask(gateway).expect("an answer");
+    assert_eq!((unchanged.status, unchanged.header("scatter-consistency")), (304, Some("linearizable")));
+    ["k/1", "k/2"].iter().for_each(|key| drop(put_patiently(gateway, key, b"new")));
+    wait::until_true("it is deleted", || http::delete(gateway, "k/3").is_ok_and(|reply| reply.status < 500));
+    let [changed, made, gone] = polls.map(reply);
+    assert_eq!((changed.text(), made.text(), gone.status), ("new".into(), "new".into(), 404));
+    until_waiting(&cluster, 0);
+}
+
+#[test]
+fn a_lock_goes_round_in_order_of_arrival_and_never_to_a_client_that_is_gone() {
+    let mut cluster = Cluster::start(3);
+    let gateway = cluster.start_gateway();
+    put_patiently(gateway, "lock", b"first");
+    let leader = cluster.leader();
+    let decided = |cluster: &Cluster| http::metric(cluster.nodes[leader].http, "scatter_proposals_decided_total");
+    let before = decided(&cluster);
+    let mut lockers = Vec::new();
+    for number in 0..5 {
+        let to = if number % 2 == 0 { gateway } else { cluster.nodes[(leader + 1) % 3].http };
+        lockers.push((number, begin(to, "PUT", "lock", &[ABSENT], &[number])));
+        until_waiting(&cluster, u64::from(number) + 1);
+    }
+    assert_eq!(decided(&cluster), before, "waiting writes nothing");
+    drop(lockers.remove(1));
+    until_waiting(&cluster, 4);
+    // Its answer shows that the last one has its ticket too.
+    let late = Request::new("PUT", "/v1/kv/lock?wait=200ms").with_headers(&[ABSENT]).ask(gateway).expect("an answer");
+    assert!(late.status == 412 && late.is_not_applied(), "{}", late.text());
+    cluster.nodes[leader].kill();
+    until_waiting(&cluster, 4);
+    for (number, locker) in lockers {
+        release(gateway);
+        assert_eq!(reply(locker).status, 201);
+        assert_eq!(get_patiently(gateway, "lock"), Some(vec![number]));
+    }
+    until_waiting(&cluster, 0);
+    release(gateway);
+    assert_eq!(get_patiently(gateway, "lock"), None);
+}
+
+#[test]
+fn a_silent_leader_is_not_believed_that_nothing_changed() {
+    let mut cluster = Cluster::start(3);
+    let gateway = cluster.start_gateway();
+    let known = format!("If-None-Match: {}", put_patiently(gateway, "k", b"old").header("etag").expect("a tag"));
+    let (leader, poll) = (cluster.leader(), begin(gateway, "GET", "k", &[&known], b""));
+    until_waiting(&cluster, 1);
+    cluster.nodes[leader].process().pause();
+    put_patiently(cluster.nodes[(leader + 1) % 3].http, "k", b"new");
+    assert_eq!(reply(poll).text(), "new");
+}
+
+#[test]
+fn a_repeat_hears_that_it_has_the_lock_which_came_free_by_its_time() {
+    let cluster = Cluster::start(1);
+    let node = cluster.nodes[0].http;
+    put_patiently(node, "lock?ttl=1s", b"first");
+    let lock = || reply(begin(node, "PUT", "lock", &[ABSENT, "Idempotency-Key: mine"], b"second"));
+    let (first, repeat) = (lock(), lock());
+    assert_eq!((first.status, repeat.status, repeat.version()), (201, 201, first.version()));
+}
+
+#[test]
+fn limits_are_named_and_a_program_that_ends_sends_those_away_who_wait() {
+    let mut cluster = Cluster::start(1);
+    let gateway = cluster.prepare_gateway();
+    gateway.set("api.maximum_waiting_requests", "2");
+    gateway.start();
+    gateway.wait_ready();
+    let gateway = gateway.http;
+    put_patiently(gateway, "lock", b"first");
+    for method in ["GET", "PUT"] {
+        let aimless = Request::new(method, "/v1/kv/lock?wait=1s").ask(gateway).expect("an answer");
+        assert!(aimless.status == 400 && aimless.text().contains("If-None-Match"), "{method}");
+    }
+    let too_long = Request::new("PUT", "/v1/kv/lock?wait=11m").with_headers(&[ABSENT]).ask(gateway).expect("an answer");
+    assert!(too_long.status == 400 && too_long.text().contains("api.maximum_wait_ms"));
+    assert_eq!(reply(begin(gateway, "PUT", "lock", &[ABSENT, "Request-Timeout: 2s"], b"")).status, 412);
+    until_waiting(&cluster, 0);
+    let waiting = [begin(gateway, "PUT", "lock", &[ABSENT], b""), begin(gateway, "GET", "none", &["If-Match: *"], b"")];
+    until_waiting(&cluster, 2);
+    let third = reply(begin(gateway, "GET", "none", &["If-Match: *"], b""));
+    assert!(third.status == 503 && third.text().contains("api.maximum_waiting_requests"), "{}", third.text());
+    assert_eq!(get_patiently(gateway, "lock"), Some(b"first".to_vec()));
+    assert_eq!(cluster.gateway.as_mut().expect("it runs").terminate().code(), Some(0));
+    let [write, read] = waiting.map(reply);
+    assert_eq!((write.status, write.is_not_applied(), read.status), (503, true, 503));
+}
+
+/// Runs the script that stands behind a heading of `docs/api.md`.
+fn example(heading: &str, gateway: SocketAddr, cluster: &Cluster) -> Child {
+    let (_, section) = include_str!("../../../../docs/api.md").split_once(&format!("# {heading}\n")).expect(heading);
+    let script = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("a script");
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", &script.replace("127.0.0.1:8080", &gateway.to_string())]).env("no_proxy", "*");
+    shell.current_dir(cluster.folder()).stdout(Stdio::piped()).spawn().expect("a shell")
+}
+
+fn printed(mut child: Child) -> String {
+    let status = wait::until("the example ends", || child.try_wait().expect("a child"));
+    assert!(status.success(), "{status}");
+    String::from_utf8(child.wait_with_output().expect("its output").stdout).expect("text")
+}
+
+#[test]
+fn the_examples_of_the_documentation_work() {
+    if Command::new("curl").arg("--version").output().is_err() {
+        return scatter_e2e::not_run("the examples of the documentation", "curl is not installed");
+    }
+    let mut cluster = Cluster::start(1);
+    let gateway = cluster.start_gateway();
+    put_patiently(gateway, "locks/report", b"another");
+    let lock = example("A lock", gateway, &cluster);
+    until_waiting(&cluster, 1);
+    assert_eq!(http::delete(gateway, "locks/report").expect("an answer").status, 204);
+    assert!(printed(lock).starts_with("working under \"1"));
+    assert_eq!(get_patiently(gateway, "locks/report"), None);
+    until_waiting(&cluster, 0);
+
+    let answered = || http::get(gateway, "/metrics").expect("metrics").text().contains(r#""wait",status="200"} 1"#);
+    let poll = example("A long poll", gateway, &cluster);
+    until_waiting(&cluster, 1);
+    put_patiently(gateway, "config/mode", b"slow");
+    wait::until_true("it has heard", answered);
+    put_patiently(gateway, "config/mode", b"fast");
+    assert_eq!(printed(poll), "slow\nfast\n");
+
+    (1..=3).for_each(|nth| drop(put_patiently(gateway, &format!("users/{nth}"), b"Ada")));
+    let listed = printed(example("Scans", gateway, &cluster));
+    let lines: Vec<serde_json::Value> = listed.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    assert_eq!((lines.len(), &lines[0]["keys"][1]["key"], &lines[3]["key"]), (4, &"users/2".into(), &"users/3".into()));
+    assert!(lines[0]["cursor"].is_string());
+}

@@ -1,0 +1,59 @@
+//! Requests that are followed: from HTTP into the client library, and what that learned back into the reply.
+
+use scatter_client::{Client, SpanContext, Trace, TraceId};
+use scatter_service::trace::{self, Context, Followed, Note};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The client that asks for the request which a task answers. If that is followed, nodes hear of it.
+pub(crate) struct Asker<'a> {
+    client: &'a Client,
+    followed: Option<Following>,
+}
+
+struct Following {
+    request: Arc<Followed>,
+    trace: Trace,
+    client: Client,
+    begun: Instant,
+}
+
+impl<'a> Asker<'a> {
+    /// Asks through `client` for the request that this task answers.
+    pub(crate) fn new(client: &'a Client) -> Self {
+        let followed = trace::followed().and_then(|request| {
+            let id = TraceId::new(request.id().to_owned().into())?;
+            let span = request.context().map(|Context { trace, span }| SpanContext { trace, span });
+            let trace = Trace::new(id, span, request.asks_times());
+            Some(Following { request, client: client.traced(&trace), trace, begun: Instant::now() })
+        });
+        Self { client, followed }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        self.followed.as_ref().map_or(self.client, |followed| &followed.client)
+    }
+
+    /// There is an answer, or none to be had.
+    pub(crate) fn end(self) {
+        if let Some(Following { request, trace, begun, .. }) = self.followed {
+            tell(&request, &trace, begun.elapsed());
+        }
+    }
+}
+
+/// Tells who answered and where the time went: on the last attempt that was answered, and before it.
+fn tell(request: &Followed, trace: &Trace, took: Duration) {
+    let (count, attempts) = trace.attempts();
+    request.note("attempts", Note::Is(count.to_string()));
+    let answered = attempts.iter().rev().find_map(|attempt| Some((attempt, attempt.took?)));
+    let Some((attempt, answered_in)) = answered else { return request.note("wait", Note::Took(took)) };
+    request.note("node", Note::Is(attempt.node.to_string()));
+    request.note("group", Note::Is(attempt.group.to_string()));
+    request.note("wait", Note::Took(attempt.sent_after));
+    let Some(times) = attempt.times else { return request.note("way", Note::Took(answered_in)) };
+    request.note("way", Note::Took(answered_in.saturating_sub(times.total())));
+    for (step, took) in times.steps() {
+        request.note(step, Note::Took(took));
+    }
+}

@@ -1,0 +1,195 @@
+//! Requests that somebody follows, on their way through the node: when each step was done, and what is said of it in the end.
+//!
+//! ```text
+//! arrives ─queue─▶ handed to the core ─sync─▶ on this disk ─agree─▶ decided ─apply─▶ answered
+//! ```
+//!
+//! The times are those that the driver sees; the core knows nothing of them.
+
+use crate::events::Waiter;
+use scatter_core::types::{GroupId, RequestId, WriteId};
+use scatter_service::trace::{Context, Kind, Span, record};
+use scatter_wire::{ClientBody, ReplyBody, SpanContext, Timed, Times, Trace};
+use std::time::{Duration, Instant};
+
+/// What a request has reached.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Step {
+    /// It was handed to the core.
+    Handed,
+    /// This node's disk has it.
+    Synced,
+    /// A majority has it, or lets it read.
+    Decided,
+}
+
+/// Who waits for the answer to a request that is followed.
+#[derive(Debug)]
+pub struct Follower {
+    trace: Trace,
+    what: &'static str,
+    asker: Waiter,
+    arrived: Instant,
+    /// When each [`Step`] was reached.
+    reached: [Option<Instant>; 3],
+}
+
+impl Follower {
+    /// The request has arrived.
+    pub(crate) fn new(trace: Trace, body: &ClientBody, asker: Waiter) -> Self {
+        let what = match body {
+            ClientBody::Read { .. } => "read",
+            ClientBody::Write { .. } => "write",
+            ClientBody::Describe | ClientBody::Locate { .. } => "look up",
+            ClientBody::Administer { .. } => "order",
+            ClientBody::Scan { .. } => "scan",
+            ClientBody::Wait { .. } | ClientBody::Leave { .. } => "wait",
+            ClientBody::Traced { .. } => "request",
+        };
+        Self { trace, what, asker, arrived: Instant::now(), reached: [None; 3] }
+    }
+
+    /// It has reached a step. Only the first time counts.
+    pub(crate) fn reach(&mut self, step: Step) {
+        self.reached[step as usize].get_or_insert_with(Instant::now);
+    }
+
+    /// Answers, and tells who follows the request.
+    pub(crate) fn answer(self, body: ReplyBody) {
+        let times = times(self.arrived, self.reached, Instant::now());
+        self.log(&times, &body);
+        if let Some(SpanContext { trace, span }) = self.trace.span {
+            self.record(Context { trace, span }, &times, &body);
+        }
+        self.asker.answer(if self.trace.times {
+            ReplyBody::Timed { reply: Box::new(Timed { times, body }) }
+        } else {
+            body
+        });
+    }
+
+    fn log(&self, times: &Times, body: &ReplyBody) {
+        let (request_id, what, answer) = (&self.trace.id, self.what, answer(body));
+        let [queue_us, sync_us, agree_us, apply_us] = times.steps().map(|(_, took)| took.as_micros() as u64);
+        if self.trace.times {
+            tracing::info!(target: "request", %request_id, what, answer, queue_us, sync_us, agree_us, apply_us, "served");
+        } else {
+            tracing::debug!(target: "request", %request_id, what, answer, queue_us, sync_us, agree_us, apply_us, "served");
+        }
+    }
+
+    /// One span for the request, with a part for each step that took time.
+    fn record(&self, parent: Context, times: &Times, body: &ReplyBody) {
+        let mut whole = Span::part(parent, self.what, self.arrived, times.total());
+        whole.kind = Kind::Asked;
+        whole.attributes =
+            vec![("scatter.request_id", self.trace.id.to_string()), ("scatter.answer", answer(body).to_owned())];
+        let context = whole.context;
+        record(whole);
+        let mut begun = self.arrived;
+        for (step, took) in times.steps() {
+            if took > Duration::ZERO {
+                record(Span::part(context, step, begun, took));
+            }
+            begun += took;
+        }
+    }
+}
+
+fn answer(body: &ReplyBody) -> &'static str {
+    match body {
+        ReplyBody::Value { .. } => "value",
+        ReplyBody::Outcome { .. } => "outcome",
+        ReplyBody::Refused { .. } => "refused",
+        ReplyBody::Description { .. } | ReplyBody::Located { .. } => "description",
+        ReplyBody::Page { .. } => "page",
+        ReplyBody::Administered { .. } | ReplyBody::Woken { .. } | ReplyBody::Left => "done",
+        ReplyBody::Timed { .. } => "times",
+    }
+}
+
+/// The steps, one after the other. One that was not reached took no time, and the next one has it: a majority may have
+/// an entry before this disk does.
+fn times(arrived: Instant, reached: [Option<Instant>; 3], answered: Instant) -> Times {
+    let decided = reached[Step::Decided as usize];
+    let mut last = arrived;
+    let mut until = |moment: Option<Instant>| {
+        let moment = moment.map_or(last, |moment| decided.map_or(moment, |decided| moment.min(decided)).max(last));
+        moment - std::mem::replace(&mut last, moment)
+    };
+    let [queue, sync, agree] = reached.map(&mut until);
+    Times { queue, sync, agree, apply: answered.saturating_duration_since(last) }
+}
+
+/// Writes that are followed, between the core and the disk. Empty while nobody follows any.
+#[derive(Default)]
+pub(crate) struct Unsynced {
+    /// Each with the write to the log that has it, once there is one.
+    requests: Vec<(RequestId, GroupId, Option<WriteId>)>,
+}
+
+impl Unsynced {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    /// A command was handed to the core.
+    pub(crate) fn add(&mut self, request: RequestId, group: GroupId) {
+        self.requests.push((request, group, None));
+    }
+
+    /// The core wants entries of some groups on disk.
+    pub(crate) fn written(&mut self, write: WriteId, has: impl Fn(GroupId) -> bool) {
+        for (_, group, place) in &mut self.requests {
+            if place.is_none() && has(*group) {
+                *place = Some(write);
+            }
+        }
+    }
+
+    /// Takes those out whose write is on disk.
+    pub(crate) fn synced(&mut self, through: WriteId) -> Vec<RequestId> {
+        let synced = self.requests.extract_if(.., |(_, _, write)| write.is_some_and(|write| write <= through));
+        synced.map(|(request, _, _)| request).collect()
+    }
+
+    /// Forgets those that nobody waits for any more.
+    pub(crate) fn keep(&mut self, waits: impl Fn(RequestId) -> bool) {
+        self.requests.retain(|(request, _, _)| waits(*request));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_follow_each_other() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let told = |reached: [Option<u64>; 3]| {
+            let times = times(start, reached.map(|millis| millis.map(at)), at(100));
+            times.steps().map(|(_, took)| took.as_millis())
+        };
+        assert_eq!(told([Some(1), Some(5), Some(20)]), [1, 4, 15, 80]);
+        // The others had it first.
+        assert_eq!(told([Some(1), Some(30), Some(20)]), [1, 19, 0, 80]);
+        assert_eq!(told([Some(1), None, Some(20)]), [1, 0, 19, 80]);
+        // A read that needed nobody's leave.
+        assert_eq!(told([None; 3]), [0, 0, 0, 100]);
+    }
+
+    #[test]
+    fn a_command_is_synced_with_the_first_write_of_its_group() {
+        let mut unsynced = Unsynced::default();
+        for request in 1..=3 {
+            unsynced.add(RequestId(request), GroupId(request % 2));
+        }
+        unsynced.written(WriteId(7), |group| group == GroupId(1));
+        unsynced.written(WriteId(8), |_| true);
+        assert_eq!(unsynced.synced(WriteId(6)), []);
+        assert_eq!(unsynced.synced(WriteId(7)), [RequestId(1), RequestId(3)]);
+        unsynced.keep(|request| request != RequestId(2));
+        assert!(unsynced.is_empty());
+    }
+}

@@ -1,0 +1,174 @@
+//! Pages of scans. One is allowed as a read of a key is, and read on threads that let everybody else go first.
+
+use super::{NodeService, failed, whole_milliseconds};
+use crate::events::{Event, Reader, Waiter};
+use crate::follow::Step;
+use crate::metrics::ServedRead;
+use crate::serving::{Served, Serving, Unread};
+use parking_lot::Mutex;
+use scatter_core::group::read_page;
+use scatter_core::group::read_word::Glance;
+use scatter_core::scan::{Page, PageLimits, Scan};
+use scatter_core::store::Store as _;
+use scatter_core::types::GroupId;
+use scatter_wire::{Consistency, ReadPath, Refusal, ReplyBody};
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
+use tokio::sync::{Semaphore, oneshot};
+
+/// The most pages that are read, or wait for that.
+const MOST_PAGES: usize = 1024;
+
+/// The most threads that read pages; there is one for each processor.
+const MOST_THREADS: usize = 4;
+
+type Reading = Box<dyn FnOnce() + Send>;
+
+/// The threads that read pages. They end with this handle.
+pub(super) struct PageReaders {
+    readings: Sender<Reading>,
+    room: Arc<Semaphore>,
+}
+
+impl PageReaders {
+    pub(super) fn start() -> std::io::Result<Self> {
+        let (readings, work) = channel::<Reading>();
+        let work = Arc::new(Mutex::new(work));
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        for _ in 0..processors.min(MOST_THREADS) {
+            let work = work.clone();
+            std::thread::Builder::new().name("scan".to_owned()).spawn(move || {
+                crate::priority::give_way();
+                // The lock is let go before the page is read.
+                std::iter::from_fn(|| work.lock().recv().ok()).for_each(|reading| reading());
+            })?;
+        }
+        Ok(Self { readings, room: Arc::new(Semaphore::new(MOST_PAGES)) })
+    }
+
+    /// The reply goes back through the caller's task: a thread of low priority must hold no lock that the loop needs.
+    async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let (answer, answered) = oneshot::channel();
+        self.readings.send(Box::new(move || drop(answer.send(read())))).ok()?;
+        answered.await.ok()
+    }
+}
+
+/// By what right a page is read.
+#[derive(Clone, Copy)]
+enum Right {
+    /// The read word has let it through.
+    Lease(Glance),
+    /// A majority has confirmed the leader since it came.
+    Confirmed,
+    /// It may be so old, or of any age.
+    Aged(Option<Duration>),
+}
+
+impl NodeService {
+    /// Answers with the next page of a scan, later.
+    pub(super) fn scan(&self, scan: Scan, limits: PageLimits, consistency: Consistency, mut waiter: Waiter) {
+        let Ok(place) = self.page_readers.room.clone().try_acquire_owned() else {
+            return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
+        };
+        let service = self.clone();
+        tokio::spawn(async move {
+            waiter.reach(Step::Handed);
+            let reply = service.page(&scan, limits, consistency, &mut waiter).await;
+            waiter.answer(reply.unwrap_or_else(|refused| refused));
+            drop(place);
+        });
+    }
+
+    async fn page(
+        &self,
+        scan: &Scan,
+        limits: PageLimits,
+        consistency: Consistency,
+        waiter: &mut Waiter,
+    ) -> Result<ReplyBody, ReplyBody> {
+        let edge = scan.edge();
+        let not_owner = || self.not_owner_of(&edge);
+        let served = self.serving.groups.load().owner_at(&edge).cloned().ok_or_else(not_owner)?;
+        let group = served.group;
+        let at_once = served.word.admit(crate::clock::instant).map(Right::Lease).or(match consistency {
+            Consistency::Linearizable => None,
+            Consistency::Bounded { max_staleness_ms } => {
+                Some(Right::Aged(Some(Duration::from_millis(max_staleness_ms))))
+            }
+            Consistency::Any => Some(Right::Aged(None)),
+        });
+        if let Some(right) = at_once
+            && let Some(page) = self.read_by(right, served, scan, limits).await?
+        {
+            return Ok(page);
+        }
+        self.confirm(group).await?;
+        waiter.reach(Step::Decided);
+        // The group may have changed while it was confirmed.
+        let served = self.serving.group(group).filter(|served| served.range.contains(&edge)).ok_or_else(not_owner)?;
+        // The edge is sealed, or the data moved under the reader: the client comes again in a moment.
+        self.read_by(Right::Confirmed, served, scan, limits).await?.ok_or_else(|| ReplyBody::refused(Refusal::Sealed))
+    }
+
+    /// Waits until a majority has confirmed that this node leads the group.
+    async fn confirm(&self, group: GroupId) -> Result<(), ReplyBody> {
+        let (reader, told) = oneshot::channel();
+        self.inbox.push(Event::Read { group, reader: Reader::Lists(reader) });
+        told.await.unwrap_or_else(|_| Err(ReplyBody::refused(Refusal::Draining)))
+    }
+
+    /// `None` if the right does not reach.
+    async fn read_by(
+        &self,
+        right: Right,
+        served: Arc<Served>,
+        scan: &Scan,
+        limits: PageLimits,
+    ) -> Result<Option<ReplyBody>, ReplyBody> {
+        let (serving, read, scan) = (self.serving.clone(), served.clone(), scan.clone());
+        let (page, age) = match self.page_readers.read(move || serving.page(&read, &scan, limits, right)).await {
+            Some(Ok(found)) => found,
+            Some(Err(Unread::Failed(error))) => return Err(failed(&error)),
+            Some(Err(Unread::Barred | Unread::NotInMemory)) | None => return Ok(None),
+        };
+        let (path, way) = match right {
+            Right::Lease(_) => (ReadPath::Lease, ServedRead::Lease),
+            Right::Confirmed => (ReadPath::Quorum, ServedRead::Quorum),
+            Right::Aged(_) => (ReadPath::Stale, ServedRead::Stale),
+        };
+        self.serving.counts.on_page(way, page.rows.len());
+        let (group, epoch, staleness_ms) = (served.group, served.epoch(), age.map(whole_milliseconds));
+        Ok(Some(ReplyBody::Page { page, group, epoch, path, staleness_ms }))
+    }
+}
+
+impl Serving {
+    /// A page, and how old it may be: read word, pinned view, generation again. The view goes before anybody is answered.
+    fn page(
+        &self,
+        served: &Served,
+        scan: &Scan,
+        limits: PageLimits,
+        right: Right,
+    ) -> Result<(Page, Option<Duration>), Unread> {
+        let glance = match right {
+            Right::Lease(glance) => glance,
+            Right::Confirmed | Right::Aged(_) => served.word.glance_at_rest().ok_or(Unread::Barred)?,
+        };
+        let fresh = served.word.fresh();
+        let age = || match right {
+            Right::Lease(_) | Right::Confirmed => Ok(Some(Duration::ZERO)),
+            Right::Aged(most) => {
+                let age = fresh.map(|at| crate::clock::instant().since(at));
+                if most.is_some_and(|most| age.is_none_or(|age| age > most)) { Err(Unread::Barred) } else { Ok(age) }
+            }
+        };
+        if age().is_err() || !self.is_current(served) {
+            return Err(Unread::Barred);
+        }
+        let page = read_page(&self.store.view(), &served.tablets, scan, limits, served.figures.log_time())?;
+        Ok((page.filter(|_| served.word.confirms(glance)).ok_or(Unread::Barred)?, age()?))
+    }
+}

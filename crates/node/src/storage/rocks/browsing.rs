@@ -1,0 +1,72 @@
+//! Pages of scans, and which of them the block cache takes.
+
+use super::{RocksView, range};
+use parking_lot::Mutex;
+use scatter_core::store::{Browse, StoreError, Visit};
+use std::collections::VecDeque;
+
+/// Of how many pages it is remembered where they lay.
+const REMEMBERED: usize = 64;
+
+/// Where the last pages lay. A page fills the cache only if it begins within one of them: a range that is listed again and again comes to
+/// lie there, and an export leaves nothing.
+#[derive(Default)]
+pub(super) struct RecentPages(Mutex<VecDeque<(Vec<u8>, Vec<u8>)>>);
+
+impl RecentPages {
+    /// The page that goes on where another has ended does not begin within that.
+    fn has(&self, edge: &[u8], reverse: bool) -> bool {
+        let holds =
+            |low: &[u8], high: &[u8]| if reverse { low < edge && edge <= high } else { low <= edge && edge < high };
+        self.0.lock().iter().any(|(low, high)| holds(low, high))
+    }
+
+    /// A page began at `edge`, and `last` was its last record.
+    fn note(&self, edge: &[u8], last: Vec<u8>, reverse: bool) {
+        let span = if reverse { (last, edge.to_vec()) } else { (edge.to_vec(), last) };
+        let mut spans = self.0.lock();
+        spans.truncate(REMEMBERED - 1);
+        spans.push_front(span);
+    }
+}
+
+impl Browse for RocksView {
+    fn browse(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
+    ) -> Result<(), StoreError> {
+        let (mut options, edge) = (range(start, end), if reverse { end } else { start });
+        options.fill_cache(self.inner.recent_pages.has(edge, reverse));
+        let (mut pairs, mut last) = (self.snapshot.raw_iterator_opt(options), edge.to_vec());
+        if reverse {
+            pairs.seek_to_last()
+        } else {
+            pairs.seek_to_first()
+        }
+        while let Some((key, _)) = pairs.item().filter(|(key, value)| visit(key, value) == Visit::Continue) {
+            key.clone_into(&mut last);
+            if reverse { pairs.prev() } else { pairs.next() }
+        }
+        self.inner.recent_pages.note(edge, last, reverse);
+        pairs.status().map_err(|error| self.inner.read_error(error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_that_is_read_again_fills_the_cache_and_the_next_one_does_not() {
+        let pages = RecentPages::default();
+        pages.note(b"a", b"c".to_vec(), false);
+        assert!(pages.has(b"a", false) && pages.has(b"b", false) && !pages.has(b"d", false));
+        pages.note(b"z", b"x".to_vec(), true);
+        assert!(pages.has(b"z", true) && pages.has(b"y", true) && !pages.has(b"x", true));
+        (1..REMEMBERED).for_each(|_| pages.note(b"m", b"n".to_vec(), false));
+        assert!(pages.has(b"z", true) && !pages.has(b"a", false));
+    }
+}

@@ -1,0 +1,167 @@
+//! Ids of requests: what clients may give, and how others are made.
+//!
+//! An id that is not good is ignored, never refused: proxies add ids of many forms, and no request should fail by that.
+
+use bytes::BytesMut;
+use http::HeaderMap;
+use http::header::{HeaderName, HeaderValue};
+use rand::rngs::SmallRng;
+use rand::{Rng as _, SeedableRng as _};
+use std::cell::RefCell;
+
+const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
+
+/// The most characters of an id. Nodes take no longer one.
+const MOST_CHARACTERS: usize = 128;
+
+/// Digits of an id that is made here, as of a trace's.
+const DIGITS: usize = 32;
+
+/// How many ids share one allocation.
+const IDS_IN_BLOCK: usize = 128;
+
+/// The client's own id: 1 to 128 visible characters of ASCII, given once.
+pub(super) fn given(headers: &HeaderMap) -> Option<&HeaderValue> {
+    let id = only(headers, &super::REQUEST_ID)?;
+    let bytes = id.as_bytes();
+    ((1..=MOST_CHARACTERS).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic)).then_some(id)
+}
+
+/// A new id: 32 hexadecimal digits.
+pub(super) fn make() -> HeaderValue {
+    thread_local! {
+        /// Ids are no secrets, and each request needs one.
+        static RANDOM: RefCell<SmallRng> = RefCell::new(SmallRng::from_rng(&mut rand::rng()));
+    }
+    of_trace(RANDOM.with_borrow_mut(|random| random.random()))
+}
+
+/// The id of a trace as that of a request.
+pub(super) fn of_trace(trace: u128) -> HeaderValue {
+    thread_local! {
+        /// Where the next ids are written, so that few of them need an allocation.
+        static BLOCK: RefCell<BytesMut> = RefCell::new(BytesMut::new());
+    }
+    BLOCK.with_borrow_mut(|block| {
+        if block.capacity() < DIGITS {
+            *block = BytesMut::with_capacity(DIGITS * IDS_IN_BLOCK);
+        }
+        let mut digits = [0; DIGITS];
+        for (pair, byte) in digits.chunks_exact_mut(2).zip(trace.to_be_bytes()) {
+            pair.copy_from_slice(&[HEXADECIMAL[usize::from(byte >> 4)], HEXADECIMAL[usize::from(byte & 15)]]);
+        }
+        block.extend_from_slice(&digits);
+        // Digits are always good in a header.
+        HeaderValue::from_maybe_shared(block.split().freeze()).unwrap_or(HeaderValue::from_static("0"))
+    })
+}
+
+const HEXADECIMAL: &[u8; 16] = b"0123456789abcdef";
+
+/// What `traceparent` says (W3C Trace Context).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Parent {
+    pub(super) trace: u128,
+    pub(super) span: u64,
+    /// The client records spans of it, and wants ours too.
+    pub(super) is_sampled: bool,
+}
+
+impl Parent {
+    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
+        Self::read(only(headers, &TRACE_PARENT)?.as_bytes())
+    }
+
+    /// `version-trace-span-flags`. Later versions than 00 may add to it.
+    fn read(text: &[u8]) -> Option<Self> {
+        let (known, rest) = text.split_at_checked(55)?;
+        let [version, trace, span, flags] = [&known[..2], &known[3..35], &known[36..52], &known[53..]];
+        let version = number(version)?;
+        let dashes = [known[2], known[35], known[52]] == *b"---";
+        let ends = rest.is_empty() || (version > 0 && rest[0] == b'-');
+        let parent = Self {
+            trace: number(trace)?,
+            span: u64::try_from(number(span)?).ok()?,
+            is_sampled: number(flags)? & 1 == 1,
+        };
+        (dashes && ends && version != 0xff && parent.trace != 0 && parent.span != 0).then_some(parent)
+    }
+}
+
+/// Lower-case hexadecimal digits, as the standard has them.
+fn number(digits: &[u8]) -> Option<u128> {
+    digits.iter().try_fold(0, |number, digit| {
+        let value = HEXADECIMAL.iter().position(|known| known == digit)?;
+        Some(number << 4 | value as u128)
+    })
+}
+
+/// A header that is there once. Given twice it says nothing.
+fn only<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h HeaderValue> {
+    let first = headers.get(name)?;
+    (headers.get_all(name).iter().count() == 1).then_some(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        for (name, value) in pairs {
+            headers.append(*name, HeaderValue::from_bytes(value.as_bytes()).expect("a header"));
+        }
+        headers
+    }
+
+    #[test]
+    fn an_id_is_short_and_visible() {
+        let is_given = |pairs: &[_]| given(&headers(pairs)).is_some();
+        let (longest, long) = ("x".repeat(128), "x".repeat(129));
+        for id in ["a", "018f-4c", "Root=1-67891233-abc", &longest] {
+            assert!(is_given(&[("x-request-id", id)]), "{id}");
+        }
+        for id in ["", "a b", "a\tb", "é", &long] {
+            assert!(!is_given(&[("x-request-id", id)]), "{id}");
+        }
+        assert!(!is_given(&[("x-request-id", "a"), ("x-request-id", "a")]));
+        assert!(!is_given(&[]));
+    }
+
+    #[test]
+    fn made_ids_differ_and_are_hexadecimal() {
+        let ids: std::collections::BTreeSet<String> =
+            (0..3 * IDS_IN_BLOCK).map(|_| make().to_str().expect("text").to_owned()).collect();
+        assert_eq!(ids.len(), 3 * IDS_IN_BLOCK);
+        assert!(ids.iter().all(|id| id.len() == DIGITS && id.bytes().all(|digit| HEXADECIMAL.contains(&digit))));
+        assert_eq!(of_trace(0xab), format!("{:032x}", 0xab));
+    }
+
+    #[test]
+    fn a_parent_is_read_as_the_standard_says() {
+        let read = |text: &str| Parent::of(&headers(&[("traceparent", text)]));
+        let (trace, span) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
+        let parent =
+            Parent { trace: 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736, span: 0x00f0_67aa_0ba9_02b7, is_sampled: true };
+        assert_eq!(read(&format!("00-{trace}-{span}-01")), Some(parent));
+        assert_eq!(read(&format!("00-{trace}-{span}-02")), Some(Parent { is_sampled: false, ..parent }));
+        assert_eq!(read(&format!("cc-{trace}-{span}-01-what-comes")), Some(parent));
+        let zero = "0".repeat(32);
+        for wrong in [
+            String::new(),
+            format!("00-{trace}-{span}"),
+            format!("00-{trace}-{span}-01-more"),
+            format!("ff-{trace}-{span}-01"),
+            format!("cc-{trace}-{span}-01x"),
+            format!("00-{zero}-{span}-01"),
+            format!("00-{trace}-{}-01", &zero[..16]),
+            format!("00-{}-{span}-01", trace.to_uppercase()),
+            format!("00_{trace}-{span}-01"),
+            format!("00-{trace}-{span}-0g"),
+        ] {
+            assert_eq!(read(&wrong), None, "{wrong}");
+        }
+        let twice = format!("00-{trace}-{span}-01");
+        assert_eq!(Parent::of(&headers(&[("traceparent", &twice), ("traceparent", &twice)])), None);
+    }
+}

@@ -1,0 +1,83 @@
+//! Many replicas want a snapshot of one host at once.
+
+use crate::history::Time;
+use crate::invariants::{Checked, voters};
+use crate::plan::SECOND;
+use crate::world::World;
+use scatter_core::types::{GroupId, Slot};
+
+/// How many keys there are then, for snapshots of many pieces.
+const KEYS: u32 = 60;
+
+/// How many slots logs keep, and how large a piece is.
+const RETAINED: u64 = 4;
+const PIECE: usize = 64;
+
+/// How long it may take until nobody needs a snapshot any more.
+const SERVED_WITHIN: Time = 45 * SECOND;
+
+impl World {
+    /// I20: all of them come to hold their groups, though clients do not pause. I51: in turn.
+    pub(super) fn serve_a_crowd(&mut self) -> Checked {
+        self.workload.widen(KEYS);
+        self.workload.hurries = true;
+        let served = self.crowd();
+        self.workload.hurries = false;
+        served
+    }
+
+    fn crowd(&mut self) -> Checked {
+        for host in 0..self.hosts.len() {
+            let config = &mut self.hosts[host].config;
+            (config.log_retain_slots, config.snapshot_chunk_bytes) = (RETAINED, PIECE);
+            self.crash(host);
+            self.start(host)?;
+        }
+        for _ in 0..2 * self.plan.most_groups {
+            self.run_until(self.now + SECOND)?;
+            self.order_split()?;
+        }
+        let mut groups = self.groups();
+        let Some(host) = groups.first().and_then(|group| self.spare_host(*group)) else { return Ok(()) };
+        let node = self.hosts[host].node_id();
+        groups.retain(|group| {
+            let all = self.observer.configuration(*group).map(voters).unwrap_or_default();
+            node.is_some_and(|node| all.contains(&node))
+        });
+        let Some(source) = (0..self.hosts.len()).find(|other| *other != host && self.is_in_all(*other, &groups)) else {
+            return Ok(());
+        };
+        self.send_away(host);
+        let end = self.now + 20 * SECOND;
+        while self.now < end && !groups.iter().all(|group| self.has_forgotten(*group, host)) {
+            for group in &groups {
+                if !self.leads(source, *group) {
+                    self.hand_over_to(*group, source)?;
+                }
+            }
+            self.run_until(self.now + SECOND)?;
+        }
+        self.bring_back(host)?;
+        let end = self.now + SERVED_WITHIN;
+        while let Some(group) = groups.iter().find(|group| self.is_behind(**group, host, source)) {
+            if self.now > end {
+                let status = crate::run::describe(self);
+                return Err(self.stuck(format!("host {host} does not come by a snapshot of group {group}\n{status}")));
+            }
+            self.run_until(self.now + SECOND / 4)?;
+        }
+        Ok(())
+    }
+
+    fn is_in_all(&self, host: usize, groups: &[GroupId]) -> bool {
+        groups.iter().all(|group| self.hosts[host].disk.log.replicas.contains_key(group))
+    }
+
+    /// Whether a host lacks of a group what the log of another does not hold any more.
+    fn is_behind(&self, group: GroupId, host: usize, source: usize) -> bool {
+        let applied = self.hosts[host].process.as_ref().and_then(|process| process.stage.state(group));
+        let applied = applied.map_or(Slot(0), |state| state.applied);
+        let log = self.hosts[source].disk.log.replicas.get(&group);
+        log.is_some_and(|log| log.truncated > applied)
+    }
+}

@@ -1,0 +1,80 @@
+//! Disks stay full, and values are so large that the reserves of their logs matter.
+
+use crate::history::Time;
+use crate::invariants::{Checked, require};
+use crate::plan::SECOND;
+use crate::run::{describe, progress};
+use crate::world::World;
+use scatter_core::entry::Room;
+use scatter_core::types::GroupId;
+
+/// A reserve holds one such value, and not two.
+const FITS_ONCE: usize = 600 << 10;
+
+/// No reserve holds this one.
+const FITS_NEVER: usize = 2 << 20;
+
+/// How long a removal may take: a change of members is given up first, or one leader after the other gives way.
+const REMOVED_WITHIN: Time = 60 * SECOND;
+
+impl World {
+    /// I53: a change of members that needs a full disk is decided, or leaves its group as able as it was.
+    pub(super) fn share_a_reserve(&mut self) -> Checked {
+        let Some((parent, keys)) = self.probed_group::<2>()? else { return Ok(()) };
+        let Some(child) = self.split_at(parent, &keys[1])? else { return Ok(()) };
+        let Some(full) = self.followers_of(parent).pop() else { return Ok(()) };
+        self.leave_room(full, Room::Reserve)?;
+        for key in &keys {
+            self.put(key, FITS_ONCE, None)?;
+        }
+        for (group, key) in [parent, child].into_iter().zip(&keys) {
+            let others = self.followers_of(group).into_iter().filter(|host| *host != full);
+            let leaving = others.filter_map(|host| self.hosts[host].node_id()).collect();
+            self.change_members(group, Vec::new(), leaving)?;
+            let has_changed = |world: &Self| world.followers_of(group) == [full];
+            let goes_on = self.quietly_until(3 * SECOND, has_changed)? || self.remove(key, REMOVED_WITHIN)?;
+            require(53, goes_on || has_changed(self), || {
+                format!("group {group} stands still, though only host {full} has no room\n{}", describe(self))
+            })?;
+        }
+        self.leave_room(full, Room::Enough)?;
+        progress(self)
+    }
+
+    /// I53: what no reserve holds gives way to a removal that a majority has room for.
+    pub(super) fn remove_behind_too_much(&mut self) -> Checked {
+        let Some((group, [small, large])) = self.probed_group()? else { return Ok(()) };
+        if !self.put(&small, 1, None)? {
+            return Ok(());
+        }
+        let followers = self.followers_of(group);
+        self.propose_put(&large, FITS_NEVER, None)?;
+        for (nth, host) in followers.iter().enumerate() {
+            let removes = nth < followers.len().div_ceil(2) || self.random.permille(300);
+            self.leave_room(*host, if removes { Room::Removals } else { Room::Reserve })?;
+        }
+        self.quietly_for(SECOND / 2)?;
+        let (end, mut is_removed) = (self.now + REMOVED_WITHIN, false);
+        while !is_removed && self.now < end {
+            self.relieve_full_leader(group)?;
+            is_removed = self.remove(&small, SECOND)?;
+        }
+        require(53, is_removed, || {
+            format!("group {group} removes nothing, though a majority has room for that\n{}", describe(self))
+        })?;
+        followers.into_iter().try_for_each(|host| self.leave_room(host, Room::Enough))?;
+        progress(self)
+    }
+
+    /// A full member may be elected, and refuses everything. In a node it is the shell that hands over then.
+    fn relieve_full_leader(&mut self, group: GroupId) -> Checked {
+        let is_full = self.leader_of(group).is_some_and(|host| self.hosts[host].room == Room::Reserve);
+        let heir = self.followers_of(group).into_iter().max_by_key(|host| self.hosts[*host].room);
+        heir.filter(|_| is_full).map_or(Ok(()), |heir| self.hand_over_to(group, heir))
+    }
+
+    fn leave_room(&mut self, host: usize, room: Room) -> Checked {
+        self.hosts[host].room = room;
+        self.tell_room(host, room)
+    }
+}

@@ -1,0 +1,108 @@
+//! Members answer as ever, while their logs or their machines stand still.
+
+use super::LEADERLESS;
+use super::trio::Trio;
+use crate::history::Time;
+use crate::invariants::{Checked, require};
+use crate::plan::SECOND;
+use crate::run::describe;
+use crate::world::World;
+use scatter_core::input::Input;
+use scatter_core::ops::MAX_CHILDREN;
+use scatter_core::ops::order::{Order, Side};
+use scatter_core::ring::Position;
+use scatter_core::time::nanos;
+
+/// Longer than any trial: what hangs does until its process ends.
+const HANGS: Time = 3_600 * SECOND;
+
+impl World {
+    /// I59: no set is proposed that needs a member whose log is not written, be that the leader.
+    pub(super) fn change_with_hung_log(&mut self, trio: &Trio) -> Checked {
+        let hung = trio.hosts[self.random.index(2)];
+        self.quietly_for(SECOND)?;
+        self.hosts[hung].disk_hangs_until = self.now + HANGS;
+        // Nobody can tell of a disk that wrote a moment ago. How long that is goes by the leader's own settings.
+        let election = self.hosts.iter().map(|host| host.config.election_max).max().unwrap_or_default();
+        self.quietly_for(5 * nanos(election))?;
+        self.change_resting_on(trio, hung)
+    }
+
+    /// I59: nor one that needs a member that has not applied a split.
+    pub(super) fn change_with_hung_store(&mut self, trio: &Trio) -> Checked {
+        let hung = trio.hosts[1];
+        self.hang_store(hung);
+        if self.split_off(trio.group, &trio.keys[1])?.is_some() {
+            self.change_resting_on(trio, hung)?;
+        }
+        self.crash(hung);
+        Ok(())
+    }
+
+    fn change_resting_on(&mut self, trio: &Trio, hung: usize) -> Checked {
+        let group = trio.group;
+        self.change_members(group, Vec::new(), self.nodes_on(&trio.hosts[2..]))?;
+        self.quietly_for(2 * SECOND)?;
+        self.send_away(hung);
+        let goes_on = self.remove(&trio.keys[0], LEADERLESS)?;
+        require(59, goes_on, || format!("group {group} waits for host {hung}, which hung before\n{}", describe(self)))
+    }
+
+    /// I60: what only the leader has assembled is not split off again.
+    pub(super) fn split_unassembled(&mut self, trio: &Trio) -> Checked {
+        let (group, key, followers) = (trio.group, &trio.keys[1], &trio.hosts[1..]);
+        if self.split_at(group, key)?.is_none() {
+            return Ok(());
+        }
+        followers.iter().for_each(|host| self.hang_store(*host));
+        let is_split = self.merge_in(group, Side::Successor, key)? && self.split_off(group, key)?.is_some();
+        followers.iter().for_each(|host| self.crash(*host));
+        require(60, !is_split, || format!("group {group} splits off what one of its three members has assembled"))
+    }
+
+    /// I66: a group does not forget a child that its leader alone holds.
+    pub(super) fn split_again_and_again(&mut self, trio: &Trio) -> Checked {
+        let (group, followers) = (trio.group, &trio.hosts[1..]);
+        let mut splits = 0;
+        // Each is right behind the first key, and below the one before.
+        for last in (0..=MAX_CHILDREN as u8).rev() {
+            followers.iter().for_each(|host| self.hang_store(*host));
+            let at = Position([&trio.keys[0].position().0[..], &[last]].concat().into());
+            self.order_reshape(group, Order::Split { at: at.clone() })?;
+            let is_split = |world: &Self| world.observer.newest(group).is_some_and(|state| state.range.end == at);
+            if !self.quietly_until(SECOND, is_split)? {
+                break;
+            }
+            splits += 1;
+        }
+        followers.iter().for_each(|host| self.crash(*host));
+        require(66, splits <= MAX_CHILDREN, || {
+            format!("group {group} forgets a child that one of its three members holds")
+        })
+    }
+
+    /// I61: while much waits behind a machine that stands still, the other replicas of its host take values.
+    pub(super) fn write_beside_congested(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [_, congested, away], ref keys } = *trio;
+        let Some(other) = self.split_at(group, &keys[2])? else { return Ok(()) };
+        let Some(loser) = self.split_at(group, &keys[1])? else { return Ok(()) };
+        self.nemesis.untaught = Some((loser, congested));
+        self.nemesis.starved = Some(congested);
+        if self.merge_in(group, Side::Successor, &keys[1])? && self.remove(&keys[2], LEADERLESS)? {
+            self.input(congested, Input::Congested { congested: true })?;
+            self.send_away(away);
+            let end = self.now + LEADERLESS;
+            while !self.put(&keys[2], 1, None)? {
+                require(61, self.now < end, || format!("group {other} is braked for the sake of group {group}"))?;
+            }
+        }
+        self.nemesis.starved = None;
+        self.input(congested, Input::Congested { congested: false })
+    }
+
+    fn hang_store(&mut self, host: usize) {
+        if let Some(process) = &mut self.hosts[host].process {
+            process.work_stalled_until = self.now + HANGS;
+        }
+    }
+}

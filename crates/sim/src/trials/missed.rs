@@ -1,0 +1,238 @@
+//! One member misses what becomes of its groups, and has to find its way afterwards.
+
+use super::probes::STEP;
+use super::trio::Trio;
+use super::{FORGETS_WITHIN, LEADERLESS};
+use crate::invariants::{Broken, Checked, require};
+use crate::network::Cut;
+use crate::plan::{MILLISECOND, SECOND};
+use crate::run::{describe, progress};
+use crate::world::World;
+use scatter_core::ops::Pending;
+use scatter_core::ops::order::{Order, Side};
+use scatter_core::ring::Position;
+use scatter_core::types::GroupId;
+
+impl World {
+    /// Runs a trial on a ring of one group, if merges come about, after all hosts have started anew with logs that keep nothing for those who lag.
+    pub(super) fn with_short_logs(&mut self, trial: impl FnOnce(&mut Self, &Trio) -> Checked) -> Checked {
+        self.plan.config.log_retain_slots = 0;
+        for host in 0..self.hosts.len() {
+            self.crash(host);
+            self.hosts[host].config.log_retain_slots = 0;
+            self.start(host)?;
+        }
+        progress(self)?;
+        for left in (1..self.groups().len()).rev() {
+            self.calm_down()?;
+            let Some(&group) = self.groups().first() else { break };
+            self.order_reshape(group, Order::TakeOver { from: Side::Successor, boundary: None })?;
+            self.step_to(|world| world.groups().len() <= left)?;
+        }
+        self.quietly_for(self.flush_span())?;
+        self.with_trio(trial)
+    }
+
+    /// I62: it catches up though a child that went on without it is out of reach.
+    pub(super) fn miss_a_child(&mut self, trio: &Trio) -> Checked {
+        let Some(&heir) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        let away = trio.hosts[2];
+        self.send_away(away);
+        let Some(child) = self.split_off(trio.group, &trio.keys[1])? else { return Ok(()) };
+        if !self.replace(child, &[heir], &trio.hosts)? {
+            return Ok(());
+        }
+        self.come_back_to(&[trio.group], away, &[heir])
+    }
+
+    /// I66: it does not come past a split of a group that it has never held, as long as it lacks the child.
+    pub(super) fn miss_a_grandchild(&mut self, trio: &Trio) -> Checked {
+        let away = trio.hosts[2];
+        self.send_away(away);
+        let Some(child) = self.split_off(trio.group, &trio.keys[1])? else { return Ok(()) };
+        let Some(grandchild) = self.split_off(child, &trio.keys[2])? else { return Ok(()) };
+        self.quietly_until(FORGETS_WITHIN, |world| world.has_forgotten(child, away))?;
+        self.quietly_for(self.flush_span())?;
+        self.nemesis.untaught = Some((grandchild, away));
+        self.bring_back(away)?;
+        let lacks = |world: &Self| {
+            let is_past =
+                world.state_at(away, child).is_some_and(|state| state.children.iter().any(|it| it.0 == grandchild));
+            is_past && world.state_at(away, grandchild).is_none()
+        };
+        let lacks = self.quietly_until(STEP, lacks)?;
+        require(66, !lacks, || format!("host {away} counts for {child} without {grandchild}\n{}", describe(self)))
+    }
+
+    /// I62: it catches up though two groups have merged each other's child, and replaced all who saw that.
+    pub(super) fn miss_crossed_children(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: first, hosts: [leader, follower, away], ref keys } = *trio;
+        // Only on a ring of two is each next to the other's child.
+        let (&[one, other, ..], 1) = (&self.strangers_to(&trio.hosts)[..], self.groups().len()) else { return Ok(()) };
+        let Some(second) = self.split_at(first, &keys[2])? else { return Ok(()) };
+        self.quietly_for(self.flush_span())?;
+        self.send_away(away);
+        let is_staged = self.split_off(first, &keys[1])?.is_some()
+            && self.split_off(second, &keys[3])?.is_some()
+            && self.merge_in(second, Side::Predecessor, &keys[1])?
+            && self.merge_in(first, Side::Predecessor, &keys[3])?
+            && self.replace(first, &[one, other], &[leader, follower])?
+            && self.replace(second, &[one, other], &[leader, follower])?;
+        if is_staged { self.come_back_to(&[first, second], away, &[leader, follower]) } else { Ok(()) }
+    }
+
+    /// Once the logs of these groups do not reach back to a host, it returns, and others go.
+    fn come_back_to(&mut self, groups: &[GroupId], host: usize, going: &[usize]) -> Checked {
+        self.quietly_until(FORGETS_WITHIN, |world| groups.iter().all(|group| world.has_forgotten(*group, host)))?;
+        self.quietly_for(self.flush_span())?;
+        going.iter().for_each(|other| self.send_away(*other));
+        self.bring_back(host)?;
+        for &group in groups {
+            let missed = self.observer.newest(group).map(|state| state.applied);
+            let has_all = |world: &Self| world.state_at(host, group).map(|state| state.applied) >= missed;
+            let has_all = self.quietly_until(LEADERLESS, has_all)?;
+            require(62, has_all, || format!("host {host} does not catch up with group {group}\n{}", describe(self)))?;
+        }
+        Ok(())
+    }
+
+    /// I20: two replicas that are left over go, though each knows only that it began to merge the other.
+    pub(super) fn miss_both_outcomes(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: first, hosts: [.., host], ref keys } = *trio;
+        let Some(second) = self.split_at(first, &keys[1])? else { return Ok(()) };
+        if !self.begin_unanswered(first, Side::Successor, None, host)? {
+            return Ok(());
+        }
+        self.nemesis.untaught = Some((first, host));
+        let is_given_up = self.step_to(|world| world.is_free(first))?;
+        self.nemesis.loses_seals = false;
+        self.quietly_for(2 * SECOND)?;
+        if !(is_given_up && self.begin_unanswered(second, Side::Predecessor, None, host)?) {
+            return Ok(());
+        }
+        (0..self.hosts.len()).for_each(|other| self.network.cut(other, host, Cut::Drop));
+        self.nemesis.loses_seals = false;
+        if self.step_to(|world| world.server_of(&keys[0].position()) == Some(second))? {
+            self.replace(second, &[], &[host])?;
+        }
+        self.quietly_for(self.flush_span())
+    }
+
+    /// I62: it catches up with a loser that is sealed, though its replica of the gainer is removed, and each knows only that it began to
+    /// take over from the other.
+    pub(super) fn miss_an_abort_and_a_shift(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: loser, hosts: [leader, follower, host], ref keys } = *trio;
+        let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        let Some(gainer) = self.split_at(loser, &keys[2])? else { return Ok(()) };
+        if !self.begin_unanswered(loser, Side::Successor, None, host)? {
+            return Ok(());
+        }
+        self.nemesis.untaught = Some((loser, host));
+        let is_given_up = self.step_to(|world| world.is_free(loser))?;
+        self.nemesis.loses_seals = false;
+        self.quietly_for(2 * SECOND)?;
+        if !(is_given_up && self.shift_without(host, (gainer, loser), keys[1].position())?) {
+            return Ok(());
+        }
+        // The loser stays sealed: the one who would make the majority for the outcome hears nothing, and goes.
+        let other = if self.leader_of(loser) == Some(leader) { follower } else { leader };
+        self.nemesis.untaught = Some((loser, other));
+        if !self.replace(gainer, &[newcomer], &[host])? {
+            return Ok(());
+        }
+        self.send_away(other);
+        // Of the gainer the host hears only that it is removed.
+        self.nemesis.untaught = Some((gainer, host));
+        self.come_back_to(&[loser], host, &[])
+    }
+
+    /// I62: it catches up with a loser that is sealed, though its replica of the gainer has yet to take over, and the gainer is no more.
+    pub(super) fn miss_a_shift_and_a_merge(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: loser, hosts: [leader, follower, host], ref keys } = *trio;
+        let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        let Some(gainer) = self.split_at(loser, &keys[2])? else { return Ok(()) };
+        let Some(heir) = self.split_at(gainer, &keys[3])? else { return Ok(()) };
+        if !self.shift_without(host, (gainer, loser), keys[1].position())? {
+            return Ok(());
+        }
+        let (lost, other) = if self.leader_of(loser) == Some(leader) { (leader, follower) } else { (follower, leader) };
+        self.nemesis.unresolved = Some((loser, other));
+        let is_resolved = self.replace(gainer, &[newcomer], &[host])?
+            && self.step_to(|world| world.is_free(loser))?
+            && self.replace(heir, &[newcomer], &[host])?;
+        if !is_resolved {
+            return Ok(());
+        }
+        // The gainer's burial waits for the one who is lost.
+        self.send_away(lost);
+        self.quietly_for(5 * SECOND)?;
+        if !self.merge_in(heir, Side::Predecessor, &keys[2])? {
+            return Ok(());
+        }
+        self.nemesis.untaught = None;
+        self.come_back_to(&[loser], host, &[])
+    }
+
+    /// A gainer takes over from its predecessor, and a host knows only of the Begin. It is away, and the loser's log no longer reaches back to it.
+    fn shift_without(
+        &mut self,
+        host: usize,
+        (gainer, loser): (GroupId, GroupId),
+        boundary: Position,
+    ) -> Result<bool, Broken> {
+        if !self.begin_unanswered(gainer, Side::Predecessor, Some(boundary.clone()), host)? {
+            return Ok(false);
+        }
+        self.quietly_for(SECOND / 10)?;
+        self.send_away(host);
+        self.nemesis.loses_seals = false;
+        let has_moved = self.step_to(|world| world.server_of(&boundary) == Some(gainer))?;
+        self.quietly_until(FORGETS_WITHIN, |world| world.has_forgotten(loser, host))?;
+        Ok(has_moved)
+    }
+
+    /// A takeover begins whose seal is not decided. Whether the host has applied that.
+    fn begin_unanswered(
+        &mut self,
+        gainer: GroupId,
+        from: Side,
+        boundary: Option<Position>,
+        host: usize,
+    ) -> Result<bool, Broken> {
+        self.nemesis.loses_seals = true;
+        self.order_reshape(gainer, Order::TakeOver { from, boundary })?;
+        self.quietly_until(STEP, |world| matches!(world.pending_at(host, gainer), Some(Pending::Gains { .. })))
+    }
+
+    /// I20: a group outlives a crash of its only member, whose store holds neither a merge nor what the merged group took over before.
+    pub(super) fn crash_after_two_takeovers(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: heir, hosts: [leader, follower, host], ref keys } = *trio;
+        let Some(gainer) = self.split_at(heir, &keys[1])? else { return Ok(()) };
+        let Some(loser) = self.split_at(gainer, &keys[2])? else { return Ok(()) };
+        self.quietly_for(self.flush_span())?;
+        self.nemesis.unflushed = Some(host);
+        self.order_reshape(gainer, Order::TakeOver { from: Side::Successor, boundary: Some(keys[3].position()) })?;
+        let end = self.now + 2 * SECOND;
+        while self.now < end && self.pending_at(host, loser).is_none() {
+            self.run_until(self.now + MILLISECOND / 10)?;
+        }
+        self.nemesis.untaught = Some((loser, host));
+        if self.step_to(|world| world.is_free(loser))?
+            && self.merge_in(heir, Side::Successor, &keys[1])?
+            && self.replace(loser, &[], &[host])?
+            && self.replace(heir, &[], &[leader, follower])?
+        {
+            self.quietly_for(self.flush_span())?;
+            self.crash(host);
+        }
+        Ok(())
+    }
+
+    fn pending_at(&self, host: usize, group: GroupId) -> Option<&Pending> {
+        self.state_at(host, group)?.pending.as_ref()
+    }
+
+    fn is_free(&self, group: GroupId) -> bool {
+        self.observer.newest(group).is_some_and(|state| state.pending.is_none())
+    }
+}

@@ -1,0 +1,131 @@
+//! Nobody hears anybody, for longer than some keys are to live. What the last leader had left undecided is decided by the next one.
+
+use crate::driver::status_of;
+use crate::history::Time;
+use crate::invariants::{Checked, require};
+use crate::network::Cut;
+use crate::plan::{MILLISECOND, SECOND};
+use crate::workload::key_of;
+use crate::world::World;
+use scatter_core::durable::Write;
+use scatter_core::entry::EntryKind;
+use scatter_core::ops::order::{Order, Side};
+use scatter_core::time::nanos;
+
+/// How long keys are to live, in milliseconds.
+const LIVES_MS: (u64, u64) = (8_000, 12_000);
+
+/// How long nobody hears anybody: all that was written before is due after it.
+const OUTAGE: Time = 32 * SECOND;
+
+/// How long a group may take to lead itself again.
+const LED_WITHIN: Time = 45 * SECOND;
+
+/// How long its leader may take to let go of what is due: less than any key is to live.
+const EXPIRES_WITHIN: Time = 4 * SECOND;
+
+/// The most time that may count twice: two seconds, and what is slewed meanwhile.
+const MOST_TWICE_MICROS: u64 = 2_100_000;
+
+impl World {
+    /// I63: a new entry that tells of much time lies right behind what is decided. Elsewhere it could be left over behind another leader's
+    /// that tells of the same.
+    pub(crate) fn check_advances(&self, host: usize, writes: &[Write]) -> Checked {
+        let target = &self.hosts[host];
+        let Some(process) = &target.process else { return Ok(()) };
+        for write in writes {
+            let Write::Accept { group, ballot, first, entries } = write else { continue };
+            for (slot, entry) in (first.0..).zip(entries) {
+                let micros = entry.clock.advance_micros;
+                let is_long = micros > MOST_TWICE_MICROS && ballot.node == process.node.id();
+                // What is adopted keeps the stamp that it was made with.
+                if is_long && entry.clock.stamp.0 == target.clock.now(self.now).wall.0 {
+                    let is_next = status_of(&process.node, *group).is_none_or(|status| slot <= status.decided.0 + 1);
+                    require(63, is_next, || {
+                        format!("host {host} tells of {micros} µs at {slot} of group {group}, behind what is undecided")
+                    })?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// I41: time without a leader counts.
+    pub(super) fn be_without_leader(&mut self) -> Checked {
+        let Some(group) = self.groups().first().copied() else { return Ok(()) };
+        self.workload.lives_ms = LIVES_MS;
+        self.workload.hurries = true;
+        self.run_until(self.now + 3 * SECOND)?;
+        self.workload.hurries = false;
+        let Some(leader) = self.leader_of(group) else { return Ok(()) };
+        self.workload.hurries = true;
+        let hosts = self.hosts.len();
+        let others = (0..hosts).filter(|other| *other != leader);
+        // It is heard, and hears nobody: the others have what it proposes, and nobody knows that.
+        others.for_each(|other| self.network.cut(other, leader, Cut::Drop));
+        self.run_until(self.now + (2 * nanos(self.plan.config.heartbeat)).max(100 * MILLISECOND))?;
+        self.cut_all();
+        self.workload.hurries = false;
+        let end = self.now + OUTAGE;
+        while self.now < end {
+            self.workload.rests_until = self.now + 2 * SECOND;
+            self.run_until(self.now + SECOND)?;
+        }
+        self.network.heal();
+        let end = self.now + LED_WITHIN;
+        while self.leader_of(group).is_none() && self.now < end {
+            self.run_until(self.now + SECOND / 10)?;
+        }
+        self.run_until(self.now + EXPIRES_WITHIN)?;
+        let due = self.workload.take_due(self.now);
+        for (key, version) in due {
+            let key = key_of(key);
+            if self.server_of(&key.position()) != Some(group) {
+                continue;
+            }
+            let Some(process) = self.leader_of(group).and_then(|host| self.hosts[host].process.as_ref()) else {
+                continue;
+            };
+            let found = process.stage.read(group, &key).ok().flatten();
+            require(41, found.is_none_or(|found| found.version != version), || {
+                format!("{key:?} of group {group}, written as {version}, was due before the group had a leader again")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// I41: time between a seal and its decision counts for what moves, and counts once.
+    pub(super) fn stay_sealed(&mut self) -> Checked {
+        let Some((gainer, [short, long, stays])) = self.probed_group()? else { return Ok(()) };
+        let Some(loser) = self.split_at(gainer, &short)? else { return Ok(()) };
+        let kept_until = self.now + OUTAGE * 3 / 2;
+        if !(self.put(&short, 1, Some(OUTAGE / 2))? && self.put(&long, 1, Some(OUTAGE * 7 / 4))?) {
+            return Ok(());
+        }
+        let boundary = self.random.permille(500).then(|| stays.position());
+        self.order_reshape(gainer, Order::TakeOver { from: Side::Successor, boundary })?;
+        let seals = |world: &Self| {
+            let logs = world.hosts.iter().filter_map(|host| host.disk.log.replicas.get(&loser));
+            logs.flat_map(|log| log.entries.values()).any(|(_, entry)| entry.kind == EntryKind::Prepare)
+        };
+        let end = self.now + SECOND;
+        while self.now < end && !seals(self) {
+            self.run_until(self.now + MILLISECOND / 10)?;
+        }
+        self.cut_all();
+        self.quietly_for(OUTAGE)?;
+        self.network.heal();
+        self.quietly_until(LED_WITHIN, |world| world.is_settled() && world.is_there(&short).is_some())?;
+        self.quietly_for(EXPIRES_WITHIN)?;
+        require(41, self.is_there(&short) != Some(true), || format!("{short:?} was due while it was sealed"))?;
+        let is_early = self.now < kept_until && self.is_there(&long) == Some(false);
+        require(41, !is_early, || format!("{long:?} has gone before its time"))
+    }
+
+    fn cut_all(&mut self) {
+        let hosts = self.hosts.len();
+        for from in 0..hosts {
+            (0..hosts).filter(|to| *to != from).for_each(|to| self.network.cut(from, to, Cut::Drop));
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! A member starts anew, and comes under a cover before its leader has heard that it has to apply again what it had.
+
+use crate::invariants::{Checked, require};
+use crate::plan::SECOND;
+use crate::world::World;
+
+/// How often that is tried: a crash need not take the write from the store, and a leader looks for covers only now and then.
+const TRIES: usize = 4;
+
+impl World {
+    /// I23: it does not pass for younger than a write that it lacks.
+    pub(super) fn replay_slowly(&mut self) -> Checked {
+        let Some((parent, keys)) = self.probed_group::<TRIES>()? else { return Ok(()) };
+        let Some(group) = self.split_at(parent, &keys[0])? else { return Ok(()) };
+        for key in &keys {
+            let is_written = self.put(key, 1, None)?;
+            let Some(host) = self.followers_of(group).pop().filter(|_| is_written) else { break };
+            let written_at = self.now;
+            self.quietly_for(SECOND / 4)?;
+            self.crash(host);
+            self.start(host)?;
+            let until = self.now + SECOND;
+            self.nemesis.hushed = Some((host, until));
+            if let Some(process) = &mut self.hosts[host].process {
+                process.work_stalled_until = until;
+            }
+            let is_dishonest = self.quietly_until(SECOND * 3 / 2, |world| {
+                let target = &world.hosts[host];
+                let Some(process) = &target.process else { return false };
+                let fresh = process.node.read_word(group).and_then(|word| word.fresh());
+                let is_young = fresh.is_some_and(|fresh| target.clock.showed(fresh) > written_at);
+                is_young && process.stage.machine(group).is_some() && matches!(process.stage.read(group, key), Ok(None))
+            })?;
+            require(23, !is_dishonest, || format!("host {host} lacks {key:?}, and passes for younger"))?;
+        }
+        Ok(())
+    }
+}

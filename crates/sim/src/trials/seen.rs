@@ -1,0 +1,44 @@
+//! An operator looks at the ring, the ring changes, and then comes the order.
+
+use crate::host::Asked;
+use crate::invariants::Checked;
+use crate::plan::SECOND;
+use crate::world::World;
+use scatter_core::input::Input;
+use scatter_core::ops::order::Order;
+use scatter_core::types::{GroupId, RangeVersion};
+
+impl World {
+    /// I50: an order is for the ranges that whoever gave it had seen.
+    pub(super) fn order_as_seen(&mut self) -> Checked {
+        self.come_to_rest()?;
+        let Some((group, other, side)) = self.neighbours() else { return Ok(()) };
+        let concerns_other = self.random.permille(500);
+        let changed = if concerns_other { other } else { group };
+        let Some(seen) = self.range_version(changed) else { return Ok(()) };
+        self.order_split_of(changed)?;
+        self.come_to_rest()?;
+        if self.range_version(changed) == Some(seen) {
+            return Ok(());
+        }
+        // Else it is another group that lies there.
+        if concerns_other && !self.neighbours_include(group, other) {
+            return Ok(());
+        }
+        let order = Order::TakeOver { from: side, boundary: None };
+        let (range_version, loser) = if concerns_other { (None, Some((other, seen))) } else { (Some(seen), None) };
+        let Some(host) = self.leader_of(group) else { return Ok(()) };
+        let Some(request) = self.ask(host, Asked::Outdated) else { return Ok(()) };
+        self.note([25, host as u64, group.0], || format!("order to {group} as it was at {seen}: {order:?}"));
+        self.input(host, Input::Reshape { request, group, order, range_version, loser })?;
+        self.run_until(self.now + 8 * SECOND)
+    }
+
+    fn range_version(&self, group: GroupId) -> Option<RangeVersion> {
+        self.observer.newest(group).map(|state| state.range_version)
+    }
+
+    fn neighbours_include(&self, group: GroupId, other: GroupId) -> bool {
+        self.observer.newest(group).is_some_and(|state| state.links.successor.group == other)
+    }
+}

@@ -1,0 +1,109 @@
+//! A group of three, and the steps by which trials take it somewhere. Each step tells whether it came about; else there is no trial.
+
+use super::probes::STEP;
+use crate::history::Time;
+use crate::invariants::{Broken, Checked, voters};
+use crate::plan::SECOND;
+use crate::run::progress;
+use crate::world::World;
+use scatter_core::group::GroupState;
+use scatter_core::ops::order::{Order, Side};
+use scatter_core::ring::Key;
+use scatter_core::types::{GroupId, NodeId};
+
+/// A group of three voters as a trial finds it.
+pub(super) struct Trio {
+    pub(super) group: GroupId,
+    /// Their hosts, the leader's first.
+    pub(super) hosts: [usize; 3],
+    /// Keys of it that no client uses, in the order of the ring. They are written.
+    pub(super) keys: [Key; 4],
+}
+
+impl World {
+    /// Runs a trial on a group of three. However far that gets, all is given back afterwards, and clients must go on (I20).
+    pub(super) fn with_trio(&mut self, trial: impl FnOnce(&mut Self, &Trio) -> Checked) -> Checked {
+        self.grow_to_three()?;
+        let Some((group, keys)) = self.probed_group()? else { return Ok(()) };
+        let followers = self.followers_of(group);
+        let mut is_set = followers.len() == 2 || self.replace(group, &[], &followers[2..])?;
+        for key in &keys {
+            is_set = is_set && self.put(key, 1, None)?;
+        }
+        if is_set
+            && self.calm_down()?
+            && let (Some(leader), &[second, third]) = (self.leader_of(group), &self.followers_of(group)[..])
+        {
+            trial(self, &Trio { group, hosts: [leader, second, third], keys })?;
+        }
+        (self.nemesis.untaught, self.nemesis.unflushed, self.nemesis.loses_seals) = (None, None, false);
+        self.nemesis.unresolved = None;
+        self.network.heal();
+        (0..self.hosts.len()).try_for_each(|host| self.bring_back(host))?;
+        progress(self)
+    }
+
+    /// Changes of members may have left only smaller groups.
+    fn grow_to_three(&mut self) -> Checked {
+        self.calm_down()?;
+        let Some(&group) = self.groups().first() else { return Ok(()) };
+        let mut members = self.followers_of(group);
+        members.extend(self.leader_of(group));
+        let mut come = self.strangers_to(&members);
+        come.truncate(3_usize.saturating_sub(members.len()));
+        if come.is_empty() { Ok(()) } else { self.replace(group, &come, &[]).map(drop) }
+    }
+
+    /// Hosts that could become members beside these.
+    pub(super) fn strangers_to(&self, members: &[usize]) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|host| !members.contains(host) && self.candidate(*host).is_some()).collect()
+    }
+
+    /// The nodes that live on these hosts.
+    pub(super) fn nodes_on(&self, hosts: &[usize]) -> Vec<NodeId> {
+        hosts.iter().filter_map(|host| self.hosts[*host].node_id()).collect()
+    }
+
+    /// Changes the members of a group.
+    pub(super) fn replace(&mut self, group: GroupId, come: &[usize], go: &[usize]) -> Result<bool, Broken> {
+        let add = come.iter().filter_map(|host| self.candidate(*host)).collect();
+        let (come, go) = (self.nodes_on(come), self.nodes_on(go));
+        self.change_members(group, add, go.clone())?;
+        self.step_to(|world| {
+            let all = world.observer.configuration(group).map(voters).unwrap_or_default();
+            come.iter().all(|node| all.contains(node)) && !go.iter().any(|node| all.contains(node))
+        })
+    }
+
+    /// Splits a group, without waiting for every member. The child, which begins with this key.
+    pub(super) fn split_off(&mut self, group: GroupId, key: &Key) -> Result<Option<GroupId>, Broken> {
+        let at = key.position();
+        self.order_reshape(group, Order::Split { at: at.clone() })?;
+        let child = |world: &Self| world.server_of(&at).filter(|child| *child != group);
+        self.step_to(|world| child(world).is_some())?;
+        Ok(child(self))
+    }
+
+    /// A group merges the neighbour that has this key, without waiting for every member.
+    pub(super) fn merge_in(&mut self, gainer: GroupId, from: Side, key: &Key) -> Result<bool, Broken> {
+        self.order_reshape(gainer, Order::TakeOver { from, boundary: None })?;
+        self.step_to(|world| world.server_of(&key.position()) == Some(gainer))
+    }
+
+    /// Waits until something is so, and then for word of it to get around.
+    pub(super) fn step_to(&mut self, is_so: impl Fn(&Self) -> bool) -> Result<bool, Broken> {
+        let came_about = self.quietly_until(STEP, is_so)?;
+        self.quietly_for(SECOND)?;
+        Ok(came_about)
+    }
+
+    /// What a host's machine of a group has come to.
+    pub(super) fn state_at(&self, host: usize, group: GroupId) -> Option<&GroupState> {
+        Some(self.hosts[host].process.as_ref()?.stage.machine(group)?.state())
+    }
+
+    /// Within this time every store is flushed.
+    pub(super) fn flush_span(&self) -> Time {
+        self.plan.speed.flush_every * 3 / 2 + SECOND
+    }
+}

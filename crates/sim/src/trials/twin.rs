@@ -1,0 +1,48 @@
+//! Two writes of one lane go to two groups, which become one.
+
+use crate::invariants::{Broken, Checked};
+use crate::plan::SECOND;
+use crate::world::World;
+use bytes::Bytes;
+use scatter_core::command::{Condition, LaneUse, Operation};
+use scatter_core::ops::order::{Order, Side};
+use scatter_core::ring::Key;
+use scatter_core::types::SessionId;
+
+/// With more lanes it would take too long until one is forgotten.
+pub(super) const MOST_LANES: usize = 16;
+
+impl World {
+    /// I10: the second is not applied again, though its group has forgotten the lane and gains it back as it was after the first.
+    pub(super) fn repeat_after_takeover(&mut self) -> Checked {
+        let Some((gainer, [stays, moves])) = self.probed_group()? else { return Ok(()) };
+        if self.split_at(gainer, &moves)?.is_none() {
+            return Ok(());
+        }
+        let session = SessionId(u128::from(self.random.next()));
+        let second = self.use_lane(&stays, session, 0, 2)?;
+        for lane in (1..).take(self.plan.lanes_kept) {
+            self.use_lane(&stays, session, lane, 1)?;
+        }
+        // The client has long given up the first when it arrives.
+        self.use_lane(&moves, session, 0, 1)?;
+        self.order_reshape(gainer, Order::TakeOver { from: Side::Successor, boundary: None })?;
+        self.come_to_rest()?;
+        self.put_in_lane(&stays, second)
+    }
+
+    /// Writes with a stamp that the key's group accepts.
+    fn use_lane(&mut self, key: &Key, session: SessionId, lane: u32, sequence: u64) -> Result<LaneUse, Broken> {
+        let state = self.server_of(&key.position()).and_then(|group| self.observer.newest(group));
+        let stamp = state.map(|state| state.stamp.max(state.forgotten.next())).unwrap_or_default();
+        let lane = LaneUse { session, lane, sequence, stamp };
+        self.put_in_lane(key, lane)?;
+        Ok(lane)
+    }
+
+    fn put_in_lane(&mut self, key: &Key, lane: LaneUse) -> Checked {
+        let put = Operation::Put { key: key.clone(), value: Bytes::new(), ttl_ms: None, condition: Condition::Always };
+        self.propose(key, Some(lane), put)?;
+        self.quietly_for(SECOND / 4)
+    }
+}

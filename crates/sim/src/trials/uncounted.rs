@@ -1,0 +1,35 @@
+//! Counting takes long, as it does in a large group, and the ring goes by estimates meanwhile.
+
+use super::probes::STEP;
+use crate::invariants::{Checked, require};
+use crate::world::World;
+use scatter_core::ops::order::{Order, Side};
+
+/// More than all that clients keep: a child that has this value is estimated at less.
+const LARGE: usize = 64 << 10;
+
+/// More than any run writes.
+const MOST_BYTES: u64 = 1 << 32;
+
+impl World {
+    /// I55: an estimate stays near the truth, though it has sunk below zero when a boundary moves.
+    pub(super) fn move_uncounted(&mut self) -> Checked {
+        self.nemesis.counts = Some(Vec::new());
+        self.shrink_and_move()?;
+        let counts = self.nemesis.counts.take().unwrap_or_default();
+        counts.into_iter().try_for_each(|(host, input)| self.input(host, input))?;
+        crate::run::progress(self)
+    }
+
+    fn shrink_and_move(&mut self) -> Checked {
+        let Some((gainer, [moves, stays])) = self.probed_group()? else { return Ok(()) };
+        if !self.put(&moves, LARGE, None)? || self.split_at(gainer, &moves)?.is_none() {
+            return Ok(());
+        }
+        self.remove(&moves, STEP)?;
+        self.order_reshape(gainer, Order::TakeOver { from: Side::Successor, boundary: Some(stays.position()) })?;
+        self.come_to_rest()?;
+        let bytes = self.observer.newest(gainer).map_or(0, |state| state.bytes.cast_signed());
+        require(55, bytes.unsigned_abs() <= MOST_BYTES, || format!("group {gainer} is estimated at {bytes} bytes"))
+    }
+}

@@ -1,0 +1,286 @@
+//! Clients that scan and that wait. What they are shown goes into the history as reads, to be judged with everybody else's operations.
+//! [`serving`] is the side of the hosts.
+
+pub mod serving;
+
+use crate::history::{KeyIndex, Time};
+use crate::invariants::{Checked, require};
+use crate::plan::{MILLISECOND, Profile, SECOND};
+use crate::random::Random;
+use crate::transport::Packet;
+use crate::workload::key_of;
+use crate::world::{Event, World};
+use scatter_core::command::{Condition, Found};
+use scatter_core::planted::{self, Bug};
+use scatter_core::ring::{Key, Position};
+use scatter_core::scan::{Page, PageLimits, Scan};
+use scatter_core::time::Instant;
+use scatter_core::wait::{Ask, Until, Waiting, Woken};
+
+/// How many scan, and how many poll.
+const EACH: usize = 2;
+
+/// Sets the stream of what is drawn here apart.
+const STREAM: u64 = 0x5ca2_11a7;
+
+/// What a visitor asks of a host.
+#[derive(Clone, Debug)]
+pub enum Question {
+    /// A page.
+    Page(Scan, PageLimits),
+    /// When a request is worth making.
+    Wait(Ask),
+    /// A request waits no more.
+    Leave(u64),
+    /// Sets a key to the visitor's number, if it is not there.
+    Lock(Key),
+}
+
+/// What it hears.
+#[derive(Clone, Debug)]
+pub enum Heard {
+    /// The page.
+    Page(Page),
+    /// The answer to an ask.
+    Woken(Woken),
+    /// Whether it has the lock.
+    Locked(bool),
+    /// Not here, or not now.
+    Refused,
+}
+
+#[derive(Debug)]
+enum Task {
+    Scan {
+        rest: Scan,
+        limits: PageLimits,
+        /// The key that came last.
+        last: Option<Position>,
+    },
+    /// A long poll. It asks while there is an `until`, and else reads.
+    Poll { key: KeyIndex, waiting: Waiting, seen: Option<Option<Found>>, until: Option<Until> },
+    /// Waits for a key to be absent, and writes when it has the turn.
+    Lock { key: Key, waiting: Waiting, has_turn: bool, is_gone: bool },
+}
+
+#[derive(Default, Debug)]
+struct Visitor {
+    task: Option<Task>,
+    /// Answers and wakes with another number are outdated.
+    attempt: u64,
+    /// When that attempt began, in the time of the history.
+    since: Time,
+    host: usize,
+    /// How many tasks it has brought to their end.
+    done: u64,
+}
+
+/// All of them.
+#[derive(Debug)]
+pub struct Visitors {
+    random: Random,
+    all: Vec<Visitor>,
+}
+
+impl Visitors {
+    /// None yet.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        Self { random: Random::new(seed ^ STREAM), all: Vec::new() }
+    }
+
+    /// How many scans and polls each has finished.
+    pub(crate) fn done(&self) -> Vec<u64> {
+        self.all.iter().take(2 * EACH).map(|visitor| visitor.done).collect()
+    }
+}
+
+impl World {
+    /// Scans and long polls begin, in the weather that has them.
+    pub(crate) fn begin_visits(&mut self) {
+        for _ in 0..if self.plan.profile == Profile::Listing { 2 * EACH } else { 0 } {
+            self.add_visitor(None);
+        }
+    }
+
+    /// Somebody comes to wait for a lock. Its number.
+    pub(crate) fn add_locker(&mut self, key: &Key) -> usize {
+        let waiting = Waiting::new(self.visitors.random.next(), key.clone(), Instant(Time::MAX));
+        self.add_visitor(Some(Task::Lock { key: key.clone(), waiting, has_turn: false, is_gone: false }))
+    }
+
+    /// Its client goes, with a word or without.
+    pub(crate) fn abandon(&mut self, visitor: usize) {
+        let Some(Task::Lock { waiting, is_gone, .. }) = &mut self.visitors.all[visitor].task else { return };
+        *is_gone = true;
+        let waiter = waiting.waiter();
+        if self.visitors.random.permille(500) {
+            self.leave(visitor, waiter);
+        }
+    }
+
+    fn add_visitor(&mut self, task: Option<Task>) -> usize {
+        self.visitors.all.push(Visitor { task, ..Visitor::default() });
+        let visitor = self.visitors.all.len() - 1;
+        self.at(self.now, Event::Visitor(visitor, 0));
+        visitor
+    }
+
+    /// A visitor has rested, or waited for an answer in vain: it asks.
+    pub(crate) fn visit(&mut self, visitor: usize, attempt: u64) {
+        if self.visitors.all[visitor].attempt != attempt || self.workload.stopped {
+            return;
+        }
+        if self.visitors.all[visitor].task.is_none() && visitor < 2 * EACH {
+            self.visitors.all[visitor].task = Some(if visitor < EACH { self.draw_scan() } else { self.draw_poll() });
+        }
+        let Some((position, question)) = self.question(visitor) else { return };
+        let held = if let Question::Wait(ask) = &question { u64::from(ask.patience_ms) * MILLISECOND } else { 0 };
+        let leader = self.server_of(&position).and_then(|group| self.leader_of(group));
+        let since = self.workload.stamp_time(self.now);
+        let Visitors { random, all } = &mut self.visitors;
+        let state = &mut all[visitor];
+        // Sometimes it stays with one that has led, or tries anybody.
+        state.host = match leader {
+            Some(leader) if random.permille(700) => leader,
+            _ if random.permille(500) => state.host,
+            _ => random.index(self.hosts.len()),
+        };
+        (state.attempt, state.since) = (attempt + 1, since);
+        let (host, attempt) = (state.host, state.attempt);
+        self.send(self.hosts.len(), host, Packet::Visit { visitor, attempt, question }, false);
+        // Where no process runs, no connection comes about.
+        let patience = if self.hosts[host].process.is_some() { held + SECOND } else { 20 * MILLISECOND };
+        self.at(self.now + patience, Event::Visitor(visitor, attempt));
+    }
+
+    fn draw_scan(&mut self) -> Task {
+        let random = &mut self.visitors.random;
+        let partition = random.below(3);
+        let mut bounds = [(); 2].map(|()| key_of((partition + 3 * random.below(4)) as KeyIndex));
+        bounds.sort();
+        let scan = match random.below(5) {
+            0 => Scan::prefix(bounds[0].bytes().slice(..2)),
+            1 => Scan::prefix(bounds[0].bytes().slice(..3)),
+            2 => Scan::between(Some(bounds[0].bytes()), Some(bounds[1].bytes())),
+            _ => Ok(Scan::all()),
+        };
+        let scan = scan.unwrap_or_else(|_| unreachable!("short bounds of one partition, in order"));
+        let [rows, bytes, records] = [12, 8_000, 12].map(|most| random.between(1, most) as u32);
+        let limits = PageLimits { rows, bytes, records, keys_only: false };
+        Task::Scan { rest: if random.permille(500) { scan.reversed() } else { scan }, limits, last: None }
+    }
+
+    fn draw_poll(&mut self) -> Task {
+        let random = &mut self.visitors.random;
+        let key = random.index(self.workload.all_keys().count()) as KeyIndex;
+        let ends = Instant(self.now + random.spread(50 * MILLISECOND, 8 * SECOND));
+        Task::Poll { key, waiting: Waiting::new(random.next(), key_of(key), ends), seen: None, until: None }
+    }
+
+    /// What the visitor asks next, and of whose owner.
+    fn question(&mut self, visitor: usize) -> Option<(Position, Question)> {
+        let now = Instant(self.now);
+        Some(match self.visitors.all[visitor].task.as_ref()? {
+            Task::Scan { rest, limits, .. } => (rest.edge(), Question::Page(rest.clone(), *limits)),
+            Task::Poll { key, waiting, until, .. } => {
+                let (key, limits) = (key_of(*key), PageLimits::default());
+                let only = Scan::between(Some(key.bytes()), Some(&[key.bytes(), &[0][..]].concat())).ok()?;
+                let ask = until.as_ref().and_then(|until| waiting.ask(until, now));
+                (key.position(), ask.map_or(Question::Page(only, limits), Question::Wait))
+            }
+            Task::Lock { is_gone: true, .. } if !planted::on(Bug::ParkedWriteApplied) => return None,
+            Task::Lock { key, has_turn: true, .. } => (key.position(), Question::Lock(key.clone())),
+            Task::Lock { is_gone: true, .. } => return None,
+            Task::Lock { key, waiting, .. } => {
+                let until = Until::Holds { condition: Condition::Absent, idempotency: None };
+                (key.position(), Question::Wait(waiting.ask(&until, now)?))
+            }
+        })
+    }
+
+    /// An answer reaches a visitor.
+    ///
+    /// # Errors
+    /// I67: a page is out of order, or brings the scan no further.
+    pub(crate) fn visited(&mut self, visitor: usize, attempt: u64, heard: Heard) -> Checked {
+        let state = &mut self.visitors.all[visitor];
+        let Some(task) = state.task.take_if(|_| state.attempt == attempt) else { return Ok(()) };
+        let since = state.since;
+        self.note([40, visitor as u64, attempt], || format!("visitor {visitor} hears {heard:?}"));
+        let is_refused = matches!(heard, Heard::Refused);
+        let task = match (task, heard) {
+            (Task::Scan { rest, limits, mut last }, Heard::Page(page)) => {
+                self.judge_page(&rest, &page, &mut last, since)?;
+                page.rest.map(|rest| Task::Scan { rest, limits, last })
+            }
+            (Task::Poll { key, waiting, seen, .. }, Heard::Page(page)) => {
+                let found = shown(&page, &key_of(key));
+                self.workload.shown(key, found.as_ref(), since, self.now);
+                let is_last = waiting.left(Instant(since)).is_zero();
+                let until = Some(Until::Differs { seen: found.as_ref().map(|found| found.version) });
+                let goes_on = !is_last && seen.is_none_or(|seen| seen == found);
+                goes_on.then_some(Task::Poll { key, waiting, seen: Some(found), until })
+            }
+            (Task::Poll { key, mut waiting, seen, until }, Heard::Woken(woken)) => {
+                let may_hold = waiting.hear(woken);
+                if !may_hold && waiting.left(Instant(self.now)).is_zero() && planted::on(Bug::UnchangedUnread) {
+                    let now = self.workload.stamp_time(self.now);
+                    self.workload.shown(key, seen.clone().flatten().as_ref(), now, now);
+                }
+                Some(Task::Poll { key, waiting, seen, until: until.filter(|_| !may_hold) })
+            }
+            (Task::Lock { key, mut waiting, is_gone, .. }, Heard::Woken(woken)) => {
+                Some(Task::Lock { has_turn: waiting.hear(woken), key, waiting, is_gone })
+            }
+            (Task::Lock { waiting, .. }, Heard::Locked(true)) => {
+                self.leave(visitor, waiting.waiter());
+                None
+            }
+            (Task::Lock { key, waiting, is_gone, .. }, Heard::Locked(false)) => {
+                Some(Task::Lock { key, waiting, has_turn: false, is_gone })
+            }
+            (task, _) => Some(task),
+        };
+        let pause = match &task {
+            _ if is_refused => 20 * MILLISECOND,
+            None | Some(Task::Scan { .. }) => self.visitors.random.spread(MILLISECOND, SECOND),
+            Some(Task::Poll { .. } | Task::Lock { .. }) => 0,
+        };
+        let state = &mut self.visitors.all[visitor];
+        (state.done, state.task, state.attempt) = (state.done + u64::from(task.is_none()), task, attempt + 1);
+        self.at(self.now + pause, Event::Visitor(visitor, attempt + 1));
+        Ok(())
+    }
+
+    fn leave(&mut self, visitor: usize, waiter: u64) {
+        let packet = Packet::Visit { visitor, attempt: 0, question: Question::Leave(waiter) };
+        self.send(self.hosts.len(), self.visitors.all[visitor].host, packet, false);
+    }
+
+    /// I67: keys come in order and once, and each page leaves less. I19 judges the rest: every key of the stretch that the page has taken
+    /// off the scan counts as read, as there or not.
+    fn judge_page(&mut self, scan: &Scan, page: &Page, last: &mut Option<Position>, since: Time) -> Checked {
+        require(67, page.rest.as_ref() != Some(scan), || format!("a page leaves all of {scan:?}"))?;
+        let is_taken = |key: &Key| scan.contains(key) && !page.rest.as_ref().is_some_and(|rest| rest.contains(key));
+        for key in page.rows.iter().filter_map(|row| Key::new(row.key.to_vec()).ok()) {
+            let position = key.position();
+            let follows =
+                last.as_ref().is_none_or(|last| if scan.is_reverse() { position < *last } else { *last < position });
+            require(67, follows && is_taken(&key), || {
+                format!("{key:?} comes after {last:?} in {scan:?}, which leaves {:?}", page.rest)
+            })?;
+            *last = Some(position);
+        }
+        for index in self.workload.all_keys().filter(|index| is_taken(&key_of(*index))) {
+            self.workload.shown(index, shown(page, &key_of(index)).as_ref(), since, self.now);
+        }
+        Ok(())
+    }
+}
+
+fn shown(page: &Page, key: &Key) -> Option<Found> {
+    let row = page.rows.iter().find(|row| row.key == key.bytes())?;
+    // Clocks of groups differ, and a key may have moved.
+    Some(Found { version: row.version, modified: Default::default(), value: row.value?.to_vec().into() })
+}
