@@ -26,7 +26,14 @@ case ${1:-} in
         HELM=$1 HELM3=$2 KUBECTL=$3
         export HELM HELM3 KUBECTL
         shift 3
-        exec "$python/pytest" -q -n 2 -p no:cacheprovider --ignore=$tests/monitoring $tests "$@"
+        # The line that tells what is missing is printed there.
+        if servers=$(scripts/tools.sh etcd kube-apiserver kube-controller-manager); then
+            { read -r ETCD; read -r KUBE_APISERVER; read -r KUBE_CONTROLLER_MANAGER; } <<<"$servers"
+            export ETCD KUBE_APISERVER KUBE_CONTROLLER_MANAGER
+        elif [ -n "${SCATTER_RUN_ALL:-}" ] && command -v micromamba >/dev/null; then
+            fail "there is no Kubernetes API server to test with"
+        fi
+        exec "$python/pytest" -q -n 2 --dist loadgroup -p no:cacheprovider --ignore=$tests/monitoring $tests "$@"
         ;;
     dashboards)
         shift
@@ -40,8 +47,8 @@ case ${1:-} in
         exec "$python/python" $tests/write.py
         ;;
     lint)
-        "$python/ruff" check $tests crates/admin/browser
-        "$python/ruff" format --check $tests crates/admin/browser
+        "$python/ruff" check $tests crates/admin/browser crates/api/clients
+        "$python/ruff" format --check $tests crates/admin/browser crates/api/clients
         "$python/yamllint" --strict -c $tests/yamllint.yaml k8s
         ;;
     *) fail "usage: scripts/chart.sh test|dashboards|write|lint" ;;

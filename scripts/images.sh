@@ -80,6 +80,7 @@ grep -q -x "SCATTER_VERSION=$version" docker/.env || fail "docker/.env names ano
 mkdir -p "$out"
 scripts/tools.sh buildah mmdebstrap >/dev/null
 "$(scripts/tools.sh hadolint)" docker/Dockerfile
+runtime=$(base runtime "${RUNTIME_IMAGE:-}")
 if [ "${FROM_SOURCE:-0}" = 1 ]; then
     binaries=compile
     rust=$(base rust "${RUST_IMAGE:-}")
@@ -87,7 +88,6 @@ else
     binaries=prebuilt rust=scratch
     scripts/dist.sh "$@"
 fi
-runtime=$(base runtime "${RUNTIME_IMAGE:-}")
 began=$SECONDS
 for target in "${targets[@]}"; do build "$target"; done
 say "built in $((SECONDS - began)) s"

@@ -2,7 +2,7 @@
 # Installs the Helm chart into real containers, upgrades, scales and breaks it, while clients write and read and a checker judges
 # what they were told. No Kubernetes is needed: k8s/tests/pods.py plays it.
 #
-#   scripts/pods.sh [PART...]    of `upgrade`, `scale`, `disaster`; all of them without any
+#   scripts/pods.sh [PART...]    of `upgrade`, `scale`, `disaster`, `manifests`; all of them without any
 #
 # Takes the images that scripts/images.sh left, and root's rights: a name server listens on port 53 of the test's own network, and
 # volumes are given to the user that the programs run as. What it makes in the engine goes at the end.
@@ -37,6 +37,7 @@ for image in scatter-node scatter-gateway scatter-admin scatterctl; do
 done
 install_yaml
 HELM=$(scripts/tools.sh helm)
+KUBECTL=$(scripts/tools.sh kubectl)
 SCATTER_PROGRAMS=$(realpath "$target/debug")
-export HELM SCATTER_PROGRAMS SCATTER_VERSION PYTHONPATH=$yaml PYTHONDONTWRITEBYTECODE=1
+export HELM KUBECTL SCATTER_PROGRAMS SCATTER_VERSION PYTHONPATH=$yaml PYTHONDONTWRITEBYTECODE=1
 exec python3 k8s/tests/pods.py "$@"

@@ -127,6 +127,32 @@ find_prometheus() { prometheus_has prometheus; }
 
 find_promtool() { prometheus_has promtool; }
 
+# Kubernetes' own servers, for tests, with the store that they need.
+# kubernetes_has PROGRAM: one of the programs that are in it.
+kubernetes_has() {
+    own "$1" && return
+    local folder=$cache/kubernetes-server-1.34.3 work name
+    if [ ! -d "$folder" ]; then
+        command -v micromamba >/dev/null || fail "$1 is missing, and there is no micromamba here that could install it"
+        say "fetching Kubernetes' API server and controllers"
+        work=$(mktemp -d "$cache/fetch.XXXXXX")
+        micromamba create -q -y -r "$work/root" -p "$work/all" --override-channels -c conda-forge kubernetes-server=1.34.3 etcd=3.4.16 >&2 \
+            || { rm -rf "$work"; fail "micromamba could not install kubernetes-server and etcd"; }
+        mkdir "$work/out"
+        for name in etcd kube-apiserver kube-controller-manager; do mv "$work/all/bin/$name" "$work/out"; done
+        # Whoever fetched it at the same time has the same.
+        mv -T "$work/out" "$folder" 2>/dev/null || [ -d "$folder" ]
+        rm -rf "$work"
+    fi
+    echo "$folder/$1"
+}
+
+find_etcd() { kubernetes_has etcd; }
+
+find_kube-apiserver() { kubernetes_has kube-apiserver; }
+
+find_kube-controller-manager() { kubernetes_has kube-controller-manager; }
+
 [ $# -gt 0 ] || fail "usage: scripts/tools.sh NAME..., of $(declare -F | sed -n 's/.* find_//p' | paste -sd ' ')"
 for name in "$@"; do
     declare -F "find_$name" >/dev/null || fail "unknown tool: $name"

@@ -76,6 +76,12 @@ EVERYTHING_OFF = {
     "node": {"drain": {"enabled": False}, "spreadHosts": False, "resources": None},
 }
 
+BESIDE = {
+    "name": "beside",
+    "image": "beside:1",
+    "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+}
+
 MERGED = {
     "node": {
         "merge": {
@@ -90,7 +96,7 @@ MERGED = {
                                     "env": [{"name": "RUST_BACKTRACE", "value": "1"}],
                                     "volumeMounts": [{"name": "scratch", "mountPath": "/scratch"}],
                                 },
-                                {"name": "beside", "image": "beside:1"},
+                                BESIDE,
                             ],
                             "volumes": [{"name": "scratch", "emptyDir": {}}],
                             "securityContext": {"fsGroup": None},

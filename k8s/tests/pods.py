@@ -1,4 +1,5 @@
-"""Runs the chart for real: Helm renders it, Docker runs its containers, and `played` plays Kubernetes around them.
+"""Runs the chart and the manifests for real: Helm and kubectl make objects of them, Docker runs their containers, and
+`played` plays Kubernetes around them.
 
 `scripts/pods.sh` starts it. Clients write and read all the while through the gateways' service, and what they were told
 is judged in the end.
@@ -10,9 +11,12 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from chart import NAMESPACE, TOP
+import yaml
+
+from chart import LOADER, MANIFESTS, NAMESPACE, TOP
 from played.clients import Clients
 from played.cluster import Cluster
 from played.engine import FailedError, docker
@@ -33,7 +37,7 @@ BOUNDARIES = ("40", "80", "c0")
 PATIENCE = 180
 # Seconds for which nobody answers for names after a power cut.
 NAMES_SILENT = 30
-PARTS = ("upgrade", "scale", "disaster")
+PARTS = ("upgrade", "scale", "disaster", "manifests")
 
 
 def say(text: str) -> None:
@@ -98,14 +102,35 @@ class Story:
         await self.release.install()
         await self.ready()
         say(f"installed: every pod is ready after {time.monotonic() - began:.1f} s")
-        gateways = self.cluster.balancers["scatter-gateway"]
-        await self.cluster.until("the service knows the gateways", lambda: bool(gateways.pods.get()))
+        await self.gateways()
         say(f"helm test: {' / '.join((await self.release.test()).splitlines())}")
         for boundary in BOUNDARIES:
             groups = (await self.scatterctl("ring"))["groups"]
             await self.scatterctl("split", groups[-1]["id"], "--at", boundary, "--yes")
-        await self.clients.start(gateways.address)
+        await self.serve()
+
+    async def gateways(self) -> str:
+        """Waits until the service knows the gateways; its address."""
+        balancer = self.cluster.balancers["scatter-gateway"]
+        await self.cluster.until("the service knows the gateways", lambda: bool(balancer.pods.get()))
+        return balancer.address
+
+    async def serve(self) -> None:
+        await self.clients.start(await self.gateways())
         await self.served("clients are served", wholly=True)
+
+    async def apply(self, overlay: str) -> None:
+        """As `kubectl apply -k` does."""
+        began = time.monotonic()
+        kustomize = [os.environ["KUBECTL"], "kustomize", MANIFESTS / overlay]
+        process = await asyncio.create_subprocess_exec(*kustomize, stdout=asyncio.subprocess.PIPE)
+        out, _ = await process.communicate()
+        if process.returncode:
+            raise FailedError(f"kubectl cannot build manifests/{overlay}")
+        await self.cluster.apply(list(yaml.load_all(out, LOADER)))
+        await self.ready()
+        say(f"manifests/{overlay}: every pod is ready after {time.monotonic() - began:.1f} s")
+        await self.serve()
 
     async def upgrade(self) -> None:
         """Every pod is replaced, and no client notices."""
@@ -171,19 +196,33 @@ async def tag_images() -> None:
             await docker("tag", f"{image}:{os.environ['SCATTER_VERSION']}", f"{OWN}/{image}:{tag}")
 
 
-async def run(parts: list[str]) -> None:
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
-    await tag_images()
+async def play(tell: Callable[[Story], Awaitable[None]]) -> None:
     story = Story()
     try:
         await story.cluster.open()
-        await story.install()
-        for part in parts:
-            await getattr(story, part)()
+        await tell(story)
         say(await story.clients.end())
     finally:
         await story.clients.stop()
         await story.cluster.close()
+
+
+async def run(parts: list[str]) -> None:
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
+    await tag_images()
+
+    async def release(story: Story) -> None:
+        await story.install()
+        for part in parts:
+            if part != "manifests":
+                await getattr(story, part)()
+
+    try:
+        if parts != ["manifests"]:
+            await play(release)
+        if "manifests" in parts:
+            await play(lambda story: story.apply("small"))
+    finally:
         await docker("rmi", *(f"{OWN}/{image}:{tag}" for image in IMAGES for tag in ("first", "second")))
 
 

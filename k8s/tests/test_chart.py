@@ -13,6 +13,7 @@ import tomllib
 import yaml
 
 from chart import (
+    BESIDE,
     CHART,
     EVERYTHING_ON,
     NAMESPACE,
@@ -139,7 +140,7 @@ def test_each_monitor_finds_one_service(name: str) -> None:
 
 
 def for_life(found: list[dict]) -> dict:
-    """What Kubernetes lets nobody change of a StatefulSet. Claims are told apart from their size and class."""
+    """What Kubernetes lets nobody change of a StatefulSet, but for its claims' size and class (docs/kubernetes.md)."""
     spec = copy.deepcopy(of_kind(found, "StatefulSet")[0]["spec"])
     free = ("replicas", "template", "updateStrategy", "persistentVolumeClaimRetentionPolicy")
     for field in (*free, "minReadySeconds", "revisionHistoryLimit", "ordinals"):
@@ -308,6 +309,29 @@ def test_a_program_is_given_an_hour_to_start() -> None:
         assert container["readinessProbe"]["httpGet"]["path"] == "/readyz"
 
 
+def test_nodes_are_spread_and_keep_their_data() -> None:
+    found = objects(Values())
+    nodes = the(found, "StatefulSet", "node")["spec"]
+    pod = pod_template({"kind": "StatefulSet", "spec": nodes})["spec"]
+    assert nodes["podManagementPolicy"] == "Parallel"
+    assert nodes["updateStrategy"] == {"type": "RollingUpdate"}
+    assert nodes["persistentVolumeClaimRetentionPolicy"] == {"whenDeleted": "Retain", "whenScaled": "Retain"}
+    spread = {rule["topologyKey"]: rule["whenUnsatisfiable"] for rule in pod["topologySpreadConstraints"]}
+    assert spread == {
+        "kubernetes.io/hostname": "DoNotSchedule",
+        "topology.kubernetes.io/zone": "ScheduleAnyway",
+    }
+    assert pod["securityContext"]["fsGroupChangePolicy"] == "OnRootMismatch"
+    assert pod["enableServiceLinks"] is False
+    # A restart is never a leave.
+    assert "initContainers" not in pod
+    assert all("lifecycle" not in container for container in pod["containers"])
+    for replicas in (1, 3, 50):
+        values = {"node": {"replicas": replicas, "founders": min(replicas, 3)}}
+        budget = the(objects(Values(values)), "PodDisruptionBudget", "node")["spec"]
+        assert (budget["maxUnavailable"], budget["unhealthyPodEvictionPolicy"]) == (1, "IfHealthyBudget")
+
+
 def test_openshift_chooses_the_users() -> None:
     def security(values: Values) -> list[dict]:
         return [pod_template(item)["spec"]["securityContext"] for item in objects(values) if pod_template(item)]
@@ -378,7 +402,7 @@ def test_what_is_merged_finds_things_by_their_names() -> None:
     plain = pod_template(the(objects(SETS["default"]), "StatefulSet", "node"))["spec"]
     pod = pod_template(the(found, "StatefulSet", "node"))["spec"]
     node, beside = pod["containers"]
-    assert beside == {"name": "beside", "image": "beside:1"}
+    assert beside == BESIDE
     assert node["env"] == [*plain["containers"][0]["env"], {"name": "RUST_BACKTRACE", "value": "1"}]
     assert [mount["name"] for mount in node["volumeMounts"]] == ["data", "scratch"]
     assert node["image"] == plain["containers"][0]["image"]
