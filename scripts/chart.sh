@@ -47,8 +47,8 @@ case ${1:-} in
         exec "$python/python" $tests/write.py
         ;;
     lint)
-        "$python/ruff" check $tests crates/admin/browser crates/api/clients
-        "$python/ruff" format --check $tests crates/admin/browser crates/api/clients
+        "$python/ruff" check $tests crates/admin/browser crates/api/clients scripts
+        "$python/ruff" format --check $tests crates/admin/browser crates/api/clients scripts
         "$python/yamllint" --strict -c $tests/yamllint.yaml k8s
         ;;
     *) fail "usage: scripts/chart.sh test|dashboards|write|lint" ;;

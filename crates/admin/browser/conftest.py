@@ -4,7 +4,6 @@ import base64
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -23,7 +22,6 @@ from made_up import Cluster
 TOP = Path(__file__).parents[3]
 PICTURES = TOP / os.environ.get("CARGO_TARGET_DIR", "target") / "browser"
 PATIENCE = 30
-DEV_PORTS = [*range(7001, 7006), *range(7101, 7106), 8080, 8081]
 
 
 def eventually(what: Callable, why: str | Callable, patience: float = PATIENCE):
@@ -120,14 +118,14 @@ class Real:
 
     def __init__(self, programs: Path, folder: Path):
         self.folder = folder
-        offset = next(
-            offset for offset in range(34_000, 50_000, 200) if all(map(is_free, (port + offset for port in DEV_PORTS)))
-        )
+        offset = int(subprocess.check_output([TOP / "scripts/free-offset.py"]))
         command = [programs / "scatterctl", "dev", "--nodes", "5", "--data", folder, "--ports", str(offset)]
-        with (folder.parent / "dev.log").open("w") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
+        log = folder.parent / "dev.log"
+        with log.open("w") as out:
+            self.process = subprocess.Popen(command, stdout=out, stderr=out, start_new_session=True)
         self.admin, self.gateway = f"127.0.0.1:{8081 + offset}", f"http://127.0.0.1:{8080 + offset}"
-        eventually(lambda: "Scatter is ready" in (folder.parent / "dev.log").read_text(), "a cluster", 120)
+        eventually(lambda: self.process.poll() is not None or "Scatter is ready" in log.read_text(), log.read_text, 150)
+        assert self.process.poll() is None, log.read_text()
         self.front = Front(admin=self.admin)
 
     def kill(self, name: str):
@@ -137,11 +135,6 @@ class Real:
         self.front.stop()
         self.process.send_signal(signal.SIGINT)
         self.process.wait(PATIENCE)
-
-
-def is_free(port: int) -> bool:
-    with socket.socket() as trial:
-        return trial.connect_ex(("127.0.0.1", port)) != 0
 
 
 @pytest.fixture(scope="module")

@@ -4,18 +4,12 @@ import importlib
 import io
 import os
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-PORTS = [7001, 7002, 7003, 7101, 7102, 7103, 8080, 8081]
-
-
-def is_free(port: int) -> bool:
-    with socket.socket() as trial:
-        return trial.connect_ex(("127.0.0.1", port)) != 0
+TOP = Path(__file__).parents[3]
 
 
 def generate(gateway: str, folder: Path):
@@ -57,7 +51,7 @@ def use(gateway: str):
 
 
 def main(scatterctl: str):
-    offset = next(offset for offset in range(34_000, 50_000, 200) if all(is_free(port + offset) for port in PORTS))
+    offset = int(subprocess.check_output([TOP / "scripts/free-offset.py"]))
     with tempfile.TemporaryDirectory() as folder:
         command = [scatterctl, "dev", "--data", f"{folder}/data", "--ports", str(offset)]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as cluster:

@@ -21,8 +21,8 @@
 //! | version | has |
 //! | --- | --- |
 //! | 1, since f889bf5 | all that is not named below |
-//! | 2, since e098228 | `ClientBody::Traced` and `ReplyBody::Timed`: requests that somebody follows ([`trace`]) |
-//! | 3, since 4a62188 | `ClientBody::Scan`, `Wait` and `Leave`, and their replies |
+//! | 2, since d1cb03c | `ClientBody::Traced` and `ReplyBody::Timed`: requests that somebody follows ([`trace`]) |
+//! | 3, since d1cb03c | `ClientBody::Scan`, `Wait` and `Leave`, and their replies |
 //!
 //! * [`frame`]: lengths, limits, buffers.
 //! * [`hello`] and [`handshake`]: who is there.

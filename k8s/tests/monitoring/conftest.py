@@ -1,20 +1,21 @@
 """What all tests share."""
 
 import json
+import subprocess
 import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from live import Cluster, free_offset, running, until
+from live import Cluster, running, until
 from watched import TOP
 
 
 @pytest.fixture(scope="session")
 def cluster(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp("cluster")
-    offset, data = free_offset(), folder / "data"
+    offset, data = int(subprocess.check_output([TOP / "scripts/free-offset.py"])), folder / "data"
     cluster = Cluster(offset, programs.absolute() / "scatterctl")
     scatter = [cluster.scatterctl, "dev", "--data", data, "--ports", str(offset)]
     with running(scatter, folder / "scatter.log") as process:

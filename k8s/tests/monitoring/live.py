@@ -6,7 +6,6 @@ import json
 import math
 import os
 import signal
-import socket
 import subprocess
 import threading
 import time
@@ -22,7 +21,6 @@ import pytest
 from watched import TOP
 
 # What listens, before the offset: nodes, gateway, admin program, Prometheus.
-PORTS = (7001, 7002, 7003, 7101, 7102, 7103, 8080, 8081, 9090)
 # How long anything may take to be there.
 LIMIT = 90
 
@@ -91,16 +89,3 @@ def running(command: list, log: Path, **variables: str) -> Iterator[subprocess.P
     finally:
         process.send_signal(signal.SIGTERM)
         process.wait(30)
-
-
-def free_offset() -> int:
-    """An offset at which nobody listens."""
-    for offset in range(32100, 56000, 100):
-        with contextlib.ExitStack() as sockets:
-            try:
-                for port in PORTS:
-                    sockets.enter_context(socket.create_server(("127.0.0.1", port + offset)))
-            except OSError:
-                continue
-            return offset
-    pytest.fail("no ports are free")
