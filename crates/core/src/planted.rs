@@ -90,7 +90,7 @@ bugs! {
     AdoptsNothing => "adopts-nothing",
     /// A candidate proposes past an adopted configuration with the old set's promises (hazard 1).
     ProposesPastAdoptedConfiguration => "proposes-past-adopted-configuration",
-    /// A candidate adopts a configuration that does not follow the one in force. Leaders of releases before 5f79761 left such sets
+    /// A candidate adopts a configuration that does not follow the one in force. Leaders of the release f889bf5 left such sets
     /// behind, so with this bug all leaders do.
     AdoptsStaleConfiguration => "adopts-stale-configuration",
     /// A configuration is decided by the old majority alone (hazard 2).
@@ -370,6 +370,16 @@ bugs! {
     DismissedGainerAwaited => "dismissed-gainer-awaited",
     /// A loser's snapshot waits for a gainer beside it whose group was merged away.
     MergedGainerAwaited => "merged-gainer-awaited",
+    /// A loser's snapshot waits for a gainer beside it that is buried, and whose machine stays for what it owes.
+    BuriedGainerAwaited => "buried-gainer-awaited",
+    /// A gainer counts as spent because its former self did.
+    SpentInherited => "spent-inherited",
+    /// A loser is not merged while it keeps a part for a gainer that is spent.
+    SpentGainerOwed => "spent-gainer-owed",
+    /// After a restart a gainer that was merged away counts as one that is still to be born.
+    MergedIsUnborn => "merged-is-unborn",
+    /// A merge counts before it is durable, though its replay may find the loser in debt.
+    EndingUnflushed => "ending-unflushed",
 }
 
 #[cfg(feature = "planted")]

@@ -153,8 +153,9 @@ impl<S: Store> Stage<S> {
         let next_tablet = highest_tablet(&store)?.next();
         let merged = merged_replicas(&store)?;
         // A machine that was taken over does not come back: nothing is kept for it.
-        let is_unborn =
-            |group: &GroupId| !machines.contains_key(group) && merged.iter().all(|(name, _)| name.group != *group);
+        let has_ended =
+            |group: &GroupId| merged.iter().any(|(name, _)| name.group == *group) && !planted::on(Bug::MergedIsUnborn);
+        let is_unborn = |group: &GroupId| !machines.contains_key(group) && !has_ended(group);
         let unborn = replicas.iter().copied().filter(is_unborn).collect();
         let mut stage = Self {
             unborn,
@@ -572,7 +573,9 @@ impl<S: Store> Stage<S> {
         self.sinks.clear_useless(&self.store)?;
         forget_merged(&self.store, replica.group)?;
         self.unborn.remove(&replica.group);
-        self.spent.remove(&replica.group);
+        if !planted::on(Bug::SpentInherited) {
+            self.spent.remove(&replica.group);
+        }
         self.destroy(replica)?;
         done.moved.push(replica.group);
         Ok(replica.group)

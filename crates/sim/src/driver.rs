@@ -38,6 +38,7 @@ impl World {
         if self.hosts[host].process.is_some() || self.is_away(host) {
             return Ok(());
         }
+        self.hosts[host].begin_replay();
         let (fresh_id, nonce, seed) = (NodeId(self.random.next()), self.random.next(), self.random.next());
         let reading = self.random.below(1 << 52);
         let rate = self.draw_rate();
@@ -146,6 +147,7 @@ impl World {
         let kept_writes = if self.is_forgetful(host) { 0 } else { self.random.index(unflushed + 1) };
         let kept_batches = self.random.index(self.hosts[host].disk.syncing.len() + 1);
         let target = &mut self.hosts[host];
+        target.note_reached();
         if target.process.take().is_none() {
             return;
         }
@@ -260,7 +262,8 @@ impl World {
             self.check_held_up(host, &effects)?;
         }
         self.check_kept(host, &effects.writes, &renewed)?;
-        self.carry_out(host, effects)
+        self.carry_out(host, effects)?;
+        self.check_replay(host)
     }
 
     /// Effects of something that was no input go out.
@@ -638,6 +641,7 @@ impl World {
         }
         self.observer.ring_is_whole()?;
         self.watch_applied(host, &done);
+        self.watch_machines(host, &done)?;
         self.show_waiters(host, &done)?;
         let takes_over =
             |applied: &AppliedEntry| applied.entry.kind == EntryKind::Decide && self.leads(host, applied.group);

@@ -4,6 +4,7 @@ use crate::clock::Clock;
 use crate::disk::{Disk, DiskCopy};
 use crate::history::Time;
 use crate::policies::Policies;
+use crate::replays::Replay;
 use crate::store::HostStore;
 use crate::turns::Turns;
 use crate::visitors::serving::{Caller, Visits, WaitWork};
@@ -275,6 +276,8 @@ pub struct Host {
     pub copy: Option<DiskCopy>,
     /// Effects are being carried out.
     pub busy: bool,
+    /// How far its machines are to get again.
+    pub replay: Replay,
 }
 
 impl Process {

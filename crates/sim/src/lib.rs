@@ -16,6 +16,7 @@ pub mod plan;
 pub mod policies;
 pub mod random;
 pub mod releases;
+pub mod replays;
 pub mod ring;
 pub mod run;
 pub mod service;

@@ -144,7 +144,9 @@ pub struct Nemesis {
     deprived: Option<(GroupId, usize, Time)>,
     /// This host gets neither entries nor snapshots of a group, and all else that its members say.
     pub(crate) untaught: Option<(GroupId, usize)>,
-    /// This host becomes that once it was sent the group's next Resolve: it accepts the entry, and never hears that it is decided.
+    /// These hosts hear nothing at all from the members of these groups.
+    pub(crate) deaf: BTreeSet<(GroupId, usize)>,
+    /// This host becomes untaught once it was sent the group's next Resolve: it accepts the entry, and never hears that it is decided.
     pub(crate) unresolved: Option<(GroupId, usize)>,
     /// This host's store is not flushed, though others are.
     pub(crate) unflushed: Option<usize>,
@@ -197,6 +199,7 @@ impl Nemesis {
             hushed: None,
             deprived: None,
             untaught: None,
+            deaf: BTreeSet::new(),
             unresolved: None,
             unflushed: None,
             loses_seals: false,

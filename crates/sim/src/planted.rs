@@ -38,6 +38,11 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::BlankSkipsChild
         | Bug::DismissedGainerAwaited
         | Bug::MergedGainerAwaited
+        | Bug::BuriedGainerAwaited
+        | Bug::SpentInherited
+        | Bug::SpentGainerOwed
+        | Bug::MergedIsUnborn
+        | Bug::EndingUnflushed
         | Bug::LeftoversKeepEachOther
         | Bug::MergedGainerNeedsNothing => Some(Profile::Membership),
         Bug::SeedsAskedAlone | Bug::OvertakenLeads => Some(Profile::Ring),

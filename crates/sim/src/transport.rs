@@ -144,7 +144,7 @@ impl World {
             return;
         }
         if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
-            && self.is_deprived(to, envelope.from.group)
+            && (self.is_deprived(to, envelope.from.group) || self.nemesis.deaf.contains(&(envelope.from.group, to)))
         {
             return;
         }

@@ -1,6 +1,7 @@
 //! Trials: nothing fails any more but one thing that is taken away on purpose, and the groups must do without it in time.
 
 mod crowd;
+mod debts;
 mod full;
 mod hung;
 mod missed;
@@ -111,6 +112,12 @@ pub enum Trial {
     StaleBegin,
     /// A member misses a shift, and that the gainer replaces it and is merged away.
     MergedGainer,
+    /// A loser is merged while a member keeps a part of it for a gainer that was merged away, and that member crashes.
+    MergedDebtor,
+    /// A member starts anew, and hears the outcome of a shift only after the gainer was merged away.
+    LateResolve,
+    /// A member is removed from a gainer that keeps a part for a third group, and is taken in again.
+    RemovedDebtor,
     /// A group splits again and again, while its leader alone applies that.
     ManyChildren,
     /// Scans come to their end, and several wait for a lock while its leader is lost.
@@ -171,7 +178,9 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
         Profile::HandOver => &[Trial::ManyChildren],
         _ => return trial,
     };
-    trial.or_else(|| random.permille(500).then(|| *random.pick(further)))
+    let trial = trial.or_else(|| random.permille(500).then(|| *random.pick(further)));
+    let debts = [Trial::MergedDebtor, Trial::LateResolve, Trial::RemovedDebtor];
+    trial.or_else(|| (plan.profile == Profile::Membership && random.permille(700)).then(|| *random.pick(&debts)))
 }
 
 impl World {
@@ -210,6 +219,9 @@ impl World {
             Some(Trial::Queue) => self.finish_visits().and_then(|()| self.with_trio(Self::queue_for_a_lock)),
             Some(Trial::StaleBegin) => self.with_short_logs(Self::miss_an_abort_and_a_shift),
             Some(Trial::MergedGainer) => self.with_short_logs(Self::miss_a_shift_and_a_merge),
+            Some(Trial::MergedDebtor) => self.with_trio(Self::merge_a_debtor),
+            Some(Trial::LateResolve) => self.with_trio(Self::resolve_after_the_gainer_is_merged),
+            Some(Trial::RemovedDebtor) => self.with_short_logs(Self::remove_a_debtor),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),

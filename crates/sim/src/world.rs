@@ -249,6 +249,7 @@ impl World {
             flushed: BTreeMap::new(),
             copy: None,
             busy: false,
+            replay: Default::default(),
         });
     }
 

@@ -255,7 +255,8 @@ impl<S: Store> Machine<S> {
     }
 
     /// The gainers for which something is kept.
-    pub(crate) fn parted_for(&self) -> Vec<GroupId> {
+    #[must_use]
+    pub fn parted_for(&self) -> Vec<GroupId> {
         self.parted().iter().map(|parted| parted.operation.coordinator).collect()
     }
 

@@ -36,7 +36,8 @@ impl<S: Store> Stage<S> {
     /// An entry ends a group, which it may only if that owes nothing. A replay might find otherwise, and stand still: it does not know which gainers
     /// were spent, and takes blank ones for unborn. So nobody hears of the entry before it is durable, unless no debt can come back.
     pub(super) fn note_ending(&mut self) {
-        self.endings.must_flush |= self.endings.may_owe && !planted::on(Bug::EndedOwing);
+        let is_careless = planted::on(Bug::EndedOwing) || planted::on(Bug::EndingUnflushed);
+        self.endings.must_flush |= self.endings.may_owe && !is_careless;
     }
 
     /// An outcome is applied, whose replay may keep a part for its gainer.
@@ -148,17 +149,20 @@ impl<S: Store> Stage<S> {
     }
 
     /// Whether a group's machine need not take over anything any more. So it is with one that stays only for what it owes.
-    pub(super) fn is_spent(&self, group: GroupId) -> bool {
+    #[must_use]
+    pub fn is_spent(&self, group: GroupId) -> bool {
         match self.machines.get(&group).map(Machine::name) {
-            Some(name) => self.spent.get(&group) == Some(&name.incarnation) || self.endings.leaving.contains(&name),
-            None => self.spent.contains_key(&group),
+            Some(name) if self.endings.leaving.contains(&name) => !planted::on(Bug::BuriedGainerAwaited),
+            Some(name) if !planted::on(Bug::SpentInherited) => self.spent.get(&group) == Some(&name.incarnation),
+            Some(_) | None => self.spent.contains_key(&group),
         }
     }
 
     /// Whether a gainer here has yet to take over what a machine parted for it. After a crash its entry may come back later than
     /// what the machine's own log, or another gainer's, goes on with.
     pub(super) fn owes(&self, machine: &Machine<S>) -> bool {
-        machine.owes(|gainer| self.gainer_applied(gainer).filter(|_| !self.is_spent(gainer)))
+        let is_needed = |gainer| !self.is_spent(gainer) || planted::on(Bug::SpentGainerOwed);
+        machine.owes(|gainer| self.gainer_applied(gainer).filter(|_| is_needed(gainer)))
             && !planted::on(Bug::EndedOwing)
     }
 

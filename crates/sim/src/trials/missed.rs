@@ -82,7 +82,7 @@ impl World {
     }
 
     /// Once the logs of these groups do not reach back to a host, it returns, and others go.
-    fn come_back_to(&mut self, groups: &[GroupId], host: usize, going: &[usize]) -> Checked {
+    pub(super) fn come_back_to(&mut self, groups: &[GroupId], host: usize, going: &[usize]) -> Checked {
         self.quietly_until(FORGETS_WITHIN, |world| groups.iter().all(|group| world.has_forgotten(*group, host)))?;
         self.quietly_for(self.flush_span())?;
         going.iter().for_each(|other| self.send_away(*other));
@@ -174,7 +174,7 @@ impl World {
     }
 
     /// A gainer takes over from its predecessor, and a host knows only of the Begin. It is away, and the loser's log no longer reaches back to it.
-    fn shift_without(
+    pub(super) fn shift_without(
         &mut self,
         host: usize,
         (gainer, loser): (GroupId, GroupId),
@@ -192,7 +192,7 @@ impl World {
     }
 
     /// A takeover begins whose seal is not decided. Whether the host has applied that.
-    fn begin_unanswered(
+    pub(super) fn begin_unanswered(
         &mut self,
         gainer: GroupId,
         from: Side,
@@ -228,11 +228,11 @@ impl World {
         Ok(())
     }
 
-    fn pending_at(&self, host: usize, group: GroupId) -> Option<&Pending> {
+    pub(super) fn pending_at(&self, host: usize, group: GroupId) -> Option<&Pending> {
         self.state_at(host, group)?.pending.as_ref()
     }
 
-    fn is_free(&self, group: GroupId) -> bool {
+    pub(super) fn is_free(&self, group: GroupId) -> bool {
         self.observer.newest(group).is_some_and(|state| state.pending.is_none())
     }
 }

@@ -1,0 +1,155 @@
+//! A loser keeps a part for a gainer on the same host, which never comes to take it.
+
+use super::LEADERLESS;
+use super::trio::Trio;
+use crate::invariants::{Broken, Checked, require};
+use crate::plan::SECOND;
+use crate::run::describe;
+use crate::world::World;
+use scatter_core::ops::order::{Order, Side};
+use scatter_core::ring::Key;
+use scatter_core::types::GroupId;
+
+impl World {
+    /// I62, I70: a loser that keeps a part for a gainer that was merged away is merged all the same, also when that is replayed.
+    pub(super) fn merge_a_debtor(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: loser, hosts: [.., host], ref keys } = *trio;
+        let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        let Some(gainer) = self.split_at(loser, &keys[2])? else { return Ok(()) };
+        let Some(heir) = self.split_at(gainer, &keys[3])? else { return Ok(()) };
+        if !(self.run_into_debt(host, newcomer, (gainer, loser), &keys[1])?
+            && self.replace(heir, &[newcomer], &[host])?)
+        {
+            return Ok(());
+        }
+        let Some(last) = self.split_off(loser, &keys[0])? else { return Ok(()) };
+        self.quietly_for(self.flush_span())?;
+        // The gainer's burial waits for a member that does not hear of the merge.
+        let Some(&late) = self.followers_of(heir).first() else { return Ok(()) };
+        self.nemesis.deaf.insert((heir, late));
+        if !self.merge_in(heir, Side::Predecessor, &keys[2])? {
+            return Ok(());
+        }
+        self.nemesis.deaf.remove(&(gainer, host));
+        self.quietly_for(5 * SECOND)?;
+        self.nemesis.unflushed = Some(host);
+        if self.merge_without_snapshot(host, last, Side::Predecessor, loser)? {
+            self.crash(host);
+            self.start(host)?;
+            self.quietly_for(2 * SECOND)?;
+        }
+        Ok(())
+    }
+
+    /// I62: a loser keeps nothing for a gainer that was merged away before the host started anew.
+    pub(super) fn resolve_after_the_gainer_is_merged(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: loser, hosts: [.., host], ref keys } = *trio;
+        let Some(gainer) = self.split_at(loser, &keys[2])? else { return Ok(()) };
+        let Some(heir) = self.split_at(gainer, &keys[3])? else { return Ok(()) };
+        if self.leads(host, loser) {
+            return Ok(());
+        }
+        // Without the seal the host has its gainer by a snapshot.
+        self.nemesis.untaught = Some((loser, host));
+        let boundary = keys[1].position();
+        self.order_reshape(gainer, Order::TakeOver { from: Side::Predecessor, boundary: Some(boundary.clone()) })?;
+        let has_moved = |world: &Self| world.server_of(&boundary) == Some(gainer) && world.is_free(loser);
+        if !self.quietly_until(LEADERLESS, has_moved)? {
+            return Ok(());
+        }
+        self.quietly_for(SECOND)?;
+        let Some(late) = self.followers_of(heir).into_iter().find(|other| *other != host) else { return Ok(()) };
+        self.nemesis.deaf.insert((heir, late));
+        if !self.merge_in(heir, Side::Predecessor, &keys[2])? {
+            return Ok(());
+        }
+        self.quietly_for(self.flush_span())?;
+        self.crash(host);
+        self.nemesis.untaught = None;
+        self.start(host)?;
+        self.quietly_for(3 * SECOND)?;
+        self.merge_without_snapshot(host, heir, Side::Predecessor, loser).map(drop)
+    }
+
+    /// I62, I71: the machine of a gainer that was removed stays for a debt of its own. Its loser's snapshot does not wait for it, and the
+    /// machine that takes its place is not spent.
+    pub(super) fn remove_a_debtor(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: loser, hosts: [leader, follower, host], ref keys } = *trio;
+        let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        let Some(gainer) = self.split_at(loser, &keys[1])? else { return Ok(()) };
+        let Some(creditor) = self.split_at(gainer, &keys[3])? else { return Ok(()) };
+        // The gainer is buried before the loser's snapshot comes, or else named as spent: its burial waits for the store.
+        let buries_first = self.random.permille(500);
+        self.nemesis.unflushed = (!buries_first).then_some(host);
+        if !self.run_into_debt(host, newcomer, (creditor, gainer), &keys[2])? {
+            return Ok(());
+        }
+        self.quietly_for(self.flush_span())?;
+        if !self.shift_without(host, (gainer, loser), keys[0].position())? {
+            return Ok(());
+        }
+        // The loser stays sealed: the one who would make the majority for the outcome hears nothing.
+        let other = if self.leader_of(loser) == Some(leader) { follower } else { leader };
+        self.nemesis.untaught = Some((loser, other));
+        if !self.replace(gainer, &[newcomer], &[host])? {
+            return Ok(());
+        }
+        self.send_away(other);
+        self.nemesis.untaught = Some((gainer, host));
+        self.nemesis.starved = buries_first.then_some(host);
+        self.bring_back(host)?;
+        self.quietly_for(self.flush_span() + 10 * SECOND)?;
+        (self.nemesis.starved, self.nemesis.unflushed) = (None, None);
+        self.come_back_to(&[loser], host, &[])?;
+        self.nemesis.untaught = None;
+        self.quietly_for(self.flush_span() + 5 * SECOND)?;
+        self.replace(gainer, &[host], &[other]).map(drop)
+    }
+
+    /// A gainer takes over from its predecessor and replaces a host, where it hears no more. Whether the loser there keeps the part for it.
+    fn run_into_debt(
+        &mut self,
+        host: usize,
+        newcomer: usize,
+        (gainer, loser): (GroupId, GroupId),
+        from: &Key,
+    ) -> Result<bool, Broken> {
+        self.nemesis.deaf.insert((gainer, host));
+        self.order_reshape(gainer, Order::TakeOver { from: Side::Predecessor, boundary: Some(from.position()) })?;
+        let keeps = |world: &Self| {
+            let machine = world.hosts[host].process.as_ref().and_then(|process| process.stage.machine(loser));
+            machine.is_some_and(|machine| machine.parted_for().contains(&gainer))
+        };
+        Ok(self.step_to(|world| world.server_of(&from.position()) == Some(gainer))?
+            && self.replace(gainer, &[newcomer], &[host])?
+            && self.step_to(keeps)?)
+    }
+
+    /// I62: a host that has all of a loser assembles its merge from that. Whether the merge came about.
+    fn merge_without_snapshot(
+        &mut self,
+        host: usize,
+        gainer: GroupId,
+        from: Side,
+        loser: GroupId,
+    ) -> Result<bool, Broken> {
+        let is_level = |world: &Self, group| {
+            world.state_at(host, group).map(|state| state.applied) >= world.observer.newest(group).map(|it| it.applied)
+        };
+        if !self.step_to(|world| is_level(world, gainer) && is_level(world, loser))? {
+            return Ok(false);
+        }
+        self.nemesis.starved = Some(host);
+        self.order_reshape(gainer, Order::TakeOver { from, boundary: None })?;
+        if !self.step_to(|world| !world.observer.living().contains(&loser))? {
+            return Ok(false);
+        }
+        let stands = |world: &Self| {
+            let is_sealed = world.pending_at(host, loser).is_some();
+            is_sealed && world.pending_at(host, gainer).is_some()
+        };
+        let goes_on = self.quietly_until(LEADERLESS, |world| !stands(world))?;
+        require(62, goes_on, || format!("host {host} does not merge {loser} into {gainer}\n{}", describe(self)))?;
+        Ok(true)
+    }
+}
