@@ -14,7 +14,7 @@ use crate::cover::{Beat, Beaten, Covers};
 use crate::durable::{Merger, NodeRecord, PeerRecord, Tombstones, Write};
 use crate::effects::{Effects, MachineOrder, Outgoing, Refused, Reply};
 use crate::entry::Room;
-use crate::group::{Configuration, read_word::ReadWord};
+use crate::group::{Configuration, Link, read_word::ReadWord};
 use crate::input::{Input, MachineReport};
 use crate::message::{Envelope, Message, PeerMessage};
 use crate::ops::Pending;
@@ -23,7 +23,7 @@ use crate::ops::surroundings::{Looked, Looking};
 use crate::planted::{self, Bug};
 use crate::policy::{Busy, GroupLoad};
 use crate::replica::{Context, Replica, Role};
-use crate::ring::routing::FarLinks;
+use crate::ring::routing::{FarLinks, RoutingTable};
 use crate::rng::Rng;
 use crate::time::{Instant, Now};
 use crate::types::{Ballot, ClusterId, FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot, WriteId};
@@ -280,10 +280,24 @@ impl Node {
         self.looking.looked
     }
 
-    /// The groups led here with a neighbour whom nobody answers for, although asked several times: all members that are known of it
-    /// may be gone. Whoever has heard of others next to them should say so ([`Input::Found`]).
+    /// The groups led here with a neighbour or a loser whom nobody answers for, although asked several times: all members that are known of it
+    /// may be gone. Whoever has routes should say what [`Node::hints`] makes of them ([`Input::Found`]).
     pub fn seeking_neighbours(&self) -> impl Iterator<Item = GroupId> + '_ {
-        self.replicas.values().filter(|replica| replica.seeks_neighbour()).map(|replica| replica.name.group)
+        let seeks = |replica: &Replica| replica.seeks_neighbour() || replica.sought_losers().next().is_some();
+        self.replicas.values().filter(move |replica| seeks(replica)).map(|replica| replica.name.group)
+    }
+
+    /// The groups among these routes that lie next to one that is led here, or where a loser that it seeks has been.
+    #[must_use]
+    pub fn hints(&self, group: GroupId, routes: &RoutingTable) -> Vec<Link> {
+        let Some((replica, report)) = self.replicas.get(&group).and_then(|it| Some((it, it.report.as_ref()?))) else {
+            return Vec::new();
+        };
+        let traces = replica.sought_losers().flat_map(|loser| {
+            let ends = [routes.owner(&loser.range.start), routes.closest_before(&loser.range.end).next()];
+            routes.group(loser.group).into_iter().chain(ends.into_iter().flatten())
+        });
+        routes.beside(&report.state.range).chain(traces).map(|route| route.link()).collect()
     }
 
     /// The groups with a replica here.

@@ -380,6 +380,10 @@ bugs! {
     MergedIsUnborn => "merged-is-unborn",
     /// A merge counts before it is durable, though its replay may find the loser in debt.
     EndingUnflushed => "ending-unflushed",
+    /// An outcome is told only to the nodes that were known of its loser, and to those whom these name.
+    LoserNotSought => "loser-not-sought",
+    /// A group agrees to be merged away before a majority has applied its last split.
+    MergedBeforeChild => "merged-before-child",
 }
 
 #[cfg(feature = "planted")]

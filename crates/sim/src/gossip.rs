@@ -168,11 +168,8 @@ impl World {
                 }
             }
         }
-        let found: Vec<(GroupId, Vec<Link>)> = seeking
-            .into_iter()
-            .filter_map(|group| Some((group, process.stage.state(group)?)))
-            .map(|(group, state)| (group, routes.beside(&state.range).map(|route| route.link()).collect()))
-            .collect();
+        let found: Vec<(GroupId, Vec<Link>)> =
+            seeking.into_iter().map(|group| (group, process.node.hints(group, &routes))).collect();
         for (group, links) in found {
             self.input(host, Input::Found { group, links })?;
         }

@@ -150,6 +150,8 @@ pub struct Nemesis {
     pub(crate) unresolved: Option<(GroupId, usize)>,
     /// This host's store is not flushed, though others are.
     pub(crate) unflushed: Option<usize>,
+    /// Acknowledgements of this group's outcomes are lost, and so is word of where a loser went.
+    pub(crate) unanswered: Option<GroupId>,
     /// Proposals of seals are lost.
     pub(crate) loses_seals: bool,
     /// The last proposal of a cover on each link.
@@ -199,6 +201,7 @@ impl Nemesis {
             hushed: None,
             deprived: None,
             untaught: None,
+            unanswered: None,
             deaf: BTreeSet::new(),
             unresolved: None,
             unflushed: None,

@@ -43,6 +43,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::SpentGainerOwed
         | Bug::MergedIsUnborn
         | Bug::EndingUnflushed
+        | Bug::LoserNotSought
         | Bug::LeftoversKeepEachOther
         | Bug::MergedGainerNeedsNothing => Some(Profile::Membership),
         Bug::SeedsAskedAlone | Bug::OvertakenLeads => Some(Profile::Ring),
@@ -87,6 +88,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::SetNeedsUnassembled
         | Bug::SplitBeforeAssembled
         | Bug::ChildForgottenEarly
+        | Bug::MergedBeforeChild
         | Bug::CongestionBrakesAll => Some(Profile::HandOver),
         // Only what concerns several machines can fail half-way.
         Bug::DoneLostWithError => Some(Profile::Ring),

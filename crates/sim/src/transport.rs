@@ -137,6 +137,12 @@ impl World {
         {
             return;
         }
+        if let Packet::Peer { message: PeerMessage::Group { envelope }, .. } = &packet
+            && self.nemesis.unanswered == Some(envelope.to)
+            && matches!(envelope.message, GroupMessage::Resolved { .. } | GroupMessage::Moved { .. })
+        {
+            return;
+        }
         if self.nemesis.starved == Some(to)
             && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
             && matches!(envelope.message, Message::SnapshotChunk { .. })

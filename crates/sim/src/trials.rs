@@ -118,6 +118,10 @@ pub enum Trial {
     LateResolve,
     /// A member is removed from a gainer that keeps a part for a third group, and is taken in again.
     RemovedDebtor,
+    /// A loser moves out of reach before its acknowledgement of the outcome has arrived.
+    LostLoser,
+    /// A group is to be merged away, whose child its leader alone holds.
+    EarlyMerge,
     /// A group splits again and again, while its leader alone applies that.
     ManyChildren,
     /// Scans come to their end, and several wait for a lock while its leader is lost.
@@ -179,8 +183,11 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
         _ => return trial,
     };
     let trial = trial.or_else(|| random.permille(500).then(|| *random.pick(further)));
-    let debts = [Trial::MergedDebtor, Trial::LateResolve, Trial::RemovedDebtor];
-    trial.or_else(|| (plan.profile == Profile::Membership && random.permille(700)).then(|| *random.pick(&debts)))
+    let last: &[Trial] = match plan.profile {
+        Profile::Membership => &[Trial::MergedDebtor, Trial::LateResolve, Trial::RemovedDebtor, Trial::LostLoser],
+        _ => &[Trial::EarlyMerge],
+    };
+    trial.or_else(|| random.permille(700).then(|| *random.pick(last)))
 }
 
 impl World {
@@ -222,6 +229,8 @@ impl World {
             Some(Trial::MergedDebtor) => self.with_trio(Self::merge_a_debtor),
             Some(Trial::LateResolve) => self.with_trio(Self::resolve_after_the_gainer_is_merged),
             Some(Trial::RemovedDebtor) => self.with_short_logs(Self::remove_a_debtor),
+            Some(Trial::LostLoser) => self.with_trio(Self::lose_sight_of_a_loser),
+            Some(Trial::EarlyMerge) => self.with_trio(Self::merge_a_parent),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),

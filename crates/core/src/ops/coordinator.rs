@@ -9,7 +9,7 @@ use super::{Decide, Obligation, OperationId, Pending, Prepare, Surrender, Takeov
 use crate::codec::Encode;
 use crate::effects::Outgoing;
 use crate::entry::EntryKind;
-use crate::group::{Configuration, GroupState, Link};
+use crate::group::{Configuration, GroupState, Link, Member};
 use crate::message::PeerMessage;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
@@ -24,6 +24,9 @@ const MAX_MOVED: usize = 16;
 /// Of how many operations that others ask about a leader remembers when they did.
 const MOST_ASKED: usize = 64;
 
+/// After so many tellings of an outcome without an acknowledgement its loser is looked for elsewhere.
+const SEEK_TELLINGS: u32 = 16;
+
 /// What a leader remembers of group operations beside what is applied. All of it can be lost.
 #[derive(Debug, Default)]
 pub(crate) struct Operations {
@@ -33,6 +36,10 @@ pub(crate) struct Operations {
     pub(crate) vote: Option<(OperationId, Vote)>,
     /// Members of other groups that are later than what the links say.
     pub(crate) moved: BTreeMap<GroupId, Configuration>,
+    /// How often outcomes were told since none was owed.
+    tellings: u32,
+    /// Nodes that may know what became of a loser whom nobody answers for: members of the groups that were found last.
+    hinted: Vec<Member>,
     /// Why the last vote was no.
     pub(crate) no_reason: Option<String>,
     /// The pending operation, and since when this leader knows of it.
@@ -287,6 +294,11 @@ impl Replica {
     fn advance_obligations(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
         let applied = self.assembled_through(cx);
         let members = self.configuration.clone();
+        if let Role::Leader(leader) = &mut self.role
+            && !state.outbox.iter().any(|obligation| matches!(obligation, Obligation::Tell { .. }))
+        {
+            (leader.operations.tellings, leader.operations.hinted) = (0, Vec::new());
+        }
         for obligation in &state.outbox {
             let Role::Leader(leader) = &mut self.role else { return };
             if planted::on(Bug::OutboxNotInherited) && obligation.operation().slot < leader.barrier {
@@ -300,7 +312,14 @@ impl Replica {
                     let lost = planted::on(Bug::DecisionLostAtLeaderChange);
                     let committed = committed.filter(|at| !lost || *at >= leader.barrier);
                     let message = GroupMessage::Resolve { operation: *operation, committed };
-                    self.tell_group_as(operation.coordinator, loser, &message, cx);
+                    leader.operations.tellings = leader.operations.tellings.saturating_add(1);
+                    let mut loser = loser.clone();
+                    for hinted in &leader.operations.hinted {
+                        if loser.members.iter().all(|member| member.node != hinted.node) {
+                            loser.members.push(hinted.clone());
+                        }
+                    }
+                    self.tell_group_as(operation.coordinator, &loser, &message, cx);
                 }
                 Obligation::Tell { .. } => {}
                 Obligation::Bury { operation, at, .. } => {
@@ -311,6 +330,24 @@ impl Replica {
                     }
                 }
             }
+        }
+    }
+
+    /// The losers that do not acknowledge an outcome, as they were at its Begin. They may have heard it, and left every node that is known.
+    pub(crate) fn sought_losers(&self) -> impl Iterator<Item = &Link> {
+        let seeks = matches!(&self.role, Role::Leader(leader) if leader.operations.tellings >= SEEK_TELLINGS);
+        let report = self.report.as_ref().filter(|_| seeks && !planted::on(Bug::LoserNotSought));
+        report.into_iter().flat_map(|report| &report.state.outbox).filter_map(|obligation| match obligation {
+            Obligation::Tell { loser, .. } => Some(loser),
+            Obligation::Bury { .. } => None,
+        })
+    }
+
+    /// The members of these groups are told outcomes as well. Only the loser, or a node that knows its heir, acknowledges one.
+    pub(crate) fn hint_at_losers(&mut self, links: &[Link]) {
+        let seeks = self.sought_losers().next().is_some();
+        if let (Role::Leader(leader), true) = (&mut self.role, seeks) {
+            leader.operations.hinted = links.iter().flat_map(|link| link.members.iter().cloned()).collect();
         }
     }
 

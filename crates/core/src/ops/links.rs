@@ -130,6 +130,7 @@ impl Replica {
 
     /// Groups were heard of that may lie next to this one: those of whom it knows nothing as new hear of it.
     pub(crate) fn on_found(&mut self, links: &[Link], cx: &mut Context<'_>) {
+        self.hint_at_losers(links);
         let Some(state) = self.report.as_ref().map(|report| &report.state).filter(|_| self.seeks_neighbour()) else {
             return;
         };

@@ -199,20 +199,25 @@ impl Replica {
     /// A member that has not assembled what the group took over votes for a split, and bears no child: that might be born on one node alone.
     /// Nor does a group forget a child before a majority holds it: no snapshot waits for one that is forgotten.
     fn split_too_early(&self, state: &GroupState, order: &Order, cx: &Context<'_>) -> Option<Refused> {
-        let (Role::Leader(leader), Order::Split { .. }) = (&self.role, order) else { return None };
+        let Order::Split { .. } = order else { return None };
         let gained = state.gained.last().filter(|_| !planted::on(Bug::SplitBeforeAssembled)).map(|gain| gain.at);
         let forgets = state.children.len() >= super::MAX_CHILDREN && !planted::on(Bug::ChildForgottenEarly);
         let forgotten = state.children.first().filter(|_| forgets).map(|(_, at)| *at);
         let at = gained.max(forgotten)?;
-        let has = |node: NodeId| match leader.peers.get(&node) {
-            Some(peer) => peer.applied >= at,
-            None => node == self.name.node && self.assembled_through(cx) >= at,
-        };
         let why = match forgotten == Some(at) {
             true => "most members have yet to apply the group's earlier splits",
             false => "most members have yet to assemble what the group took over",
         };
-        (!majority(&state.configuration, has)).then(|| Refused::Later(why.to_owned()))
+        (!self.most_have_applied(state, at, cx)).then(|| Refused::Later(why.to_owned()))
+    }
+
+    /// Whether this leader knows that a majority has applied a slot, so that no crash takes it back.
+    pub(super) fn most_have_applied(&self, state: &GroupState, slot: Slot, cx: &Context<'_>) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        majority(&state.configuration, |node: NodeId| match leader.peers.get(&node) {
+            Some(peer) => peer.applied >= slot,
+            None => node == self.name.node && self.assembled_through(cx) >= slot,
+        })
     }
 
     /// Gives up a takeover that is being prepared: nothing has begun, and something more urgent is to be done.

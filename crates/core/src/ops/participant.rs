@@ -123,6 +123,8 @@ impl Replica {
             Some("the group is busy with another change")
         } else if let Some(why) = self.awaited_by_neighbour(&state).filter(|_| ends) {
             Some(why)
+        } else if prepare.takeover.merge && !self.has_borne_children(&state, cx) {
+            Some("most members have yet to apply the group's last split")
         } else {
             state.prepare_refusal(&prepare)
         };
@@ -133,6 +135,13 @@ impl Replica {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.operations.voting = Some((operation, node));
         leader.propose_own(EntryKind::Prepare, prepare.to_bytes());
+    }
+
+    /// Whether a majority holds every child. A member may accept a seal without knowing that the split before it is decided, and a snapshot of
+    /// the gainer then ends its machine before that has borne the child.
+    fn has_borne_children(&self, state: &GroupState, cx: &Context<'_>) -> bool {
+        let last = state.children.last().filter(|_| !planted::on(Bug::MergedBeforeChild));
+        last.is_none_or(|(_, at)| self.most_have_applied(state, *at, cx))
     }
 
     /// A vote tells the clock as it is now: the seal may be long ago, and keys that move have grown older since.

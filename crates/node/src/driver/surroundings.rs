@@ -117,10 +117,10 @@ impl Driver {
         }
     }
 
-    /// Tells the groups led here that hear nothing of a neighbour who else lies next to them, as far as gossip goes.
+    /// Tells the groups led here that hear nothing of a neighbour or a loser where else to look, as far as gossip goes.
     fn suggest_neighbours(&mut self) {
         for group in self.node.seeking_neighbours().collect::<Vec<_>>() {
-            let links = self.serving.beside(group);
+            let links = self.serving.with_routes(|routes| self.node.hints(group, routes));
             if !links.is_empty() {
                 self.step(Input::Found { group, links });
             }

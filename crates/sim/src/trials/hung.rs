@@ -60,6 +60,17 @@ impl World {
         require(60, !is_split, || format!("group {group} splits off what one of its three members has assembled"))
     }
 
+    /// I66: a group is not merged away while its leader alone holds its child.
+    pub(super) fn merge_a_parent(&mut self, trio: &Trio) -> Checked {
+        let (group, keys, followers) = (trio.group, &trio.keys, &trio.hosts[1..]);
+        let Some(parent) = self.split_at(group, &keys[1])? else { return Ok(()) };
+        followers.iter().for_each(|host| self.hang_store(*host));
+        let is_merged =
+            self.split_off(parent, &keys[2])?.is_some() && self.merge_in(group, Side::Successor, &keys[1])?;
+        followers.iter().for_each(|host| self.crash(*host));
+        require(66, !is_merged, || format!("group {parent} ends while one of its three members holds its child"))
+    }
+
     /// I66: a group does not forget a child that its leader alone holds.
     pub(super) fn split_again_and_again(&mut self, trio: &Trio) -> Checked {
         let (group, followers) = (trio.group, &trio.hosts[1..]);

@@ -1,8 +1,13 @@
 //! A group has taken over a part of another, which has yet to hear of it: a member that is away may not have it yet.
 
+use super::LEADERLESS;
+use super::probes::STEP;
+use super::trio::Trio;
 use crate::invariants::{Checked, require, voters};
-use crate::plan::SECOND;
+use crate::plan::{MILLISECOND, SECOND};
+use crate::run::describe;
 use crate::world::World;
+use scatter_core::ops::order::{Order, Side};
 use scatter_core::time::nanos;
 use scatter_core::types::{GroupId, NodeId};
 
@@ -30,6 +35,41 @@ impl World {
         require(47, stays || !self.is_sealed(loser), || {
             format!("node {other} has left group {gainer} before group {loser} has heard what was taken over")
         })
+    }
+
+    /// I34: an outcome is settled though its loser is no neighbour any more, and has left the nodes that were known of it and those whom they name.
+    pub(super) fn lose_sight_of_a_loser(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: loser, ref hosts, ref keys } = *trio;
+        let &[between, last, ..] = &self.strangers_to(hosts)[..] else { return Ok(()) };
+        let Some(gainer) = self.split_at(loser, &keys[2])? else { return Ok(()) };
+        // On a ring of two the loser would stay a neighbour, on the other side.
+        let Some(_) = self.split_at(gainer, &keys[3])? else { return Ok(()) };
+        let Some(leader) = self.leader_of(gainer) else { return Ok(()) };
+        let boundary = keys[1].position();
+        self.nemesis.unanswered = Some(gainer);
+        self.order_reshape(gainer, Order::TakeOver { from: Side::Predecessor, boundary: Some(boundary.clone()) })?;
+        let end = self.now + STEP;
+        while self.server_of(&boundary) != Some(gainer) && self.now < end {
+            self.run_until(self.now + MILLISECOND / 10)?;
+        }
+        // What the two leaders say to each other on one host cannot be lost: both come to be led anew.
+        self.crash(leader);
+        self.quietly_for(3 * SECOND)?;
+        self.start(leader)?;
+        let owes = |world: &Self| world.observer.newest(gainer).is_some_and(|state| !state.outbox.is_empty());
+        let is_staged = self.step_to(|world| world.is_free(loser))?
+            && self.split_off(loser, &keys[0])?.is_some()
+            && self.replace(loser, &[between], hosts)?
+            && self.quietly_for(self.flush_span() + 5 * SECOND).map(|()| true)?
+            && self.replace(loser, &[last], &[between])?
+            && owes(self);
+        if !is_staged {
+            return Ok(());
+        }
+        self.send_away(between);
+        self.nemesis.unanswered = None;
+        let is_settled = self.quietly_until(LEADERLESS, |world| !owes(world))?;
+        require(34, is_settled, || format!("group {gainer} does not find its loser {loser}\n{}", describe(self)))
     }
 
     /// The dead can tell nobody.

@@ -37,7 +37,7 @@ impl World {
             trial(self, &Trio { group, hosts: [leader, second, third], keys })?;
         }
         (self.nemesis.untaught, self.nemesis.unflushed, self.nemesis.loses_seals) = (None, None, false);
-        (self.nemesis.unresolved, self.nemesis.starved) = (None, None);
+        (self.nemesis.unresolved, self.nemesis.starved, self.nemesis.unanswered) = (None, None, None);
         self.nemesis.deaf.clear();
         self.network.heal();
         (0..self.hosts.len()).try_for_each(|host| self.bring_back(host))?;
