@@ -414,7 +414,8 @@ impl Replica {
         }
         // Deadlines within the group want its own ticks.
         let expires = self.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
-        let decided = self.decided == self.cursor.through;
+        // So does a machine that may hang.
+        let decided = self.decided == self.cursor.through && self.applied >= self.handed;
         let Role::Leader(leader) = &mut self.role else { return };
         let spared = leader.peers.values().all(|peer| peer.is_spared(self.decided, cx.now.instant));
         if spared && decided && !expires && leader.is_quiet() {

@@ -384,6 +384,14 @@ bugs! {
     LoserNotSought => "loser-not-sought",
     /// A group agrees to be merged away before a majority has applied its last split.
     MergedBeforeChild => "merged-before-child",
+    /// A gainer that stood still merges its loser in memory alone, though it may have been buried meanwhile.
+    LateMergeUnflushed => "late-merge-unflushed",
+    /// A split counts as done only while its child is the neighbour.
+    SplitJudgedByLink => "split-judged-by-link",
+    /// A leader stays though its machine has applied nothing for long.
+    HungMachineLeads => "hung-machine-leads",
+    /// A leader stays as long as a majority answers, though it decides nothing.
+    FruitlessLeads => "fruitless-leads",
 }
 
 #[cfg(feature = "planted")]

@@ -150,6 +150,8 @@ pub struct Replica {
     pub(crate) handed: Slot,
     pub(crate) applied: Slot,
     pub(crate) flushed: Slot,
+    /// When the machine last got on, or was handed something while it had nothing to do.
+    pub(crate) moved_at: Instant,
     /// The newest decided configuration; `None` until a new replica has its first snapshot.
     pub(crate) configuration: Option<Configuration>,
     /// The slot that decided it, or a later one if it came with a snapshot.
@@ -221,6 +223,7 @@ impl Replica {
             heard_decided: Slot(0),
             entered_at: cx.now.instant,
             rests: false,
+            moved_at: cx.now.instant,
             handed: Slot(0),
             applied: Slot(0),
             flushed: Slot(0),
@@ -481,6 +484,9 @@ impl Replica {
             .collect();
         let Some((last, _)) = entries.last() else { return };
         assert_eq!(entries.len() as u64, last.0 - self.handed.0, "decided entries are handed out without a gap");
+        if self.applied >= self.handed {
+            self.moved_at = cx.now.instant;
+        }
         self.handed = *last;
         let mut waiting = Vec::new();
         if let Role::Leader(leader) = &mut self.role {
@@ -499,7 +505,7 @@ impl Replica {
         if report.applied < self.applied {
             return;
         }
-        self.applied = report.applied;
+        (self.applied, self.moved_at) = (report.applied, cx.now.instant);
         self.report = Some(report);
         self.stalled = self.stalled.filter(|(slot, _)| *slot > self.applied);
         let marked = if planted::on(Bug::LogReadPastMark) { self.decided } else { self.decided_on_disk };

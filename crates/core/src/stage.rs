@@ -426,6 +426,7 @@ impl<S: Store> Stage<S> {
                     }
                     if merge {
                         self.note_ending();
+                        self.note_merge_by(state.group);
                     }
                     loser = self.machines.remove(&group);
                 }

@@ -774,6 +774,12 @@ impl World {
                     format!("who ordered that {to} lead group {group} hears that it does, and it does not")
                 })
             }
+            Asked::Split { group, at } => {
+                let is_split = self.observer.newest(group).is_some_and(|state| state.range.end == at);
+                require(50, !(is_split && matches!(reply, Reply::Refused(_))), || {
+                    format!("host {host} has split group {group}, and answers {reply:?}")
+                })
+            }
             Asked::Outdated => {
                 self.note([12, host as u64, 1], || format!("host {host}: outdated order {reply:?}"));
                 require(50, !matches!(reply, Reply::Done | Reply::Born { .. }), || {

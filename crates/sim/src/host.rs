@@ -89,6 +89,13 @@ pub enum Asked {
         /// The ballot that was promised then.
         since: Ballot,
     },
+    /// An operator who alone splits a group.
+    Split {
+        /// The group.
+        group: GroupId,
+        /// Where.
+        at: Position,
+    },
     /// An operator who looked at a group before it changed.
     Outdated,
     /// An operator who changes the members of a group.

@@ -146,6 +146,8 @@ pub struct Nemesis {
     pub(crate) untaught: Option<(GroupId, usize)>,
     /// These hosts hear nothing at all from the members of these groups.
     pub(crate) deaf: BTreeSet<(GroupId, usize)>,
+    /// What the members of a group say to this host waits here, with its senders.
+    pub(crate) withheld: Option<(GroupId, usize, Vec<(usize, Packet)>)>,
     /// This host becomes untaught once it was sent the group's next Resolve: it accepts the entry, and never hears that it is decided.
     pub(crate) unresolved: Option<(GroupId, usize)>,
     /// This host's store is not flushed, though others are.
@@ -201,6 +203,7 @@ impl Nemesis {
             hushed: None,
             deprived: None,
             untaught: None,
+            withheld: None,
             unanswered: None,
             deaf: BTreeSet::new(),
             unresolved: None,

@@ -43,6 +43,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::SpentGainerOwed
         | Bug::MergedIsUnborn
         | Bug::EndingUnflushed
+        | Bug::LateMergeUnflushed
         | Bug::LoserNotSought
         | Bug::LeftoversKeepEachOther
         | Bug::MergedGainerNeedsNothing => Some(Profile::Membership),
@@ -88,6 +89,9 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::SetNeedsUnassembled
         | Bug::SplitBeforeAssembled
         | Bug::ChildForgottenEarly
+        | Bug::FruitlessLeads
+        | Bug::SplitJudgedByLink
+        | Bug::HungMachineLeads
         | Bug::MergedBeforeChild
         | Bug::CongestionBrakesAll => Some(Profile::HandOver),
         // Only what concerns several machines can fail half-way.

@@ -143,6 +143,12 @@ impl World {
         {
             return;
         }
+        if let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
+            && let Some((group, host, packets)) = &mut self.nemesis.withheld
+            && (*group, *host) == (envelope.from.group, to)
+        {
+            return packets.push((from, packet));
+        }
         if self.nemesis.starved == Some(to)
             && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
             && matches!(envelope.message, Message::SnapshotChunk { .. })

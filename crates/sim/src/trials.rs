@@ -122,6 +122,14 @@ pub enum Trial {
     LostLoser,
     /// A group is to be merged away, whose child its leader alone holds.
     EarlyMerge,
+    /// A leader's store hangs, perhaps while members are to change.
+    HungLeader,
+    /// A leader applies its split only when the child has been merged away.
+    LateSplit,
+    /// A removed member's gainer is buried, and merges its loser before its machine is destroyed.
+    BuriedGainer,
+    /// A leader loses its link to a newcomer that the set which it has just proposed needs.
+    SetOutOfReach,
     /// A group splits again and again, while its leader alone applies that.
     ManyChildren,
     /// Scans come to their end, and several wait for a lock while its leader is lost.
@@ -184,8 +192,10 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
     };
     let trial = trial.or_else(|| random.permille(500).then(|| *random.pick(further)));
     let last: &[Trial] = match plan.profile {
-        Profile::Membership => &[Trial::MergedDebtor, Trial::LateResolve, Trial::RemovedDebtor, Trial::LostLoser],
-        _ => &[Trial::EarlyMerge],
+        Profile::Membership => {
+            &[Trial::MergedDebtor, Trial::LateResolve, Trial::RemovedDebtor, Trial::LostLoser, Trial::BuriedGainer]
+        }
+        _ => &[Trial::EarlyMerge, Trial::HungLeader, Trial::LateSplit, Trial::SetOutOfReach],
     };
     trial.or_else(|| random.permille(700).then(|| *random.pick(last)))
 }
@@ -231,6 +241,10 @@ impl World {
             Some(Trial::RemovedDebtor) => self.with_short_logs(Self::remove_a_debtor),
             Some(Trial::LostLoser) => self.with_trio(Self::lose_sight_of_a_loser),
             Some(Trial::EarlyMerge) => self.with_trio(Self::merge_a_parent),
+            Some(Trial::HungLeader) => self.with_trio(Self::lead_with_hung_store),
+            Some(Trial::LateSplit) => self.with_trio(Self::apply_a_split_late),
+            Some(Trial::BuriedGainer) => self.with_trio(Self::merge_while_buried),
+            Some(Trial::SetOutOfReach) => self.with_trio(Self::propose_out_of_reach),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),

@@ -245,7 +245,11 @@ impl Replica {
                 if self.under_way(EntryKind::Split) {
                     return;
                 }
-                let born = state.links.successor.group == child;
+                // The child may be a neighbour no more by the time that the machine reports.
+                let born = match planted::on(Bug::SplitJudgedByLink) {
+                    true => state.links.successor.group == child,
+                    false => state.children.iter().any(|(born, _)| *born == child),
+                };
                 let why = || Reply::Refused(Refused::Invalid("the group has changed meanwhile".to_owned()));
                 self.end_order(if born { Reply::Born { child } } else { why() }, cx);
             }

@@ -1,12 +1,19 @@
 //! Hand-over of leadership: by order, or because this leader cannot serve.
 
 use crate::effects::{Refused, Reply};
+use crate::entry::Room;
 use crate::message::{Message, Ticket};
 use crate::paxos::leader::Peer;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
 use crate::types::{NodeId, RequestId};
+
+/// A machine that applies nothing for so many times [`crate::Config::disk_stall`] hangs. A flush may take longer than a sync.
+const HUNG_STALLS: u32 = 5;
+
+/// A leader that decides nothing for so many times its patience with a silent majority lets others try.
+const FRUITLESS_PATIENCES: u32 = 12;
 
 /// An order to let another member lead, under way.
 #[derive(Clone, Copy, Debug)]
@@ -82,10 +89,57 @@ impl Replica {
         let votes =
             |peer: &&Peer| configuration.as_ref().is_some_and(|configuration| configuration.is_voter(peer.name));
         let assembled = leader.peers.values().filter(|peer| peer.applied >= slot).filter(votes);
-        if let Some(to) = assembled.max_by_key(|peer| (peer.through, peer.name)).map(|peer| peer.name.node) {
+        if let Some(to) = assembled
+            .max_by_key(|peer| (peer.has_answered_lately(cx), peer.through, peer.name))
+            .map(|peer| peer.name.node)
+        {
             let deadline = cx.now.instant.after(cx.config.election_max * 4);
             leader.hand_over = Some(HandingOver { request: None, to, deadline });
         }
+    }
+
+    /// A leader whose store hangs or fails has things decided, answers nobody, and ends no change of members. Whatever is under way, it
+    /// gives way to a voter that has applied more. True if it did.
+    pub(crate) fn hand_on_if_hung(&mut self, cx: &mut Context<'_>) -> bool {
+        let (Role::Leader(leader), Some(configuration)) = (&self.role, &self.configuration) else { return false };
+        let (applied, limit) = (self.applied, cx.config.disk_stall * HUNG_STALLS);
+        let hangs = applied < self.handed && cx.now.instant.since(self.moved_at) > limit;
+        let can_serve = |peer: &Peer| peer.applied > applied && peer.has_answered_lately(cx);
+        let has_heir = || leader.peers.values().any(|peer| configuration.is_voter(peer.name) && can_serve(peer));
+        // Only the one whom a recovery began with can bring it to its end.
+        let gives_way = hangs && self.recovery.is_none() && has_heir() && !planted::on(Bug::HungMachineLeads);
+        if gives_way {
+            self.hand_over_to_best(|peer| peer.applied > applied, cx);
+        }
+        gives_way
+    }
+
+    /// A majority may answer and yet not accept: a disk among it hangs, or a proposed set is out of this leader's reach. Another member may reach
+    /// those that this one does not, so it steps down and stands later than they. True if it did.
+    pub(crate) fn step_down_if_fruitless(&mut self, cx: &mut Context<'_>) -> bool {
+        let (now, first, truncated) = (cx.now.instant, self.decided.next(), self.log.truncated());
+        let waits = first <= self.cursor.through && self.recovery.is_none() && !self.is_accepted(first);
+        let patience = self.leader_patience(cx) * FRUITLESS_PATIENCES;
+        let Role::Leader(leader) = &mut self.role else { return false };
+        // Whoever catches up gets there, and full disks have rules of their own.
+        let comes = |peer: &Peer| {
+            let writes = peer.wrote_at.is_some_and(|at| now.since(at) < patience / 2);
+            peer.through < first && peer.has_answered_lately(cx) && (writes || peer.through < truncated)
+        };
+        if !waits || leader.room < Room::Enough || leader.peers.values().any(comes) {
+            leader.unaccepted = None;
+            return false;
+        }
+        let since = leader.unaccepted.filter(|(slot, _)| *slot == first).map_or(now, |(_, since)| since);
+        leader.unaccepted = Some((first, since));
+        if now.since(since) < patience || planted::on(Bug::FruitlessLeads) {
+            return false;
+        }
+        self.step_down(None, cx);
+        if let Role::Follower(follower) = &mut self.role {
+            follower.election_at = follower.election_at.after(cx.config.election_max * 4);
+        }
+        true
     }
 
     /// Lets go of leadership once the target has everything. True if it did.

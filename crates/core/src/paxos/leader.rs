@@ -291,6 +291,8 @@ pub(crate) struct Leader {
     pub(crate) hand_over: Option<HandingOver>,
     /// Since when its machine stands still, as long as it leads.
     pub(crate) stalled_since: Option<Instant>,
+    /// The first undecided slot, and since when no majority accepts it though nobody is on the way there.
+    pub(super) unaccepted: Option<(Slot, Instant)>,
     level_proposed: bool,
     /// Operations among groups.
     pub(crate) operations: Operations,
@@ -336,6 +338,7 @@ impl Leader {
             change: None,
             hand_over: None,
             stalled_since: None,
+            unaccepted: None,
             level_proposed: false,
             operations: Operations::default(),
         }
@@ -697,6 +700,12 @@ impl Replica {
         }
     }
 
+    /// Whether every majority that has to decide a slot has it on disk.
+    pub(super) fn is_accepted(&self, slot: Slot) -> bool {
+        let sets = self.configuration.clone().into_iter().chain(self.proposed_configuration(slot));
+        sets.into_iter().all(|set| self.tally(&set) >= slot)
+    }
+
     /// The last slot that a majority of `configuration` has on disk, with everything before it.
     fn tally(&self, configuration: &crate::group::Configuration) -> Slot {
         self.tally_of(configuration, Slot(0), self.applied)
@@ -965,7 +974,7 @@ impl Replica {
             self.step_down(None, cx);
             return;
         }
-        if self.hand_on_if_refused(cx) {
+        if self.hand_on_if_refused(cx) || self.hand_on_if_hung(cx) || self.step_down_if_fruitless(cx) {
             return;
         }
         self.hand_on_if_stalled(cx);

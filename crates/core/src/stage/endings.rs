@@ -40,6 +40,12 @@ impl<S: Store> Stage<S> {
         self.endings.must_flush |= self.endings.may_owe && !is_careless;
     }
 
+    /// A gainer that stood still may have been buried meanwhile. Its loser's log then goes at once, so children born of that must be durable.
+    pub(super) fn note_merge_by(&mut self, gainer: GroupId) {
+        let stood_still = self.queues.get(&gainer).is_some_and(|queue| queue.stalled.is_some());
+        self.endings.must_flush |= stood_still && !planted::on(Bug::LateMergeUnflushed);
+    }
+
     /// An outcome is applied, whose replay may keep a part for its gainer.
     pub(super) fn note_outcome(&mut self) {
         self.endings.may_owe = true;

@@ -1,9 +1,10 @@
-//! A loser keeps a part for a gainer on the same host, which never comes to take it.
+//! A loser waits for a gainer on the same host, which comes late to take it over, or never.
 
 use super::LEADERLESS;
+use super::probes::STEP;
 use super::trio::Trio;
 use crate::invariants::{Broken, Checked, require};
-use crate::plan::SECOND;
+use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
 use scatter_core::ops::order::{Order, Side};
@@ -104,6 +105,35 @@ impl World {
         self.nemesis.untaught = None;
         self.quietly_for(self.flush_span() + 5 * SECOND)?;
         self.replace(gainer, &[host], &[other]).map(drop)
+    }
+
+    /// I66: a child outlives a crash after its parent was merged here by a gainer that was buried already.
+    pub(super) fn merge_while_buried(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: gainer, hosts: [.., host], ref keys } = *trio;
+        let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        let Some(loser) = self.split_at(gainer, &keys[1])? else { return Ok(()) };
+        self.quietly_for(self.flush_span())?;
+        (self.nemesis.unflushed, self.nemesis.starved) = (Some(host), Some(host));
+        let Some(child) = self.split_at(loser, &keys[2])? else { return Ok(()) };
+        self.nemesis.withheld = Some((loser, host, Vec::new()));
+        if self.state_at(host, child).is_none() || !self.merge_in(gainer, Side::Successor, &keys[1])? {
+            return Ok(());
+        }
+        self.change_members(gainer, self.candidate(newcomer).into_iter().collect(), self.nodes_on(&[host]))?;
+        let end = self.now + 2 * STEP;
+        while self.now < end && self.hosts[host].live.contains_key(&gainer) {
+            self.run_until(self.now + MILLISECOND / 10)?;
+        }
+        // The machine is destroyed only when the disk holds the tombstone.
+        self.hosts[host].disk_hangs_until = self.now + SECOND / 2;
+        for (from, packet) in self.nemesis.withheld.take().into_iter().flat_map(|(.., packets)| packets) {
+            self.send(from, host, packet, false);
+        }
+        self.quietly_for(2 * SECOND)?;
+        self.crash(host);
+        self.start(host)?;
+        let has_child = self.quietly_until(STEP, |world| world.state_at(host, child).is_some())?;
+        require(66, has_child, || format!("host {host} has lost group {child}, which it bore\n{}", describe(self)))
     }
 
     /// A gainer takes over from its predecessor and replaces a host, where it hears no more. Whether the loser there keeps the part for it.

@@ -1,12 +1,17 @@
 //! Members answer as ever, while their logs or their machines stand still.
 
 use super::LEADERLESS;
+use super::probes::STEP;
 use super::trio::Trio;
 use crate::history::Time;
+use crate::host::Asked;
 use crate::invariants::{Checked, require};
-use crate::plan::SECOND;
+use crate::network::Cut;
+use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
+use scatter_core::durable::Write;
+use scatter_core::entry::EntryKind;
 use scatter_core::input::Input;
 use scatter_core::ops::MAX_CHILDREN;
 use scatter_core::ops::order::{Order, Side};
@@ -37,6 +42,70 @@ impl World {
         }
         self.crash(hung);
         Ok(())
+    }
+
+    /// I72: a group does not wait for a leader whose store hangs, whatever that has under way.
+    pub(super) fn lead_with_hung_store(&mut self, trio: &Trio) -> Checked {
+        let (group, leader) = (trio.group, trio.hosts[0]);
+        self.hang_store(leader);
+        self.propose_put(&trio.keys[1], 2, None)?;
+        if self.random.permille(500) {
+            let newcomer = self.strangers_to(&trio.hosts).first().and_then(|host| self.candidate(*host));
+            self.change_members(group, newcomer.into_iter().collect(), Vec::new())?;
+        }
+        let goes_on = self.remove(&trio.keys[0], LEADERLESS)?;
+        require(72, goes_on, || format!("group {group} waits for the store of host {leader}\n{}", describe(self)))?;
+        self.crash(leader);
+        Ok(())
+    }
+
+    /// I72: nor for one that cannot reach a majority of the set that it has proposed, while another member can.
+    pub(super) fn propose_out_of_reach(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, _, away], ref keys } = *trio;
+        let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        self.send_away(away);
+        self.change_members(group, self.candidate(newcomer).into_iter().collect(), Vec::new())?;
+        let is_set = |write: &Write| match write {
+            Write::Accept { entries, .. } => entries.iter().any(|entry| entry.kind == EntryKind::Configuration),
+            _ => false,
+        };
+        let end = self.now + STEP;
+        while !self.hosts[newcomer].disk.syncing.iter().flat_map(|(_, writes)| writes).any(is_set) {
+            if self.now > end {
+                return Ok(());
+            }
+            self.workload.rests_until = self.now + SECOND;
+            self.run_until(self.now + MILLISECOND / 10)?;
+        }
+        self.network.cut(newcomer, leader, Cut::Drop);
+        self.network.cut(leader, newcomer, Cut::Drop);
+        let goes_on = self.remove(&keys[0], 4 * LEADERLESS)?;
+        require(72, goes_on, || format!("group {group} waits for a link of host {leader}\n{}", describe(self)))
+    }
+
+    /// I50: a split that was carried out is not refused, though its leader applies it only with the news that the child is gone.
+    pub(super) fn apply_a_split_late(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, other, _], ref keys } = *trio;
+        let Some(gainer) = self.split_at(group, &keys[2])? else { return Ok(()) };
+        self.hand_over_to(gainer, other)?;
+        if !self.step_to(|world| world.leads(other, gainer) && world.leads(leader, group))? {
+            return Ok(());
+        }
+        let Some(process) = &mut self.hosts[leader].process else { return Ok(()) };
+        let resumes = self.now + 4 * SECOND;
+        process.work_stalled_until = resumes;
+        let at = keys[1].position();
+        let Some(request) = self.ask(leader, Asked::Split { group, at: at.clone() }) else { return Ok(()) };
+        let order = Order::Split { at: at.clone() };
+        self.input(leader, Input::Reshape { request, group, order, range_version: None, loser: None })?;
+        self.step_to(|world| world.server_of(&at).is_some_and(|child| child != group))?;
+        self.merge_in(gainer, Side::Predecessor, &keys[1])?;
+        // The loop hears of both entries in one burst.
+        self.run_until(self.now.max(resumes - MILLISECOND))?;
+        if let Some(process) = &mut self.hosts[leader].process {
+            process.loop_stalled_until = resumes + SECOND / 10;
+        }
+        self.quietly_for(SECOND)
     }
 
     fn change_resting_on(&mut self, trio: &Trio, hung: usize) -> Checked {

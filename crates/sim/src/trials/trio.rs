@@ -39,6 +39,7 @@ impl World {
         (self.nemesis.untaught, self.nemesis.unflushed, self.nemesis.loses_seals) = (None, None, false);
         (self.nemesis.unresolved, self.nemesis.starved, self.nemesis.unanswered) = (None, None, None);
         self.nemesis.deaf.clear();
+        self.nemesis.withheld = None;
         self.network.heal();
         (0..self.hosts.len()).try_for_each(|host| self.bring_back(host))?;
         progress(self)
