@@ -19,6 +19,8 @@ const VALUE_BYTES: usize = 64;
 const RUN: Duration = Duration::from_secs(2);
 /// How many runs there are before the scan, and after it.
 const RUNS_ALONE: usize = 6;
+/// How often memory is looked at.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How long compactions of what was written get to end.
 const SETTLE: Duration = Duration::from_secs(20);
 
@@ -30,25 +32,19 @@ pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, 
     fill(cluster.nodes[0].endpoint, Values::Text, keys, VALUE_BYTES)?;
     load::start(plan(gateway, Length::EachOnce))?.finish()?;
     interrupt::sleep(SETTLE)?;
-    let members: Vec<_> = cluster.nodes.iter().chain(&cluster.gateway).collect();
-    // Each run with the resident memory of every process at its end.
-    let run = || -> Result<(Summary, Vec<u64>), Failure> {
+    let memory = watch_memory(&cluster, gateway, keys)?;
+    let run = || -> Result<Summary, Failure> {
         interrupt::check()?;
         let length = Length::Timed { warm_up: RUN / 10, duration: RUN };
-        let summary = load::start(plan(gateway, length))?.finish()?.summary(RUN);
-        let memory = members.iter().map(|member| Ok(process::memory(member.server.pid())?.resident));
-        Ok((summary, memory.collect::<Result<_, Failure>>()?))
+        Ok(load::start(plan(gateway, length))?.finish()?.summary(RUN))
     };
     let mut alone = (0..RUNS_ALONE).map(|_| run()).collect::<Result<Vec<_>, _>>()?;
-    let scanning = std::thread::spawn(move || stream(gateway));
+    let scanning = std::thread::spawn(move || stream(gateway, keys));
     let mut beside = vec![run()?];
     while !scanning.is_finished() {
         beside.push(run()?);
     }
-    let (listed, took) = scanning.join().map_err(|_| "the scan panicked")??;
-    if listed != keys {
-        return Err(format!("the scan listed {listed} of {keys} keys").into());
-    }
+    let took = scanning.join().map_err(|_| "the scan panicked")??;
     for _ in 0..RUNS_ALONE {
         alone.push(run()?);
     }
@@ -56,24 +52,35 @@ pub fn measure(programs: &Programs, folder: &Path, keys: u64) -> Result<String, 
     text += "| single keys, median of the runs | alone | beside the scan | ratio | bar | met |\n| --- | --- | --- | --- | --- | --- |\n";
     for op in [Op::Get, Op::Put] {
         let [without, with] =
-            [&alone, &beside].map(|runs| spread(runs.iter().filter_map(|run| Some(run.0.of(op)?.p99_us / 1e3))));
+            [&alone, &beside].map(|runs| spread(runs.iter().filter_map(|run| Some(run.of(op)?.p99_us / 1e3))));
         let (without, with) = without.zip(with).map(|(a, b)| (a.median, b.median)).ok_or("no operation succeeded")?;
         let met = if with < 1.5 * without { "yes" } else { "**no**" };
         writeln!(text, "| {op}, p99 in ms | {without:.2} | {with:.2} | {:.2} | < 1.5 | {met} |", with / without)?;
     }
-    let failures: u64 = alone.iter().chain(&beside).map(|run| run.0.failures()).sum();
+    let failures: u64 = alone.iter().chain(&beside).map(Summary::failures).sum();
     writeln!(text, "\n{failures} of them failed.\n")?;
-    text += "| resident MiB | before the scan | half-way | at its end | at most |\n| --- | --- | --- | --- | --- |\n";
+    Ok(text + &memory)
+}
+
+/// The resident memory of every process during a scan by itself: single keys beside it would fill the nodes' caches.
+fn watch_memory(cluster: &Cluster, gateway: SocketAddr, keys: u64) -> Result<String, Failure> {
+    let members: Vec<_> = cluster.nodes.iter().chain(&cluster.gateway).collect();
+    let look = || -> Result<Vec<u64>, Failure> {
+        members.iter().map(|member| Ok(process::memory(member.server.pid())?.resident >> 20)).collect()
+    };
+    let mut looks = vec![look()?];
+    let scanning = std::thread::spawn(move || stream(gateway, keys));
+    while !scanning.is_finished() {
+        interrupt::sleep(LOOK_EVERY)?;
+        looks.push(look()?);
+    }
+    let took = scanning.join().map_err(|_| "the scan panicked")??;
+    let mut text = format!("The same scan by itself took {:.0} s.\n\n", took.as_secs_f64());
+    text += "| resident MiB | before it | after a tenth | half-way | at its end | at most |\n| --- | --- | --- | --- | --- | --- |\n";
     for (index, member) in members.iter().enumerate() {
-        let during: Vec<u64> = beside.iter().map(|run| run.1[index] >> 20).collect();
-        let (before, most) = (alone[RUNS_ALONE - 1].1[index] >> 20, during.iter().max().copied().unwrap_or_default());
-        writeln!(
-            text,
-            "| {} | {before} | {} | {} | {most} |",
-            member.server.name(),
-            during[during.len() / 2],
-            during[during.len() - 1]
-        )?;
+        let [before, early, half, end] = [0, 1, 5, 10].map(|tenths| looks[(looks.len() - 1) * tenths / 10][index]);
+        let most = looks.iter().map(|look| look[index]).max().unwrap_or_default();
+        writeln!(text, "| {} | {before} | {early} | {half} | {end} | {most} |", member.server.name())?;
     }
     Ok(text)
 }
@@ -91,8 +98,8 @@ fn plan(gateway: SocketAddr, length: Length) -> Plan {
     }
 }
 
-/// Takes the whole partition as fast as it comes. How many keys it has, and how long that took.
-fn stream(gateway: SocketAddr) -> Result<(u64, Duration), Failure> {
+/// Takes the whole partition as fast as it comes. How long that took, if it had so many keys.
+fn stream(gateway: SocketAddr, written: u64) -> Result<Duration, Failure> {
     let (mut stream, begun) = (TcpStream::connect(gateway)?, Instant::now());
     stream.write_all(
         b"GET /v1/kv?prefix=text/ HTTP/1.1\r\nhost: bench\r\naccept: application/x-ndjson\r\nconnection: close\r\n\r\n",
@@ -103,5 +110,8 @@ fn stream(gateway: SocketAddr) -> Result<(u64, Duration), Failure> {
         keys += u64::from(line.starts_with(br#"{"key":"#));
         line.clear();
     }
-    Ok((keys, begun.elapsed()))
+    if keys != written {
+        return Err(format!("the scan listed {keys} of {written} keys").into());
+    }
+    Ok(begun.elapsed())
 }
