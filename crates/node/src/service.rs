@@ -3,6 +3,7 @@
 //! A read that the read word allows is answered where it arrives, one that a majority has to allow first is too, unless it came over the
 //! network; everything else goes to the driver. Nothing is forwarded: whoever asks is told where to go.
 
+mod drain_mark;
 mod pages;
 
 use crate::apply::{Asker, WaitJob};
@@ -12,6 +13,7 @@ use crate::orders;
 use crate::serving::{Depth, Held, Served, Serving, Unread};
 use crate::transport::{ClientService, Incoming};
 use bytes::Bytes;
+use drain_mark::DrainMark;
 use pages::PageReaders;
 use scatter_core::codec::Decode;
 use scatter_core::command::{Command, Found};
@@ -41,7 +43,7 @@ pub struct NodeService {
     inbox: Arc<Inbox>,
     identity: Arc<Identity>,
     /// Is there while the node is to be emptied, so that it still is after a restart.
-    drain_mark: Arc<PathBuf>,
+    drain_mark: Arc<DrainMark>,
     /// Taken while the middle of a group is looked for, which reads much.
     looks: Arc<Semaphore>,
     page_readers: Arc<PageReaders>,
@@ -108,7 +110,7 @@ impl NodeService {
         identity: Identity,
         drain_mark: PathBuf,
     ) -> std::io::Result<Self> {
-        let (identity, drain_mark) = (Arc::new(identity), Arc::new(drain_mark));
+        let (identity, drain_mark) = (Arc::new(identity), Arc::new(DrainMark::new(drain_mark)));
         let (looks, waiters) = (Arc::new(Semaphore::new(MOST_LOOKS)), Arc::new(Semaphore::new(MAX_WAITERS)));
         Ok(Self { serving, inbox, identity, drain_mark, looks, page_readers: Arc::new(PageReaders::start()?), waiters })
     }
@@ -324,20 +326,10 @@ impl NodeService {
     fn drain(&self, on: bool, for_good: bool, waiter: Waiter) {
         let (mark, inbox) = (self.drain_mark.clone(), self.inbox.clone());
         tokio::task::spawn_blocking(move || {
-            let marked = if for_good {
-                // What is refused must not take effect at the next start.
-                let marked = std::fs::File::create(&*mark).and_then(|file| file.sync_all());
-                marked.inspect_err(|_| drop(std::fs::remove_file(&*mark)))
-            } else {
-                std::fs::remove_file(&*mark)
-                    .or_else(|error| if error.kind() == std::io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-            };
-            // What the folder holds must be on disk too: a node that is told to drain does so after any restart.
-            let folder = mark.parent().map_or(Ok(()), |folder| std::fs::File::open(folder)?.sync_all());
-            match marked.and(folder) {
+            mark.set(for_good, |marked| match marked {
                 Ok(()) => inbox.push(Event::SetDraining { on, waiter }),
-                Err(error) => waiter.answer(ReplyBody::refused(Refusal::Unavailable { text: error.to_string() })),
-            }
+                Err(refusal) => waiter.answer(ReplyBody::refused(refusal)),
+            });
         });
     }
 

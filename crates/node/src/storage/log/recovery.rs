@@ -70,8 +70,7 @@ fn sort_files(
 ) -> Result<(BTreeMap<u32, Candidate>, Vec<SegmentFile>), LogError> {
     let (mut candidates, mut free) = (BTreeMap::new(), Vec::new());
     for file in files {
-        let length = SEGMENT_HEADER_BYTES.min(usize::try_from(file.capacity).unwrap_or(usize::MAX));
-        match SegmentHeader::decode(&file.read_at(0, length)?)? {
+        match read_header(&file)? {
             Some(header) if mark.is_some_and(|mark| mark.mark.log != header.log) => {
                 return Err(LogError::Damaged(format!("{} belongs to another log", file.path.display())));
             }
@@ -180,6 +179,7 @@ fn reopen(
     }
     state.written = (head.header.id, u32::try_from(end.offset).unwrap_or(u32::MAX));
     drop(head.bytes);
+    free.iter().try_for_each(|file| disown_if_torn(file, head.header.id))?;
 
     let pool = Pool::new(directory.clone(), settings.clone(), free);
     let mut log = SegmentLog::new(settings, directory, mark, pool, state);
@@ -190,6 +190,24 @@ fn reopen(
     log.active = Some(Active { file, header: head.header, written: end.offset });
     let recovered = open_for_appending(&mut log)?;
     Ok((log, recovered))
+}
+
+/// A segment behind the head loses its header. The log goes on in the head, and a later torn write to this file could make the old
+/// checkpoint whole, which would hide all that came since.
+fn disown_if_torn(file: &SegmentFile, head: u32) -> Result<(), LogError> {
+    if read_header(file)?.is_none_or(|header| header.id <= head) {
+        return Ok(());
+    }
+    match file.write_at(&[0; SEGMENT_HEADER_BYTES], 0) {
+        // A full file system that copies on each write takes no record either.
+        Err(LogError::NoSpace) => Ok(()),
+        written => written.and_then(|()| file.sync()),
+    }
+}
+
+fn read_header(file: &SegmentFile) -> Result<Option<SegmentHeader>, LogError> {
+    let length = SEGMENT_HEADER_BYTES.min(usize::try_from(file.capacity).unwrap_or(usize::MAX));
+    SegmentHeader::decode(&file.read_at(0, length)?)
 }
 
 /// Marks the opening in the log and syncs everything found.

@@ -1,7 +1,7 @@
 //! Torn tails and damage: what was synced is there, or the log says that it is damaged. Nothing is invented.
 
 use super::super::directory::MarkFile;
-use super::super::format::{FORMAT_VERSION, SegmentHeader};
+use super::super::format::{FORMAT_VERSION, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::*;
 use std::path::PathBuf;
 
@@ -246,6 +246,35 @@ fn a_segment_begun_and_never_synced_is_forgotten() {
         drop(log);
         assert_eq!(open(copied.path()).1, again.recovered());
     }
+}
+
+#[test]
+fn a_torn_segment_that_becomes_whole_later_hides_nothing() {
+    let directory = scratch();
+    let (mut log, _) = open(directory.path());
+    let mut model = Model::default();
+    both(&mut log, &mut model, &[create(1, 1, 0)]);
+    log.append(&[accept(1, 1, 1, 1, small().segment_bytes as usize)]).unwrap();
+    log.tidy().unwrap();
+    let copied = scratch();
+    copy(directory.path(), copied.path());
+    let path = segment_path(copied.path(), 2);
+    let flip_checkpoint = || {
+        let mut bytes = std::fs::read(&path).unwrap();
+        bytes[SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + 1] ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+    };
+    flip_checkpoint();
+    let (mut log, _) = open(copied.path());
+    let more = [accept(1, 2, 1, 1, 10)];
+    model.apply(&more);
+    log.append(&more).unwrap();
+    log.sync().unwrap();
+    assert_eq!(log.active.as_ref().unwrap().header.id, 1);
+    let crashed = scratch();
+    flip_checkpoint();
+    copy(copied.path(), crashed.path());
+    assert_eq!(open(crashed.path()).1, model.recovered());
 }
 
 #[test]

@@ -1,0 +1,64 @@
+//! The file that tells the node's next start that it is being emptied.
+
+use parking_lot::Mutex;
+use scatter_wire::Refusal;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+
+/// Its path. One order at a time changes it.
+pub(super) struct DrainMark(Mutex<PathBuf>);
+
+impl DrainMark {
+    pub(super) const fn new(path: PathBuf) -> Self {
+        Self(Mutex::new(path))
+    }
+
+    /// Makes or removes the file durably, and tells how that went before the next order begins. An order that is refused has changed
+    /// nothing, unless its outcome is unknown.
+    pub(super) fn set(&self, marked: bool, then: impl FnOnce(Result<(), Refusal>)) {
+        let path = self.0.lock();
+        let change = || -> io::Result<(File, Option<File>)> {
+            let folder = File::open(path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(".".as_ref()))?;
+            if marked {
+                return Ok((folder, Some(File::create(&*path)?)));
+            }
+            match std::fs::remove_file(&*path) {
+                Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+                Ok(()) | Err(_) => Ok((folder, None)),
+            }
+        };
+        let changed = change().map_err(|error| Refusal::Unavailable { text: error.to_string() });
+        then(changed.and_then(|(folder, file)| {
+            file.iter().chain([&folder]).try_for_each(File::sync_all).map_err(|error| {
+                tracing::warn!(%error, "whether this node is emptied after its next start is unknown");
+                Refusal::Unknown
+            })
+        }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(mark: &DrainMark, marked: bool) -> Result<(), Refusal> {
+        let mut told = None;
+        mark.set(marked, |result| told = Some(result));
+        told.expect("it is told")
+    }
+
+    #[test]
+    fn orders_may_be_repeated_and_a_refused_one_leaves_the_mark() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("draining");
+        let mark = DrainMark::new(path.clone());
+        for marked in [false, true, true, false] {
+            assert_eq!((set(&mark, marked), path.exists()), (Ok(()), marked));
+        }
+        // A name that can be removed, and not opened.
+        std::os::unix::fs::symlink(&path, &path).expect("a link");
+        assert!(matches!(set(&mark, true), Err(Refusal::Unavailable { .. })));
+        assert!(path.is_symlink());
+    }
+}
