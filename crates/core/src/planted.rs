@@ -167,7 +167,7 @@ bugs! {
     LaggardElected => "laggard-elected",
     /// Candidates wait no longer than for quick disks and short ways.
     PatienceFixed => "patience-fixed",
-    /// A leader that adopted a change of members does not ask whether its group has gone on without it.
+    /// A leader that adopted a change of members does not ask whether its group has gone on without it, nor does it step down.
     AdoptedAsksNobody => "adopted-asks-nobody",
     /// What is due goes only while nothing else is under way: never, if clients do not pause.
     ExpiryAwaitsRest => "expiry-awaits-rest",
@@ -392,6 +392,10 @@ bugs! {
     HungMachineLeads => "hung-machine-leads",
     /// A leader stays as long as a majority answers, though it decides nothing.
     FruitlessLeads => "fruitless-leads",
+    /// A leader that decides nothing stays for a member that is behind, though that comes no nearer.
+    IdleLaggardAwaited => "idle-laggard-awaited",
+    /// A node with as many replicas as it takes refuses a child whose birth it has missed.
+    FullNodeRefusesChild => "full-node-refuses-child",
 }
 
 #[cfg(feature = "planted")]

@@ -43,6 +43,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::SpentGainerOwed
         | Bug::MergedIsUnborn
         | Bug::EndingUnflushed
+        | Bug::FullNodeRefusesChild
         | Bug::LateMergeUnflushed
         | Bug::LoserNotSought
         | Bug::LeftoversKeepEachOther
@@ -89,6 +90,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::SetNeedsUnassembled
         | Bug::SplitBeforeAssembled
         | Bug::ChildForgottenEarly
+        | Bug::IdleLaggardAwaited
         | Bug::FruitlessLeads
         | Bug::SplitJudgedByLink
         | Bug::HungMachineLeads

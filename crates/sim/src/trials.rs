@@ -130,6 +130,10 @@ pub enum Trial {
     BuriedGainer,
     /// A leader loses its link to a newcomer that the set which it has just proposed needs.
     SetOutOfReach,
+    /// A loser is merged beside a blank replica of its former gainer, and the member crashes.
+    BlankGainer,
+    /// A member that takes no more replicas misses a split, and hears nothing of the parent.
+    FullMember,
     /// A group splits again and again, while its leader alone applies that.
     ManyChildren,
     /// Scans come to their end, and several wait for a lock while its leader is lost.
@@ -192,9 +196,15 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
     };
     let trial = trial.or_else(|| random.permille(500).then(|| *random.pick(further)));
     let last: &[Trial] = match plan.profile {
-        Profile::Membership => {
-            &[Trial::MergedDebtor, Trial::LateResolve, Trial::RemovedDebtor, Trial::LostLoser, Trial::BuriedGainer]
-        }
+        Profile::Membership => &[
+            Trial::MergedDebtor,
+            Trial::LateResolve,
+            Trial::RemovedDebtor,
+            Trial::LostLoser,
+            Trial::BuriedGainer,
+            Trial::BlankGainer,
+            Trial::FullMember,
+        ],
         _ => &[Trial::EarlyMerge, Trial::HungLeader, Trial::LateSplit, Trial::SetOutOfReach],
     };
     trial.or_else(|| random.permille(700).then(|| *random.pick(last)))
@@ -245,6 +255,8 @@ impl World {
             Some(Trial::LateSplit) => self.with_trio(Self::apply_a_split_late),
             Some(Trial::BuriedGainer) => self.with_trio(Self::merge_while_buried),
             Some(Trial::SetOutOfReach) => self.with_trio(Self::propose_out_of_reach),
+            Some(Trial::BlankGainer) => self.with_trio(Self::merge_beside_a_blank_gainer),
+            Some(Trial::FullMember) => self.with_trio(Self::miss_a_child_while_full),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),

@@ -191,10 +191,11 @@ impl Node {
     }
 
     /// Whether there is room for a replica that comes to be by what a leader or candidate says to it. One of the first
-    /// incarnation is awaited as a child: its parent's data is here.
+    /// incarnation is a voter from its group's birth, which nothing takes back.
     pub(super) fn has_room_for(&self, name: ReplicaName) -> bool {
         let is_child = name.incarnation == Incarnation(1);
-        !self.is_full() && (is_child || self.incoming() < self.config.max_incoming)
+        let fits = !self.is_full() && (is_child || self.incoming() < self.config.max_incoming);
+        fits || is_child && !planted::on(Bug::FullNodeRefusesChild)
     }
 
     fn is_full(&self) -> bool {

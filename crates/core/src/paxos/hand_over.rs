@@ -117,14 +117,14 @@ impl Replica {
     /// A majority may answer and yet not accept: a disk among it hangs, or a proposed set is out of this leader's reach. Another member may reach
     /// those that this one does not, so it steps down and stands later than they. True if it did.
     pub(crate) fn step_down_if_fruitless(&mut self, cx: &mut Context<'_>) -> bool {
-        let (now, first, truncated) = (cx.now.instant, self.decided.next(), self.log.truncated());
+        let (now, first) = (cx.now.instant, self.decided.next());
         let waits = first <= self.cursor.through && self.recovery.is_none() && !self.is_accepted(first);
         let patience = self.leader_patience(cx) * FRUITLESS_PATIENCES;
         let Role::Leader(leader) = &mut self.role else { return false };
-        // Whoever catches up gets there, and full disks have rules of their own.
+        // Whoever comes nearer gets there, and full disks have rules of their own.
         let comes = |peer: &Peer| {
-            let writes = peer.wrote_at.is_some_and(|at| now.since(at) < patience / 2);
-            peer.through < first && peer.has_answered_lately(cx) && (writes || peer.through < truncated)
+            let moves = now.since(peer.progress.at) < patience / 2 || planted::on(Bug::IdleLaggardAwaited);
+            peer.through.next() < first && peer.has_answered_lately(cx) && moves
         };
         if !waits || leader.room < Room::Enough || leader.peers.values().any(comes) {
             leader.unaccepted = None;
@@ -132,7 +132,7 @@ impl Replica {
         }
         let since = leader.unaccepted.filter(|(slot, _)| *slot == first).map_or(now, |(_, since)| since);
         leader.unaccepted = Some((first, since));
-        if now.since(since) < patience || planted::on(Bug::FruitlessLeads) {
+        if now.since(since) < patience || planted::on(Bug::FruitlessLeads) || planted::on(Bug::AdoptedAsksNobody) {
             return false;
         }
         self.step_down(None, cx);

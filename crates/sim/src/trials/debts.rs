@@ -34,12 +34,7 @@ impl World {
         self.nemesis.deaf.remove(&(gainer, host));
         self.quietly_for(5 * SECOND)?;
         self.nemesis.unflushed = Some(host);
-        if self.merge_without_snapshot(host, last, Side::Predecessor, loser)? {
-            self.crash(host);
-            self.start(host)?;
-            self.quietly_for(2 * SECOND)?;
-        }
-        Ok(())
+        self.merge_and_replay(host, last, Side::Predecessor, loser)
     }
 
     /// I62: a loser keeps nothing for a gainer that was merged away before the host started anew.
@@ -52,13 +47,9 @@ impl World {
         }
         // Without the seal the host has its gainer by a snapshot.
         self.nemesis.untaught = Some((loser, host));
-        let boundary = keys[1].position();
-        self.order_reshape(gainer, Order::TakeOver { from: Side::Predecessor, boundary: Some(boundary.clone()) })?;
-        let has_moved = |world: &Self| world.server_of(&boundary) == Some(gainer) && world.is_free(loser);
-        if !self.quietly_until(LEADERLESS, has_moved)? {
+        if !self.shift_by_snapshot((gainer, loser), &keys[1])? {
             return Ok(());
         }
-        self.quietly_for(SECOND)?;
         let Some(late) = self.followers_of(heir).into_iter().find(|other| *other != host) else { return Ok(()) };
         self.nemesis.deaf.insert((heir, late));
         if !self.merge_in(heir, Side::Predecessor, &keys[2])? {
@@ -107,6 +98,24 @@ impl World {
         self.replace(gainer, &[host], &[other]).map(drop)
     }
 
+    /// I70: a merge is replayed though the loser kept nothing for a blank gainer, which after a crash seems yet to be born.
+    pub(super) fn merge_beside_a_blank_gainer(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: heir, hosts: [.., host], ref keys } = *trio;
+        let Some(loser) = self.split_at(heir, &keys[0])? else { return Ok(()) };
+        let Some(gainer) = self.split_at(loser, &keys[2])? else { return Ok(()) };
+        self.quietly_for(self.flush_span())?;
+        self.nemesis.untaught = Some((loser, host));
+        if !(self.shift_by_snapshot((gainer, loser), &keys[1])? && self.replace(gainer, &[], &[host])?) {
+            return Ok(());
+        }
+        self.quietly_for(self.flush_span() + 5 * SECOND)?;
+        (self.nemesis.starved, self.nemesis.unflushed) = (Some(host), Some(host));
+        self.change_members(gainer, self.candidate(host).into_iter().collect(), Vec::new())?;
+        self.quietly_for(SECOND)?;
+        self.nemesis.untaught = None;
+        self.merge_and_replay(host, heir, Side::Successor, loser)
+    }
+
     /// I66: a child outlives a crash after its parent was merged here by a gainer that was buried already.
     pub(super) fn merge_while_buried(&mut self, trio: &Trio) -> Checked {
         let Trio { group: gainer, hosts: [.., host], ref keys } = *trio;
@@ -153,6 +162,24 @@ impl World {
         Ok(self.step_to(|world| world.server_of(&from.position()) == Some(gainer))?
             && self.replace(gainer, &[newcomer], &[host])?
             && self.step_to(keeps)?)
+    }
+
+    /// A gainer takes over from its predecessor, and there is time for a member's snapshot. Whether the loser has heard the outcome.
+    fn shift_by_snapshot(&mut self, (gainer, loser): (GroupId, GroupId), from: &Key) -> Result<bool, Broken> {
+        let boundary = from.position();
+        self.order_reshape(gainer, Order::TakeOver { from: Side::Predecessor, boundary: Some(boundary.clone()) })?;
+        let has_moved = |world: &Self| world.server_of(&boundary) == Some(gainer) && world.is_free(loser);
+        let has_moved = self.quietly_until(LEADERLESS, has_moved)?;
+        self.quietly_for(SECOND)?;
+        Ok(has_moved)
+    }
+
+    fn merge_and_replay(&mut self, host: usize, gainer: GroupId, from: Side, loser: GroupId) -> Checked {
+        if self.merge_without_snapshot(host, gainer, from, loser)? {
+            self.crash(host);
+            self.start(host)?;
+        }
+        self.quietly_for(2 * SECOND)
     }
 
     /// I62: a host that has all of a loser assembles its merge from that. Whether the merge came about.

@@ -63,6 +63,12 @@ impl World {
     pub(super) fn propose_out_of_reach(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, _, away], ref keys } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        if let Some(&idle) = self.strangers_to(&trio.hosts).get(1) {
+            // A learner that answers, and never gets its state.
+            self.nemesis.starved = Some(idle);
+            self.change_members(group, self.candidate(idle).into_iter().collect(), Vec::new())?;
+            self.quietly_for(nanos(self.hosts[leader].config.change_patience) + 2 * SECOND)?;
+        }
         self.send_away(away);
         self.change_members(group, self.candidate(newcomer).into_iter().collect(), Vec::new())?;
         let is_set = |write: &Write| match write {

@@ -45,6 +45,19 @@ impl World {
         self.come_back_to(&[trio.group], away, &[heir])
     }
 
+    /// I62: it gets a child that counts on it, though it has as many replicas as it takes, and its replica of the parent bears nothing.
+    pub(super) fn miss_a_child_while_full(&mut self, trio: &Trio) -> Checked {
+        let away = trio.hosts[2];
+        self.send_away(away);
+        let Some(child) = self.split_off(trio.group, &trio.keys[1])? else { return Ok(()) };
+        self.nemesis.deaf.insert((trio.group, away));
+        let most = std::mem::replace(&mut self.hosts[away].config.max_replicas, 1);
+        self.come_back_to(&[child], away, &[])?;
+        self.hosts[away].config.max_replicas = most;
+        self.crash(away);
+        Ok(())
+    }
+
     /// I66: it does not come past a split of a group that it has never held, as long as it lacks the child.
     pub(super) fn miss_a_grandchild(&mut self, trio: &Trio) -> Checked {
         let away = trio.hosts[2];
