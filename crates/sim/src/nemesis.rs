@@ -100,6 +100,9 @@ pub enum Weakness {
     FastClock,
 }
 
+/// Packets that wait, each with the host that sent it.
+type Withheld = Vec<(usize, Packet)>;
+
 /// What makes trouble.
 #[derive(Debug)]
 pub struct Nemesis {
@@ -147,7 +150,7 @@ pub struct Nemesis {
     /// These hosts hear nothing at all from the members of these groups.
     pub(crate) deaf: BTreeSet<(GroupId, usize)>,
     /// What the members of a group say to this host waits here, with its senders.
-    pub(crate) withheld: Option<(GroupId, usize, Vec<(usize, Packet)>)>,
+    pub(crate) withheld: Option<(GroupId, usize, Withheld)>,
     /// This host becomes untaught once it was sent the group's next Resolve: it accepts the entry, and never hears that it is decided.
     pub(crate) unresolved: Option<(GroupId, usize)>,
     /// This host's store is not flushed, though others are.

@@ -52,7 +52,7 @@ const ALL: [(&str, &str, &str, &str); 20] = [
     (
         "disk_full",
         "The node refuses writes, and a group most of whose members have no room does too. Deleting works.",
-        "Make room on the disk or enlarge it, or have other nodes take over what this one holds:",
+        "Make room on the disk or enlarge it, or have a spare node take over what this one holds:",
         "scatterctl drain {node}",
     ),
     (
@@ -76,8 +76,8 @@ const ALL: [(&str, &str, &str, &str); 20] = [
     (
         "under_replicated",
         "If more members are lost, its keys can be neither read nor written.",
-        "Members that are gone for long are replaced by themselves. See what that waits for:",
-        "scatterctl operations",
+        "Members that are dead for long are replaced by themselves, if there is a spare node. See who is missing, and who could come:",
+        "scatterctl nodes",
     ),
     (
         "below_target",
