@@ -396,6 +396,8 @@ bugs! {
     IdleLaggardAwaited => "idle-laggard-awaited",
     /// A node with as many replicas as it takes refuses a child whose birth it has missed.
     FullNodeRefusesChild => "full-node-refuses-child",
+    /// Members follow a new leader that they know to be removed.
+    RemovedLeaderFollowed => "removed-leader-followed",
 }
 
 #[cfg(feature = "planted")]

@@ -90,6 +90,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::SetNeedsUnassembled
         | Bug::SplitBeforeAssembled
         | Bug::ChildForgottenEarly
+        | Bug::RemovedLeaderFollowed
         | Bug::IdleLaggardAwaited
         | Bug::FruitlessLeads
         | Bug::SplitJudgedByLink

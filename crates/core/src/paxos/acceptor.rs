@@ -212,6 +212,10 @@ impl Replica {
         if accept.ballot.node != from.node || accept.ballot.incarnation != from.incarnation || from == self.name {
             return;
         }
+        if accept.ballot > self.promised && self.knows_removed(from) {
+            // Former members that have not heard of it elect each other, and may never hear an answer.
+            return;
+        }
         if self.too_new {
             let (refusal, promised) = (Refusal::NoRoom, self.promised);
             let refuse = Message::Refuse { ballot: accept.ballot, refusal, promised, decided: self.decided };

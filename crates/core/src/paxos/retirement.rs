@@ -102,8 +102,7 @@ impl Replica {
         self.configuration_slot <= self.decided_on_disk.max(self.flushed)
     }
 
-    /// Tells a replica that speaks as a member that this one knows better. True if the speaker is no member or this
-    /// replica is retired.
+    /// Tells a replica that speaks as a member that this one knows better. True if this replica is retired.
     pub(crate) fn tell_membership_if_removed(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
         let retired = matches!(self.role, Role::Retired(_));
         let Some(report) = &self.report else { return false };
@@ -116,6 +115,12 @@ impl Replica {
             return retired;
         }
         false
+    }
+
+    /// Whether a replica is known here to have been removed. A newcomer of whom this one has yet to hear is of a later incarnation.
+    pub(crate) fn knows_removed(&self, other: ReplicaName) -> bool {
+        let removes = |known: &Configuration| known.version.0 >= other.incarnation.0 && !known.has(other);
+        self.configuration.as_ref().is_some_and(removes) && !planted::on(Bug::RemovedLeaderFollowed)
     }
 
     /// A member told what configuration it has applied.

@@ -5,7 +5,7 @@ use super::probes::STEP;
 use super::trio::Trio;
 use crate::history::Time;
 use crate::host::Asked;
-use crate::invariants::{Checked, require};
+use crate::invariants::{Broken, Checked, require};
 use crate::network::Cut;
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
@@ -71,6 +71,39 @@ impl World {
         }
         self.send_away(away);
         self.change_members(group, self.candidate(newcomer).into_iter().collect(), Vec::new())?;
+        if !self.await_set_at(newcomer)? {
+            return Ok(());
+        }
+        self.network.cut(newcomer, leader, Cut::Drop);
+        self.network.cut(leader, newcomer, Cut::Drop);
+        let goes_on = self.remove(&keys[0], 4 * LEADERLESS)?;
+        require(72, goes_on, || format!("group {group} waits for a link of host {leader}\n{}", describe(self)))
+    }
+
+    /// I72: nor for former members that lead each other, and do not hear that they are removed.
+    pub(super) fn hear_former_members(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, ref former @ ..], .. } = *trio;
+        let Some(&heir) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        self.change_members(group, self.candidate(heir).into_iter().collect(), self.nodes_on(&trio.hosts))?;
+        if !self.await_set_at(heir)? {
+            return Ok(());
+        }
+        for (from, to) in former.iter().flat_map(|host| [(leader, *host), (heir, *host)]) {
+            self.network.cut(from, to, Cut::Drop);
+        }
+        let is_alone =
+            |world: &Self| world.state_at(heir, group).is_some_and(|state| state.configuration.members.len() == 1);
+        if !self.step_to(is_alone)? {
+            return Ok(());
+        }
+        self.send_away(leader);
+        self.quietly_for(LEADERLESS)?;
+        let leads = self.quietly_until(5 * SECOND, |world| world.leads(heir, group))?;
+        require(72, leads, || format!("group {group} follows its former members\n{}", describe(self)))
+    }
+
+    /// Waits until a newcomer writes a set of members to its log, and has yet to tell. Whether it came to that.
+    fn await_set_at(&mut self, newcomer: usize) -> Result<bool, Broken> {
         let is_set = |write: &Write| match write {
             Write::Accept { entries, .. } => entries.iter().any(|entry| entry.kind == EntryKind::Configuration),
             _ => false,
@@ -78,15 +111,12 @@ impl World {
         let end = self.now + STEP;
         while !self.hosts[newcomer].disk.syncing.iter().flat_map(|(_, writes)| writes).any(is_set) {
             if self.now > end {
-                return Ok(());
+                return Ok(false);
             }
             self.workload.rests_until = self.now + SECOND;
             self.run_until(self.now + MILLISECOND / 10)?;
         }
-        self.network.cut(newcomer, leader, Cut::Drop);
-        self.network.cut(leader, newcomer, Cut::Drop);
-        let goes_on = self.remove(&keys[0], 4 * LEADERLESS)?;
-        require(72, goes_on, || format!("group {group} waits for a link of host {leader}\n{}", describe(self)))
+        Ok(true)
     }
 
     /// I50: a split that was carried out is not refused, though its leader applies it only with the news that the child is gone.
