@@ -396,8 +396,10 @@ bugs! {
     IdleLaggardAwaited => "idle-laggard-awaited",
     /// A node with as many replicas as it takes refuses a child whose birth it has missed.
     FullNodeRefusesChild => "full-node-refuses-child",
-    /// Members follow a new leader that they know to be removed.
-    RemovedLeaderFollowed => "removed-leader-followed",
+    /// Members follow a new leader that has missed a change of members which they know.
+    OutdatedLeaderFollowed => "outdated-leader-followed",
+    /// A set of members is proposed that the present one cannot decide, for most of that has not assembled.
+    UnassembledSetDecides => "unassembled-set-decides",
 }
 
 #[cfg(feature = "planted")]

@@ -90,7 +90,8 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::SetNeedsUnassembled
         | Bug::SplitBeforeAssembled
         | Bug::ChildForgottenEarly
-        | Bug::RemovedLeaderFollowed
+        | Bug::OutdatedLeaderFollowed
+        | Bug::UnassembledSetDecides
         | Bug::IdleLaggardAwaited
         | Bug::FruitlessLeads
         | Bug::SplitJudgedByLink

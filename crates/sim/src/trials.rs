@@ -136,6 +136,8 @@ pub enum Trial {
     FullMember,
     /// Removed members that have not heard of it elect each other, and the new set hears them alone.
     DeafFormerMembers,
+    /// A dead member is to be replaced, while another has not applied a split.
+    HungOldSet,
     /// A group splits again and again, while its leader alone applies that.
     ManyChildren,
     /// Scans come to their end, and several wait for a lock while its leader is lost.
@@ -207,7 +209,14 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
             Trial::BlankGainer,
             Trial::FullMember,
         ],
-        _ => &[Trial::EarlyMerge, Trial::HungLeader, Trial::LateSplit, Trial::SetOutOfReach, Trial::DeafFormerMembers],
+        _ => &[
+            Trial::EarlyMerge,
+            Trial::HungLeader,
+            Trial::LateSplit,
+            Trial::SetOutOfReach,
+            Trial::DeafFormerMembers,
+            Trial::HungOldSet,
+        ],
     };
     trial.or_else(|| random.permille(700).then(|| *random.pick(last)))
 }
@@ -260,6 +269,7 @@ impl World {
             Some(Trial::BlankGainer) => self.with_trio(Self::merge_beside_a_blank_gainer),
             Some(Trial::FullMember) => self.with_trio(Self::miss_a_child_while_full),
             Some(Trial::DeafFormerMembers) => self.with_trio(Self::hear_former_members),
+            Some(Trial::HungOldSet) => self.with_trio(Self::replace_beside_hung_store),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),

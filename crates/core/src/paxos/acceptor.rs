@@ -212,9 +212,11 @@ impl Replica {
         if accept.ballot.node != from.node || accept.ballot.incarnation != from.incarnation || from == self.name {
             return;
         }
-        if accept.ballot > self.promised && self.knows_removed(from) {
-            // Former members that have not heard of it elect each other, and may never hear an answer.
-            return;
+        let is_outdated = accept.decided < self.configuration_slot && !planted::on(Bug::OutdatedLeaderFollowed);
+        if accept.ballot > self.promised && is_outdated {
+            // Members of an earlier set that have missed its end elect each other, and may never hear an answer. Any other
+            // leader gets as far with those who elected it.
+            return self.on_ask_membership(from, ConfigurationVersion(0), cx);
         }
         if self.too_new {
             let (refusal, promised) = (Refusal::NoRoom, self.promised);

@@ -339,6 +339,19 @@ impl Replica {
         late || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
     }
 
+    /// Whether a majority of the present members answers and has assembled, as it must to decide any set. Nothing is written behind one that is proposed.
+    /// Members that lag for want of room catch up only when a change presses them to.
+    fn can_decide_a_set(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let reshaped = self.to_assemble();
+        let will = |peer: &Peer| peer.applied >= reshaped || peer.room < Room::Enough && peer.through < self.decided;
+        let counts = |node| match leader.peers.get(&node) {
+            Some(peer) => will(peer) && peer.has_answered_lately(cx),
+            None => node == self.name.node && self.assembled_through(cx) >= reshaped,
+        };
+        majority(configuration, counts) || planted::on(Bug::UnassembledSetDecides)
+    }
+
     /// The last takeover of a part of a neighbour that this one has yet to hear of.
     fn untold(&self) -> Option<Slot> {
         let owed = self.report.as_ref()?.state.outbox.iter().filter_map(|owed| match owed {
@@ -360,6 +373,7 @@ impl Replica {
         let untold = self.untold();
         let reachable = self.stays_reachable(&configuration, cx);
         let (decided, undecided) = (self.decided, self.decided < self.cursor.through);
+        let can_decide = self.can_decide_a_set(&configuration, cx);
         // Else it is this leader that was silent, or stood still.
         let hears = self.hears_majority(cx.config.election_min, cx);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -416,13 +430,14 @@ impl Replica {
                 None if leaves_untold => {
                     "a neighbour that this group has taken over from has yet to hear of it, and waits for members that are silent: remove those first".to_owned()
                 }
+                None if hears && !can_decide => "too few members that answer have applied the group's last split or takeover".to_owned(),
                 None if waits => "what was written before could not be decided".to_owned(),
                 None => "newcomers did not catch up, or no majority of the new set answers".to_owned(),
             };
             cx.reply_to(request, Reply::Refused(Refused::GivenUp(format!("{why}; newcomers stay learners"))));
             return;
         }
-        if locked {
+        if locked || !can_decide {
             // What lifts it has to be decided first, and so does what clients write meanwhile.
             change.stand_back();
             return;
@@ -562,7 +577,7 @@ impl Replica {
         let busy = leader.change.is_some() || leader.hand_over.is_some() || leader.operations.order.is_some();
         let settled = leader.structural.is_none() && self.applied >= leader.barrier && !busy;
         let invited = from.incarnation.0 > configuration.version.0 && configuration.member(from.node).is_none();
-        if invited && rests && settled {
+        if invited && rests && settled && self.can_decide_a_set(&configuration, cx) {
             self.propose_configuration(&with_voters(&configuration, &[], &[]), cx);
         }
     }

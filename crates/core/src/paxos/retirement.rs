@@ -117,12 +117,6 @@ impl Replica {
         false
     }
 
-    /// Whether a replica is known here to have been removed. A newcomer of whom this one has yet to hear is of a later incarnation.
-    pub(crate) fn knows_removed(&self, other: ReplicaName) -> bool {
-        let removes = |known: &Configuration| known.version.0 >= other.incarnation.0 && !known.has(other);
-        self.configuration.as_ref().is_some_and(removes) && !planted::on(Bug::RemovedLeaderFollowed)
-    }
-
     /// A member told what configuration it has applied.
     pub(crate) fn on_membership(&mut self, from: ReplicaName, configuration: Configuration, cx: &mut Context<'_>) {
         let version = configuration.version;

@@ -44,6 +44,22 @@ impl World {
         Ok(())
     }
 
+    /// I59: nor one that the present members cannot decide without such a member.
+    pub(super) fn replace_beside_hung_store(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [_, hung, away], ref keys } = *trio;
+        let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        self.hang_store(hung);
+        let is_split = self.split_off(group, &keys[1])?.is_some();
+        self.send_away(away);
+        self.quietly_for(5 * SECOND)?;
+        if is_split && !self.replace(group, &[newcomer], &[away])? {
+            let goes_on = self.remove(&keys[0], LEADERLESS)?;
+            require(59, goes_on, || format!("group {group} waits for the store of host {hung}\n{}", describe(self)))?;
+        }
+        self.crash(hung);
+        Ok(())
+    }
+
     /// I72: a group does not wait for a leader whose store hangs, whatever that has under way.
     pub(super) fn lead_with_hung_store(&mut self, trio: &Trio) -> Checked {
         let (group, leader) = (trio.group, trio.hosts[0]);
