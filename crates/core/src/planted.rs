@@ -400,6 +400,10 @@ bugs! {
     OutdatedLeaderFollowed => "outdated-leader-followed",
     /// A set of members is proposed that the present one cannot decide, for most of that has not assembled.
     UnassembledSetDecides => "unassembled-set-decides",
+    /// A leader stays while a set that it has proposed is accepted by members that have not assembled.
+    UnassembledKeepsLeader => "unassembled-keeps-leader",
+    /// A member that has started anew takes a leader that knows less for one that has missed a change of members.
+    LaggingLeaderIgnored => "lagging-leader-ignored",
 }
 
 #[cfg(feature = "planted")]

@@ -156,6 +156,8 @@ pub struct Replica {
     pub(crate) configuration: Option<Configuration>,
     /// The slot that decided it, or a later one if it came with a snapshot.
     pub(crate) configuration_slot: Slot,
+    /// The very slot of the last configuration that this process has seen decided in its log; zero if there was none.
+    pub(crate) configuration_entry: Slot,
     /// The gapless stream accepted in the promised ballot.
     pub(crate) cursor: Cursor,
     /// What waits for the disk.
@@ -229,6 +231,7 @@ impl Replica {
             flushed: Slot(0),
             configuration: None,
             configuration_slot: Slot(0),
+            configuration_entry: Slot(0),
             cursor: Cursor::default(),
             unsynced: VecDeque::new(),
             grant: Grant::default(),
@@ -467,7 +470,7 @@ impl Replica {
         let newer = self.configuration.as_ref().is_none_or(|known| known.version < configuration.version);
         if newer {
             self.configuration = Some(configuration);
-            self.configuration_slot = slot;
+            (self.configuration_slot, self.configuration_entry) = (slot, slot);
         }
     }
 

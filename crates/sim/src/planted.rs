@@ -90,6 +90,8 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::SetNeedsUnassembled
         | Bug::SplitBeforeAssembled
         | Bug::ChildForgottenEarly
+        | Bug::LaggingLeaderIgnored
+        | Bug::UnassembledKeepsLeader
         | Bug::OutdatedLeaderFollowed
         | Bug::UnassembledSetDecides
         | Bug::IdleLaggardAwaited

@@ -138,6 +138,8 @@ pub enum Trial {
     DeafFormerMembers,
     /// A dead member is to be replaced, while another has not applied a split.
     HungOldSet,
+    /// A former leader returns with more than its successor knows, whose other follower's disk hangs.
+    LaggingLeader,
     /// A group splits again and again, while its leader alone applies that.
     ManyChildren,
     /// Scans come to their end, and several wait for a lock while its leader is lost.
@@ -216,6 +218,7 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
             Trial::SetOutOfReach,
             Trial::DeafFormerMembers,
             Trial::HungOldSet,
+            Trial::LaggingLeader,
         ],
     };
     trial.or_else(|| random.permille(700).then(|| *random.pick(last)))
@@ -270,6 +273,7 @@ impl World {
             Some(Trial::FullMember) => self.with_trio(Self::miss_a_child_while_full),
             Some(Trial::DeafFormerMembers) => self.with_trio(Self::hear_former_members),
             Some(Trial::HungOldSet) => self.with_trio(Self::replace_beside_hung_store),
+            Some(Trial::LaggingLeader) => self.with_trio(Self::return_to_a_lagging_leader),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),

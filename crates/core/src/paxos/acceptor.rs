@@ -198,6 +198,15 @@ impl Replica {
         self.log.above(slot).map(|(slot, ballot, entry)| AcceptedEntry { slot, ballot, entry: entry.clone() }).collect()
     }
 
+    /// Whether a leader that knows so much decided has certainly missed a change of members. Any other may need this replica to get on.
+    fn has_missed_a_set(&self, leader: ReplicaName, decided: Slot) -> bool {
+        let known = self.configuration.as_ref();
+        let is_removed = known.is_some_and(|known| known.version.0 >= leader.incarnation.0 && !known.has(leader));
+        let changed_at =
+            if planted::on(Bug::LaggingLeaderIgnored) { self.configuration_slot } else { self.configuration_entry };
+        (is_removed || decided < changed_at) && !planted::on(Bug::OutdatedLeaderFollowed)
+    }
+
     pub(crate) fn on_accept(&mut self, from: ReplicaName, accept: Accept, cx: &mut Context<'_>) {
         if self.tell_membership_if_removed(from, cx) {
             return;
@@ -212,10 +221,8 @@ impl Replica {
         if accept.ballot.node != from.node || accept.ballot.incarnation != from.incarnation || from == self.name {
             return;
         }
-        let is_outdated = accept.decided < self.configuration_slot && !planted::on(Bug::OutdatedLeaderFollowed);
-        if accept.ballot > self.promised && is_outdated {
-            // Members of an earlier set that have missed its end elect each other, and may never hear an answer. Any other
-            // leader gets as far with those who elected it.
+        if accept.ballot > self.promised && self.has_missed_a_set(from, accept.decided) {
+            // Members of an earlier set that have missed its end elect each other, and may never hear an answer.
             return self.on_ask_membership(from, ConfigurationVersion(0), cx);
         }
         if self.too_new {

@@ -32,6 +32,9 @@ use std::time::Duration;
 /// A candidate that lacks more decided slots than this finds nobody: it would keep others from leading while it catches up.
 const MOST_BEHIND: u64 = 256;
 
+/// A member whose machine hangs lets all but one in so many of its turns to stand pass.
+const HUNG_STANDS_ONCE_IN: u64 = 16;
+
 /// How often the patience of candidates doubles at most.
 const MOST_DOUBLED: u32 = 4;
 
@@ -164,7 +167,13 @@ impl Replica {
             return;
         }
         let Role::Follower(follower) = &self.role else { return };
-        if votes && cx.now.instant >= follower.election_at {
+        if !votes || cx.now.instant < follower.election_at {
+            return;
+        }
+        // Elected, it would only hand on, perhaps to the one that has just given way. It stands now and then, should nobody else be able to.
+        if self.machine_hangs(cx) && self.stalled.is_none() && !cx.rng.next().is_multiple_of(HUNG_STANDS_ONCE_IN) {
+            self.step_down(None, cx);
+        } else {
             self.stand(cx);
         }
     }

@@ -98,12 +98,16 @@ impl Replica {
         }
     }
 
+    /// Whether the machine has had something to apply for long, and has not got on.
+    pub(super) fn machine_hangs(&self, cx: &Context<'_>) -> bool {
+        self.applied < self.handed && cx.now.instant.since(self.moved_at) > cx.config.disk_stall * HUNG_STALLS
+    }
+
     /// A leader whose store hangs or fails has things decided, answers nobody, and ends no change of members. Whatever is under way, it
     /// gives way to a voter that has applied more. True if it did.
     pub(crate) fn hand_on_if_hung(&mut self, cx: &mut Context<'_>) -> bool {
         let (Role::Leader(leader), Some(configuration)) = (&self.role, &self.configuration) else { return false };
-        let (applied, limit) = (self.applied, cx.config.disk_stall * HUNG_STALLS);
-        let hangs = applied < self.handed && cx.now.instant.since(self.moved_at) > limit;
+        let (applied, hangs) = (self.applied, self.machine_hangs(cx));
         let can_serve = |peer: &Peer| peer.applied > applied && peer.has_answered_lately(cx);
         let has_heir = || leader.peers.values().any(|peer| configuration.is_voter(peer.name) && can_serve(peer));
         // Only the one whom a recovery began with can bring it to its end.
@@ -118,12 +122,15 @@ impl Replica {
     /// those that this one does not, so it steps down and stands later than they. True if it did.
     pub(crate) fn step_down_if_fruitless(&mut self, cx: &mut Context<'_>) -> bool {
         let (now, first) = (cx.now.instant, self.decided.next());
-        let waits = first <= self.cursor.through && self.recovery.is_none() && !self.is_accepted(first);
+        let waits = first <= self.cursor.through && self.recovery.is_none() && !self.is_accepted(first, cx);
         let patience = self.leader_patience(cx) * FRUITLESS_PATIENCES;
+        let next = waits.then(|| self.proposed_configuration(first)).flatten();
+        let votes = |peer: &Peer| self.configuration.iter().chain(&next).any(|set| set.is_voter(peer.name));
         let Role::Leader(leader) = &mut self.role else { return false };
-        // Whoever comes nearer gets there, and full disks have rules of their own.
+        // A voter that comes nearer gets there, and full disks have rules of their own.
         let comes = |peer: &Peer| {
-            let moves = now.since(peer.progress.at) < patience / 2 || planted::on(Bug::IdleLaggardAwaited);
+            let moves =
+                votes(peer) && now.since(peer.progress.at) < patience / 2 || planted::on(Bug::IdleLaggardAwaited);
             peer.through.next() < first && peer.has_answered_lately(cx) && moves
         };
         if !waits || leader.room < Room::Enough || leader.peers.values().any(comes) {

@@ -700,10 +700,12 @@ impl Replica {
         }
     }
 
-    /// Whether every majority that has to decide a slot has it on disk.
-    pub(super) fn is_accepted(&self, slot: Slot) -> bool {
-        let sets = self.configuration.clone().into_iter().chain(self.proposed_configuration(slot));
-        sets.into_iter().all(|set| self.tally(&set) >= slot)
+    /// Whether every majority that has to decide a slot has it on disk. For a set of members only those count that have assembled.
+    pub(super) fn is_accepted(&self, slot: Slot, cx: &Context<'_>) -> bool {
+        let next = self.proposed_configuration(slot);
+        let assembles = next.is_some() && !planted::on(Bug::UnassembledKeepsLeader);
+        let tally = |set| if assembles { self.assembled_tally(set, cx) } else { self.tally(set) };
+        self.configuration.iter().chain(&next).all(|set| tally(set) >= slot)
     }
 
     /// The last slot that a majority of `configuration` has on disk, with everything before it.

@@ -77,7 +77,7 @@ impl World {
 
     /// I72: nor for one that cannot reach a majority of the set that it has proposed, while another member can.
     pub(super) fn propose_out_of_reach(&mut self, trio: &Trio) -> Checked {
-        let Trio { group, hosts: [leader, _, away], ref keys } = *trio;
+        let Trio { group, hosts: [leader, _, third], ref keys } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
         if let Some(&idle) = self.strangers_to(&trio.hosts).get(1) {
             // A learner that answers, and never gets its state.
@@ -85,15 +85,24 @@ impl World {
             self.change_members(group, self.candidate(idle).into_iter().collect(), Vec::new())?;
             self.quietly_for(nanos(self.hosts[leader].config.change_patience) + 2 * SECOND)?;
         }
-        self.send_away(away);
+        // The third member does not count: it is away, or accepts and has not assembled.
+        if self.random.permille(500) {
+            self.send_away(third);
+        } else {
+            self.hang_store(third);
+            self.split_off(group, &keys[1])?;
+        }
         self.change_members(group, self.candidate(newcomer).into_iter().collect(), Vec::new())?;
         if !self.await_set_at(newcomer)? {
+            self.crash(third);
             return Ok(());
         }
         self.network.cut(newcomer, leader, Cut::Drop);
         self.network.cut(leader, newcomer, Cut::Drop);
         let goes_on = self.remove(&keys[0], 4 * LEADERLESS)?;
-        require(72, goes_on, || format!("group {group} waits for a link of host {leader}\n{}", describe(self)))
+        require(72, goes_on, || format!("group {group} waits for a link of host {leader}\n{}", describe(self)))?;
+        self.crash(third);
+        Ok(())
     }
 
     /// I72: nor for former members that lead each other, and do not hear that they are removed.
@@ -118,21 +127,49 @@ impl World {
         require(72, leads, || format!("group {group} follows its former members\n{}", describe(self)))
     }
 
+    /// I72: a member that returns follows a leader that knows less, and needs it to decide anything.
+    pub(super) fn return_to_a_lagging_leader(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [former, one, other], ref keys } = *trio;
+        let applied = |world: &Self| world.state_at(former, group).map(|state| state.applied);
+        let before = applied(self);
+        self.propose_put(&keys[1], 2, None)?;
+        self.await_exactly(|world| !world.hosts[one].disk.syncing.is_empty())?;
+        // Nobody hears that the write is decided.
+        [one, other].into_iter().for_each(|host| self.network.cut(former, host, Cut::Drop));
+        self.await_exactly(|world| applied(world) > before)?;
+        let store = self.hosts[former].disk.store.clone();
+        require(21, store.flush_through(store.written()).is_ok(), || format!("host {former} cannot flush"))?;
+        self.send_away(former);
+        self.network.heal();
+        self.await_exactly(|world| world.leader_of(group).is_some())?;
+        let Some(leader) = self.leader_of(group) else { return Ok(()) };
+        let hung = if leader == one { other } else { one };
+        self.hosts[hung].disk_hangs_until = self.now + HANGS;
+        self.bring_back(former)?;
+        // Later a leader that decides nothing would give way.
+        let goes_on = self.remove(&keys[0], 5 * SECOND)?;
+        require(72, goes_on, || format!("host {former} does not follow host {leader}\n{}", describe(self)))?;
+        self.crash(hung);
+        Ok(())
+    }
+
+    /// Clients rest until the very moment at which something is so. Whether it came to that.
+    fn await_exactly(&mut self, is_so: impl Fn(&Self) -> bool) -> Result<bool, Broken> {
+        let end = self.now + STEP;
+        while !is_so(self) && self.now < end {
+            self.workload.rests_until = self.now + SECOND;
+            self.run_until(self.now + MILLISECOND / 10)?;
+        }
+        Ok(is_so(self))
+    }
+
     /// Waits until a newcomer writes a set of members to its log, and has yet to tell. Whether it came to that.
     fn await_set_at(&mut self, newcomer: usize) -> Result<bool, Broken> {
         let is_set = |write: &Write| match write {
             Write::Accept { entries, .. } => entries.iter().any(|entry| entry.kind == EntryKind::Configuration),
             _ => false,
         };
-        let end = self.now + STEP;
-        while !self.hosts[newcomer].disk.syncing.iter().flat_map(|(_, writes)| writes).any(is_set) {
-            if self.now > end {
-                return Ok(false);
-            }
-            self.workload.rests_until = self.now + SECOND;
-            self.run_until(self.now + MILLISECOND / 10)?;
-        }
-        Ok(true)
+        self.await_exactly(|world| world.hosts[newcomer].disk.syncing.iter().flat_map(|(_, writes)| writes).any(is_set))
     }
 
     /// I50: a split that was carried out is not refused, though its leader applies it only with the news that the child is gone.
