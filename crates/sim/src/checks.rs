@@ -1,5 +1,6 @@
 //! Invariants that are seen from outside one host: checked when its effects are carried out.
 
+use crate::driver::status_of;
 use crate::host::Process;
 use crate::invariants::{Checked, require, voters};
 use crate::world::World;
@@ -44,6 +45,14 @@ impl World {
             .and_then(|process| process.node.read_word(envelope.from.group))
             .is_none_or(|word| word.covers(*decided));
         require(24, covered, || format!("host {host} shows slot {decided} as decided while its readers may not see it"))
+    }
+
+    /// I6: a ticket frees others of the leases that they granted, so its ballot is led no more.
+    pub(crate) fn check_ticket(&self, host: usize, envelope: &Envelope) -> Checked {
+        let Message::HandOver { ticket } = &envelope.message else { return Ok(()) };
+        let status = self.hosts[host].process.as_ref().and_then(|it| status_of(&it.node, envelope.from.group));
+        let leads = status.is_some_and(|status| status.role == "leader" && status.ballot == ticket.ballot);
+        require(6, !leads, || format!("host {host} hands group {} over, and goes on leading it", envelope.from.group))
     }
 
     /// I65: a split that a member tells of having applied outlives a crash.

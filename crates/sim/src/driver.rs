@@ -328,6 +328,7 @@ impl World {
                 self.check_floor(host, envelope)?;
                 self.check_elected(host, envelope)?;
                 self.check_told_splits(host, envelope)?;
+                self.check_ticket(host, envelope)?;
             }
             if let PeerMessage::Beaten { lease_nanos, .. } = &outgoing.message {
                 Observer::grants(&self.hosts[host].disk.log, *lease_nanos)?;

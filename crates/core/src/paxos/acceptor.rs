@@ -204,7 +204,8 @@ impl Replica {
         let is_removed = known.is_some_and(|known| known.version.0 >= leader.incarnation.0 && !known.has(leader));
         let changed_at =
             if planted::on(Bug::LaggingLeaderIgnored) { self.configuration_slot } else { self.configuration_entry };
-        (is_removed || decided < changed_at) && !planted::on(Bug::OutdatedLeaderFollowed)
+        let follows = planted::on(Bug::OutdatedLeaderFollowed) || planted::on(Bug::LeaseOfAdopted);
+        (is_removed || decided < changed_at) && !follows
     }
 
     pub(crate) fn on_accept(&mut self, from: ReplicaName, accept: Accept, cx: &mut Context<'_>) {
