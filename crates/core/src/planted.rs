@@ -404,6 +404,12 @@ bugs! {
     UnassembledKeepsLeader => "unassembled-keeps-leader",
     /// A member that has started anew takes a leader that knows less for one that has missed a change of members.
     LaggingLeaderIgnored => "lagging-leader-ignored",
+    /// A leader that cannot reach the set which it has proposed stays if disks are full.
+    FullKeepsSetUndecided => "full-keeps-set-undecided",
+    /// A change of members that is decided waits for ever until a majority has applied it.
+    TellsForEver => "tells-for-ever",
+    /// A set is proposed that needs a member whose machine has applied nothing for long.
+    HungStoreCounts => "hung-store-counts",
 }
 
 #[cfg(feature = "planted")]

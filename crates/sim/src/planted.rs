@@ -90,6 +90,9 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::SetNeedsUnassembled
         | Bug::SplitBeforeAssembled
         | Bug::ChildForgottenEarly
+        | Bug::FullKeepsSetUndecided
+        | Bug::TellsForEver
+        | Bug::HungStoreCounts
         | Bug::LaggingLeaderIgnored
         | Bug::UnassembledKeepsLeader
         | Bug::OutdatedLeaderFollowed

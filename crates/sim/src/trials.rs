@@ -15,6 +15,7 @@ mod trio;
 mod twin;
 mod uncounted;
 mod uncovered;
+mod useless;
 
 use crate::history::Time;
 use crate::invariants::{Checked, require, voters};
@@ -140,6 +141,10 @@ pub enum Trial {
     HungOldSet,
     /// A former leader returns with more than its successor knows, whose other follower's disk hangs.
     LaggingLeader,
+    /// A group is to be left to a member whose store has hung for long.
+    LeftToHung,
+    /// A store hangs just as a set that needs it is decided, and its member is to be replaced.
+    HungAtDecision,
     /// A group splits again and again, while its leader alone applies that.
     ManyChildren,
     /// Scans come to their end, and several wait for a lock while its leader is lost.
@@ -219,6 +224,8 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
             Trial::DeafFormerMembers,
             Trial::HungOldSet,
             Trial::LaggingLeader,
+            Trial::LeftToHung,
+            Trial::HungAtDecision,
         ],
     };
     trial.or_else(|| random.permille(700).then(|| *random.pick(last)))
@@ -274,6 +281,8 @@ impl World {
             Some(Trial::DeafFormerMembers) => self.with_trio(Self::hear_former_members),
             Some(Trial::HungOldSet) => self.with_trio(Self::replace_beside_hung_store),
             Some(Trial::LaggingLeader) => self.with_trio(Self::return_to_a_lagging_leader),
+            Some(Trial::LeftToHung) => self.with_trio(Self::leave_to_a_hung_store),
+            Some(Trial::HungAtDecision) => self.with_trio(Self::hang_as_a_set_is_decided),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),

@@ -10,7 +10,7 @@ use crate::time::Instant;
 use crate::types::{NodeId, RequestId};
 
 /// A machine that applies nothing for so many times [`crate::Config::disk_stall`] hangs. A flush may take longer than a sync.
-const HUNG_STALLS: u32 = 5;
+pub(super) const HUNG_STALLS: u32 = 5;
 
 /// A leader that decides nothing for so many times its patience with a silent majority lets others try.
 const FRUITLESS_PATIENCES: u32 = 12;
@@ -133,7 +133,9 @@ impl Replica {
                 votes(peer) && now.since(peer.progress.at) < patience / 2 || planted::on(Bug::IdleLaggardAwaited);
             peer.through.next() < first && peer.has_answered_lately(cx) && moves
         };
-        if !waits || leader.room < Room::Enough || leader.peers.values().any(comes) {
+        // A set of members is taken out of the reserve.
+        let lacks_room = leader.room < Room::Enough && (next.is_none() || planted::on(Bug::FullKeepsSetUndecided));
+        if !waits || lacks_room || leader.peers.values().any(comes) {
             leader.unaccepted = None;
             return false;
         }

@@ -106,6 +106,8 @@ pub(crate) struct Peer {
     pub(crate) answered_at: Instant,
     /// When it last told of a further entry of this leader's on its disk.
     pub(super) wrote_at: Option<Instant>,
+    /// When it last told of having applied more, or all that it has of what is decided.
+    pub(super) applied_at: Instant,
     pub(crate) level: FeatureLevel,
     /// How much room its disk has, as it said last.
     pub(crate) room: Room,
@@ -148,6 +150,7 @@ impl Peer {
             spared_until: Instant(0),
             answered_at: now,
             wrote_at: None,
+            applied_at: now,
             level: FeatureLevel(0),
             room: Room::Enough,
             process: 0,
@@ -618,6 +621,9 @@ impl Replica {
         let process = peer.boot_of(accepted.ask);
         // A process that started anew may have yet to apply what its former self had.
         let since = if peer.process == process { peer.applied } else { Slot(0) };
+        if accepted.applied > since || accepted.applied >= decided.min(accepted.through) {
+            peer.applied_at = cx.now.instant;
+        }
         (peer.process, peer.applied) = (process, since.max(accepted.applied));
         leader.granted(from.node, accepted.stamp, accepted.lease_nanos, cx);
         let last_stamp = leader.last_stamp;

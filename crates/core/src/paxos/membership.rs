@@ -25,6 +25,7 @@ use crate::message::Ticket;
 use crate::ops::Obligation;
 use crate::ops::recovery::slot_here;
 use crate::paxos::election::majority;
+use crate::paxos::hand_over::HUNG_STALLS;
 use crate::paxos::hand_over::HandingOver;
 use crate::paxos::leader::Peer;
 use crate::paxos::progress::Progress;
@@ -404,6 +405,8 @@ impl Replica {
         let locked = (locked || leaves_untold) && !matches!(change.stage, ChangeStage::Telling(_));
         let request = change.request;
         if let ChangeStage::Telling(slot) = change.stage {
+            let is_overdue = cx.now.instant >= change.deadline.after(cx.config.change_patience);
+            let is_overdue = is_overdue && !planted::on(Bug::TellsForEver);
             let knows = |node: NodeId| {
                 if node == own {
                     assembled >= slot
@@ -414,6 +417,10 @@ impl Replica {
             if majority(&configuration, knows) {
                 leader.change = None;
                 cx.reply_to(request, Reply::Done);
+            } else if is_overdue {
+                // The set is decided, and a store of it may hang: the next order must be able to mend that.
+                leader.change = None;
+                cx.reply_to(request, Reply::Lost);
             }
             return;
         }
@@ -542,7 +549,10 @@ impl Replica {
         // A member whose disk hangs goes on answering.
         let (probed, lately) = (change.probed, cx.config.election_max * 4);
         let writes = |peer: &Peer| peer.wrote_at.is_some_and(|at| now.since(at) <= lately) || hung_counts;
-        let works = |peer: &Peer| has_assembled(peer) && writes(peer);
+        let applies = |peer: &Peer| {
+            now.since(peer.applied_at) <= cx.config.disk_stall * HUNG_STALLS || planted::on(Bug::HungStoreCounts)
+        };
+        let works = |peer: &Peer| has_assembled(peer) && writes(peer) && applies(peer);
         // All groups of a node share its reserve: only a full member's answer tells that it had room for what it lacked.
         let estimated = planted::on(Bug::ReserveEstimated);
         let is_fit = |peer: &Peer| if probed.is_some() { works(peer) } else { has_assembled(peer) };

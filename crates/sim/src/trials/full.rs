@@ -73,7 +73,7 @@ impl World {
         heir.filter(|_| is_full).map_or(Ok(()), |heir| self.hand_over_to(group, heir))
     }
 
-    fn leave_room(&mut self, host: usize, room: Room) -> Checked {
+    pub(super) fn leave_room(&mut self, host: usize, room: Room) -> Checked {
         self.hosts[host].room = room;
         self.tell_room(host, room)
     }

@@ -1,17 +1,13 @@
 //! Members answer as ever, while their logs or their machines stand still.
 
 use super::LEADERLESS;
-use super::probes::STEP;
 use super::trio::Trio;
 use crate::history::Time;
 use crate::host::Asked;
-use crate::invariants::{Broken, Checked, require};
-use crate::network::Cut;
+use crate::invariants::{Checked, require};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
-use scatter_core::durable::Write;
-use scatter_core::entry::EntryKind;
 use scatter_core::input::Input;
 use scatter_core::ops::MAX_CHILDREN;
 use scatter_core::ops::order::{Order, Side};
@@ -19,7 +15,7 @@ use scatter_core::ring::Position;
 use scatter_core::time::nanos;
 
 /// Longer than any trial: what hangs does until its process ends.
-const HANGS: Time = 3_600 * SECOND;
+pub(super) const HANGS: Time = 3_600 * SECOND;
 
 impl World {
     /// I59: no set is proposed that needs a member whose log is not written, be that the leader.
@@ -60,116 +56,30 @@ impl World {
         Ok(())
     }
 
-    /// I72: a group does not wait for a leader whose store hangs, whatever that has under way.
-    pub(super) fn lead_with_hung_store(&mut self, trio: &Trio) -> Checked {
-        let (group, leader) = (trio.group, trio.hosts[0]);
-        self.hang_store(leader);
-        self.propose_put(&trio.keys[1], 2, None)?;
-        if self.random.permille(500) {
-            let newcomer = self.strangers_to(&trio.hosts).first().and_then(|host| self.candidate(*host));
-            self.change_members(group, newcomer.into_iter().collect(), Vec::new())?;
-        }
-        let goes_on = self.remove(&trio.keys[0], LEADERLESS)?;
-        require(72, goes_on, || format!("group {group} waits for the store of host {leader}\n{}", describe(self)))?;
-        self.crash(leader);
-        Ok(())
-    }
-
-    /// I72: nor for one that cannot reach a majority of the set that it has proposed, while another member can.
-    pub(super) fn propose_out_of_reach(&mut self, trio: &Trio) -> Checked {
-        let Trio { group, hosts: [leader, _, third], ref keys } = *trio;
-        let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
-        if let Some(&idle) = self.strangers_to(&trio.hosts).get(1) {
-            // A learner that answers, and never gets its state.
-            self.nemesis.starved = Some(idle);
-            self.change_members(group, self.candidate(idle).into_iter().collect(), Vec::new())?;
-            self.quietly_for(nanos(self.hosts[leader].config.change_patience) + 2 * SECOND)?;
-        }
-        // The third member does not count: it is away, or accepts and has not assembled.
-        if self.random.permille(500) {
-            self.send_away(third);
-        } else {
-            self.hang_store(third);
-            self.split_off(group, &keys[1])?;
-        }
-        self.change_members(group, self.candidate(newcomer).into_iter().collect(), Vec::new())?;
-        if !self.await_set_at(newcomer)? {
-            self.crash(third);
-            return Ok(());
-        }
-        self.network.cut(newcomer, leader, Cut::Drop);
-        self.network.cut(leader, newcomer, Cut::Drop);
-        let goes_on = self.remove(&keys[0], 4 * LEADERLESS)?;
-        require(72, goes_on, || format!("group {group} waits for a link of host {leader}\n{}", describe(self)))?;
-        self.crash(third);
-        Ok(())
-    }
-
-    /// I72: nor for former members that lead each other, and do not hear that they are removed.
-    pub(super) fn hear_former_members(&mut self, trio: &Trio) -> Checked {
-        let Trio { group, hosts: [leader, ref former @ ..], .. } = *trio;
-        let Some(&heir) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
-        self.change_members(group, self.candidate(heir).into_iter().collect(), self.nodes_on(&trio.hosts))?;
-        if !self.await_set_at(heir)? {
-            return Ok(());
-        }
-        for (from, to) in former.iter().flat_map(|host| [(leader, *host), (heir, *host)]) {
-            self.network.cut(from, to, Cut::Drop);
-        }
-        let is_alone =
-            |world: &Self| world.state_at(heir, group).is_some_and(|state| state.configuration.members.len() == 1);
-        if !self.step_to(is_alone)? {
-            return Ok(());
-        }
-        self.send_away(leader);
-        self.quietly_for(LEADERLESS)?;
-        let leads = self.quietly_until(5 * SECOND, |world| world.leads(heir, group))?;
-        require(72, leads, || format!("group {group} follows its former members\n{}", describe(self)))
-    }
-
-    /// I72: a member that returns follows a leader that knows less, and needs it to decide anything.
-    pub(super) fn return_to_a_lagging_leader(&mut self, trio: &Trio) -> Checked {
-        let Trio { group, hosts: [former, one, other], ref keys } = *trio;
-        let applied = |world: &Self| world.state_at(former, group).map(|state| state.applied);
-        let before = applied(self);
+    /// I59: nor one that needs a member that has applied nothing for long.
+    pub(super) fn leave_to_a_hung_store(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, follower, hung], ref keys } = *trio;
+        self.hang_store(hung);
         self.propose_put(&keys[1], 2, None)?;
-        self.await_exactly(|world| !world.hosts[one].disk.syncing.is_empty())?;
-        // Nobody hears that the write is decided.
-        [one, other].into_iter().for_each(|host| self.network.cut(former, host, Cut::Drop));
-        self.await_exactly(|world| applied(world) > before)?;
-        let store = self.hosts[former].disk.store.clone();
-        require(21, store.flush_through(store.written()).is_ok(), || format!("host {former} cannot flush"))?;
-        self.send_away(former);
-        self.network.heal();
-        self.await_exactly(|world| world.leader_of(group).is_some())?;
-        let Some(leader) = self.leader_of(group) else { return Ok(()) };
-        let hung = if leader == one { other } else { one };
-        self.hosts[hung].disk_hangs_until = self.now + HANGS;
-        self.bring_back(former)?;
-        // Later a leader that decides nothing would give way.
-        let goes_on = self.remove(&keys[0], 5 * SECOND)?;
-        require(72, goes_on, || format!("host {former} does not follow host {leader}\n{}", describe(self)))?;
+        self.quietly_for(LEADERLESS)?;
+        let is_left = self.replace(group, &[], &[leader, follower])?;
+        self.crash(hung);
+        require(59, !is_left, || format!("group {group} is left to host {hung}, whose store hangs"))
+    }
+
+    /// I59: a change that a hung store keeps from being confirmed does not hold up the next one, which replaces that member.
+    pub(super) fn hang_as_a_set_is_decided(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, follower, hung], .. } = *trio;
+        let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        self.hang_store(hung);
+        if self.replace(group, &[], &[follower])? {
+            self.quietly_for(3 * nanos(self.hosts[leader].config.change_patience))?;
+            let is_replaced =
+                self.replace(group, &[newcomer], &[hung])? || self.replace(group, &[newcomer], &[hung])?;
+            require(59, is_replaced, || format!("group {group} cannot replace host {hung}\n{}", describe(self)))?;
+        }
         self.crash(hung);
         Ok(())
-    }
-
-    /// Clients rest until the very moment at which something is so. Whether it came to that.
-    fn await_exactly(&mut self, is_so: impl Fn(&Self) -> bool) -> Result<bool, Broken> {
-        let end = self.now + STEP;
-        while !is_so(self) && self.now < end {
-            self.workload.rests_until = self.now + SECOND;
-            self.run_until(self.now + MILLISECOND / 10)?;
-        }
-        Ok(is_so(self))
-    }
-
-    /// Waits until a newcomer writes a set of members to its log, and has yet to tell. Whether it came to that.
-    fn await_set_at(&mut self, newcomer: usize) -> Result<bool, Broken> {
-        let is_set = |write: &Write| match write {
-            Write::Accept { entries, .. } => entries.iter().any(|entry| entry.kind == EntryKind::Configuration),
-            _ => false,
-        };
-        self.await_exactly(|world| world.hosts[newcomer].disk.syncing.iter().flat_map(|(_, writes)| writes).any(is_set))
     }
 
     /// I50: a split that was carried out is not refused, though its leader applies it only with the news that the child is gone.
@@ -269,7 +179,7 @@ impl World {
         self.input(congested, Input::Congested { congested: false })
     }
 
-    fn hang_store(&mut self, host: usize) {
+    pub(super) fn hang_store(&mut self, host: usize) {
         if let Some(process) = &mut self.hosts[host].process {
             process.work_stalled_until = self.now + HANGS;
         }

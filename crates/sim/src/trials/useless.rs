@@ -1,0 +1,132 @@
+//! Leaders that a majority answers, and that get nothing done.
+
+use super::LEADERLESS;
+use super::hung::HANGS;
+use super::probes::STEP;
+use super::trio::Trio;
+use crate::invariants::{Broken, Checked, require};
+use crate::network::Cut;
+use crate::plan::{MILLISECOND, SECOND};
+use crate::run::describe;
+use crate::world::World;
+use scatter_core::durable::Write;
+use scatter_core::entry::{EntryKind, Room};
+use scatter_core::time::nanos;
+
+impl World {
+    /// I72: a group does not wait for a leader whose store hangs, whatever that has under way.
+    pub(super) fn lead_with_hung_store(&mut self, trio: &Trio) -> Checked {
+        let (group, leader) = (trio.group, trio.hosts[0]);
+        self.hang_store(leader);
+        self.propose_put(&trio.keys[1], 2, None)?;
+        if self.random.permille(500) {
+            let newcomer = self.strangers_to(&trio.hosts).first().and_then(|host| self.candidate(*host));
+            self.change_members(group, newcomer.into_iter().collect(), Vec::new())?;
+        }
+        let goes_on = self.remove(&trio.keys[0], LEADERLESS)?;
+        require(72, goes_on, || format!("group {group} waits for the store of host {leader}\n{}", describe(self)))?;
+        self.crash(leader);
+        Ok(())
+    }
+
+    /// I72: nor for one that cannot reach a majority of the set that it has proposed, while another member can.
+    pub(super) fn propose_out_of_reach(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, follower, third], ref keys } = *trio;
+        let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        if let Some(&idle) = self.strangers_to(&trio.hosts).get(1) {
+            // A learner that answers, and never gets its state.
+            self.nemesis.starved = Some(idle);
+            self.change_members(group, self.candidate(idle).into_iter().collect(), Vec::new())?;
+            self.quietly_for(nanos(self.hosts[leader].config.change_patience) + 2 * SECOND)?;
+        }
+        // The third member does not count: it is away, or accepts and has not assembled.
+        if self.random.permille(500) {
+            self.send_away(third);
+        } else {
+            self.hang_store(third);
+            self.split_off(group, &keys[1])?;
+        }
+        self.change_members(group, self.candidate(newcomer).into_iter().collect(), Vec::new())?;
+        if !self.await_set_at(newcomer)? {
+            self.crash(third);
+            return Ok(());
+        }
+        self.network.cut(newcomer, leader, Cut::Drop);
+        self.network.cut(leader, newcomer, Cut::Drop);
+        if self.is_away(third) && self.random.permille(500) {
+            self.leave_room(follower, Room::Removals)?;
+        }
+        let goes_on = self.remove(&keys[0], 4 * LEADERLESS)?;
+        self.leave_room(follower, Room::Enough)?;
+        require(72, goes_on, || format!("group {group} waits for a link of host {leader}\n{}", describe(self)))?;
+        self.crash(third);
+        Ok(())
+    }
+
+    /// I72: nor for former members that lead each other, and do not hear that they are removed.
+    pub(super) fn hear_former_members(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, ref former @ ..], .. } = *trio;
+        let Some(&heir) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        self.change_members(group, self.candidate(heir).into_iter().collect(), self.nodes_on(&trio.hosts))?;
+        if !self.await_set_at(heir)? {
+            return Ok(());
+        }
+        for (from, to) in former.iter().flat_map(|host| [(leader, *host), (heir, *host)]) {
+            self.network.cut(from, to, Cut::Drop);
+        }
+        let is_alone =
+            |world: &Self| world.state_at(heir, group).is_some_and(|state| state.configuration.members.len() == 1);
+        if !self.step_to(is_alone)? {
+            return Ok(());
+        }
+        self.send_away(leader);
+        self.quietly_for(LEADERLESS)?;
+        let leads = self.quietly_until(5 * SECOND, |world| world.leads(heir, group))?;
+        require(72, leads, || format!("group {group} follows its former members\n{}", describe(self)))
+    }
+
+    /// I72: a member that returns follows a leader that knows less, and needs it to decide anything.
+    pub(super) fn return_to_a_lagging_leader(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [former, one, other], ref keys } = *trio;
+        let applied = |world: &Self| world.state_at(former, group).map(|state| state.applied);
+        let before = applied(self);
+        self.propose_put(&keys[1], 2, None)?;
+        self.await_exactly(|world| !world.hosts[one].disk.syncing.is_empty())?;
+        // Nobody hears that the write is decided.
+        [one, other].into_iter().for_each(|host| self.network.cut(former, host, Cut::Drop));
+        self.await_exactly(|world| applied(world) > before)?;
+        let store = self.hosts[former].disk.store.clone();
+        require(21, store.flush_through(store.written()).is_ok(), || format!("host {former} cannot flush"))?;
+        self.send_away(former);
+        self.network.heal();
+        self.await_exactly(|world| world.leader_of(group).is_some())?;
+        let Some(leader) = self.leader_of(group) else { return Ok(()) };
+        let hung = if leader == one { other } else { one };
+        self.hosts[hung].disk_hangs_until = self.now + HANGS;
+        self.bring_back(former)?;
+        // Later a leader that decides nothing would give way.
+        let goes_on = self.remove(&keys[0], 5 * SECOND)?;
+        require(72, goes_on, || format!("host {former} does not follow host {leader}\n{}", describe(self)))?;
+        self.crash(hung);
+        Ok(())
+    }
+
+    /// Clients rest until the very moment at which something is so. Whether it came to that.
+    fn await_exactly(&mut self, is_so: impl Fn(&Self) -> bool) -> Result<bool, Broken> {
+        let end = self.now + STEP;
+        while !is_so(self) && self.now < end {
+            self.workload.rests_until = self.now + SECOND;
+            self.run_until(self.now + MILLISECOND / 10)?;
+        }
+        Ok(is_so(self))
+    }
+
+    /// Waits until a newcomer writes a set of members to its log, and has yet to tell. Whether it came to that.
+    fn await_set_at(&mut self, newcomer: usize) -> Result<bool, Broken> {
+        let is_set = |write: &Write| match write {
+            Write::Accept { entries, .. } => entries.iter().any(|entry| entry.kind == EntryKind::Configuration),
+            _ => false,
+        };
+        self.await_exactly(|world| world.hosts[newcomer].disk.syncing.iter().flat_map(|(_, writes)| writes).any(is_set))
+    }
+}
