@@ -410,6 +410,12 @@ bugs! {
     TellsForEver => "tells-for-ever",
     /// A set is proposed that needs a member whose machine has applied nothing for long.
     HungStoreCounts => "hung-store-counts",
+    /// The store of a member that had nothing to apply is taken to work.
+    IdleStoreCounts => "idle-store-counts",
+    /// A removed replica tells its successor only of the set that it has applied.
+    SuccessorUntold => "successor-untold",
+    /// An order that removed the leader waits for ever until a majority has applied it.
+    RetiredAwaitsForEver => "retired-awaits-for-ever",
 }
 
 #[cfg(feature = "planted")]

@@ -93,6 +93,9 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::FullKeepsSetUndecided
         | Bug::TellsForEver
         | Bug::HungStoreCounts
+        | Bug::IdleStoreCounts
+        | Bug::SuccessorUntold
+        | Bug::RetiredAwaitsForEver
         | Bug::LaggingLeaderIgnored
         | Bug::UnassembledKeepsLeader
         | Bug::OutdatedLeaderFollowed

@@ -145,6 +145,10 @@ pub enum Trial {
     LeftToHung,
     /// A store hangs just as a set that needs it is decided, and its member is to be replaced.
     HungAtDecision,
+    /// The store of a sole voter hangs as its successor is decided.
+    HungSoleVoter,
+    /// A store hangs just as the group is left to it.
+    HungSuccessor,
     /// A group splits again and again, while its leader alone applies that.
     ManyChildren,
     /// Scans come to their end, and several wait for a lock while its leader is lost.
@@ -226,6 +230,8 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
             Trial::LaggingLeader,
             Trial::LeftToHung,
             Trial::HungAtDecision,
+            Trial::HungSoleVoter,
+            Trial::HungSuccessor,
         ],
     };
     trial.or_else(|| random.permille(700).then(|| *random.pick(last)))
@@ -283,6 +289,8 @@ impl World {
             Some(Trial::LaggingLeader) => self.with_trio(Self::return_to_a_lagging_leader),
             Some(Trial::LeftToHung) => self.with_trio(Self::leave_to_a_hung_store),
             Some(Trial::HungAtDecision) => self.with_trio(Self::hang_as_a_set_is_decided),
+            Some(Trial::HungSoleVoter) => self.with_trio(Self::succeed_a_hung_voter),
+            Some(Trial::HungSuccessor) => self.with_trio(Self::hang_as_the_leader_leaves),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),

@@ -239,7 +239,9 @@ impl Replica {
         }
         if snapshot == 0 {
             // The log from the snapshot's slot on is kept for a while, so that the fetcher can go on from there.
-            self.pins.insert(from, (self.applied, cx.now.instant.after(cx.config.snapshot_patience)));
+            // The answer to an earlier pull may still reach it.
+            let slot = self.pins.get(&from).map_or(self.applied, |(earlier, _)| self.applied.min(*earlier));
+            self.pins.insert(from, (slot, cx.now.instant.after(cx.config.snapshot_patience)));
         } else if let Some((_, until)) = self.pins.get_mut(&from) {
             *until = cx.now.instant.after(cx.config.snapshot_patience);
         }

@@ -10,7 +10,7 @@ use crate::time::Instant;
 use crate::types::{NodeId, RequestId};
 
 /// A machine that applies nothing for so many times [`crate::Config::disk_stall`] hangs. A flush may take longer than a sync.
-pub(super) const HUNG_STALLS: u32 = 5;
+const HUNG_STALLS: u32 = 5;
 
 /// A leader that decides nothing for so many times its patience with a silent majority lets others try.
 const FRUITLESS_PATIENCES: u32 = 12;

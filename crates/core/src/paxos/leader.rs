@@ -106,8 +106,8 @@ pub(crate) struct Peer {
     pub(crate) answered_at: Instant,
     /// When it last told of a further entry of this leader's on its disk.
     pub(super) wrote_at: Option<Instant>,
-    /// When it last told of having applied more, or all that it has of what is decided.
-    pub(super) applied_at: Instant,
+    /// When it last told of having applied a further entry of this leader's.
+    pub(super) applied_at: Option<Instant>,
     pub(crate) level: FeatureLevel,
     /// How much room its disk has, as it said last.
     pub(crate) room: Room,
@@ -150,7 +150,7 @@ impl Peer {
             spared_until: Instant(0),
             answered_at: now,
             wrote_at: None,
-            applied_at: now,
+            applied_at: None,
             level: FeatureLevel(0),
             room: Room::Enough,
             process: 0,
@@ -292,6 +292,8 @@ pub(crate) struct Leader {
     pub(crate) count: Count,
     pub(crate) change: Option<Change>,
     pub(crate) hand_over: Option<HandingOver>,
+    /// When its own machine last applied something.
+    pub(super) applied_at: Option<Instant>,
     /// Since when its machine stands still, as long as it leads.
     pub(crate) stalled_since: Option<Instant>,
     /// The first undecided slot, and since when no majority accepts it though nobody is on the way there.
@@ -340,6 +342,7 @@ impl Leader {
             count: Count::Idle,
             change: None,
             hand_over: None,
+            applied_at: None,
             stalled_since: None,
             unaccepted: None,
             level_proposed: false,
@@ -621,8 +624,9 @@ impl Replica {
         let process = peer.boot_of(accepted.ask);
         // A process that started anew may have yet to apply what its former self had.
         let since = if peer.process == process { peer.applied } else { Slot(0) };
-        if accepted.applied > since || accepted.applied >= decided.min(accepted.through) {
-            peer.applied_at = cx.now.instant;
+        let is_idle = accepted.applied >= decided.min(accepted.through) && planted::on(Bug::IdleStoreCounts);
+        if was_heard && accepted.applied > since && accepted.applied >= leader.barrier || is_idle {
+            peer.applied_at = Some(cx.now.instant);
         }
         (peer.process, peer.applied) = (process, since.max(accepted.applied));
         leader.granted(from.node, accepted.stamp, accepted.lease_nanos, cx);
@@ -665,7 +669,7 @@ impl Replica {
         let log_time = self.report.as_ref().map(|report| report.log_time);
         let expires = self.report.as_ref().is_none_or(|report| report.next_expiry.is_some());
         let Role::Leader(leader) = &mut self.role else { return };
-        leader.expires = expires;
+        (leader.expires, leader.applied_at) = (expires, Some(cx.now.instant));
         let mut sum = None;
         while let Some((slot, total)) = leader.advances.front().copied() {
             if slot > applied {

@@ -25,7 +25,6 @@ use crate::message::Ticket;
 use crate::ops::Obligation;
 use crate::ops::recovery::slot_here;
 use crate::paxos::election::majority;
-use crate::paxos::hand_over::HUNG_STALLS;
 use crate::paxos::hand_over::HandingOver;
 use crate::paxos::leader::Peer;
 use crate::paxos::progress::Progress;
@@ -546,13 +545,13 @@ impl Replica {
         if !(decides && is_carried(own_assembled, &|peer| has_assembled(peer) || is_behind(peer))) {
             return change.stand_back();
         }
-        // A member whose disk hangs goes on answering.
+        // A member whose log or store hangs goes on answering, and in a quiet group lacks nothing.
         let (probed, lately) = (change.probed, cx.config.election_max * 4);
-        let writes = |peer: &Peer| peer.wrote_at.is_some_and(|at| now.since(at) <= lately) || hung_counts;
-        let applies = |peer: &Peer| {
-            now.since(peer.applied_at) <= cx.config.disk_stall * HUNG_STALLS || planted::on(Bug::HungStoreCounts)
-        };
-        let works = |peer: &Peer| has_assembled(peer) && writes(peer) && applies(peer);
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| now.since(at) <= lately);
+        let writes = |peer: &Peer| is_recent(peer.wrote_at) || hung_counts;
+        let applies = |at| is_recent(at) || planted::on(Bug::HungStoreCounts) || hung_counts;
+        let works = |peer: &Peer| has_assembled(peer) && writes(peer) && applies(peer.applied_at);
+        let own_applies = applies(leader.applied_at) || planted::on(Bug::HungLeaderCounts);
         // All groups of a node share its reserve: only a full member's answer tells that it had room for what it lacked.
         let estimated = planted::on(Bug::ReserveEstimated);
         let is_fit = |peer: &Peer| if probed.is_some() { works(peer) } else { has_assembled(peer) };
@@ -564,7 +563,7 @@ impl Replica {
         let holds = |peer: &Peer| {
             if is_behind(peer) { estimated } else { works(peer) && (peer.through >= decided || hung_counts) }
         };
-        if !is_carried(own_assembled, &will_hold) {
+        if !is_carried(own_assembled && own_applies, &will_hold) {
             change.waits = false;
             if !has_probe && probed.is_none_or(|at| now.since(at) > lately / 2) {
                 change.probed = Some(now);

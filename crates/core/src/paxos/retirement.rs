@@ -58,6 +58,11 @@ impl Replica {
         if cx.now.instant < retired.ask_at {
             return;
         }
+        let is_overdue = cx.now.instant.since(retired.since) >= cx.config.change_patience * 2;
+        if is_overdue && !planted::on(Bug::RetiredAwaitsForEver) {
+            // The set is decided, and its stores may hang.
+            cx.reply_to(retired.request.take(), Reply::Lost);
+        }
         // Who ordered its removal waits for the answer.
         let awaited = retired.request.is_some();
         let patience = if awaited { cx.config.heartbeat * 2 } else { cx.config.membership_patience / 3 };
@@ -82,7 +87,10 @@ impl Replica {
     pub(crate) fn on_ask_membership(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
         self.rule_out(from, cx);
         let Some(report) = &self.report else { return };
-        let configuration = report.state.configuration.clone();
+        // A removed replica may be the only one to know that its successors are decided, and its store may hang.
+        let is_retired = matches!(self.role, Role::Retired(_)) && !planted::on(Bug::SuccessorUntold);
+        let successors = self.configuration.as_ref().filter(|known| is_retired && known.has(from));
+        let configuration = successors.unwrap_or(&report.state.configuration).clone();
         // A removed replica forgets what it holds on the strength of this answer, so it must outlive a crash of this node:
         // what was applied in memory alone would leave the one that is asked with an undecided entry and nobody to ask.
         let newest = self.configuration.as_ref().is_some_and(|known| known.version == configuration.version);

@@ -5,6 +5,7 @@ use super::trio::Trio;
 use crate::history::Time;
 use crate::host::Asked;
 use crate::invariants::{Checked, require};
+use crate::network::Cut;
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
@@ -13,6 +14,7 @@ use scatter_core::ops::MAX_CHILDREN;
 use scatter_core::ops::order::{Order, Side};
 use scatter_core::ring::Position;
 use scatter_core::time::nanos;
+use scatter_core::types::GroupId;
 
 /// Longer than any trial: what hangs does until its process ends.
 pub(super) const HANGS: Time = 3_600 * SECOND;
@@ -56,11 +58,13 @@ impl World {
         Ok(())
     }
 
-    /// I59: nor one that needs a member that has applied nothing for long.
+    /// I59: nor one that needs a member that has applied nothing for long, whether or not there was anything to apply.
     pub(super) fn leave_to_a_hung_store(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, follower, hung], ref keys } = *trio;
         self.hang_store(hung);
-        self.propose_put(&keys[1], 2, None)?;
+        if self.random.permille(500) {
+            self.propose_put(&keys[1], 2, None)?;
+        }
         self.quietly_for(LEADERLESS)?;
         let is_left = self.replace(group, &[], &[leader, follower])?;
         self.crash(hung);
@@ -80,6 +84,50 @@ impl World {
         }
         self.crash(hung);
         Ok(())
+    }
+
+    /// I72: the successor of a sole voter takes over, though that one's store hangs and its word of the decision is lost.
+    pub(super) fn succeed_a_hung_voter(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, ref followers @ ..], ref keys } = *trio;
+        let Some(&successor) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        if !self.replace(group, &[], followers)? {
+            return Ok(());
+        }
+        self.change_members(group, self.candidate(successor).into_iter().collect(), self.nodes_on(&[leader]))?;
+        if !self.await_set_at(successor)? {
+            return Ok(());
+        }
+        self.hang_store(leader);
+        self.network.cut(leader, successor, Cut::Drop);
+        self.quietly_for(SECOND)?;
+        self.network.heal();
+        if self.has_retired(leader, group) {
+            let goes_on = self.remove(&keys[0], 2 * LEADERLESS)?;
+            require(72, goes_on, || format!("host {successor} does not hear that it votes\n{}", describe(self)))?;
+        }
+        self.crash(leader);
+        Ok(())
+    }
+
+    /// I59: an order that removes the leader is answered, though the store that is to confirm it hangs.
+    pub(super) fn hang_as_the_leader_leaves(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, follower, hung], .. } = *trio;
+        self.change_members(group, Vec::new(), self.nodes_on(&[leader, follower]))?;
+        if !self.await_set_at(hung)? {
+            return Ok(());
+        }
+        self.hang_store(hung);
+        self.quietly_for(3 * nanos(self.hosts[leader].config.change_patience))?;
+        let mut asked = self.hosts[leader].process.iter().flat_map(|process| process.requests.values());
+        let waits = asked.any(|asked| matches!(asked, Asked::Members { .. }));
+        self.crash(hung);
+        require(59, !waits, || format!("the order that removed host {leader} from group {group} is not answered"))
+    }
+
+    fn has_retired(&self, host: usize, group: GroupId) -> bool {
+        let target = &self.hosts[host];
+        let mut statuses = target.process.iter().flat_map(|process| process.node.status(target.clock.now(self.now)));
+        statuses.any(|status| status.replica.group == group && status.role == "retired")
     }
 
     /// I50: a split that was carried out is not refused, though its leader applies it only with the news that the child is gone.

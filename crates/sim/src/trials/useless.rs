@@ -122,7 +122,7 @@ impl World {
     }
 
     /// Waits until a newcomer writes a set of members to its log, and has yet to tell. Whether it came to that.
-    fn await_set_at(&mut self, newcomer: usize) -> Result<bool, Broken> {
+    pub(super) fn await_set_at(&mut self, newcomer: usize) -> Result<bool, Broken> {
         let is_set = |write: &Write| match write {
             Write::Accept { entries, .. } => entries.iter().any(|entry| entry.kind == EntryKind::Configuration),
             _ => false,
