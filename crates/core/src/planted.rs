@@ -412,7 +412,7 @@ bugs! {
     HungStoreCounts => "hung-store-counts",
     /// The store of a member that had nothing to apply is taken to work.
     IdleStoreCounts => "idle-store-counts",
-    /// A removed replica tells its successor only of the set that it has applied.
+    /// A replica does not catch up with an asker that knows of a later set.
     SuccessorUntold => "successor-untold",
     /// An order that removed the leader waits for ever until a majority has applied it.
     RetiredAwaitsForEver => "retired-awaits-for-ever",

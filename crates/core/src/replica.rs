@@ -152,6 +152,8 @@ pub struct Replica {
     pub(crate) flushed: Slot,
     /// When the machine last got on, or was handed something while it had nothing to do.
     pub(crate) moved_at: Instant,
+    /// The configuration that it had when an asker first knew a later one, and when that was.
+    pub(crate) outdated: Option<(crate::types::ConfigurationVersion, Instant)>,
     /// The newest decided configuration; `None` until a new replica has its first snapshot.
     pub(crate) configuration: Option<Configuration>,
     /// The slot that decided it, or a later one if it came with a snapshot.
@@ -226,6 +228,7 @@ impl Replica {
             entered_at: cx.now.instant,
             rests: false,
             moved_at: cx.now.instant,
+            outdated: None,
             handed: Slot(0),
             applied: Slot(0),
             flushed: Slot(0),

@@ -120,7 +120,7 @@ impl Replica {
 
     /// A leader knows all that is decided, unless it waits for a change of members that it found in phase 1: the group may have gone on from there
     /// long ago.
-    fn needs_no_news(&self) -> bool {
+    pub(super) fn needs_no_news(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => !leader.structural.is_some_and(|structural| structural.adopted),
             Role::Retired(_) | Role::Merged(_) => true,

@@ -165,7 +165,8 @@ impl Replica {
         // In a quiet group that is true of who died long ago, too.
         let ready = |peer: &&Peer| peer.through == through && peer.has_answered_lately(cx);
         let Some(peer) = leader.peers.get(&hand_over.to).filter(ready) else { return false };
-        if decided != through {
+        // Where full disks keep this one from deciding, the target may reach others.
+        if decided != through && leader.room == Room::Enough {
             return false;
         }
         let (name, next) = (peer.name, peer.next);

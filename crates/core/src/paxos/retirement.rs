@@ -86,11 +86,9 @@ impl Replica {
 
     pub(crate) fn on_ask_membership(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
         self.rule_out(from, cx);
+        self.learn_of_asker(from, version, cx);
         let Some(report) = &self.report else { return };
-        // A removed replica may be the only one to know that its successors are decided, and its store may hang.
-        let is_retired = matches!(self.role, Role::Retired(_)) && !planted::on(Bug::SuccessorUntold);
-        let successors = self.configuration.as_ref().filter(|known| is_retired && known.has(from));
-        let configuration = successors.unwrap_or(&report.state.configuration).clone();
+        let configuration = report.state.configuration.clone();
         // A removed replica forgets what it holds on the strength of this answer, so it must outlive a crash of this node:
         // what was applied in memory alone would leave the one that is asked with an undecided entry and nobody to ask.
         let newest = self.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
@@ -102,6 +100,20 @@ impl Replica {
         // Silence would do for a member that knows as much; a removed one waits for the answer.
         if configuration.version > version || !configuration.has(from) {
             self.send(from, Message::Membership { configuration }, cx);
+        }
+    }
+
+    /// An asker knows of a later set. A leader usually tells of it within a moment; if none does, the asker may be the only one to know.
+    fn learn_of_asker(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
+        let Some(known) = self.configuration.as_ref().map(|known| known.version).filter(|known| *known < version)
+        else {
+            return;
+        };
+        let now = cx.now.instant;
+        let since = self.outdated.filter(|(then, _)| *then == known).map_or(now, |(_, since)| since);
+        self.outdated = Some((known, since));
+        if now.since(since) > cx.config.election_max && !self.needs_no_news() && !planted::on(Bug::SuccessorUntold) {
+            self.send(from, Message::CatchUp { first: self.decided.next() }, cx);
         }
     }
 
