@@ -655,7 +655,7 @@ impl Replica {
         }
         match &self.role {
             Role::Follower(_) => self.tick_follower(cx),
-            Role::Candidate(candidate) if cx.now.instant >= candidate.deadline => self.stand(cx),
+            Role::Candidate(candidate) if cx.now.instant >= candidate.deadline => self.end_candidacy(cx),
             Role::Candidate(_) => {}
             Role::Leader(_) => self.tick_leader(cx),
             Role::Retired(_) => self.tick_retired(cx),

@@ -171,6 +171,8 @@ pub struct Nemesis {
     has_filled: bool,
     /// No snapshot reaches this host.
     pub(crate) starved: Option<usize>,
+    /// No entry reaches this host by catching up.
+    pub(crate) unfed: Option<usize>,
     /// Proposals of covers are lost.
     pub(crate) uncovers: bool,
     /// While counting takes long: what it has come to on each host, which the loop has yet to hear.
@@ -218,6 +220,7 @@ impl Nemesis {
             told: BTreeMap::new(),
             has_filled: false,
             starved: None,
+            unfed: None,
             uncovers: false,
             counts: None,
             level_told: FeatureLevel::default(),

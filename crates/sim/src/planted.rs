@@ -94,6 +94,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::TellsForEver
         | Bug::HungStoreCounts
         | Bug::IdleStoreCounts
+        | Bug::LaggardStandsOn
         | Bug::SuccessorUntold
         | Bug::RetiredAwaitsForEver
         | Bug::LaggingLeaderIgnored

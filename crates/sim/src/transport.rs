@@ -149,6 +149,12 @@ impl World {
         {
             return packets.push((from, packet));
         }
+        if self.nemesis.unfed == Some(to)
+            && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
+            && matches!(envelope.message, Message::Decided { .. })
+        {
+            return;
+        }
         if self.nemesis.starved == Some(to)
             && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
             && matches!(envelope.message, Message::SnapshotChunk { .. })

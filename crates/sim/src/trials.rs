@@ -149,6 +149,8 @@ pub enum Trial {
     HungSoleVoter,
     /// A store hangs just as the group is left to it.
     HungSuccessor,
+    /// Elections are slow, and the first to stand cannot catch up.
+    UnfedCandidate,
     /// A group splits again and again, while its leader alone applies that.
     ManyChildren,
     /// Scans come to their end, and several wait for a lock while its leader is lost.
@@ -232,6 +234,7 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
             Trial::HungAtDecision,
             Trial::HungSoleVoter,
             Trial::HungSuccessor,
+            Trial::UnfedCandidate,
         ],
     };
     trial.or_else(|| random.permille(700).then(|| *random.pick(last)))
@@ -291,6 +294,7 @@ impl World {
             Some(Trial::HungAtDecision) => self.with_trio(Self::hang_as_a_set_is_decided),
             Some(Trial::HungSoleVoter) => self.with_trio(Self::succeed_a_hung_voter),
             Some(Trial::HungSuccessor) => self.with_trio(Self::hang_as_the_leader_leaves),
+            Some(Trial::UnfedCandidate) => self.with_trio(Self::stand_without_catching_up),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),

@@ -148,6 +148,22 @@ impl Replica {
         }
     }
 
+    /// A candidate's time is over, and it stands again. One that could not catch up with its voters lets them try first: each of its ballots puts their
+    /// own elections off.
+    pub(crate) fn end_candidacy(&mut self, cx: &mut Context<'_>) {
+        let is_behind =
+            |stage: &Stage| matches!(stage, Stage::Preparing(promises) if promises.decided.0 > self.decided);
+        let is_behind = matches!(&self.role, Role::Candidate(candidate) if is_behind(&candidate.stage));
+        if !is_behind || self.recovery.is_some() || planted::on(Bug::LaggardStandsOn) {
+            return self.stand(cx);
+        }
+        let pause = cx.config.election_max + self.candidate_patience(cx) * 2;
+        self.step_down(None, cx);
+        if let Role::Follower(follower) = &mut self.role {
+            follower.election_at = follower.election_at.after(pause);
+        }
+    }
+
     /// Stops leading or standing, in favour of `leader` if somebody is known to lead.
     pub(crate) fn step_down(&mut self, leader: Option<ReplicaName>, cx: &mut Context<'_>) {
         self.vouch_for_itself(cx);

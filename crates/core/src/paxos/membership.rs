@@ -502,7 +502,7 @@ impl Replica {
         } else {
             "takes in no more replicas for the moment"
         };
-        let why = format!("node {node} {why}; no newcomer stays");
+        let why = format!("node {node} {why}; the newcomers are being taken out");
         cx.reply_to(change.request, Reply::Refused(Refused::GivenUp(why)));
         if !newcomers.is_empty() {
             self.propose_configuration(&with_voters(configuration, &[], &newcomers), cx);

@@ -12,6 +12,7 @@ use crate::world::World;
 use scatter_core::durable::Write;
 use scatter_core::entry::{EntryKind, Room};
 use scatter_core::time::nanos;
+use std::time::Duration;
 
 impl World {
     /// I72: a group does not wait for a leader whose store hangs, whatever that has under way.
@@ -109,6 +110,32 @@ impl World {
         require(72, goes_on, || format!("host {former} does not follow host {leader}\n{}", describe(self)))?;
         self.crash(hung);
         Ok(())
+    }
+
+    /// I72: a candidate that cannot catch up does not keep the others from standing, however long their timeouts are.
+    pub(super) fn stand_without_catching_up(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [_, _, laggard], ref keys } = *trio;
+        self.crash(laggard);
+        self.propose_put(&keys[1], 2, None)?;
+        self.quietly_for(SECOND)?;
+        let usual = trio.hosts.map(|host| (self.hosts[host].config.election_min, self.hosts[host].config.election_max));
+        self.nemesis.unfed = Some(laggard);
+        let slow = trio.hosts.map(|host| Duration::from_secs(if host == laggard { 4 } else { 6 }));
+        self.restart_with_timeouts(trio, slow.map(|timeout| (timeout, timeout)))?;
+        let goes_on = self.remove(&keys[0], 4 * LEADERLESS)?;
+        require(72, goes_on, || {
+            format!("group {group} waits for its candidate on host {laggard}\n{}", describe(self))
+        })?;
+        self.nemesis.unfed = None;
+        self.restart_with_timeouts(trio, usual)
+    }
+
+    fn restart_with_timeouts(&mut self, trio: &Trio, timeouts: [(Duration, Duration); 3]) -> Checked {
+        trio.hosts.into_iter().for_each(|host| self.crash(host));
+        trio.hosts.into_iter().zip(timeouts).try_for_each(|(host, timeouts)| {
+            (self.hosts[host].config.election_min, self.hosts[host].config.election_max) = timeouts;
+            self.start(host)
+        })
     }
 
     /// Clients rest until the very moment at which something is so. Whether it came to that.
