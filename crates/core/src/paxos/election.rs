@@ -35,6 +35,9 @@ const MOST_BEHIND: u64 = 256;
 /// A member whose machine hangs lets all but one in so many of its turns to stand pass.
 const HUNG_STANDS_ONCE_IN: u64 = 16;
 
+/// A leader whose majority answers stands again for a higher promise at most once in so many times its patience.
+const REFUSAL_PATIENCES: u32 = 2;
+
 /// How often the patience of candidates doubles at most.
 const MOST_DOUBLED: u32 = 4;
 
@@ -491,6 +494,14 @@ impl Replica {
             }
             Role::Leader(leader) if leader.ballot == ballot && refusal == Refusal::NoRoom => self.on_no_room(from.node),
             Role::Leader(leader) if leader.ballot == ballot && promised > ballot => {
+                // A member that cannot learn the set may carry ballots between this leader and former members. It is outbid only now and then.
+                let pause = self.leader_patience(cx) * REFUSAL_PATIENCES;
+                let is_repeat = self.refused_at.is_some_and(|at| cx.now.instant.since(at) < pause);
+                if is_repeat && self.hears_majority(cx.config.election_min, cx) && !planted::on(Bug::EachRefusalDeposes)
+                {
+                    return;
+                }
+                self.refused_at = Some(cx.now.instant);
                 // Somebody was elected over this leader, or tried to be: only a new election settles it. It lets go of its
                 // own lease for good, so that nobody has to wait for it.
                 let ticket = Ticket { ballot, stamp: leader.last_stamp };

@@ -167,7 +167,8 @@ impl Replica {
         let is_spared =
             |peer: &Peer| peer.room < leader.room && peer.through <= held && now.since(peer.answered_at) <= lately;
         let lacks = |peer: &Peer| refuses(peer) || is_spared(peer) && !planted::on(Bug::FullestNotCounted);
-        let is_refused = majority(configuration, |node| leader.peers.get(&node).is_some_and(lacks));
+        // Of an even number of voters half are enough to keep it undecided.
+        let is_refused = !majority(configuration, |node| !leader.peers.get(&node).is_some_and(lacks));
         if is_refused {
             self.hand_over_to_best(refuses, cx);
             self.no_promise_before = self.no_promise_before.max(now.after(cx.config.election_max * 2));

@@ -14,6 +14,9 @@ use scatter_core::entry::{EntryKind, Room};
 use scatter_core::time::nanos;
 use std::time::Duration;
 
+/// In so many election timeouts a group is looked at for a new ballot.
+const RELAY_LOOKS: u32 = 40;
+
 impl World {
     /// I72: a group does not wait for a leader whose store hangs, whatever that has under way.
     pub(super) fn lead_with_hung_store(&mut self, trio: &Trio) -> Checked {
@@ -35,10 +38,7 @@ impl World {
         let Trio { group, hosts: [leader, follower, third], ref keys } = *trio;
         let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
         if let Some(&idle) = self.strangers_to(&trio.hosts).get(1) {
-            // A learner that answers, and never gets its state.
-            self.nemesis.starved = Some(idle);
-            self.change_members(group, self.candidate(idle).into_iter().collect(), Vec::new())?;
-            self.quietly_for(nanos(self.hosts[leader].config.change_patience) + 2 * SECOND)?;
+            self.leave_a_learner(trio, idle)?;
         }
         // The third member does not count: it is away, or accepts and has not assembled.
         if self.random.permille(500) {
@@ -84,6 +84,51 @@ impl World {
         self.quietly_for(LEADERLESS)?;
         let leads = self.quietly_until(5 * SECOND, |world| world.leads(heir, group))?;
         require(72, leads, || format!("group {group} follows its former members\n{}", describe(self)))
+    }
+
+    /// I72: nor does a learner that cannot learn the set let former members depose the leader again and again.
+    pub(super) fn relay_ballots(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, ref former @ ..], .. } = *trio;
+        let &[heir, idle, ..] = &self.strangers_to(&trio.hosts)[..] else { return Ok(()) };
+        self.leave_a_learner(trio, idle)?;
+        self.change_members(group, self.candidate(heir).into_iter().collect(), self.nodes_on(former))?;
+        if !self.await_set_at(heir)? {
+            return Ok(());
+        }
+        // They have the set, and their word of that is on its way.
+        former
+            .iter()
+            .for_each(|host| [leader, heir].into_iter().for_each(|other| self.network.cut(other, *host, Cut::Drop)));
+        let is_changed =
+            |world: &Self| world.state_at(heir, group).is_some_and(|state| state.configuration.members.len() == 3);
+        if !self.step_to(is_changed)? {
+            return Ok(());
+        }
+        former
+            .iter()
+            .for_each(|host| [leader, heir].into_iter().for_each(|other| self.network.cut(*host, other, Cut::Drop)));
+        let ballot = |world: &Self| {
+            world.hosts[heir]
+                .process
+                .as_ref()
+                .and_then(|process| process.node.leadership(group))
+                .map(|(_, ballot)| ballot)
+        };
+        let span = self.hosts.iter().map(|host| nanos(host.config.election_min)).min().unwrap_or(SECOND);
+        let mut elections = 0;
+        for _ in 0..RELAY_LOOKS {
+            let before = ballot(self);
+            self.quietly_for(span)?;
+            elections += u32::from(ballot(self) != before);
+        }
+        require(72, elections < RELAY_LOOKS * 3 / 4, || format!("group {group} elects without end\n{}", describe(self)))
+    }
+
+    /// Leaves a group a learner that answers, and never gets its state.
+    fn leave_a_learner(&mut self, trio: &Trio, idle: usize) -> Checked {
+        self.nemesis.starved = Some(idle);
+        self.change_members(trio.group, self.candidate(idle).into_iter().collect(), Vec::new())?;
+        self.quietly_for(nanos(self.hosts[trio.hosts[0]].config.change_patience) + 2 * SECOND)
     }
 
     /// I72: a member that returns follows a leader that knows less, and needs it to decide anything.
