@@ -94,6 +94,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::TellsForEver
         | Bug::HungStoreCounts
         | Bug::IdleStoreCounts
+        | Bug::HungLeaderNeedsHeir
         | Bug::EachRefusalDeposes
         | Bug::LaggardStandsOn
         | Bug::SuccessorUntold

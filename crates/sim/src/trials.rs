@@ -149,6 +149,8 @@ pub enum Trial {
     HungSoleVoter,
     /// A store hangs just as the group is left to it.
     HungSuccessor,
+    /// The store of a leader hangs, and it hears no voter that has applied more.
+    HungWithoutHeir,
     /// A learner without state hears both the new leader and former members that lead each other.
     BallotRelay,
     /// Elections are slow, and the first to stand cannot catch up.
@@ -236,6 +238,7 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
             Trial::HungAtDecision,
             Trial::HungSoleVoter,
             Trial::HungSuccessor,
+            Trial::HungWithoutHeir,
             Trial::BallotRelay,
             Trial::UnfedCandidate,
         ],
@@ -299,6 +302,7 @@ impl World {
             Some(Trial::HungSuccessor) => self.with_trio(Self::hang_as_the_leader_leaves),
             Some(Trial::UnfedCandidate) => self.with_trio(Self::stand_without_catching_up),
             Some(Trial::BallotRelay) => self.with_trio(Self::relay_ballots),
+            Some(Trial::HungWithoutHeir) => self.with_trio(Self::hang_without_an_heir),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),

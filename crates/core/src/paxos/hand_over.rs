@@ -104,18 +104,37 @@ impl Replica {
     }
 
     /// A leader whose store hangs or fails has things decided, answers nobody, and ends no change of members. Whatever is under way, it
-    /// gives way to a voter that has applied more. True if it did.
+    /// gives way to a voter that has applied more, or to those that it does not hear: its followers keep them from standing. True if it did.
     pub(crate) fn hand_on_if_hung(&mut self, cx: &mut Context<'_>) -> bool {
         let (Role::Leader(leader), Some(configuration)) = (&self.role, &self.configuration) else { return false };
         let (applied, hangs) = (self.applied, self.machine_hangs(cx));
         let can_serve = |peer: &Peer| peer.applied > applied && peer.has_answered_lately(cx);
         let has_heir = || leader.peers.values().any(|peer| configuration.is_voter(peer.name) && can_serve(peer));
         // Only the one whom a recovery began with can bring it to its end.
-        let gives_way = hangs && self.recovery.is_none() && has_heir() && !planted::on(Bug::HungMachineLeads);
-        if gives_way {
+        if !hangs || self.recovery.is_some() || planted::on(Bug::HungMachineLeads) {
+            return false;
+        }
+        if has_heir() {
             self.hand_over_to_best(|peer| peer.applied > applied, cx);
+            return true;
+        }
+        let patience = self.leader_patience(cx) * FRUITLESS_PATIENCES;
+        let is_unheard =
+            |peer: &Peer| configuration.is_voter(peer.name) && cx.now.instant.since(peer.answered_at) > patience;
+        let gives_way =
+            self.stalled.is_none() && leader.peers.values().any(is_unheard) && !planted::on(Bug::HungLeaderNeedsHeir);
+        if gives_way {
+            self.step_back(cx);
         }
         gives_way
+    }
+
+    /// Steps down, and stands later than the others.
+    fn step_back(&mut self, cx: &mut Context<'_>) {
+        self.step_down(None, cx);
+        if let Role::Follower(follower) = &mut self.role {
+            follower.election_at = follower.election_at.after(cx.config.election_max * 4);
+        }
     }
 
     /// A majority may answer and yet not accept: a disk among it hangs, or a proposed set is out of this leader's reach. Another member may reach
@@ -144,10 +163,7 @@ impl Replica {
         if now.since(since) < patience || planted::on(Bug::FruitlessLeads) || planted::on(Bug::AdoptedAsksNobody) {
             return false;
         }
-        self.step_down(None, cx);
-        if let Role::Follower(follower) = &mut self.role {
-            follower.election_at = follower.election_at.after(cx.config.election_max * 4);
-        }
+        self.step_back(cx);
         true
     }
 

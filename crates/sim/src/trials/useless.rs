@@ -33,6 +33,19 @@ impl World {
         Ok(())
     }
 
+    /// I72: not even if the only follower that it hears has applied no more.
+    pub(super) fn hang_without_an_heir(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, follower, unheard], ref keys } = *trio;
+        self.network.cut(leader, unheard, Cut::Drop);
+        self.network.cut(unheard, leader, Cut::Drop);
+        [leader, follower].into_iter().for_each(|host| self.hang_store(host));
+        self.propose_put(&keys[1], 2, None)?;
+        let goes_on = self.remove(&keys[0], 4 * LEADERLESS)?;
+        require(72, goes_on, || format!("group {group} waits for the store of host {leader}\n{}", describe(self)))?;
+        [leader, follower].into_iter().for_each(|host| self.crash(host));
+        Ok(())
+    }
+
     /// I72: nor for one that cannot reach a majority of the set that it has proposed, while another member can.
     pub(super) fn propose_out_of_reach(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, follower, third], ref keys } = *trio;
