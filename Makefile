@@ -34,7 +34,7 @@ deps-lint:
 # With scatter-unify third-party crates are compiled as the tests need them, and not once more for `make test`.
 PROGRAMS := -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-client -p scatter-unify
 
-run: deps ## Builds and runs a local cluster: three nodes, a gateway, the admin page
+run: deps ## Builds and runs a local cluster: three nodes, a gateway, the admin page; SECURE=1 with TLS and tokens
 	@$(CARGO) build $(PROGRAMS)
 	@exec scripts/run.sh
 

@@ -8,6 +8,7 @@
 # Node i listens on 7000+i for peers and on 7100+i for HTTP, the gateway on 8080, the admin page on 8081. Data, logs and
 # pids are under data/ (run.pid is that of the command itself); the next run finds the data again. A process that ends is reported,
 # not restarted. Settings come from the environment as always: SCATTER_LOG__LEVEL=debug make run.
+#   SECURE           1 turns TLS and callers on, with certificates and tokens under data/security
 #   RUN_DATA         where data, logs and pids go (default: data)
 #   RUN_PORT_OFFSET  added to every port (default: 0), for a second cluster beside the first
 set -euo pipefail
@@ -16,6 +17,7 @@ scatterctl=${CARGO_TARGET_DIR:-target}/debug/scatterctl
 [ -x "$scatterctl" ] || { echo "run: $scatterctl is not there; build it with: make run" >&2; exit 1; }
 
 command=("$scatterctl" dev --data "${RUN_DATA:-data}" --ports "${RUN_PORT_OFFSET:-0}")
+[ "${SECURE:-0}" = 0 ] || command+=(--secure)
 case ${1:-all} in
     all) exec "${command[@]}" ;;
     node) exec "${command[@]}" --only "${2:?usage: scripts/run.sh node NUMBER}" ;;

@@ -40,6 +40,9 @@ def page(nonce: str) -> str:
     text = re.sub(r"@([a-z]+\.(?:css|js))@\n", lambda part: (SOURCES / part[1]).read_text(), text)
     return "\n".join(line.lstrip() for line in text.rstrip("\n").split("\n")).replace("@NONCE@", nonce)
 
+ORDERS = ["split", "merge", "repartition", "members", "transfer-leader", "drain", "undrain", "remove", "recover"]
+EVERYBODY = {"mode": "off", "name": "anyone", "roles": ["everything"], "orders": ORDERS}
+
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
@@ -81,6 +84,8 @@ class Handler(BaseHTTPRequestHandler):
         parts = urlsplit(self.path)
         if parts.path == "/v1/events":
             return self.events(parts.query)
+        if parts.path == "/v1/auth":
+            return self.answer(200, "application/json", json.dumps(EVERYBODY).encode())
         found = self.server.cluster.answer(parts.path, parts.query)
         if found is None:
             problem = {

@@ -10,6 +10,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::{RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use http::header::{self, HeaderMap, HeaderName};
+use scatter_auth::{Caller, Need};
 use scatter_core::group::Descriptor;
 use scatter_core::types::GroupId;
 use scatter_service::problem::Kind;
@@ -237,6 +238,7 @@ impl Before {
 pub(crate) async fn events(
     State(admin): State<Arc<Admin>>,
     RawQuery(query): RawQuery,
+    axum::Extension(caller): axum::Extension<Caller>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let recent = match parameters(query.as_deref(), &["recent"])?.pop() {
@@ -258,9 +260,13 @@ pub(crate) async fn events(
     let last = wanted.unwrap_or_else(|| admin.feed().before_last(recent));
     let shutdown = admin.shutdown.clone();
     let listener = Listener { admin, shutdown, last, silent_since: None, policies_at: Instant::now(), _seat: seat };
-    let body = Body::from_stream(futures::stream::unfold(listener, |mut listener| async move {
-        let bytes = listener.next().await?;
-        Some((Ok::<_, Infallible>(bytes), listener))
+    let body = Body::from_stream(futures::stream::unfold(Some((listener, caller)), |open| async move {
+        let (mut listener, caller) = open?;
+        tokio::select! {
+            biased;
+            refusal = caller.loses(Need::Status) => Some((Ok(last_words(refusal.into())), None)),
+            bytes = listener.next() => Some((Ok::<_, Infallible>(bytes?), Some((listener, caller.renewed())))),
+        }
     }));
     Ok(stream(body))
 }
@@ -296,6 +302,11 @@ struct Listener {
     silent_since: Option<Instant>,
     policies_at: Instant,
     _seat: OwnedSemaphorePermit,
+}
+
+/// The event that ends the stream of a caller that may see it no more.
+fn last_words(problem: Problem) -> Bytes {
+    [&b"event: refused\ndata: "[..], &problem.document(), b"\n\n"].concat().into()
 }
 
 impl Listener {

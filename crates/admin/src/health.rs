@@ -67,6 +67,7 @@ pub(crate) struct Told {
     min_size: Option<u64>,
     problem: Option<String>,
     replicas: Vec<ToldReplica>,
+    pub(crate) security: Vec<scatter_service::guard::SecurityProblem>,
 }
 
 /// What is of interest of a replica.

@@ -12,17 +12,18 @@ mod picture;
 mod recover;
 mod request;
 mod routes;
+mod security;
 mod settings;
 mod watch;
 
 pub use picture::{NODE_STATES, PROBLEM_KINDS, Picture};
-pub use routes::{Admin, router};
+pub use routes::{Admin, routes};
 pub use settings::{AdminProgramSettings, AdminSettings, ClusterSettings};
 
 use scatter_api::openapi_of_service;
 use scatter_client::Client;
 use scatter_service::http::{ServerMetrics, Site, bind, serve};
-use scatter_service::{Flag, Process, Program};
+use scatter_service::{Flag, Guard, Process, Program};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,15 +44,15 @@ pub async fn run(
     settings: AdminProgramSettings,
     process: Process,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let listener = bind(&settings.http.listen, "http.listen").await?;
-    let client = Client::start(settings.client_config())?;
+    let guard = Guard::start(settings.guarded()).await?;
+    let listener = bind(&settings.http.listen, "http.listen").await?.with_guard(guard.clone());
+    let client = Client::start_with_tls(settings.client_config(), guard.tls().clone())?;
     let registry = scatter_service::metrics::registry();
+    guard.register(&registry)?;
     let server_metrics = ServerMetrics::register(&registry)?;
-    let admin = Arc::new(Admin::new(client.clone(), &settings, process.shutdown.clone()));
+    let admin = Arc::new(Admin::new(client.clone(), &settings, guard.clone(), process.shutdown.clone()));
     watch::start(Arc::clone(&admin), &registry)?;
-    let router = router(admin)
-        .merge(page::router())
-        .layer(axum::middleware::map_response(async |response: axum::response::Response| page::secure(response)));
+    let routes = routes(admin).map_replies(page::secure);
     let document = openapi_of_service(&process.program, &document::paths());
     // The page that explains an outage must be reachable during it: only a ring never heard of makes it unready.
     let seeds: Vec<String> = settings.cluster.seeds.iter().map(ToString::to_string).collect();
@@ -64,8 +65,8 @@ pub async fn run(
         let known = !client.ring().routes().is_empty();
         if known { Ok(()) } else { Err(unknown.clone()) }
     });
-    let site = Site::new(&process.program, registry, readiness, document, process.shutdown.clone())
-        .with_router(router)
+    let site = Site::new(&process.program, registry, guard.readiness(readiness), document, process.shutdown.clone())
+        .with_routes(routes)
         .with_body_idle(Duration::from_millis(settings.http.body_idle_ms));
     scatter_service::notify::ready();
     serve(listener, &settings.http, server_metrics, Arc::new(site), process.shutdown).await;

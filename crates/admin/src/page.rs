@@ -1,8 +1,6 @@
 //! The web page: one document without outside assets, and the headers that keep it so.
 
-use axum::Router;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use http::header::{self, HeaderName, HeaderValue};
 use std::sync::LazyLock;
 
@@ -25,6 +23,8 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
         "orders.js",
         "panel.js",
         "keys.js",
+        "login.js",
+        "events.js",
         "main.js"
     ];
     let document = include_str!("page/index.html").to_owned();
@@ -42,11 +42,6 @@ const ALWAYS: [(HeaderName, HeaderValue); 5] = [
     (HeaderName::from_static("cross-origin-resource-policy"), HeaderValue::from_static("same-origin")),
 ];
 
-/// The page's route.
-pub(crate) fn router() -> Router {
-    Router::new().route("/", get(page))
-}
-
 /// Adds what keeps a browser from reading a reply as something that it is not.
 pub(crate) fn secure(mut response: Response) -> Response {
     for (name, value) in ALWAYS {
@@ -59,7 +54,8 @@ pub(crate) fn secure(mut response: Response) -> Response {
     response
 }
 
-async fn page() -> Response {
+/// It holds nothing of the cluster, so it is open to all.
+pub(crate) async fn page() -> Response {
     let nonce = format!("{:032x}", rand::random::<u128>());
     let policy = format!(
         "default-src 'none'; style-src 'nonce-{nonce}'; script-src 'nonce-{nonce}'; connect-src 'self'; img-src data:; \

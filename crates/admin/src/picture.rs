@@ -6,6 +6,7 @@ use scatter_core::group::{Descriptor, Role};
 use scatter_core::ops::claims::Claim;
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::{GroupId, NodeId, RangeVersion, ReplicaName, Slot};
+use scatter_service::guard::SECURITY_PROBLEM_KINDS;
 use scatter_wire::{Description, NodeInfo, NodeState, PendingInfo, ReplicaInfo, ReplicaRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ const STUCK_MS: u64 = 30_000;
 const MOST_HOPS: u32 = 64;
 
 /// Every kind of problem.
-pub const PROBLEM_KINDS: [&str; 10] = [
+pub const PROBLEM_KINDS: [&str; 13] = [
     "gap",
     "overlap",
     "no_majority",
@@ -35,6 +36,9 @@ pub const PROBLEM_KINDS: [&str; 10] = [
     "unreachable",
     "no_ring",
     "incomplete",
+    SECURITY_PROBLEM_KINDS[0],
+    SECURITY_PROBLEM_KINDS[1],
+    SECURITY_PROBLEM_KINDS[2],
 ];
 
 /// Every state in which a node is shown.
@@ -238,6 +242,13 @@ impl Picture {
         picture.ring.groups = picture.in_ring_order().into_iter().map(|descriptor| picture.group(descriptor)).collect();
         picture.ring.problems = picture.problems();
         picture
+    }
+
+    /// The same with further problems.
+    #[must_use]
+    pub fn with_problems(mut self, problems: Vec<Problem>) -> Self {
+        self.ring.problems.extend(problems);
+        self
     }
 
     /// Says of each problem since when it is known: what was wrong in the picture before as well keeps its time.

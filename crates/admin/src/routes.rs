@@ -9,18 +9,21 @@ use crate::orders;
 use crate::picture::Picture;
 use crate::recover;
 use crate::settings::AdminProgramSettings;
-use axum::Router;
+use crate::{page, security};
+use axum::Extension;
 use axum::extract::{Path, RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use futures::StreamExt as _;
 use http::header;
 use scatter_api::{ApiSettings, Scans};
+use scatter_auth::{Caller, Need, Order};
 use scatter_client::{Client, Key};
 use scatter_core::types::{GroupId, NodeId};
 use scatter_gateway::ClientBackend;
+use scatter_service::http::Routes;
 use scatter_service::problem::Kind;
-use scatter_service::{Problem, Shutdown, WriteOutcome};
+use scatter_service::{Guard, Problem, Shutdown, WriteOutcome};
 use serde_json::json;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -45,6 +48,8 @@ pub struct Admin {
     pub(crate) keep: Duration,
     /// The nodes' last word on their health, and when it came.
     pub(crate) health: Mutex<Option<(Instant, Health)>>,
+    pub(crate) guard: Guard,
+    pub(crate) security: Mutex<security::Heard>,
     pub(crate) order: Duration,
     history: std::sync::Mutex<History>,
     feed: std::sync::Mutex<Feed>,
@@ -75,7 +80,7 @@ pub(crate) struct Look {
 impl Admin {
     /// Asks through `client`; whoever listens to events is let go when `shutdown` is requested.
     #[must_use]
-    pub fn new(client: Client, settings: &AdminProgramSettings, shutdown: Shutdown) -> Self {
+    pub fn new(client: Client, settings: &AdminProgramSettings, guard: Guard, shutdown: Shutdown) -> Self {
         Self {
             cluster: settings.cluster.name.clone(),
             scans: Scans::new(
@@ -92,6 +97,8 @@ impl Admin {
             shutdown,
             sparing: Mutex::default(),
             health: Mutex::default(),
+            guard,
+            security: Mutex::default(),
             policies_asked: Mutex::default(),
             last: Mutex::default(),
         }
@@ -137,7 +144,8 @@ impl Admin {
         }
         let began = Instant::now();
         let picture = Picture::new(&self.cluster, self.client.survey(self.survey).await);
-        let at_ms = now_ms();
+        let problems = self.security_problems(&picture).await;
+        let (picture, at_ms) = (picture.with_problems(problems), now_ms());
         let picture = Arc::new(picture.dated(last.as_ref().map(|before| &*before.picture), at_ms));
         {
             let mut history = self.history();
@@ -163,26 +171,28 @@ struct Told {
     policy: Vec<Decision>,
 }
 
-/// The routes.
-pub fn router(admin: Arc<Admin>) -> Router {
-    Router::new()
-        .route("/v1/ring", get(ring))
-        .route("/v1/nodes", get(nodes))
-        .route("/v1/health", get(health::health))
-        .route("/v1/lookup", get(lookup))
-        .route("/v1/keys", get(keys))
-        .route("/v1/groups/{id}", get(group))
-        .route("/v1/operations", get(operations))
-        .route("/v1/events", get(events::events))
-        .route("/v1/groups/{id}/split", post(orders::split))
-        .route("/v1/groups/{id}/merge", post(orders::merge))
-        .route("/v1/groups/{id}/repartition", post(orders::repartition))
-        .route("/v1/groups/{id}/members", post(orders::members))
-        .route("/v1/groups/{id}/transfer-leader", post(orders::transfer_leader))
-        .route("/v1/nodes/{id}/drain", post(node_orders::drain))
-        .route("/v1/nodes/{id}/undrain", post(node_orders::undrain))
-        .route("/v1/nodes/{id}/remove", post(node_orders::remove))
-        .route("/v1/recover", post(recover::recover))
+/// The routes, each with the right that it takes.
+pub fn routes(admin: Arc<Admin>) -> Routes {
+    Routes::default()
+        .route("/", Need::Nothing, get(page::page))
+        .route("/v1/ring", Need::Status, get(ring))
+        .route("/v1/nodes", Need::Status, get(nodes))
+        .route("/v1/health", Need::Status, get(health::health))
+        .route("/v1/lookup", Need::Status, get(lookup))
+        // Its keys are judged like those of any scan.
+        .route("/v1/keys", Need::Nothing, get(keys))
+        .route("/v1/groups/{id}", Need::Status, get(group))
+        .route("/v1/operations", Need::Status, get(operations))
+        .route("/v1/events", Need::Status, get(events::events))
+        .route("/v1/groups/{id}/split", Need::Order(Order::Split), post(orders::split))
+        .route("/v1/groups/{id}/merge", Need::Order(Order::Merge), post(orders::merge))
+        .route("/v1/groups/{id}/repartition", Need::Order(Order::Repartition), post(orders::repartition))
+        .route("/v1/groups/{id}/members", Need::Order(Order::Members), post(orders::members))
+        .route("/v1/groups/{id}/transfer-leader", Need::Order(Order::TransferLeader), post(orders::transfer_leader))
+        .route("/v1/nodes/{id}/drain", Need::Order(Order::Drain), post(node_orders::drain))
+        .route("/v1/nodes/{id}/undrain", Need::Order(Order::Undrain), post(node_orders::undrain))
+        .route("/v1/nodes/{id}/remove", Need::Order(Order::Remove), post(node_orders::remove))
+        .route("/v1/recover", Need::Order(Order::Recover), post(recover::recover))
         .with_state(admin)
 }
 
@@ -190,9 +200,10 @@ pub fn router(admin: Arc<Admin>) -> Router {
 async fn keys(
     State(admin): State<Arc<Admin>>,
     RawQuery(query): RawQuery,
+    Extension(caller): Extension<Caller>,
     headers: http::HeaderMap,
 ) -> Result<Response, Problem> {
-    Ok(admin.scans.respond(query.as_deref(), &headers).await?.map(axum::body::Body::new))
+    Ok(admin.scans.respond(query.as_deref(), &headers, caller).await?.map(axum::body::Body::new))
 }
 
 /// A JSON document that is true for a moment only.

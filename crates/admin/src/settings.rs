@@ -1,8 +1,10 @@
 //! The program's settings: `scatter-admin.sample.toml` says what each key means.
 
+use scatter_auth::AuthSettings;
 use scatter_client::ClientConfig;
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, LogSettings, TraceSettings, Unacceptable};
+use scatter_service::{Address, Guarded, LogSettings, TraceSettings, Unacceptable};
+use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -14,6 +16,8 @@ pub struct AdminProgramSettings {
     pub http: HttpSettings,
     pub cluster: ClusterSettings,
     pub admin: AdminSettings,
+    pub tls: TlsSettings,
+    pub auth: AuthSettings,
     pub log: LogSettings,
     pub trace: TraceSettings,
 }
@@ -58,6 +62,7 @@ impl scatter_service::Settings for AdminProgramSettings {
 
     fn check(&self) -> Result<(), Unacceptable> {
         self.http.check()?;
+        self.guarded().check()?;
         if self.cluster.seeds.is_empty() {
             let problem = "at least one seed is needed to find the cluster".into();
             return Err(Unacceptable { key: "cluster.seeds", problem });
@@ -70,6 +75,12 @@ impl scatter_service::Settings for AdminProgramSettings {
 }
 
 impl AdminProgramSettings {
+    /// The settings of its guard.
+    #[must_use]
+    pub fn guarded(&self) -> Guarded<'_> {
+        Guarded { tls: &self.tls, auth: &self.auth, cluster: &self.cluster.name, http: &self.http.listen, peer: None }
+    }
+
     /// The client library's settings.
     #[must_use]
     pub fn client_config(&self) -> ClientConfig {

@@ -1,5 +1,6 @@
 //! What the REST data API asks of whatever holds the data.
 
+use scatter_auth::Allowed;
 use scatter_core::command::{Found, Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
 use scatter_core::scan::{Rows, Scan};
@@ -16,21 +17,21 @@ use std::time::{Duration, Instant};
 pub trait Backend: Clone + Send + Sync + 'static {
     /// Reads one key. A read that can be answered at once should be, in the first poll: the API never hands it to another
     /// task.
-    fn read(&self, request: ReadRequest) -> impl Future<Output = Result<ReadReply, Failure>> + Send;
+    fn read(&self, request: Allowed<ReadRequest>) -> impl Future<Output = Result<ReadReply, Failure>> + Send;
 
     /// Carries out one write, exactly once.
     ///
     /// The outcomes `Forgotten`, `StampAhead` and `NotOwner` are the backend's to deal with (another stamp, another
     /// attempt, another group); one that reaches the API counts as a fault.
-    fn write(&self, request: WriteRequest) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
+    fn write(&self, request: Allowed<WriteRequest>) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
 
     /// Reads the first page of a scan.
-    fn scan(&self, request: ScanRequest) -> impl Future<Output = Result<ScanReply, Failure>> + Send;
+    fn scan(&self, request: Allowed<ScanRequest>) -> impl Future<Output = Result<ScanReply, Failure>> + Send;
 
     /// Reads a key, linearizably, as soon as its version is wanted, or as it is at `until`.
     fn read_when(
         &self,
-        request: ReadRequest,
+        request: Allowed<ReadRequest>,
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> impl Future<Output = Result<ReadReply, Failure>> + Send;
@@ -39,7 +40,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// refusal, but no attempt that is under way.
     fn write_when(
         &self,
-        request: WriteRequest,
+        request: Allowed<WriteRequest>,
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> impl Future<Output = Result<WriteReply, Failure>> + Send;
@@ -193,6 +194,8 @@ pub struct WriteReply {
 pub enum Reason {
     /// The request does not mean anything (400).
     Malformed,
+    /// A node does not let this program's certificate do it (403).
+    Forbidden,
     /// Something else is in the way (409).
     Conflict,
     /// It is over a limit that the detail names (413).

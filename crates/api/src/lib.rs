@@ -1,7 +1,7 @@
 //! The REST data API: `PUT`, `GET`, `HEAD` and `DELETE` on `/v1/kv/{key}`, and scans on `/v1/kv`, over any [`Backend`].
 //!
-//! One request: the path becomes a key, query and headers become a [`ReadRequest`] or [`WriteRequest`], the backend
-//! answers, and the answer becomes a reply. What a request may say is checked in `request`; each answer becomes HTTP in
+//! One request: the path becomes a key, query and headers become a [`ReadRequest`] or [`WriteRequest`], its caller
+//! is allowed it, the backend answers, and the answer becomes a reply. What a request may say is checked in `request`; each answer becomes HTTP in
 //! `reply` and nowhere else.
 
 mod backend;
@@ -12,6 +12,7 @@ mod metrics;
 mod openapi;
 mod reply;
 mod request;
+mod rights;
 mod scan;
 mod settings;
 mod span;
@@ -25,5 +26,6 @@ pub use backend::{
 pub use handler::Api;
 pub use metrics::ApiMetrics;
 pub use openapi::{openapi, openapi_of_service, scan_path};
+pub use rights::needs_of;
 pub use scan::Scans;
 pub use settings::{API_SAMPLE, ApiSettings};

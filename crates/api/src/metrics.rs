@@ -38,12 +38,14 @@ impl From<&Method> for Called {
 }
 
 /// The statuses that are counted apart; all others share the last counter.
-const STATUSES: [(u16, &str); 19] = [
+const STATUSES: [(u16, &str); 21] = [
     (200, "200"),
     (201, "201"),
     (204, "204"),
     (304, "304"),
     (400, "400"),
+    (401, "401"),
+    (403, "403"),
     (404, "404"),
     (405, "405"),
     (408, "408"),

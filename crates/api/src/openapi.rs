@@ -29,6 +29,12 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
     for (path, item) in more.as_object().into_iter().flatten() {
         paths.insert(path.clone(), item.clone());
     }
+    for (path, item) in &mut paths {
+        let operations = item.as_object_mut().into_iter().flat_map(Map::values_mut);
+        for operation in operations.filter(|operation| operation.get("responses").is_some()) {
+            guard(operation, OPEN.contains(&path.as_str()));
+        }
+    }
     let document = json!({
         "openapi": "3.1.0",
         "info": {
@@ -40,10 +46,35 @@ fn document(program: &Program, mut paths: Map<String, Value>, more: &Value) -> B
         "paths": paths,
         "components": { "schemas": {
             "Problem": problem_schema(), "Page": scan::page_schema(), "Row": scan::row_schema(),
+        }, "securitySchemes": {
+            "token": { "type": "http", "scheme": "bearer", "description": "A token or a JWT, where `auth.mode` asks for one." },
         } },
+        "security": [{}, { "token": [] }],
     });
     // Values always serialize.
     serde_json::to_vec(&document).unwrap_or_default().into()
+}
+
+/// The paths that take no right.
+const OPEN: [&str; 3] = ["/livez", "/readyz", "/"];
+
+/// Adds the refusals of the judge to an operation.
+fn guard(operation: &mut Value, is_open: bool) {
+    if is_open {
+        operation["security"] = json!([]);
+        return;
+    }
+    let refusals = [
+        Reply {
+            always: &["Cache-Control", "WWW-Authenticate"],
+            ..problem(401, "The caller has no name, or its token is not good.")
+        },
+        problem(403, "No role of the caller allows it, or another site's page asks."),
+        later(429, "The caller is over a limit, which the detail names."),
+    ];
+    for refusal in refusals {
+        operation["responses"][refusal.status.to_string()] = refusal.document();
+    }
 }
 
 /// What concerns a request before its path does.
@@ -135,6 +166,7 @@ fn header(name: &str, required: bool) -> Value {
             "The time of the key's last write by its group's clock, at least a second ago. For people: whether a value \
              has changed is told by its ETag alone, and conditions on time are ignored."
         }
+        "WWW-Authenticate" => "The scheme of credentials: Bearer.",
         "Accept-Encoding" => "The only content coding that is taken: identity.",
         "Cache-Control" => "Values may be kept but must be asked for again each time.",
         "X-Content-Type-Options" => "Always nosniff.",
@@ -371,6 +403,7 @@ fn service_paths() -> Map<String, Value> {
         ("/metrics", path("Metrics in the text format of Prometheus", text, None)),
         ("/version", path("The program's name and version", json, None)),
         ("/openapi.json", path("This document", json, None)),
+        ("/v1/auth", path("The caller's name, roles, orders and end, and the auth file in force", json, None)),
     ]
     .into_iter()
     .map(|(path, item)| (path.to_owned(), item))

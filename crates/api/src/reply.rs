@@ -154,6 +154,7 @@ pub(crate) fn failure(failure: Failure, asked: Asked) -> Problem {
     let is_unknown = asked != Asked::Read && failure.outcome == WriteOutcome::Unknown;
     let kind = match failure.reason {
         Reason::Malformed => Kind::Malformed,
+        Reason::Forbidden => Kind::Forbidden,
         Reason::Conflict => Kind::Conflict,
         Reason::TooLarge => Kind::TooLarge,
         Reason::Misdirected => Kind::Misdirected,

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
 use question::Question;
+use scatter_auth::{Caller, Need};
 use scatter_core::scan::{Rows, Scan};
 use scatter_service::http::Body;
 use scatter_service::{Kind, Problem};
@@ -40,13 +41,19 @@ impl<B: Backend> Scans<B> {
     }
 
     /// Answers a request with this query and these headers.
-    pub async fn respond(&self, query: Option<&str>, headers: &HeaderMap) -> Result<Response<Body>, Problem> {
+    pub async fn respond(
+        &self,
+        query: Option<&str>,
+        headers: &HeaderMap,
+        caller: Caller,
+    ) -> Result<Response<Body>, Problem> {
         let (question, timeout) = (Question::read(query)?, Headers::read(headers)?.timeout(&self.settings)?);
+        caller.foresee(Need::List(question.rest.bounds().into()))?;
         let place = self.room.clone().try_acquire_owned().map_err(|_| {
             let problem = Problem::new(Kind::Overloaded, "too many scans are under way (`api.maximum_scans`)");
             problem.with_retry_after(Some(Duration::from_secs(1))).with_cursor(question.cursor(&question.rest))
         })?;
-        let scanning = Scanning { backend: self.backend.clone(), question, timeout, _place: place };
+        let scanning = Scanning { backend: self.backend.clone(), caller, question, timeout, _place: place };
         let ScanReply { rows, rest, group, epoch, staleness } = scanning.page(&scanning.question.rest).await?;
         let consistency = scanning.question.consistency;
         let (media_type, body) = if wants_lines(headers) {
@@ -78,6 +85,8 @@ fn wants_lines(headers: &HeaderMap) -> bool {
 /// One scan under way.
 struct Scanning<B> {
     backend: B,
+    /// Judged anew for each page.
+    caller: Caller,
     question: Question,
     /// For each page.
     timeout: Duration,
@@ -102,7 +111,10 @@ impl<B: Backend> Scanning<B> {
         let Question { limit, keys_only, consistency, .. } = self.question;
         let limit = limit.unwrap_or(question::DEFAULT_LIMIT);
         let deadline = Instant::now() + self.timeout;
-        let page = self.backend.scan(ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline }).await;
+        let request =
+            self.caller.renewed().allow(ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline });
+        let request = request.map_err(|refusal| Problem::from(refusal).with_cursor(self.question.cursor(rest)))?;
+        let page = self.backend.scan(request).await;
         page.map_err(|failure| {
             // A group whose members are silent lacks a majority no less than one whose members say so.
             let is_late = failure.reason == Reason::Deadline;

@@ -6,6 +6,7 @@ use crate::backend::{
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
+use scatter_auth::Allowed;
 use scatter_core::command::{Found, Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
 use scatter_core::scan::RowsBuilder;
@@ -92,7 +93,7 @@ impl Memory {
 }
 
 impl Backend for Memory {
-    async fn read(&self, request: ReadRequest) -> Result<ReadReply, Failure> {
+    async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
         let mut state = self.state.lock();
         if let Some(Planned::Failure(failure)) = state.planned.pop_front() {
             return Err(failure);
@@ -104,22 +105,22 @@ impl Backend for Memory {
         Ok(ReadReply { found: state.live(&request.key).cloned(), group: GROUP, epoch: EPOCH, staleness, path })
     }
 
-    async fn write(&self, request: WriteRequest) -> Result<WriteReply, Failure> {
+    async fn write(&self, request: Allowed<WriteRequest>) -> Result<WriteReply, Failure> {
         let mut state = self.state.lock();
         if state.keeps_writes {
-            state.writes.push(request.clone());
+            state.writes.push(WriteRequest::clone(&request));
         }
         let outcome = match state.planned.pop_front() {
             Some(Planned::Failure(failure)) => return Err(failure),
             Some(Planned::Outcome(outcome)) => outcome,
-            None => state.write(request),
+            None => state.write(request.into_inner()),
         };
         self.written.notify_waiters();
         Ok(WriteReply { outcome, group: GROUP, epoch: EPOCH })
     }
 
-    async fn scan(&self, request: ScanRequest) -> Result<ScanReply, Failure> {
-        let ScanRequest { scan, limit, keys_only, .. } = request;
+    async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
+        let ScanRequest { scan, limit, keys_only, .. } = request.into_inner();
         let mut state = self.state.lock();
         if let Some(Planned::Failure(failure)) = state.planned.pop_front() {
             return Err(failure);
@@ -139,7 +140,7 @@ impl Backend for Memory {
 
     async fn read_when(
         &self,
-        request: ReadRequest,
+        request: Allowed<ReadRequest>,
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> Result<ReadReply, Failure> {
@@ -149,7 +150,7 @@ impl Backend for Memory {
 
     async fn write_when(
         &self,
-        request: WriteRequest,
+        request: Allowed<WriteRequest>,
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<WriteReply, Failure> {

@@ -54,7 +54,7 @@ impl Checked {
             request = request.header(*name, *value);
         }
         let request = request.body(Full::new(Bytes::from_static(body.as_bytes()))).expect("a request");
-        let response = self.api.respond(request).await;
+        let response = self.api.respond(request, scatter_auth::Auth::default().peer(None, None)).await;
         self.check(method, target, &response);
         let (head, body) = response.into_parts();
         Response::from_parts(head, body.collect().await.expect("a body").to_bytes())

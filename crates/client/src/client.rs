@@ -53,13 +53,18 @@ impl Client {
     /// Starts a client that looks for its cluster in the background. Requests wait for it within their own limits. Must
     /// be called inside a tokio runtime.
     pub fn start(config: ClientConfig) -> Result<Self, StartError> {
+        Self::start_with_tls(config, crate::Tls::default())
+    }
+
+    /// The same with a certificate, whose names say what nodes let it do. [`crate::Tls::reload`] takes new files.
+    pub fn start_with_tls(config: ClientConfig, tls: crate::Tls) -> Result<Self, StartError> {
         if config.seeds.is_empty() {
             return Err(StartError::Settings("a client needs at least one seed"));
         }
         if config.lanes == 0 || config.max_in_flight == 0 {
             return Err(StartError::Settings("a client needs at least one lane and one request in flight"));
         }
-        let shared = Arc::new(Shared::new(config));
+        let shared = Arc::new(Shared::new(config, tls));
         tokio::spawn(keep_fresh(Arc::downgrade(&shared), shared.config.refresh));
         Ok(Self { shared, trace: None })
     }

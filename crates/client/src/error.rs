@@ -135,3 +135,11 @@ pub enum AdminError {
         reason: Reason,
     },
 }
+
+impl Reason {
+    /// The node's words, if it refused what the client's certificate does not allow. That is one kind of [`Reason::Malformed`].
+    #[must_use]
+    pub fn forbidden(&self) -> Option<&str> {
+        if let Self::Malformed(text) = self { text.strip_prefix(scatter_wire::FORBIDDEN) } else { None }
+    }
+}

@@ -57,6 +57,7 @@ pub use scatter_core::ops::claims::{Claim, RecoveryOrder};
 pub use scatter_core::ring::{Key, Position};
 pub use scatter_core::scan::{MAX_PAGE_ROWS, Row, Rows, Scan, ScanError};
 pub use scatter_core::types::{GroupId, NodeId, RangeVersion, Version};
+pub use scatter_tls::{Mode as TlsMode, Tls, TlsSettings};
 pub use scatter_wire::{
     Boundary, ConnectionMetrics, Consistency, Description, Epoch, NewMember, NodeInfo, ReadPath, Side, SpanContext,
     Times, TraceId,

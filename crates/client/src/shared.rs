@@ -39,7 +39,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(config: ClientConfig) -> Self {
+    pub(crate) fn new(config: ClientConfig, tls: crate::Tls) -> Self {
         let connections = Arc::new(ConnectionMetrics::default());
         let options = ConnectionOptions {
             cluster_name: config.cluster_name.clone(),
@@ -48,6 +48,7 @@ impl Shared {
             connect_timeout: config.connect_timeout,
             max_in_flight: config.max_in_flight.saturating_add(MAX_WAITING),
             metrics: Arc::clone(&connections),
+            dialler: scatter_wire::Dialler::default().with_tls(tls),
             ..ConnectionOptions::default()
         };
         Self {

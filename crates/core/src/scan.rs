@@ -11,7 +11,7 @@ pub use rows::{Row, Rows, RowsBuilder};
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
 use crate::planted::{self, Bug};
-use crate::ring::{Key, MAX_KEY_BYTES, MAX_POSITION_BYTES, Position};
+use crate::ring::{HASH_BYTES, Key, MAX_KEY_BYTES, MAX_POSITION_BYTES, Position};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -115,6 +115,14 @@ impl Scan {
     pub fn contains(&self, key: &Key) -> bool {
         let position = key.position();
         self.from <= position && self.to.as_ref().is_none_or(|to| position < *to) && self.admits(key.bytes())
+    }
+
+    /// The bounds of the keys that it may look at, the upper one outside; `None` if those may be any.
+    #[must_use]
+    pub fn bounds(&self) -> Option<(&[u8], &[u8])> {
+        let Self { from, to, prefix: _, reverse: _ } = self;
+        let (from, to) = (from.0.split_at_checked(HASH_BYTES)?, to.as_ref()?.0.split_at_checked(HASH_BYTES)?);
+        (from.0 == to.0).then_some((from.1, to.1))
     }
 
     /// The position whose owner has the next page. In reverse that is the last one *before* the upper end, which may be a boundary.

@@ -54,7 +54,7 @@ pub struct Member {
     pub peer: SocketAddr,
     /// What it keeps; unused by programs that keep nothing.
     pub data: PathBuf,
-    program: &'static str,
+    program: PathBuf,
     settings: Vec<(String, String)>,
     environment: Vec<(String, String)>,
     log: PathBuf,
@@ -70,13 +70,15 @@ impl Member {
             http: ports[0].address,
             peer: ports[1].address,
             data: folder.join(name),
-            program,
+            program: programs::path(program),
             settings: Vec::new(),
             environment: Vec::new(),
             log: folder.join(format!("{name}.log")),
             process: None,
             _ports: ports,
         };
+        // An earlier cluster of this process may have had the address.
+        http::prove(member.http, http::Proof::default());
         member.set("http.listen", &member.http.to_string());
         member
     }
@@ -85,6 +87,16 @@ impl Member {
     pub fn set(&mut self, key: &str, value: &str) {
         self.settings.retain(|(known, _)| known != key);
         self.settings.push((key.to_owned(), value.to_owned()));
+    }
+
+    /// Takes out the settings that begin with one of these, from the next start on.
+    pub fn unset(&mut self, beginnings: &[&str]) {
+        self.settings.retain(|(key, _)| !beginnings.iter().any(|beginning| key.starts_with(beginning)));
+    }
+
+    /// Runs as another program from the next start on.
+    pub fn run_as(&mut self, program: PathBuf) {
+        self.program = program;
     }
 
     /// Adds a variable to its environment from the next start on.
@@ -96,7 +108,7 @@ impl Member {
     /// The command that starts it.
     #[must_use]
     pub fn command(&self) -> Command {
-        let mut command = Command::new(programs::path(self.program));
+        let mut command = Command::new(&self.program);
         for (key, value) in &self.settings {
             command.arg("--set").arg(format!("{key}={value}"));
         }

@@ -1,8 +1,50 @@
 //! HTTP/1.1 as far as the tests need it: one request on a connection, read to its end, or one after the other.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+
+/// The way in which a request is sent. The default is plain, without a token.
+#[derive(Clone, Default, Debug)]
+pub struct Proof {
+    /// For HTTPS.
+    pub tls: Option<Arc<rustls::ClientConfig>>,
+    /// The line of `Authorization`.
+    pub header: Option<String>,
+}
+
+static PROOFS: Mutex<BTreeMap<SocketAddr, Proof>> = Mutex::new(BTreeMap::new());
+
+/// Has requests to an address that bring no proof of their own go with this one.
+pub fn prove(to: SocketAddr, proof: Proof) {
+    PROOFS.lock().unwrap_or_else(PoisonError::into_inner).insert(to, proof);
+}
+
+/// A connection, plain or not.
+#[derive(Debug)]
+struct Stream {
+    socket: TcpStream,
+    tls: Option<Box<rustls::ClientConnection>>,
+}
+
+impl Stream {
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let Some(tls) = &mut self.tls else { return self.socket.write_all(bytes) };
+        let mut stream = rustls::Stream::new(&mut **tls, &mut self.socket);
+        stream.write_all(bytes).and_then(|()| stream.flush())
+    }
+}
+
+impl Read for Stream {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        match &mut self.tls {
+            Some(tls) => rustls::Stream::new(&mut **tls, &mut self.socket).read(into),
+            None => self.socket.read(into),
+        }
+    }
+}
 
 /// What came back.
 #[derive(Clone, Debug)]
@@ -77,7 +119,7 @@ impl Reply {
 /// A request that was sent and whose reply was not read yet.
 #[derive(Debug)]
 pub struct Sent {
-    stream: TcpStream,
+    stream: Stream,
     write_error: Option<io::Error>,
 }
 
@@ -94,13 +136,15 @@ pub struct Request<'a> {
     pub body: &'a [u8],
     /// How long the other side may be silent.
     pub limit: Duration,
+    /// In the place of the one for its address.
+    pub proof: Option<&'a Proof>,
 }
 
 impl<'a> Request<'a> {
     /// A request without a body.
     #[must_use]
     pub fn new(method: &'a str, path: &'a str) -> Self {
-        Self { method, path, headers: &[], body: &[], limit: Duration::from_secs(30) }
+        Self { method, path, headers: &[], body: &[], limit: Duration::from_secs(30), proof: None }
     }
 
     /// The same with a body.
@@ -115,6 +159,19 @@ impl<'a> Request<'a> {
         Self { headers, ..self }
     }
 
+    /// The same with a proof of its own.
+    #[must_use]
+    pub fn with_proof(self, proof: &'a Proof) -> Self {
+        Self { proof: Some(proof), ..self }
+    }
+
+    fn proof(&self, to: SocketAddr) -> Proof {
+        self.proof
+            .cloned()
+            .or_else(|| PROOFS.lock().unwrap_or_else(PoisonError::into_inner).get(&to).cloned())
+            .unwrap_or_default()
+    }
+
     /// Sends it.
     pub fn send(self, to: SocketAddr) -> Result<Sent, Failed> {
         let mut stream = self.connect(to).map_err(Failed::NotSent)?;
@@ -124,11 +181,12 @@ impl<'a> Request<'a> {
         Ok(Sent { stream, write_error })
     }
 
-    fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        let stream = TcpStream::connect_timeout(&to, Duration::from_secs(5))?;
-        stream.set_nodelay(true)?;
-        self.limit(&stream)?;
-        Ok(stream)
+    fn connect(&self, to: SocketAddr) -> io::Result<Stream> {
+        let socket = TcpStream::connect_timeout(&to, Duration::from_secs(5))?;
+        socket.set_nodelay(true)?;
+        self.limit(&socket)?;
+        let tls = self.proof(to).tls.map(|config| rustls::ClientConnection::new(config, to.ip().into()).map(Box::new));
+        Ok(Stream { socket, tls: tls.transpose().map_err(io::Error::other)? })
     }
 
     fn limit(&self, stream: &TcpStream) -> io::Result<()> {
@@ -143,7 +201,7 @@ impl<'a> Request<'a> {
             self.path,
             self.body.len()
         );
-        for header in self.headers {
+        for header in self.headers.iter().copied().chain(self.proof(to).header.as_deref()) {
             head.push_str(header);
             head.push_str("\r\n");
         }
@@ -160,6 +218,20 @@ impl<'a> Request<'a> {
 }
 
 impl Sent {
+    /// Reads a stream as far as some words, and returns all that came.
+    ///
+    /// # Panics
+    /// If they never come.
+    pub fn read_until(&mut self, words: &str) -> String {
+        let (mut text, mut piece) = (String::new(), [0; 4096]);
+        while !text.contains(words) {
+            let count = self.stream.read(&mut piece).unwrap_or_else(|error| panic!("{error} after: {text}"));
+            assert!(count > 0, "the end after: {text}");
+            text.push_str(&String::from_utf8_lossy(&piece[..count]));
+        }
+        text
+    }
+
     /// Waits for the reply.
     pub fn reply(mut self) -> Result<Reply, Failed> {
         let mut bytes = Vec::new();
@@ -175,7 +247,7 @@ impl Sent {
 #[derive(Debug)]
 pub struct Connection {
     to: SocketAddr,
-    stream: Option<TcpStream>,
+    stream: Option<Stream>,
 }
 
 impl Connection {
@@ -189,7 +261,7 @@ impl Connection {
     pub fn ask(&mut self, request: Request<'_>) -> Result<Reply, Failed> {
         let mut stream = match self.stream.take() {
             Some(stream) => {
-                request.limit(&stream).map_err(Failed::NotSent)?;
+                request.limit(&stream.socket).map_err(Failed::NotSent)?;
                 stream
             }
             None => request.connect(self.to).map_err(Failed::NotSent)?,

@@ -10,6 +10,7 @@ pub mod operator;
 pub mod ports;
 pub mod process;
 pub mod programs;
+pub mod secure;
 pub mod small_disk;
 pub mod wait;
 pub mod workload;

@@ -100,6 +100,16 @@ impl Process {
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
     }
 
+    /// All that others of its user see of it.
+    ///
+    /// # Panics
+    /// If it has ended.
+    #[must_use]
+    pub fn command_line_and_environment(&self) -> String {
+        let read = |name| std::fs::read(format!("/proc/{}/{name}", self.child.id())).expect("a living process");
+        String::from_utf8_lossy(&["cmdline", "environ"].map(read).concat()).into_owned()
+    }
+
     /// Sends it a signal.
     ///
     /// # Panics

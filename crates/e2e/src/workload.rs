@@ -204,7 +204,28 @@ impl Workload {
     /// Starts `clients` of them, who take turns with the addresses.
     #[must_use]
     pub fn start(clients: u32, addresses: &[SocketAddr]) -> Self {
-        let (recorder, stop) = (Arc::<Recorder>::default(), Arc::<AtomicBool>::default());
+        Self::resume(Arc::default(), clients, addresses)
+    }
+
+    /// Has its clients finish what they ask, and go on with other addresses.
+    ///
+    /// # Panics
+    /// If a client met nonsense.
+    pub fn turn_to(&mut self, addresses: &[SocketAddr]) {
+        let clients = self.threads.len() as u32;
+        self.halt();
+        *self = Self::resume(Arc::clone(&self.recorder), clients, addresses);
+    }
+
+    fn halt(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        for thread in self.threads.drain(..) {
+            thread.join().expect("a client that met nothing odd");
+        }
+    }
+
+    fn resume(recorder: Arc<Recorder>, clients: u32, addresses: &[SocketAddr]) -> Self {
+        let stop = Arc::<AtomicBool>::default();
         let threads = (0..clients)
             .map(|client| {
                 let (recorder, stop, addresses) = (Arc::clone(&recorder), Arc::clone(&stop), addresses.to_vec());
@@ -235,10 +256,7 @@ impl Workload {
     /// # Panics
     /// If a client met nonsense, or the check fails.
     pub fn finish(mut self, addresses: &[SocketAddr]) {
-        self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads.drain(..) {
-            thread.join().expect("a client that met nothing odd");
-        }
+        self.halt();
         self.recorder.check(addresses);
     }
 }

@@ -5,6 +5,7 @@ use scatter_api::{
     Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, WriteReply,
     WriteRequest,
 };
+use scatter_auth::Allowed;
 use scatter_client::{
     Client, GroupId, Outcome, PageReply, ReadError, ReadOptions, Reason as ClientReason, ScanOptions, Version,
     WriteError,
@@ -26,7 +27,7 @@ impl ClientBackend {
 }
 
 impl Backend for ClientBackend {
-    async fn read(&self, request: ReadRequest) -> Result<ReadReply, Failure> {
+    async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
         let options = ReadOptions { consistency: consistency(request.consistency), timeout: left(request.deadline) };
         let asker = Asker::new(&self.client);
         let reply = asker.client().get(&request.key, options).await;
@@ -34,16 +35,16 @@ impl Backend for ClientBackend {
         read(reply, request.consistency)
     }
 
-    async fn write(&self, request: WriteRequest) -> Result<WriteReply, Failure> {
-        let WriteRequest { operation, idempotency, deadline } = request;
+    async fn write(&self, request: Allowed<WriteRequest>) -> Result<WriteReply, Failure> {
+        let WriteRequest { operation, idempotency, deadline } = request.into_inner();
         let asker = Asker::new(&self.client);
         let reply = asker.client().execute(operation, idempotency, left(deadline)).await;
         asker.end();
         written(reply)
     }
 
-    async fn scan(&self, request: ScanRequest) -> Result<ScanReply, Failure> {
-        let ScanRequest { scan, limit, keys_only, consistency: asked, deadline } = request;
+    async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
+        let ScanRequest { scan, limit, keys_only, consistency: asked, deadline } = request.into_inner();
         let options = ScanOptions { limit, keys_only, consistency: consistency(asked), timeout: left(deadline) };
         let asker = Asker::new(&self.client);
         let page = asker.client().page(&scan, options).await;
@@ -55,7 +56,7 @@ impl Backend for ClientBackend {
 
     async fn read_when(
         &self,
-        request: ReadRequest,
+        request: Allowed<ReadRequest>,
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> Result<ReadReply, Failure> {
@@ -68,11 +69,11 @@ impl Backend for ClientBackend {
 
     async fn write_when(
         &self,
-        request: WriteRequest,
+        request: Allowed<WriteRequest>,
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<WriteReply, Failure> {
-        let WriteRequest { operation, idempotency, deadline } = request;
+        let WriteRequest { operation, idempotency, deadline } = request.into_inner();
         let (wait, timeout) = wait_and_timeout(until, deadline);
         let asker = Asker::new(&self.client);
         let reply = asker.client().execute_when(operation, idempotency, wait, timeout, stop).await;
@@ -151,6 +152,9 @@ const fn epoch(epoch: scatter_client::Epoch) -> Epoch {
 
 /// What a request that certainly did nothing is told.
 fn refused(reason: ClientReason) -> Failure {
+    if let Some(text) = reason.forbidden() {
+        return Failure::refused(Reason::Forbidden, format!("a node refuses this program: {text}"));
+    }
     let text = reason.to_string();
     let (kind, retry_after) = match reason {
         ClientReason::NoOwner

@@ -13,7 +13,7 @@ pub use settings::{ClientSettings, ClusterSettings, GatewaySettings};
 use scatter_api::{Api, ApiMetrics, openapi};
 use scatter_client::Client;
 use scatter_service::http::{Readiness, ServerMetrics, Site, bind, serve};
-use scatter_service::{Flag, Process, Program};
+use scatter_service::{Flag, Guard, Process, Program};
 use std::sync::Arc;
 
 /// Who the program is.
@@ -30,14 +30,21 @@ pub const PROGRAM: Program = Program {
 
 /// Runs the gateway until its shutdown is requested.
 pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let listener = bind(&settings.http.listen, "http.listen").await?;
-    let client = Client::start(settings.client_config())?;
+    let guard = Guard::start(settings.guarded()).await?;
+    let listener = bind(&settings.http.listen, "http.listen").await?.with_guard(guard.clone());
+    let client = Client::start_with_tls(settings.client_config(), guard.tls().clone())?;
     let registry = scatter_service::metrics::registry();
+    guard.register(&registry)?;
     register_client(&registry, &client)?;
     let (api_metrics, server_metrics) = (ApiMetrics::register(&registry)?, ServerMetrics::register(&registry)?);
     let document = openapi(&process.program, &serde_json::json!({}));
-    let site =
-        Site::new(&process.program, registry, readiness(client.clone(), &settings), document, process.shutdown.clone());
+    let site = Site::new(
+        &process.program,
+        registry,
+        guard.readiness(readiness(client.clone(), &settings)),
+        document,
+        process.shutdown.clone(),
+    );
     let api = Api::new(ClientBackend::new(client), &settings.api, &settings.http, api_metrics, site);
     scatter_service::notify::ready();
     serve(listener, &settings.http, server_metrics, Arc::new(api), process.shutdown).await;

@@ -1,9 +1,11 @@
 //! The gateway's settings: `scatter-gateway.sample.toml` says what each key means.
 
 use scatter_api::ApiSettings;
+use scatter_auth::AuthSettings;
 use scatter_client::ClientConfig;
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, LogSettings, TraceSettings, Unacceptable};
+use scatter_service::{Address, Guarded, LogSettings, TraceSettings, Unacceptable};
+use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -16,6 +18,8 @@ pub struct GatewaySettings {
     pub cluster: ClusterSettings,
     pub api: ApiSettings,
     pub client: ClientSettings,
+    pub tls: TlsSettings,
+    pub auth: AuthSettings,
     pub log: LogSettings,
     pub trace: TraceSettings,
 }
@@ -62,6 +66,7 @@ impl scatter_service::Settings for GatewaySettings {
 
     fn check(&self) -> Result<(), Unacceptable> {
         self.http.check()?;
+        self.guarded().check()?;
         self.api.check()?;
         if self.cluster.seeds.is_empty() {
             let problem = "at least one seed is needed to find the cluster".into();
@@ -77,6 +82,12 @@ impl scatter_service::Settings for GatewaySettings {
 }
 
 impl GatewaySettings {
+    /// The settings of its guard.
+    #[must_use]
+    pub fn guarded(&self) -> Guarded<'_> {
+        Guarded { tls: &self.tls, auth: &self.auth, cluster: &self.cluster.name, http: &self.http.listen, peer: None }
+    }
+
     /// The client library's settings.
     #[must_use]
     pub fn client_config(&self) -> ClientConfig {

@@ -6,6 +6,7 @@ use crate::service::NodeService;
 use scatter_api::{
     Backend, Consistency, Failure, ReadReply, ReadRequest, ScanReply, ScanRequest, WriteReply, WriteRequest,
 };
+use scatter_auth::Allowed;
 use scatter_core::types::Version;
 use scatter_gateway::{ClientBackend, consistency, read_path};
 use scatter_service::trace::{self, Note};
@@ -31,7 +32,7 @@ impl NodeBackend {
 }
 
 impl Backend for NodeBackend {
-    async fn read(&self, request: ReadRequest) -> Result<ReadReply, Failure> {
+    async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
         // Who would wait longer may find another leader elsewhere.
         let within = PATIENCE.min(request.deadline.saturating_duration_since(Instant::now()) / 2);
         let begun = Instant::now();
@@ -52,17 +53,17 @@ impl Backend for NodeBackend {
         })
     }
 
-    async fn write(&self, request: WriteRequest) -> Result<WriteReply, Failure> {
+    async fn write(&self, request: Allowed<WriteRequest>) -> Result<WriteReply, Failure> {
         self.elsewhere.write(request).await
     }
 
-    async fn scan(&self, request: ScanRequest) -> Result<ScanReply, Failure> {
+    async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
         self.elsewhere.scan(request).await
     }
 
     async fn read_when(
         &self,
-        request: ReadRequest,
+        request: Allowed<ReadRequest>,
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> Result<ReadReply, Failure> {
@@ -71,7 +72,7 @@ impl Backend for NodeBackend {
 
     async fn write_when(
         &self,
-        request: WriteRequest,
+        request: Allowed<WriteRequest>,
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<WriteReply, Failure> {

@@ -4,6 +4,7 @@
 use axum::http::{Method, Request, Response};
 use parking_lot::Mutex;
 use scatter_api::{Api, Backend};
+use scatter_auth::Caller;
 use scatter_service::http::{Body, Handler, Readiness, RequestBody, Site};
 use scatter_service::{Kind, Problem, WriteOutcome};
 use std::sync::{Arc, OnceLock};
@@ -56,13 +57,14 @@ impl<B: Backend> Front<B> {
 }
 
 impl<B: Backend> Handler for Front<B> {
-    async fn handle(&self, request: Request<RequestBody>) -> Response<Body> {
+    async fn handle(&self, request: Request<RequestBody>, caller: Caller) -> Response<Body> {
         if let Some(api) = self.api.get() {
-            return api.respond(request).await;
+            return api.respond(request, caller).await;
         }
         if !request.uri().path().starts_with("/v1/") {
-            return Box::pin(self.starting.respond(request)).await;
+            return Box::pin(self.starting.respond(request, caller)).await;
         }
+        // It says no more than `/readyz` does to all.
         let mut problem = Problem::new(Kind::NotReady, self.waits.0.lock().clone()).with_retry_after(Some(RETRY_AFTER));
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             problem = problem.with_outcome(WriteOutcome::NotApplied);

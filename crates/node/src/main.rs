@@ -21,7 +21,7 @@ use scatter_node::storage::sync::{LogHandle, LogThreadSettings};
 use scatter_node::transport::{Transport, TransportConfig, TransportMetrics};
 use scatter_node::{apply, metrics, reach, status};
 use scatter_service::http::{Readiness, ServerMetrics, Site, bind, serve};
-use scatter_service::{Flag, Process, Program, Shutdown, process};
+use scatter_service::{Flag, Guard, Process, Program, Shutdown, process};
 use scatter_wire::{Dialler, Identity};
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -53,15 +53,24 @@ fn main() -> ExitCode {
 }
 
 async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure> {
+    let guard = Guard::start(settings.guarded()).await?;
+    let dialler = Dialler::default().with_tls(guard.tls().clone());
     let listener = tokio::select! {
-        bound = bind(&settings.http.listen, "http.listen") => bound?.with_other_files(settings.other_files()),
+        bound = bind(&settings.http.listen, "http.listen") => bound?.with_other_files(settings.other_files()).with_guard(guard.clone()),
         () = process.shutdown.requested() => return Ok(()),
     };
     let http_port = listener.local_address().port();
     let registry = scatter_service::metrics::registry();
+    guard.register(&registry)?;
     let document = openapi(&process.program, &status::paths());
     let site = |readiness| {
-        Site::new(&process.program, registry.clone(), readiness, document.clone(), process.shutdown.clone())
+        Site::new(
+            &process.program,
+            registry.clone(),
+            guard.readiness(readiness),
+            document.clone(),
+            process.shutdown.clone(),
+        )
     };
     let waits = Waits::new("the node reads its log back");
     let front = Arc::new(Front::new(site(waits.readiness()), waits.clone()));
@@ -81,7 +90,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     };
     let store = booted.store.clone();
     let sockets = tokio::select! {
-        placed = place(&mut settings, http_port, booted.node.cluster().is_some(), &waits) => placed?,
+        placed = place(&mut settings, http_port, booted.node.cluster().is_some(), &dialler, &waits) => placed?,
         () = process.shutdown.requested() => {
             tokio::task::spawn_blocking(move || store.stop_background_work()).await?;
             return Ok(());
@@ -91,27 +100,28 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     booted.node.is_reached_at(settings.peer_address());
     let identity = identity(&settings, &booted);
     tracing::info!(node = %identity.node, boot = identity.boot, "started");
-    let serving = Arc::new(Serving::new(store.clone(), NodeCounts::new()?, settings.policy.min_size));
+    let serving = Arc::new(Serving::new(store.clone(), NodeCounts::new()?, settings.policy.min_size, guard.clone()));
     let inbox = Inbox::new();
     let drain_mark = settings.node.data_dir.join(DRAIN_MARK);
     let service = NodeService::new(serving.clone(), inbox.clone(), identity.clone(), drain_mark)?;
     metrics::register(&registry, serving.clone(), inbox.clone())?;
     let times = LogTimes::register(&registry)?;
 
-    let (ended, consensus, transport) =
-        start_consensus(&settings, sockets, booted, &service, &inbox, times, &identity)?;
-    let client = Client::start(ClientConfig {
+    let config = TransportConfig { listen: sockets, dialler, guard: guard.clone(), ..TransportConfig::default() };
+    let (ended, consensus, transport) = start_consensus(&settings, config, booted, &service, &inbox, times, &identity)?;
+    let config = ClientConfig {
         cluster_name: settings.cluster.name.clone(),
         seeds: vec![settings.peer_address()],
         agent: format!("scatter-node/{}", env!("CARGO_PKG_VERSION")),
         ..ClientConfig::default()
-    })?;
+    };
+    let client = Client::start_with_tls(config, guard.tls().clone())?;
     metrics::register_transport(&registry, transport)?;
     register_client(&registry, &client)?;
     client.register_local(Arc::new(service.clone()));
 
     let api_metrics = ApiMetrics::register(&registry)?;
-    let site = site(readiness(serving.clone())).with_router(status::router(serving, identity));
+    let site = site(readiness(serving.clone())).with_routes(status::routes(serving, identity));
     let backend = NodeBackend::new(service, ClientBackend::new(client));
     front.open(Api::new(backend, &settings.api, &settings.http, api_metrics, site));
     scatter_service::notify::ready();
@@ -137,6 +147,7 @@ async fn place(
     settings: &mut NodeSettings,
     http_port: u16,
     has_cluster: bool,
+    dialler: &Dialler,
     waits: &Waits,
 ) -> Result<Vec<SocketAddr>, Failure> {
     let listen = &settings.peer.listen;
@@ -144,7 +155,7 @@ async fn place(
     let sockets =
         listen.resolve().await.map_err(|error| format!("cannot find {listen} (the setting `peer.listen`): {error}"))?;
     let known = Known { sockets: &sockets, http_port, has_cluster };
-    reach::settle(settings, known, &Dialler::default(), |what| waits.tell(what)).await?;
+    reach::settle(settings, known, dialler, |what| waits.tell(what)).await?;
     Ok(sockets)
 }
 
@@ -201,7 +212,7 @@ type Started = (oneshot::Receiver<Ended>, std::thread::JoinHandle<()>, Arc<Trans
 /// Starts the threads behind the node: log, apply, drop, flush, and the one that runs driver and transport.
 fn start_consensus(
     settings: &NodeSettings,
-    sockets: Vec<SocketAddr>,
+    config: TransportConfig,
     booted: Booted,
     service: &NodeService,
     inbox: &Arc<Inbox>,
@@ -230,7 +241,6 @@ fn start_consensus(
         gossip: settings.gossip(),
         emptying: settings.node.data_dir.join(DRAIN_MARK).exists(),
     };
-    let config = TransportConfig { listen: sockets, ..TransportConfig::default() };
     let (tell_ended, ended) = oneshot::channel();
     let (tell_ready, ready) = std::sync::mpsc::channel();
     let service = service.clone();

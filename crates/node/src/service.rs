@@ -485,7 +485,7 @@ pub(crate) fn failed(error: &StoreError) -> ReplyBody {
 impl ClientService for NodeService {
     fn serve(&self, batch: Vec<Incoming>) {
         for Incoming { request, responder } in batch {
-            self.take(request.body, Waiter::Client(responder));
+            self.take(request.into_inner().0.body, Waiter::Client(responder));
         }
     }
 }

@@ -22,6 +22,7 @@ use scatter_core::store::StoreError;
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{Ballot, ClusterId, GroupId, NodeId, RangeVersion, Version};
 use scatter_gossip::Counters;
+use scatter_service::Guard;
 use scatter_wire::{Epoch, NodeInfo, PendingInfo};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -388,6 +389,8 @@ pub struct Serving {
     pub counts: NodeCounts,
     /// The fewest voters that an order leaves a group, as set here.
     pub min_size: usize,
+    /// The node's security.
+    pub guard: Guard,
     /// When the process began to serve.
     pub since: std::time::Instant,
 }
@@ -395,7 +398,7 @@ pub struct Serving {
 impl Serving {
     /// Nothing yet.
     #[must_use]
-    pub fn new(store: RocksStore, counts: NodeCounts, min_size: usize) -> Self {
+    pub fn new(store: RocksStore, counts: NodeCounts, min_size: usize, guard: Guard) -> Self {
         Self {
             store,
             groups: ArcSwap::default(),
@@ -405,6 +408,7 @@ impl Serving {
             policies: Mutex::default(),
             counts,
             min_size,
+            guard,
             since: std::time::Instant::now(),
         }
     }

@@ -4,11 +4,13 @@ use crate::organiser::PolicySettings;
 use crate::storage::rocks::MOST_MEMTABLES;
 use crate::transport::TransportConfig;
 use scatter_api::ApiSettings;
+use scatter_auth::AuthSettings;
 use scatter_core::group::MAX_MEMBERS;
 use scatter_core::policy::{self, Switches};
 use scatter_core::{Config, ReadMode};
 use scatter_service::http::HttpSettings;
-use scatter_service::{Address, LogSettings, Settings, TraceSettings, Unacceptable};
+use scatter_service::{Address, Guarded, LogSettings, Settings, TraceSettings, Unacceptable};
+use scatter_tls::TlsSettings;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,6 +29,8 @@ pub struct NodeSettings {
     pub storage: StorageSection,
     pub policy: PolicySection,
     pub api: ApiSettings,
+    pub tls: TlsSettings,
+    pub auth: AuthSettings,
     pub log: LogSettings,
     pub trace: TraceSettings,
 }
@@ -180,6 +184,7 @@ impl Settings for NodeSettings {
 
     fn check(&self) -> Result<(), Unacceptable> {
         self.http.check()?;
+        self.guarded().check()?;
         self.api.check()?;
         let consensus = &self.consensus;
         let within = Unacceptable::unless_within;
@@ -238,6 +243,18 @@ impl Settings for NodeSettings {
 }
 
 impl NodeSettings {
+    /// The settings of its guard.
+    #[must_use]
+    pub fn guarded(&self) -> Guarded<'_> {
+        Guarded {
+            tls: &self.tls,
+            auth: &self.auth,
+            cluster: &self.cluster.name,
+            http: &self.http.listen,
+            peer: Some(&self.peer.listen),
+        }
+    }
+
     /// The seeds to ask.
     #[must_use]
     pub fn seeds(&self) -> Vec<String> {

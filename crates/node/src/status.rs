@@ -6,10 +6,12 @@ use crate::serving::{Held, Served, Serving};
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use scatter_auth::Need;
 use scatter_core::group::{Configuration, Link, Links, Role};
 use scatter_core::ops::Recovered;
 use scatter_core::policy::{Action, Measure, Side};
 use scatter_core::types::{GroupId, NodeId};
+use scatter_service::http::Routes;
 use scatter_wire::{Identity, NewMember};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -42,7 +44,7 @@ pub(crate) fn without_leader(groups: &[GroupId]) -> Option<String> {
     (!named.is_empty()).then(|| format!("no leader is known of group {}{more}", named.join(", ")))
 }
 
-/// The routes of [`router`] in the OpenAPI document.
+/// The routes of [`routes`] in the OpenAPI document.
 #[must_use]
 pub fn paths() -> Value {
     let schema = json!({
@@ -60,6 +62,7 @@ pub fn paths() -> Value {
             "version": { "type": "string", "description": "The node's release." },
             "at_ms": { "type": "integer", "description": "The node's clock, in milliseconds since 1970." },
             "up_ms": { "type": "integer", "description": "Milliseconds since the process began to serve." },
+            "security": { "type": "array", "items": { "type": "object" }, "description": "Problems of its security: kind and text." },
             "problem": {
                 "type": ["string", "null"],
                 "description": "Why the node belongs to no cluster yet, finds nobody of it, or has groups that nobody leads.",
@@ -125,6 +128,7 @@ pub fn status(serving: &Serving, identity: &Identity) -> Value {
         "at_ms": milliseconds(std::time::SystemTime::now()),
         "up_ms": u64::try_from(serving.since.elapsed().as_millis()).unwrap_or(u64::MAX),
         "problem": view.problem,
+        "security": serving.guard.problems(),
     })
 }
 
@@ -225,9 +229,9 @@ fn members(configuration: &Configuration) -> Value {
 }
 
 /// The node's own routes beside the data API.
-pub fn router(serving: Arc<Serving>, identity: Identity) -> axum::Router {
+pub fn routes(serving: Arc<Serving>, identity: Identity) -> Routes {
     let state = (serving, Arc::new(identity));
-    axum::Router::new().route("/v1/status", get(show)).with_state(state)
+    Routes::default().route("/v1/status", Need::Status, get(show)).with_state(state)
 }
 
 async fn show(State((serving, identity)): State<(Arc<Serving>, Arc<Identity>)>) -> impl IntoResponse {

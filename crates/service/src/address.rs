@@ -54,6 +54,13 @@ impl Address {
         self.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
     }
 
+    /// Whether only this machine reaches the host.
+    #[must_use]
+    pub fn is_loopback(&self) -> bool {
+        let address = self.host().parse::<std::net::IpAddr>();
+        address.map_or_else(|_| self.host().eq_ignore_ascii_case("localhost"), |ip| ip.to_canonical().is_loopback())
+    }
+
     /// Where a program on the same machine reaches what listens here.
     #[must_use]
     pub fn from_here(&self) -> Self {

@@ -6,6 +6,7 @@ use crate::http::Body;
 use crate::trace;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
+use scatter_auth::{Refusal, RefusalKind};
 use serde::Serialize;
 use std::borrow::Cow;
 use std::time::Duration;
@@ -55,7 +56,9 @@ macro_rules! kinds {
 kinds! {
     /// The request does not mean anything: a bad key, parameter, header or body.
     Malformed = "malformed", BAD_REQUEST, "The request is malformed", false;
-    /// The request is not taken from where it comes.
+    /// The caller has no name, or its credential is not good.
+    Unauthenticated = "unauthenticated", UNAUTHORIZED, "The caller is not known", false;
+    /// No role of the caller allows the request, or it is not taken from where it comes.
     Forbidden = "forbidden", FORBIDDEN, "The request is not allowed", false;
     /// There is nothing at this path.
     UnknownPath = "unknown-path", NOT_FOUND, "There is nothing at this path", false;
@@ -238,6 +241,18 @@ impl Problem {
             headers.insert(name, value.clone());
         }
         response
+    }
+}
+
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Self {
+        let problem = match refusal.kind {
+            RefusalKind::Unauthenticated => Self::new(Kind::Unauthenticated, refusal.text)
+                .with_header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"scatter\"")),
+            RefusalKind::Forbidden => Self::new(Kind::Forbidden, refusal.text),
+            RefusalKind::Quota => Self::new(Kind::Quota, refusal.text),
+        };
+        problem.with_outcome(WriteOutcome::NotApplied).with_retry_after(refusal.retry_after)
     }
 }
 

@@ -65,20 +65,21 @@ pub struct Process {
 
 /// Signals that would end or stop a program, and are ignored: a closed terminal, tools that rotate logs and reload
 /// services, a terminal that stops whoever writes in the background, and a limit on the size of files, which is an
-/// error of the write that meets it. (SIGPIPE is ignored by every program in Rust.)
+/// error of the write that meets it. (SIGPIPE is ignored by every program in Rust.) A [`crate::Guard`] with files to read takes SIGHUP.
 const IGNORED: [libc::c_int; 5] = [libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGTTOU, libc::SIGXFSZ];
 
 /// Runs a program: loads its settings from the real command line and environment, starts logs, a multi-threaded runtime
 /// and the watch on signals, then `main`. To be returned from the binary's `fn main`.
 ///
 /// The exit code is 0 after `main` succeeds, and after a signal even if `main` does not end within its drain; 1 after
-/// `main` fails, 2 for wrong settings. A second signal ends the process at once.
+/// `main` fails, 2 for wrong settings or files that they name. A second signal ends the process at once.
 pub fn run<T, F>(program: Program, main: impl FnOnce(T, Process) -> F) -> ExitCode
 where
     T: Settings,
     F: Future<Output = Result<(), Box<dyn std::error::Error + Send + Sync>>>,
 {
     ignore_signals();
+    close_files_to_others();
     let code = match configuration::load::<T>(&program, std::env::args_os(), std::env::vars_os()) {
         Ok(Loaded::Run(settings)) => run_with(program, *settings, main),
         Ok(Loaded::Check(settings, probe)) => ask(program, &*settings, probe),
@@ -98,6 +99,11 @@ fn ignore_signals() {
         // signals alone.
         unsafe { libc::signal(signal, libc::SIG_IGN) };
     }
+}
+
+fn close_files_to_others() {
+    // SAFETY: umask takes a number and cannot fail. Nothing else runs yet, so no file is made between the two calls.
+    unsafe { libc::umask(libc::umask(0) | 0o027) };
 }
 
 /// Asks the running program that these settings describe, for `--check`.
@@ -173,7 +179,7 @@ where
                 }
                 Err(error) => {
                     tracing::error!("{error}");
-                    ExitCode::FAILURE
+                    if error.is::<scatter_tls::FileError>() { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
                 }
             }
         }

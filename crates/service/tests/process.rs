@@ -1,7 +1,7 @@
 //! A real process from start to end: exit codes, what it prints, signals. Run without arguments this is the test; with the
 //! variable `PROCESS_TEST_CHILD` set it is the program under test.
 
-use scatter_service::http::{HttpSettings, ServerMetrics, Site, bind, serve};
+use scatter_service::http::{HttpSettings, Routes, ServerMetrics, Site, bind, serve};
 use scatter_service::{LogSettings, Process, Program, Settings, TraceSettings, Unacceptable, metrics, process};
 use serde::Deserialize;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -54,8 +54,9 @@ impl Settings for ChildSettings {
 async fn child(settings: ChildSettings, process: Process) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let registry = metrics::registry();
     let server_metrics = ServerMetrics::register(&registry)?;
-    let router = axum::Router::new().route(
+    let router = Routes::default().route(
         "/slow",
+        scatter_auth::Need::Nothing,
         axum::routing::get(async || {
             tokio::time::sleep(Duration::from_millis(300)).await;
             "slow"
@@ -65,10 +66,10 @@ async fn child(settings: ChildSettings, process: Process) -> Result<(), Box<dyn 
         let thread = std::thread::Builder::new().name("unlucky".to_owned()).spawn(|| panic!("last words"));
         format!("{}", thread.is_ok_and(|thread| thread.join().is_err()))
     });
-    let router = router.route("/panic", panics);
+    let router = router.route("/panic", scatter_auth::Need::Nothing, panics);
     let site = Site::new(&process.program, registry, Arc::new(|| Ok(())), "{}", process.shutdown.clone());
     let listener = bind(&settings.http.listen, "http.listen").await?.with_other_files(OTHER_FILES);
-    let site = Arc::new(site.with_router(router));
+    let site = Arc::new(site.with_routes(router));
     serve(listener, &settings.http, server_metrics, site, process.shutdown).await;
     Ok(())
 }

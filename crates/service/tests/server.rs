@@ -2,7 +2,8 @@
 
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
-use scatter_service::http::{Body, Handler, HttpSettings, RequestBody, ServerMetrics, Site, bind, serve};
+use scatter_auth::{Caller, Need};
+use scatter_service::http::{Body, Handler, HttpSettings, RequestBody, Routes, ServerMetrics, Site, bind, serve};
 use scatter_service::{Address, Program, Shutdown, metrics};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ struct Test {
 }
 
 impl Handler for Test {
-    async fn handle(&self, request: Request<RequestBody>) -> Response<Body> {
+    async fn handle(&self, request: Request<RequestBody>, caller: Caller) -> Response<Body> {
         match request.uri().path() {
             "/wait" => {
                 self.entered.add_permits(1);
@@ -33,7 +34,7 @@ impl Handler for Test {
                 Response::new(Body::from("waited"))
             }
             "/big" => Response::new(Body::from(vec![b'x'; 64 << 20])),
-            _ => self.site.respond(request).await,
+            _ => self.site.respond(request, caller).await,
         }
     }
 }
@@ -51,9 +52,9 @@ async fn start(change: impl FnOnce(&mut HttpSettings)) -> Server {
     let registry = metrics::registry();
     let server_metrics = ServerMetrics::register(&registry).expect("metrics");
     let shutdown = Shutdown::new();
-    let router = axum::Router::new().route("/echo", axum::routing::post(async |body: bytes::Bytes| body));
+    let router = Routes::default().route("/echo", Need::Nothing, axum::routing::post(async |body: bytes::Bytes| body));
     let site = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", shutdown.clone())
-        .with_router(router)
+        .with_routes(router)
         .with_body_idle(Duration::from_millis(settings.body_idle_ms));
     let test = Arc::new(Test { site, entered: Semaphore::new(0), go: Semaphore::new(0) });
     let listener = bind(&settings.listen, "http.listen").await.expect("bound");

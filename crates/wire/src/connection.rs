@@ -17,6 +17,7 @@ use crate::socket;
 use crate::trace;
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
+use scatter_tls::Stream;
 use socket2::SockRef;
 use std::future::Future;
 use std::io;
@@ -26,9 +27,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use waiters::{Ticket, Waiters};
@@ -219,7 +217,7 @@ struct Shared {
     state: Mutex<State>,
     /// Tells the connection's task that something waits to be written, or that the connection is to end.
     wake: Notify,
-    writer: OwnedWriteHalf,
+    stream: Stream,
     options: ConnectionOptions,
 }
 
@@ -250,16 +248,15 @@ impl Connection {
         dialler.connect(address, limit, |stream| Self::greet(stream, address, options)).await
     }
 
-    async fn greet(mut stream: TcpStream, address: &str, options: ConnectionOptions) -> Result<Self, ConnectError> {
+    async fn greet(mut stream: Stream, address: &str, options: ConnectionOptions) -> Result<Self, ConnectError> {
         let io_error = |error| ConnectError::Io { address: address.to_owned(), error };
-        socket::prepare(&stream, options.stall_timeout).map_err(io_error)?;
+        socket::prepare(stream.socket(), options.stall_timeout).map_err(io_error)?;
         let hello = Hello::Client { cluster_name: options.cluster_name.clone(), agent: options.agent.clone() };
         let welcomed = handshake::connect(&mut stream, &hello)
             .await
             .map_err(|error| ConnectError::Handshake { address: address.to_owned(), error })?;
         let (mut buffer, version) = (welcomed.buffer, welcomed.version);
         buffer.set_limit(options.frame_limit);
-        let (reader, writer) = stream.into_split();
         count(&options.metrics.connected, 1);
         let shared = Arc::new(Shared {
             state: Mutex::new(State {
@@ -273,10 +270,10 @@ impl Connection {
                 closed: None,
             }),
             wake: Notify::new(),
-            writer,
+            stream,
             options,
         });
-        tokio::spawn(run(Arc::clone(&shared), reader, buffer));
+        tokio::spawn(run(Arc::clone(&shared), buffer));
         Ok(Self { place: Place::Remote(Arc::new(Handle { shared, identity: welcomed.identity, version })) })
     }
 
@@ -426,11 +423,11 @@ impl Shared {
     fn write_here(&self, state: &mut State) {
         let mut bytes = state.batch.take();
         state.taken = state.appended;
-        if let Ok(written) = self.writer.try_write(&bytes) {
+        if let Ok(written) = self.stream.try_write(&bytes) {
             self.count_write(written);
             bytes.advance(written);
         }
-        if !bytes.is_empty() {
+        if !bytes.is_empty() || self.stream.has_unsent() {
             state.rest = bytes;
             self.wake.notify_one();
         }
@@ -449,7 +446,8 @@ impl Shared {
         } else {
             std::mem::take(&mut state.rest)
         };
-        state.writing = !bytes.is_empty();
+        // A write of nothing sends what TLS has taken and the socket has not.
+        state.writing = !bytes.is_empty() || self.stream.has_unsent();
         state.writing.then_some(bytes)
     }
 
@@ -487,7 +485,7 @@ impl Shared {
         let waiters = state.waiters.drain();
         drop(state);
         // The descriptor lives as long as somebody holds a `Connection`; the node is told now. It may know already.
-        drop(SockRef::from(self.writer.as_ref()).shutdown(Shutdown::Both));
+        drop(SockRef::from(self.stream.socket()).shutdown(Shutdown::Both));
         count(&self.options.metrics.closed, 1);
         for (number, sender) in waiters {
             let text = reason.to_owned();
@@ -502,8 +500,8 @@ impl Shared {
 }
 
 /// The connection's task.
-async fn run(shared: Arc<Shared>, mut reader: OwnedReadHalf, mut buffer: FrameBuffer) {
-    let reason = match serve(&shared, &mut reader, &mut buffer).await {
+async fn run(shared: Arc<Shared>, mut buffer: FrameBuffer) {
+    let reason = match serve(&shared, &mut buffer).await {
         Ok(()) => "the node closed the connection".to_owned(),
         Err(error) => error.to_string(),
     };
@@ -512,7 +510,7 @@ async fn run(shared: Arc<Shared>, mut reader: OwnedReadHalf, mut buffer: FrameBu
 
 /// Reads and writes until the connection ends. Reading never waits for writing, so two full sockets cannot wait for each
 /// other.
-async fn serve(shared: &Shared, reader: &mut OwnedReadHalf, buffer: &mut FrameBuffer) -> io::Result<()> {
+async fn serve(shared: &Shared, buffer: &mut FrameBuffer) -> io::Result<()> {
     let mut writing: Option<BytesMut> = None;
     let mut stalled_at = Instant::now();
     loop {
@@ -521,7 +519,7 @@ async fn serve(shared: &Shared, reader: &mut OwnedReadHalf, buffer: &mut FrameBu
         }
         tokio::select! {
             biased;
-            read = reader.read_buf(buffer.space()) => {
+            read = shared.stream.receive(buffer.space()) => {
                 let read = read?;
                 if read == 0 {
                     return Ok(());
@@ -538,13 +536,13 @@ async fn serve(shared: &Shared, reader: &mut OwnedReadHalf, buffer: &mut FrameBu
                 writing = shared.take();
                 stalled_at = Instant::now() + shared.options.stall_timeout;
             }
-            writable = shared.writer.writable(), if writing.is_some() => writable?,
+            writable = shared.stream.socket().writable(), if writing.is_some() => writable?,
             () = tokio::time::sleep_until(stalled_at), if writing.is_some() => {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the node takes no more bytes"));
             }
         }
         while let Some(bytes) = &mut writing {
-            match shared.writer.try_write(bytes) {
+            match shared.stream.try_write(bytes) {
                 Ok(written) => {
                     shared.count_write(written);
                     bytes.advance(written);

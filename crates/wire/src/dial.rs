@@ -13,6 +13,7 @@ mod names;
 
 use crate::connection::ConnectError;
 use names::{Name, Names};
+use scatter_tls::{Stream, Tls};
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -56,6 +57,7 @@ impl Resolver for System {
 #[derive(Clone, Debug)]
 pub struct Dialler {
     names: Arc<Names>,
+    tls: Tls,
 }
 
 impl Default for Dialler {
@@ -78,7 +80,13 @@ impl Dialler {
     /// One that asks `resolver` for addresses.
     #[must_use]
     pub fn new(resolver: Arc<dyn Resolver>) -> Self {
-        Self { names: Arc::new(Names::new(resolver)) }
+        Self { names: Arc::new(Names::new(resolver)), tls: Tls::default() }
+    }
+
+    /// The same one, dialling as `tls.peers` says.
+    #[must_use]
+    pub fn with_tls(self, tls: Tls) -> Self {
+        Self { tls, ..self }
     }
 
     /// Connects to `address` (host:port) and has `greet` find out whether the right one answers. `limit` is what one address may
@@ -87,7 +95,7 @@ impl Dialler {
         &self,
         address: &str,
         limit: Duration,
-        greet: impl FnOnce(TcpStream) -> F,
+        greet: impl FnOnce(Stream) -> F,
     ) -> Result<T, ConnectError>
     where
         F: Future<Output = Result<T, ConnectError>>,
@@ -100,7 +108,14 @@ impl Dialler {
                 (race(&name, candidates, limit).await.map_err(failed)?, Some(name))
             }
         };
-        let greeted = timeout_at(reached.until, greet(reached.stream)).await;
+        let greeted = async {
+            let stream = match self.tls.connect(reached.stream).await.map_err(failed)? {
+                Some(stream) => stream,
+                None => TcpStream::connect(reached.socket).await.map_err(failed)?.into(),
+            };
+            greet(stream).await
+        };
+        let greeted = timeout_at(reached.until, greeted).await;
         let greeted = greeted.unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))?;
         if let Some(name) = name {
             name.worked(reached.socket);

@@ -49,6 +49,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     stream.write_all(&opening(Versions::OURS, hello)).await?;
+    stream.flush().await?;
     let mut buffer = FrameBuffer::new(HANDSHAKE_FRAME_LIMIT);
     let theirs = read_preamble(stream, &mut buffer).await?;
     match decode_open(read_frame(stream, &mut buffer).await?).map_err(FrameError::from)? {
@@ -85,7 +86,8 @@ pub async fn welcome<S>(stream: &mut S, identity: Identity) -> io::Result<()>
 where
     S: AsyncWrite + Unpin,
 {
-    stream.write_all(&opening(Versions::OURS, &Answer::Welcome { identity })).await
+    stream.write_all(&opening(Versions::OURS, &Answer::Welcome { identity })).await?;
+    stream.flush().await
 }
 
 /// Says no, and waits until the other side has hung up or sent more than it should, so that closing does not destroy the

@@ -10,7 +10,7 @@
 //!                                <------------------   frame: Answer (Welcome or Refused)
 //! ```
 //!
-//! Then both speak the highest version they share. After `Hello::Peer` the connecting node sends consensus messages, one
+//! All of it may lie inside TLS, which changes no byte of it. Then both speak the highest version they share. After `Hello::Peer` the connecting node sends consensus messages, one
 //! in each frame, and the other side is silent (it opens its own connections for what it has to say). After
 //! `Hello::Client` every frame of the client holds a batch of [`ClientRequest`]s and every frame of the node a batch of
 //! [`ClientReply`]s, in any order; ids pair them.
@@ -50,8 +50,8 @@ pub use frame::{DEFAULT_FRAME_LIMIT, Frame, FrameBatch, FrameBuffer, FrameError,
 pub use hello::{Answer, Channel, Hello, Identity, PeerHello, Refused, RefusedReason};
 pub use pool::Pool;
 pub use reply::{
-    ClientReply, Description, Epoch, NodeInfo, NodeState, PendingInfo, ReadPath, Refusal, ReplicaInfo, ReplicaRole,
-    ReplyBody,
+    ClientReply, Description, Epoch, FORBIDDEN, NodeInfo, NodeState, PendingInfo, ReadPath, Refusal, ReplicaInfo,
+    ReplicaRole, ReplyBody,
 };
 pub use request::{AdminRequest, Boundary, ClientBody, ClientRequest, Consistency, MAX_BOUNDARY_BYTES, NewMember};
 pub use scatter_core::ops::order::Side;

@@ -143,6 +143,9 @@ codec_enum!(ReplyBody {
     10 => Left,
 });
 
+/// The beginning of the text of a [`Refusal::Malformed`] by which a node refuses what the client's certificate does not allow. Every wire version can carry it.
+pub const FORBIDDEN: &str = "forbidden: ";
+
 impl ReplyBody {
     /// A refusal that carries nothing but its reason.
     #[must_use]

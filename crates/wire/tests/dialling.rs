@@ -64,7 +64,7 @@ async fn speaker(word: u8) -> SocketAddr {
     address
 }
 
-async fn listen(mut stream: TcpStream) -> Result<u8, ConnectError> {
+async fn listen(mut stream: scatter_tls::Stream) -> Result<u8, ConnectError> {
     let said = stream.read_u8().await;
     said.map_err(|error| ConnectError::Io { address: NAME.to_owned(), error })
 }

@@ -13,7 +13,7 @@ let goneSince = null,
   isAsking = false;
 
 async function ask(path, order) {
-  const how = { headers: { Accept: "application/json" } };
+  const how = { headers: withToken({ Accept: "application/json" }) };
   // An order takes as long as it takes. Who does not answer a question in time is gone.
   if (order) Object.assign(how, { method: "POST", body: JSON.stringify(order) });
   else how.signal = AbortSignal.timeout(ANSWER_MS);
@@ -22,8 +22,10 @@ async function ask(path, order) {
   // The header is cut to seconds: only a difference that this cannot explain counts.
   if (date) ahead = Math.abs(date + 500 - Date.now()) > 1500 ? date + 500 - Date.now() : 0;
   const body = await reply.json().catch(() => ({}));
-  if (!reply.ok)
-    throw Object.assign(new Error(body.detail || "The answer was " + reply.status + " " + reply.statusText), { problem: body });
+  if (!reply.ok) {
+    const error = new Error(body.detail || "The answer was " + reply.status + " " + reply.statusText);
+    throw Object.assign(error, { problem: body, status: reply.status });
+  }
   return body;
 }
 
@@ -56,10 +58,13 @@ function showAll() {
 async function refresh() {
   clearTimeout(timer);
   timerAt = Infinity;
+  if (isLocked()) return undefined;
   if (isAsking) return refreshSoon(PAUSE_MS);
   isAsking = true;
   try {
-    const [ring, nodes] = await Promise.all([ask("/v1/ring"), ask("/v1/nodes")]);
+    // Roles may change while the page is open.
+    const isKnown = caller && (caller.mode === "off" || performance.now() - healthAt <= HEALTH_MS);
+    const [ring, nodes] = await Promise.all([ask("/v1/ring"), ask("/v1/nodes"), isKnown || askCaller()]);
     goneSince = null;
     known.at = now();
     learn(ring, nodes.nodes);
@@ -71,6 +76,7 @@ async function refresh() {
       showLine();
     }
   } catch (error) {
+    if (error.status === 401 || error.status === 403) showLogin(error.status === 403 || sessionStorage.getItem(TOKEN) ? error.message : "");
     goneSince = goneSince || now();
     if (known.ring) showAll();
     else {
@@ -104,35 +110,32 @@ function refreshSoon(wait) {
 }
 
 let frame = 0;
-function listen() {
-  // What happened lately comes first; who was away hears what it missed.
-  const source = new EventSource("/v1/events?recent=200");
-  for (const kind of Object.keys(EVENTS)) {
-    source.addEventListener(kind, (event) => {
-      const data = JSON.parse(event.data);
-      note(kind, data);
-      if (!data.at_ms || data.at_ms > known.at - PAUSE_MS) refreshSoon(document.hidden ? WITHOUT_EVENTS_MS : PAUSE_MS / 4);
-      frame =
-        frame ||
-        requestAnimationFrame(() => {
-          frame = 0;
-          if (known.ring) {
-            showLine();
-            showPanel();
-          }
-        });
+function hear(kind, data) {
+  if (!Object.hasOwn(EVENTS, kind)) return;
+  note(kind, data);
+  if (!data.at_ms || data.at_ms > known.at - PAUSE_MS) refreshSoon(document.hidden ? WITHOUT_EVENTS_MS : PAUSE_MS / 4);
+  frame =
+    frame ||
+    requestAnimationFrame(() => {
+      frame = 0;
+      if (known.ring) {
+        showLine();
+        showPanel();
+      }
     });
-  }
-  source.addEventListener("open", () => {
+}
+async function listen() {
+  if (isLocked()) return;
+  const stands = () => {
     isLive = true;
     if (goneSince) refreshSoon(0);
     else showPulse();
-  });
-  source.addEventListener("error", () => {
-    isLive = false;
-    refreshSoon(PAUSE_MS);
-    if (source.readyState === EventSource.CLOSED) setTimeout(listen, WITHOUT_EVENTS_MS);
-  });
+  };
+  // What happened lately comes first; who was away hears what it missed. However the stream ends, the next question tells why.
+  await readEvents("/v1/events?recent=200", stands, hear).catch(() => null);
+  isLive = false;
+  refreshSoon(PAUSE_MS);
+  setTimeout(listen, retryMs);
 }
 
 setInterval(() => {

@@ -350,7 +350,7 @@ dialog.addEventListener("click", (event) => {
 // The forms of all orders that make sense for a group or a node.
 function orderForms(orders, path, target) {
   return Object.entries(orders)
-    .filter(([, kind]) => !kind.isPossible || kind.isPossible(target))
+    .filter(([name, kind]) => mayOrder(name) && (!kind.isPossible || kind.isPossible(target)))
     .map(([name, kind]) => {
       const form = make(
         "form",

@@ -82,15 +82,16 @@ function showPanel() {
       ? [target.members, target.range, target.leader, known.groups.length, able().map((node) => node.id)]
       : [target.state, target.holds === 0];
     const orders = isGroup ? GROUP_ORDERS : NODE_ORDERS,
-      path = isGroup ? "/v1/groups/" : "/v1/nodes/";
+      path = isGroup ? "/v1/groups/" : "/v1/nodes/",
+      hint = Object.keys(orders).some(mayOrder) ? "Each is explained before it is given." : "Your roles allow none here.";
     if (!by("panel-orders").querySelector(":focus"))
       keepChoices(() =>
-        showOne(by("panel-orders"), choices, () =>
+        showOne(by("panel-orders"), [choices, caller && caller.orders], () =>
           section(
             "Orders",
             isGroup && isLost(target)
               ? lastResort(target)
-              : [make("p", { class: "faint" }, "Each is explained before it is given."), orderForms(orders, path + id + "/", target)],
+              : [make("p", { class: "faint" }, hint), orderForms(orders, path + id + "/", target)],
           ),
         ),
       );

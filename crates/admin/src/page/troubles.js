@@ -95,6 +95,24 @@ const TROUBLES = {
     notice: "Nothing; but something may be wrong that is not told here.",
     todo: () => ["If this comes again, give the nodes longer to answer (", code("admin.survey_ms"), ")."],
   },
+  certificate: {
+    grade: "weak",
+    title: (all) => many(all.length, "certificate is", "certificates are") + " to be replaced",
+    notice: "Nothing until one ends. From then on its program makes and takes no new connection.",
+    todo: () => ["Put a new one in its place, as ", code("scatterctl certs sign"), " makes it. No restart is needed."],
+  },
+  files_not_taken: {
+    grade: "weak",
+    title: (all) => (all.length === 1 ? "A file for security is" : count(all.length) + " files for security are") + " not taken",
+    notice: "The earlier certificates and callers hold. With these files the program would not start again.",
+    todo: () => ["Mend the file. It is read again within ten seconds."],
+  },
+  unprotected: {
+    grade: "weak",
+    title: (all) => many(all.length, "program stands", "programs stand") + " open to the network",
+    notice: "Anybody who reaches them can read and change all data.",
+    todo: () => ["Turn TLS and callers on, one restart at a time, as ", code("docs/security.md"), " tells."],
+  },
 };
 const other = {
   grade: "weak",
@@ -167,6 +185,8 @@ function whereOf(trouble) {
     if (asked.length > 8) asked.splice(6, Infinity, make("li", null, "and " + many(asked.length - 6, "other")));
     return asked.length ? make("ul", null, asked) : "No node that is known, and no seed.";
   }
+  if (["certificate", "files_not_taken", "unprotected"].includes(kind))
+    return [named(capital(problems[0].text)), problems.length > 1 && " – and " + many(problems.length - 1, "other")];
   if (nodes.length) {
     const touched = known.groups.filter((group) => group.members.some((member) => nodes.includes(member.node))).length;
     const text =

@@ -18,13 +18,13 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    /// Reads `http://host:port`, also without the scheme, and with the path under which a proxy has the server.
+    /// Reads `http://host:port` or `https://host:port`, also without the scheme, and with the path under which a proxy has the server.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let whole = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
         let mut url = Url::parse(&whole).map_err(|error| format!("`{text}` is no URL: {error}"))?;
-        if url.scheme() != "http" || url.query().is_some() || url.fragment().is_some() {
-            return Err(format!("`{text}` is not of the form http://host:port"));
+        if !["http", "https"].contains(&url.scheme()) || url.query().is_some() || url.fragment().is_some() {
+            return Err(format!("`{text}` is not of the form http://host:port or https://host:port"));
         }
         // Behind such a path a key would be taken for another.
         if url.path_segments().is_some_and(|mut segments| segments.any(|segment| segment == FIRST_SEGMENT)) {
@@ -59,7 +59,6 @@ mod tests {
             "",
             "http://",
             "ftp://a",
-            "https://a",
             "unix:///x",
             "http://a:1/?key=x",
             "http://a:1/#x",
@@ -76,6 +75,7 @@ mod tests {
         for (text, base) in [
             ("http://a:1", "http://a:1"),
             ("http://a:1/", "http://a:1"),
+            ("https://a:1/", "https://a:1"),
             ("a:1", "http://a:1"),
             ("127.0.0.1:8080/", "http://127.0.0.1:8080"),
             ("[::1]:8080", "http://[::1]:8080"),

@@ -120,6 +120,13 @@ impl Problem {
         let exit = match status {
             StatusCode::BAD_REQUEST => Exit::Usage,
             _ if unknown => Exit::Unknown,
+            StatusCode::UNAUTHORIZED => {
+                return Failure::new(
+                    Exit::Refused,
+                    format!("{text}; `scatterctl login` or --token-file gives a token"),
+                );
+            }
+            StatusCode::FORBIDDEN => Exit::Refused,
             StatusCode::NOT_FOUND => Exit::NotFound,
             StatusCode::PRECONDITION_FAILED => Exit::ConditionFailed,
             StatusCode::CONFLICT => Exit::Conflict,

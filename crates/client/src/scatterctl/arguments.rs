@@ -1,6 +1,8 @@
 //! The command line's shape.
 
+use crate::address::Address;
 use crate::remote::{Remote, Server};
+use crate::security::{AuthCommand, CertsCommand, Credentials};
 use crate::{Exit, Failure};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::ffi::OsString;
@@ -16,7 +18,8 @@ Exit codes:
   4  a condition does not hold; nothing changed
   5  the outcome is unknown: the write or the order may have happened, or may still
   6  nobody could serve the request in time; a write was not applied, and trying again may help
-  7  the order conflicts with how the group is at the moment; nothing was done";
+  7  the order conflicts with how the group is at the moment; nothing was done
+  8  the caller is not known, or may not; nothing was done";
 
 /// Reads and writes keys, shows the ring and gives orders to its groups.
 #[derive(Parser, Debug)]
@@ -45,15 +48,17 @@ pub(crate) struct Connections {
     /// How long a request may take, such as 500ms, 5s or 2m [default: 5s, for orders 90s]
     #[arg(long, value_name = "TIME", value_parser = duration, global = true)]
     timeout: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) credentials: Credentials,
 }
 
 impl Connections {
     pub(crate) fn gateway(&self) -> Result<Remote, Failure> {
-        self.remote(Server::Gateway, &self.gateway, "http://127.0.0.1:8080")
+        self.remote(Server::Gateway)
     }
 
     pub(crate) fn admin(&self) -> Result<Remote, Failure> {
-        self.remote(Server::Admin, &self.admin, "http://127.0.0.1:8081")
+        self.remote(Server::Admin)
     }
 
     /// The admin program for a command that asks again and again: what `--timeout` says is for all of it, and returned.
@@ -67,10 +72,21 @@ impl Connections {
         self.admin.as_ref().map_or_else(|| "scatterctl".to_owned(), |url| format!("scatterctl --admin {url}"))
     }
 
-    fn remote(&self, server: Server, flag: &Option<String>, default: &str) -> Result<Remote, Failure> {
-        let url = flag.clone().or_else(|| std::env::var(server.variable()).ok());
-        let url = url.unwrap_or_else(|| default.to_owned());
-        Remote::new(server, &url, self.timeout).map_err(|text| Failure::new(Exit::Usage, text))
+    /// The place of a server, if a flag or a variable says it.
+    pub(crate) fn url(&self, server: Server) -> Option<String> {
+        let flag = if server == Server::Gateway { &self.gateway } else { &self.admin };
+        flag.clone().or_else(|| std::env::var(server.variable()).ok())
+    }
+
+    pub(crate) fn address(&self, server: Server) -> Result<Address, Failure> {
+        let default = if server == Server::Gateway { "http://127.0.0.1:8080" } else { "http://127.0.0.1:8081" };
+        Address::parse(self.url(server).as_deref().unwrap_or(default)).map_err(|text| Failure::new(Exit::Usage, text))
+    }
+
+    fn remote(&self, server: Server) -> Result<Remote, Failure> {
+        let address = self.address(server)?;
+        let proof = self.credentials.for_server(&address)?;
+        Remote::new(server, address, &proof, self.timeout)
     }
 }
 
@@ -128,6 +144,16 @@ pub(crate) enum Command {
     Members(Members),
     /// Hands a group's leadership to another member
     TransferLeader(TransferLeader),
+    /// Keeps a token for the gateway and the admin program; reads it from standard input, unless --token-file names it
+    Login,
+    /// Forgets the tokens that were kept
+    Logout,
+    /// Makes tokens, and checks and explains the auth file
+    #[command(subcommand)]
+    Auth(AuthCommand),
+    /// Makes, signs, revokes and shows certificates
+    #[command(subcommand)]
+    Certs(CertsCommand),
     /// Measures reads and writes in a closed loop
     Bench(Bench),
     /// Runs a cluster on this machine until Ctrl-C: nodes, a gateway and the admin page
@@ -291,7 +317,7 @@ pub(crate) struct Delete {
 
 #[derive(Args, Debug)]
 pub(crate) struct Ring {
-    /// Ends with exit code 1 if anything is wrong
+    /// Ends with exit code 1 if anything is wrong, other than ports that are unprotected
     #[arg(long)]
     pub(crate) check: bool,
 }
@@ -474,6 +500,9 @@ pub(crate) struct Dev {
     /// Added to every port, for a second cluster beside the first
     #[arg(long, value_name = "OFFSET", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=50_000))]
     pub(crate) ports: u16,
+    /// Turns TLS and callers on, with certificates and tokens that it makes in FOLDER/security
+    #[arg(long)]
+    pub(crate) secure: bool,
     /// Runs this node alone, in the foreground: to start one again that has ended
     #[arg(long, value_name = "NUMBER", conflicts_with = "nodes", value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_NODES)))]
     pub(crate) only: Option<u16>,

@@ -7,6 +7,7 @@
 mod folder;
 mod layout;
 mod process;
+mod secure;
 
 use crate::arguments::Dev;
 use crate::output::{Output, talk};
@@ -38,7 +39,10 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
     }
     let _lock = folder.lock()?;
     let layout = Layout::settle(&folder, arguments.nodes, arguments.ports)?;
-    let members = layout.members();
+    if arguments.secure {
+        secure::prepare(&folder)?;
+    }
+    let members = layout.members(arguments.secure);
     for member in &members {
         if let Some(pid) = living(&folder, &member.name) {
             let text = format!(
@@ -64,7 +68,7 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
 fn run_alone(folder: &Folder, arguments: &Dev, number: u16) -> Result<(), Failure> {
     let layout = Layout::known(folder, arguments.ports)?;
     let name = layout::node_name(number);
-    let Some(member) = layout.members().into_iter().find(|member| member.name == name) else {
+    let Some(member) = layout.members(arguments.secure).into_iter().find(|member| member.name == name) else {
         let text = format!("there are {} nodes on {}, and no {name}", layout.nodes, folder.shown());
         return Err(Failure::new(Exit::Usage, text));
     };
@@ -72,7 +76,7 @@ fn run_alone(folder: &Folder, arguments: &Dev, number: u16) -> Result<(), Failur
         return Err(Failure::new(Exit::Error, format!("{name} already runs as pid {pid}")));
     }
     let mut command = member.command(folder)?;
-    talk(&format!("{name} in the foreground: http://127.0.0.1:{}", member.port));
+    talk(&format!("{name} in the foreground: {}", member.url()));
     folder.write_pid(&name, std::process::id())?;
     Err(Failure::from(command.exec()))
 }
@@ -146,7 +150,7 @@ impl Cluster<'_> {
 
     /// Where everything is.
     fn tell(&self, output: &Output) -> Result<(), Failure> {
-        let url = |member: &Member| format!("http://127.0.0.1:{}", member.port);
+        let url = Member::url;
         let pid = |member: &Member| living(self.folder, &member.name);
         if output.is_json() {
             let shown = self.members.iter().map(
@@ -169,10 +173,19 @@ impl Cluster<'_> {
             text.push_str(&format!("  {:<9} {}   pid {pid}\n", member.name.replace('-', " "), url(member)));
         }
         let own = std::env::args().next().unwrap_or_else(|| "scatterctl".to_owned());
-        let flag = if admin.ends_with(":8081") { String::new() } else { format!(" --admin {admin}") };
-        text.push_str(&format!("  command   {own}{flag} ring\n  logs      {}/*.log\n", self.folder.shown()));
+        let mut flags = if admin == "http://127.0.0.1:8081" { String::new() } else { format!(" --admin {admin}") };
+        let mut curl = "curl".to_owned();
+        if self.members.iter().any(|member| member.is_secure) {
+            let files = secure::folder(self.folder).display().to_string();
+            flags.push_str(&format!(" --authority {files}/authority.pem --token-file {files}/operator.token"));
+            curl.push_str(&format!(" --cacert {files}/authority.pem -H @{files}/app.header"));
+            text.push_str(&format!(
+                "  callers   {files}/auth.toml; the page takes the token in {files}/operator.token\n"
+            ));
+        }
+        text.push_str(&format!("  command   {own}{flags} ring\n  logs      {}/*.log\n", self.folder.shown()));
         text.push_str(&format!(
-            "Try:  curl -X PUT --data hello {gateway}/v1/kv/greeting\n      curl {gateway}/v1/kv/greeting"
+            "Try:  {curl} -X PUT --data hello {gateway}/v1/kv/greeting\n      {curl} {gateway}/v1/kv/greeting"
         ));
         output.line(&text)
     }
@@ -240,6 +253,9 @@ impl Cluster<'_> {
 fn again(arguments: &Dev, number: u16) -> String {
     let mut command = std::env::args().next().unwrap_or_else(|| "scatterctl".to_owned());
     command.push_str(&format!(" dev --only {number} --data {}", arguments.data.display()));
+    if arguments.secure {
+        command.push_str(" --secure");
+    }
     if arguments.ports != 0 {
         command.push_str(&format!(" --ports {}", arguments.ports));
     }

@@ -63,6 +63,7 @@ pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result
     let (mut findings, mut seen) = (Findings::default(), String::new());
     match examine(&remote, &mut findings).await {
         Ok(counts) => seen = counts,
+        Err(failure) if failure.exit == Exit::Refused => return Err(failure),
         Err(failure) => findings.add("no_admin", failure.text, None, None),
     }
     let findings = findings.in_order();

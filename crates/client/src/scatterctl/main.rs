@@ -16,6 +16,7 @@ mod output;
 mod remote;
 mod reshape;
 mod ring;
+mod security;
 mod trace;
 
 use arguments::{Arguments, Command};
@@ -42,6 +43,8 @@ enum Exit {
     Unavailable = 6,
     /// The order conflicts with how the group is at the moment; nothing was done.
     Conflict = 7,
+    /// The caller is not known, or may not; nothing was done.
+    Refused = 8,
 }
 
 /// Why a command failed.
@@ -120,6 +123,10 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Doctor => doctor::doctor(connections, &output).await,
         Command::Members(members) => ring::members(&connections.admin()?, &output, members).await,
         Command::TransferLeader(transfer) => ring::transfer_leader(&connections.admin()?, &output, transfer).await,
+        Command::Login => security::login(connections, &output).await,
+        Command::Logout => security::logout(&output),
+        Command::Auth(command) => security::auth(connections, &output, command).await,
+        Command::Certs(command) => security::certs(&output, command),
         Command::Bench(bench) => bench::bench(connections, &output, bench).await,
         Command::Dev(dev) => dev::dev(&output, dev).await,
         Command::Completions { shell } => {

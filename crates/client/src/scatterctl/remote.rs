@@ -2,12 +2,14 @@
 
 use crate::address::Address;
 use crate::answer::{self, Answer, Problem};
+use crate::security::Proof;
 use crate::{Exit, Failure};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use reqwest::header::{ACCEPT_ENCODING, HeaderMap, HeaderName, HeaderValue};
+use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use scatter_client::Key;
+use scatter_tls::client;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
@@ -22,7 +24,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The variables that may name a proxy on the way to a server.
-const PROXIES: [&str; 4] = ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"];
+const PROXIES: [&str; 6] = ["http_proxy", "HTTP_PROXY", "https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
 
 /// What kind of server is asked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -74,14 +76,37 @@ pub(crate) enum Effect {
 }
 
 impl Remote {
-    pub(crate) fn new(server: Server, url: &str, timeout: Option<Duration>) -> Result<Self, String> {
-        let address = Address::parse(url)?;
+    pub(crate) fn new(
+        server: Server,
+        address: Address,
+        proof: &Proof,
+        timeout: Option<Duration>,
+    ) -> Result<Self, Failure> {
+        let usage = |text: String| Failure::new(Exit::Usage, text);
+        let is_tls = address.base.starts_with("https:");
         // Who is sent elsewhere is to hear where, and a redirected write would become a read. What comes is to be shown as the
         // server wrote it.
-        let identity = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))]);
-        let http = Client::builder().tcp_nodelay(true).redirect(Policy::none()).default_headers(identity);
-        let http = if address.is_here { http.no_proxy() } else { http };
-        Ok(Self { server, http: http.build().map_err(|error| error.to_string())?, address, timeout })
+        let mut headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))]);
+        if let Some(token) = &proof.token {
+            if !is_tls && !address.is_here {
+                return Err(usage(format!("a token goes by https or to this machine alone, not to {}", address.shown)));
+            }
+            let mut value =
+                HeaderValue::try_from(format!("Bearer {token}")).map_err(|error| usage(error.to_string()))?;
+            value.set_sensitive(true);
+            headers.insert(AUTHORIZATION, value);
+        }
+        let identity = proof.identity.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
+        let tls = if is_tls { client::config(proof.authority.as_deref(), identity)? } else { client::without_roots() };
+        let http = Client::builder().tcp_nodelay(true).redirect(Policy::none()).default_headers(headers);
+        let http = if address.is_here { http.no_proxy() } else { http }.use_preconfigured_tls(tls);
+        Ok(Self { server, http: http.build().map_err(|error| usage(error.to_string()))?, address, timeout })
+    }
+
+    /// The server's word on the caller. All programs answer it as the admin program answers questions.
+    pub(crate) async fn own_rights(&self) -> Result<serde_json::Value, Failure> {
+        let answer = self.send(self.question("/v1/auth"), Effect::Reads).await?;
+        serde_json::from_slice(&answer.body).map_err(|_| self.foreign(answer.status, &answer.headers, Effect::Reads))
     }
 
     /// A request to the data API.
@@ -121,7 +146,12 @@ impl Remote {
         let response = request.send().await.map_err(|error| self.unsent(&error, effect))?;
         let (status, headers) = (response.status(), response.headers().clone());
         let is_page = response.url().path().ends_with("/v1/kv") && answer::is_page(status, &headers);
-        if !is_page && !answer::is_own(self.server, status, &headers) {
+        let like = if response.url().path().ends_with("/v1/auth") && !is_key(response.url()) {
+            Server::Admin
+        } else {
+            self.server
+        };
+        if !is_page && !answer::is_own(like, status, &headers) {
             return Err(self.foreign(status, &headers, effect));
         }
         if let Some(encoding) = answer::encoding(&headers) {
@@ -155,7 +185,7 @@ impl Remote {
             return Failure::new(Exit::Usage, format!("this cannot be asked over HTTP: {cause}"));
         }
         if error.is_connect() {
-            let text = format!("cannot reach the {name} at {place}: {cause}; {}", self.hint());
+            let text = format!("cannot reach the {name} at {place}: {cause}{}; {}", remedy(&cause), self.hint());
             return Failure::new(Exit::Unavailable, text);
         }
         self.unheard(format!("no answer from the {name} at {place}: {cause}"), effect, Exit::Unavailable)
@@ -184,6 +214,21 @@ impl Remote {
             Some(variable) => format!("{hint}, and ${variable} names a proxy for all but $no_proxy"),
             None => hint,
         }
+    }
+}
+
+fn is_key(url: &reqwest::Url) -> bool {
+    url.path().contains("/v1/kv/")
+}
+
+/// The remedy for a handshake that failed so.
+fn remedy(cause: &str) -> &'static str {
+    if cause.contains("UnknownIssuer") {
+        "; --authority or $SCATTER_AUTHORITY names the roots that sign it"
+    } else if cause.contains("InvalidContentType") {
+        "; it may speak plain http"
+    } else {
+        ""
     }
 }
 

@@ -24,8 +24,10 @@ pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> R
             talk("nothing is wrong");
         }
     }
-    if arguments.check && !problems.is_empty() {
-        let things = if problems.len() == 1 { "1 problem".to_owned() } else { format!("{} problems", problems.len()) };
+    // Scripts wait for this with clusters that were never secured.
+    let count = problems.iter().filter(|problem| problem["kind"] != "unprotected").count();
+    if arguments.check && count > 0 {
+        let things = if count == 1 { "1 problem".to_owned() } else { format!("{count} problems") };
         return Err(Failure::new(Exit::Error, format!("the ring has {things}")));
     }
     Ok(())

@@ -25,6 +25,7 @@ mod recovering;
 mod requests;
 mod reshaping;
 mod scanning;
+mod security;
 mod serving;
 mod starting;
 mod surroundings;

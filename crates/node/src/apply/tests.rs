@@ -53,7 +53,7 @@ impl Scene {
         let store = RocksStore::open(directory.path(), &RocksSettings::default()).unwrap();
         let stage = Stage::open(store.clone(), Limits::default(), &Default::default(), 1, STORE_PAUSE).unwrap();
         store.faults().plan(calls);
-        let serving = Arc::new(Serving::new(store.clone(), NodeCounts::new().unwrap(), 3));
+        let serving = Arc::new(Serving::new(store.clone(), NodeCounts::new().unwrap(), 3, Default::default()));
         let mut worker = Worker::new(stage, store, serving, Inbox::new(), 1 << 40).unwrap();
         let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };

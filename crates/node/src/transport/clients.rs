@@ -4,17 +4,17 @@
 //! one write right after it, those given later in as few writes as the scheduling allows. A client that asks more than it
 //! reads is not read from until it does.
 
-use super::{Inner, TransportConfig, TransportMetrics};
+use super::{Asked, Inner, TransportConfig, TransportMetrics};
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
+use scatter_auth::{Allowed, Caller};
 use scatter_core::types::RequestId;
+use scatter_tls::Stream;
 use scatter_wire::frame::decode_batch;
-use scatter_wire::{ClientBody, ClientReply, ClientRequest, FrameBatch, FrameBuffer, Refusal, ReplyBody};
+use scatter_wire::{ClientBody, ClientReply, ClientRequest, FORBIDDEN, FrameBatch, FrameBuffer, Refusal, ReplyBody};
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -34,7 +34,7 @@ pub trait ClientService {
 #[derive(Debug)]
 pub struct Incoming {
     /// The request. Its id means something to its client alone.
-    pub request: ClientRequest,
+    pub request: Allowed<Asked>,
     /// Takes the reply.
     pub responder: Responder,
 }
@@ -151,22 +151,26 @@ impl Client {
             && state.replies.len() + left < REPLY_BYTES_PAUSE
     }
 
-    /// Counts requests as open and gives each its way back.
-    fn admit(self: &Arc<Self>, requests: Vec<ClientRequest>) -> Vec<Incoming> {
-        let batch: Vec<Incoming> = requests
-            .into_iter()
-            .map(|request| {
-                let weight = weight(&request);
-                let responder = Responder { client: Some(Arc::clone(self)), id: request.id, weight };
-                Incoming { request, responder }
-            })
-            .collect();
+    /// Counts requests as open and gives each its way back. Those that the caller may not make are answered at once.
+    fn admit(self: &Arc<Self>, requests: Vec<ClientRequest>, caller: &Caller) -> Vec<Incoming> {
         let mut state = self.state.lock();
-        state.requests += batch.iter().filter(|incoming| incoming.responder.weight > 0).count();
-        state.request_bytes += batch.iter().map(|incoming| incoming.responder.weight).sum::<usize>();
+        for weight in requests.iter().map(weight) {
+            state.requests += usize::from(weight > 0);
+            state.request_bytes += weight;
+        }
         // Replies given at once need no waking: the task writes them right after.
         state.awake = true;
         drop(state);
+        let mut batch = Vec::with_capacity(requests.len());
+        for request in requests {
+            let responder = Responder { client: Some(Arc::clone(self)), id: request.id, weight: weight(&request) };
+            match caller.allow(Asked(request)) {
+                Ok(request) => batch.push(Incoming { request, responder }),
+                Err(refusal) => {
+                    responder.send(ReplyBody::refused(Refusal::Malformed { text: format!("{FORBIDDEN}{refusal}") }))
+                }
+            }
+        }
         batch
     }
 
@@ -176,7 +180,7 @@ impl Client {
 }
 
 /// Serves a connection until it ends.
-pub(super) async fn serve(inner: &Inner, stream: TcpStream, buffer: FrameBuffer) -> io::Result<()> {
+pub(super) async fn serve(inner: &Inner, stream: Stream, buffer: FrameBuffer, from: IpAddr) -> io::Result<()> {
     let client = Arc::new(Client {
         state: Mutex::new(State {
             replies: FrameBatch::new(inner.config.frame_limit),
@@ -192,8 +196,8 @@ pub(super) async fn serve(inner: &Inner, stream: TcpStream, buffer: FrameBuffer)
         metrics: Arc::clone(&inner.metrics),
     });
     let _open = Open::new(&client, inner);
-    let (reader, writer) = stream.into_split();
-    Session { inner, client: &client, reader, writer, buffer, writing: None }.run().await
+    let caller = inner.config.guard.auth().peer(stream.peer(), Some(from));
+    Session { inner, client: &client, stream, caller, buffer, writing: None }.run().await
 }
 
 /// Counts a connection while it stands, however it ends.
@@ -219,8 +223,8 @@ impl Drop for Open<'_> {
 struct Session<'a> {
     inner: &'a Inner,
     client: &'a Arc<Client>,
-    reader: OwnedReadHalf,
-    writer: OwnedWriteHalf,
+    stream: Stream,
+    caller: Caller,
     buffer: FrameBuffer,
     writing: Option<BytesMut>,
 }
@@ -234,7 +238,7 @@ impl Session<'_> {
             if self.write()? {
                 stalled_at = Instant::now() + stall_timeout;
             }
-            let left = self.writing.as_ref().map_or(0, BytesMut::len);
+            let left = self.left();
             let may_read = self.client.may_ask(left, &self.inner.config);
             if !may_read {
                 self.inner.metrics.client_pauses.add(1);
@@ -249,7 +253,7 @@ impl Session<'_> {
                     // Whoever else is about to answer does so first.
                     tokio::task::yield_now().await;
                 }
-                read = self.reader.read_buf(self.buffer.space()), if may_read => {
+                read = self.stream.receive(self.buffer.space()), if may_read => {
                     let read = read?;
                     if read == 0 {
                         return Ok(());
@@ -257,7 +261,7 @@ impl Session<'_> {
                     self.buffer.filled(read);
                     self.inner.metrics.client_bytes_received.add(read);
                 }
-                writable = self.writer.writable(), if left > 0 => writable?,
+                writable = self.stream.socket().writable(), if left > 0 => writable?,
                 () = tokio::time::sleep_until(stalled_at), if left > 0 => {
                     return Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read its replies"));
                 }
@@ -265,14 +269,20 @@ impl Session<'_> {
         }
     }
 
+    /// Bytes of the last write that wait. Those that TLS has taken and the socket has not count as one.
+    fn left(&self) -> usize {
+        self.writing.as_ref().map_or(0, |bytes| bytes.len().max(1))
+    }
+
     /// Hands requests that have arrived whole to the service, as many as the client may have open.
     fn hand_over(&mut self) -> io::Result<()> {
-        let left = self.writing.as_ref().map_or(0, BytesMut::len);
+        let left = self.left();
         while self.client.may_ask(left, &self.inner.config) {
             let Some(frame) = self.buffer.next_frame()? else { break };
             let requests = decode_batch(frame)?;
             self.inner.metrics.client_requests.add(requests.len());
-            self.inner.service.serve(self.client.admit(requests));
+            self.caller = self.caller.renewed();
+            self.inner.service.serve(self.client.admit(requests, &self.caller));
         }
         Ok(())
     }
@@ -285,7 +295,7 @@ impl Session<'_> {
                 self.writing = self.client.take();
             }
             let Some(bytes) = &mut self.writing else { return Ok(true) };
-            match self.writer.try_write(bytes) {
+            match self.stream.try_write(bytes) {
                 Ok(written) => {
                     progress = true;
                     self.inner.metrics.client_writes.add(1);
@@ -295,7 +305,7 @@ impl Session<'_> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(progress),
                 Err(error) => return Err(error),
             }
-            if bytes.is_empty() {
+            if bytes.is_empty() && !self.stream.has_unsent() {
                 self.writing = None;
             }
         }

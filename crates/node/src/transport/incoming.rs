@@ -1,7 +1,9 @@
 //! Connections that others open: the handshake, then a reader for peers or the service for clients.
 
 use super::{Inner, busy, check_target, clients, listen};
+use scatter_auth::Need;
 use scatter_core::types::NodeId;
+use scatter_tls::{Mode, Port, Program, Stream};
 use scatter_wire::handshake::{self, HandshakeError, Introduced};
 use scatter_wire::{Channel, FrameBuffer, Hello, PeerHello, Refused, RefusedReason, socket};
 use std::cell::RefCell;
@@ -10,13 +12,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 /// The pause after the system refused to accept, which it does when it is out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// The most bytes that are read of a browser that has lost its way.
+const HEARD_OUT_BYTES: u64 = 64 << 10;
 
 /// The newest connection of each peer and channel. An older one is dead or about to be: it is closed.
 type Readers = RefCell<HashMap<(NodeId, Channel), Rc<Notify>>>;
@@ -44,12 +49,12 @@ pub(super) async fn accept(inner: Rc<Inner>, listeners: Vec<TcpListener>) {
     }
 }
 
-async fn connection(inner: Rc<Inner>, readers: Rc<Readers>, mut stream: TcpStream, from: SocketAddr) {
+async fn connection(inner: Rc<Inner>, readers: Rc<Readers>, socket: TcpStream, from: SocketAddr) {
     inner.metrics.accepted_open.add(1);
     let limit = inner.config.handshake_timeout;
-    let result = tokio::time::timeout(limit, greet(&inner, &mut stream)).await;
+    let result = tokio::time::timeout(limit, greet(&inner, socket, from)).await;
     match result {
-        Ok(Ok(Some(introduced))) => established(&inner, &readers, stream, introduced, from).await,
+        Ok(Ok(Some((stream, introduced)))) => established(&inner, &readers, stream, introduced, from).await,
         Ok(Ok(None)) => {}
         Ok(Err(error)) => {
             inner.metrics.handshake_failures.add(1);
@@ -64,18 +69,29 @@ async fn connection(inner: Rc<Inner>, readers: Rc<Readers>, mut stream: TcpStrea
 }
 
 /// The answering side of the handshake. `None` if this node refused.
-async fn greet(inner: &Inner, stream: &mut TcpStream) -> Result<Option<Introduced>, HandshakeError> {
-    socket::prepare(stream, inner.config.dead_after)?;
-    let introduced = handshake::accept(stream).await?;
+async fn greet(
+    inner: &Inner,
+    socket: TcpStream,
+    from: SocketAddr,
+) -> Result<Option<(Stream, Introduced)>, HandshakeError> {
+    socket::prepare(&socket, inner.config.dead_after)?;
+    let guard = &inner.config.guard;
+    let mut stream = guard.tls().accept(Port::Peer, socket).await.inspect_err(|error| {
+        if error.kind() == io::ErrorKind::InvalidData {
+            guard.auth().turned_away(Some(from.ip()), &format!("no TLS handshake on the peer port: {error}"));
+        }
+    })?;
+    send_browsers_away(&mut stream).await?;
+    let introduced = handshake::accept(&mut stream).await?;
     let identity = inner.gatekeeper.identity();
-    let decision = match &introduced.hello {
+    let decision = check_certificate(inner, &stream, &introduced.hello, from).and_then(|()| match &introduced.hello {
         Hello::Peer { hello } => check_target(hello.to, identity.node).and_then(|()| inner.gatekeeper.check(hello)),
         Hello::Client { cluster_name, .. } => check_client(inner, &identity.cluster_name, cluster_name),
-    };
+    });
     match decision {
         Ok(()) => {
-            handshake::welcome(stream, identity).await?;
-            Ok(Some(introduced))
+            handshake::welcome(&mut stream, identity).await?;
+            Ok(Some((stream, introduced)))
         }
         Err(refused) => {
             inner.metrics.refused_here.add(1);
@@ -83,10 +99,50 @@ async fn greet(inner: &Inner, stream: &mut TcpStream) -> Result<Option<Introduce
             if inner.refusals.borrow_mut().is_news(what, std::time::Instant::now()) {
                 tracing::info!(hello = ?introduced.hello, reason = ?refused.reason, %refused, "refused a connection");
             }
-            handshake::refuse(stream, refused).await?;
+            handshake::refuse(&mut stream, refused).await?;
             Ok(None)
         }
     }
+}
+
+/// Answers a GET with a sentence, and fails.
+async fn send_browsers_away(stream: &mut Stream) -> io::Result<()> {
+    const ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n\r\n\
+        This is the peer port of a Scatter node (`peer.listen`). HTTP is served on another (`http.listen`).\n";
+    let mut first = [0; 4];
+    if stream.is_tls() || stream.socket().peek(&mut first).await? == 0 || first != *b"GET " {
+        return Ok(());
+    }
+    stream.write_all(ANSWER).await?;
+    stream.shutdown().await?;
+    // Closing with the request unread would destroy the answer on its way.
+    tokio::io::copy(&mut stream.take(HEARD_OUT_BYTES), &mut tokio::io::sink()).await?;
+    Err(io::Error::other("it speaks HTTP"))
+}
+
+/// Refuses a plain connection where TLS is required, a peer that is no node, and a client without any role. The reason is one that all releases know,
+/// and for which none gives up its id.
+fn check_certificate(inner: &Inner, stream: &Stream, hello: &Hello, from: SocketAddr) -> Result<(), Refused> {
+    let (guard, from) = (&inner.config.guard, Some(from.ip()));
+    let refused = |text: &str| Refused::new(RefusedReason::Malformed, text);
+    let why = match (stream.peer(), hello) {
+        (None, _) if guard.tls().mode(Port::Peer) == Mode::Require => {
+            "this node takes no plain connection (`tls.peers`)"
+        }
+        (None, _) => return Ok(()),
+        (Some(peer), Hello::Peer { .. }) if peer.program == Some(Program::Node) => return Ok(()),
+        (Some(_), Hello::Peer { .. }) => "a peer's certificate must name a node of this cluster",
+        (Some(peer), Hello::Client { .. }) => {
+            return guard
+                .auth()
+                .peer(Some(peer), from)
+                .allow(Need::Name)
+                .map(drop)
+                .map_err(|refusal| refused(&refusal.text));
+        }
+    };
+    guard.auth().turned_away(from, why);
+    Err(refused(why))
 }
 
 fn check_client(inner: &Inner, ours: &str, theirs: &str) -> Result<(), Refused> {
@@ -100,13 +156,7 @@ fn check_client(inner: &Inner, ours: &str, theirs: &str) -> Result<(), Refused> 
     Ok(())
 }
 
-async fn established(
-    inner: &Rc<Inner>,
-    readers: &Readers,
-    stream: TcpStream,
-    introduced: Introduced,
-    from: SocketAddr,
-) {
+async fn established(inner: &Rc<Inner>, readers: &Readers, stream: Stream, introduced: Introduced, from: SocketAddr) {
     let mut buffer = introduced.buffer;
     buffer.set_limit(inner.config.frame_limit);
     let result = match introduced.hello {
@@ -116,7 +166,7 @@ async fn established(
             remember(inner, &hello, from);
             Ok(())
         }
-        Hello::Client { .. } => clients::serve(inner, stream, buffer).await,
+        Hello::Client { .. } => clients::serve(inner, stream, buffer, from.ip()).await,
     };
     if let Err(error) = result {
         if error.kind() == io::ErrorKind::InvalidData {
@@ -145,7 +195,7 @@ fn remember(inner: &Inner, hello: &PeerHello, from: SocketAddr) {
 async fn peer(
     inner: &Inner,
     readers: &Readers,
-    stream: TcpStream,
+    stream: Stream,
     buffer: FrameBuffer,
     hello: &PeerHello,
     from: SocketAddr,
@@ -175,7 +225,7 @@ async fn peer(
     result
 }
 
-async fn read_peer(inner: &Inner, mut stream: TcpStream, mut buffer: FrameBuffer, from: NodeId) -> io::Result<()> {
+async fn read_peer(inner: &Inner, mut stream: Stream, mut buffer: FrameBuffer, from: NodeId) -> io::Result<()> {
     loop {
         let mut frames = 0;
         while let Some(frame) = buffer.next_frame()? {
@@ -204,7 +254,7 @@ async fn read_peer(inner: &Inner, mut stream: TcpStream, mut buffer: FrameBuffer
 }
 
 /// The same where another thread reads.
-async fn hear_mover(inner: &Inner, stream: TcpStream, buffer: FrameBuffer, from: NodeId) -> io::Result<()> {
+async fn hear_mover(inner: &Inner, stream: Stream, buffer: FrameBuffer, from: NodeId) -> io::Result<()> {
     let mut frames = inner.mover.read(stream, buffer)?;
     while let Some(frame) = frames.recv().await {
         inner.sink.frame(from, Channel::Bulk, frame?);

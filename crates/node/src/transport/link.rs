@@ -8,14 +8,12 @@ use super::Inner;
 use super::mover::Written;
 use super::queue::FrameQueue;
 use scatter_core::types::NodeId;
+use scatter_tls::Stream;
 use scatter_wire::{Channel, ConnectError, Frame, socket};
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
@@ -55,14 +53,14 @@ pub(super) struct Link {
 
 /// What takes a connection's frames.
 enum Writer {
-    Socket(OwnedWriteHalf),
+    Socket(Rc<Stream>),
     /// Another thread writes them: see [`super::mover`].
     Mover(Written),
 }
 
 /// What tells that a connection has ended.
 enum OtherEnd {
-    Socket(OwnedReadHalf),
+    Socket(Rc<Stream>),
     Mover(mpsc::Sender<Frame>),
 }
 
@@ -122,7 +120,7 @@ impl Link {
 
     pub(super) fn round_trip(&self) -> Option<Duration> {
         match &**self.writer.borrow().as_ref()? {
-            Writer::Socket(half) => socket::round_trip(half.as_ref()),
+            Writer::Socket(stream) => socket::round_trip(stream.socket()),
             Writer::Mover(_) => None,
         }
     }
@@ -173,9 +171,9 @@ impl Link {
         let mut queue = self.queue.borrow_mut();
         while !queue.is_empty() {
             match writer {
-                Writer::Socket(half) => {
+                Writer::Socket(stream) => {
                     let (slices, used) = queue.slices();
-                    let written = half.try_write_vectored(&slices[..used])?;
+                    let written = stream.try_write_vectored(&slices[..used])?;
                     let metrics = &self.inner.metrics;
                     metrics.writes.add(1);
                     metrics.bytes_sent.add(written);
@@ -192,7 +190,11 @@ impl Link {
                 }
             }
         }
-        Ok(())
+        match writer {
+            // TLS may have taken more than the socket.
+            Writer::Socket(stream) => stream.try_flush(),
+            Writer::Mover(_) => Ok(()),
+        }
     }
 
     async fn run(self: Rc<Self>) {
@@ -234,7 +236,7 @@ impl Link {
         }
     }
 
-    async fn connect(&self) -> Result<TcpStream, ConnectError> {
+    async fn connect(&self) -> Result<Stream, ConnectError> {
         let address = self.inner.addresses.borrow().get(&self.node).cloned();
         let Some(address) = address else {
             let error = io::Error::new(io::ErrorKind::AddrNotAvailable, "no address is known");
@@ -244,7 +246,7 @@ impl Link {
     }
 
     /// Keeps a connection until it breaks; says why it did.
-    async fn keep(&self, stream: TcpStream) -> io::Error {
+    async fn keep(&self, stream: Stream) -> io::Error {
         let (writer, mut other_end) = match self.take(stream) {
             Ok(halves) => halves,
             Err(error) => return error,
@@ -270,11 +272,11 @@ impl Link {
     }
 
     /// Parts a connection, or gives it to the thread for what is large.
-    fn take(&self, stream: TcpStream) -> io::Result<(Rc<Writer>, OtherEnd)> {
+    fn take(&self, stream: Stream) -> io::Result<(Rc<Writer>, OtherEnd)> {
         Ok(match self.channel {
             Channel::Control => {
-                let (reader, writer) = stream.into_split();
-                (Rc::new(Writer::Socket(writer)), OtherEnd::Socket(reader))
+                let stream = Rc::new(stream);
+                (Rc::new(Writer::Socket(Rc::clone(&stream))), OtherEnd::Socket(stream))
             }
             Channel::Bulk => {
                 let written = self.inner.mover.write(stream)?;
@@ -288,8 +290,8 @@ impl Link {
     async fn unblock(&self, writer: &Writer) -> io::Result<()> {
         loop {
             match writer {
-                Writer::Socket(half) => {
-                    match tokio::time::timeout(self.inner.config.stall_timeout, half.writable()).await {
+                Writer::Socket(stream) => {
+                    match tokio::time::timeout(self.inner.config.stall_timeout, stream.socket().writable()).await {
                         Ok(ready) => ready?,
                         Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer takes no more bytes")),
                     }
@@ -326,7 +328,7 @@ impl OtherEnd {
     /// Waits until the connection ends.
     async fn broken(&mut self) -> io::Error {
         match self {
-            Self::Socket(reader) => silence(reader).await,
+            Self::Socket(stream) => silence(stream).await,
             Self::Mover(frames) => {
                 frames.closed().await;
                 ended()
@@ -340,8 +342,8 @@ fn ended() -> io::Error {
 }
 
 /// Waits until the connection ends. The answering side has nothing to say on it.
-pub(super) async fn silence(reader: &mut (impl AsyncRead + Unpin)) -> io::Error {
-    match reader.read(&mut [0; 16]).await {
+pub(super) async fn silence(stream: &Stream) -> io::Error {
+    match stream.receive(&mut bytes::BytesMut::with_capacity(16)).await {
         Ok(0) => io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the connection"),
         Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer spoke where it should listen"),
         Err(error) => error,

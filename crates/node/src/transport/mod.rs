@@ -21,12 +21,14 @@ mod metrics;
 mod mover;
 mod queue;
 mod repeats;
+mod rights;
 
 pub use clients::{ClientService, Incoming, Responder};
 pub use gatekeeper::{Gatekeeper, check_introduction, check_target};
 pub use link::Sent;
 pub use metrics::{Counter, TransportMetrics};
 pub use queue::QueueLimits;
+pub use rights::Asked;
 
 use bytes::Bytes;
 use link::Link;
@@ -36,6 +38,7 @@ use rand::{Rng, SeedableRng};
 use repeats::Repeats;
 use scatter_core::message::HelloError;
 use scatter_core::types::NodeId;
+use scatter_tls::Stream;
 use scatter_wire::handshake::{self, HandshakeError};
 use scatter_wire::{
     Channel, ConnectError, DEFAULT_FRAME_LIMIT, Dialler, Frame, Hello, Identity, PeerHello, Refused, RefusedReason,
@@ -48,7 +51,6 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
 
 /// Limits and times of the transport.
@@ -62,6 +64,8 @@ pub struct TransportConfig {
     pub handshake_timeout: Duration,
     /// Finds the way to peers that are known by name.
     pub dialler: Dialler,
+    /// Shakes hands with those that connect, and judges clients.
+    pub guard: scatter_service::Guard,
     /// How long connecting to one address of a peer may take, handshake included.
     pub connect_timeout: Duration,
     /// After how long without an acknowledgement the kernel gives a connection up.
@@ -96,6 +100,7 @@ impl Default for TransportConfig {
             frame_limit: DEFAULT_FRAME_LIMIT,
             handshake_timeout: Duration::from_secs(3),
             dialler: Dialler::default(),
+            guard: scatter_service::Guard::default(),
             connect_timeout: Duration::from_secs(1),
             dead_after: Duration::from_secs(5),
             stall_timeout: Duration::from_secs(5),
@@ -319,21 +324,21 @@ impl Inner {
         address: &str,
         to: Option<NodeId>,
         channel: Channel,
-    ) -> Result<(TcpStream, Identity), ConnectError> {
+    ) -> Result<(Stream, Identity), ConnectError> {
         let greet = |stream| self.greet(stream, address, to, channel);
         self.config.dialler.connect(address, self.config.connect_timeout, greet).await
     }
 
     async fn greet(
         &self,
-        mut stream: TcpStream,
+        mut stream: Stream,
         address: &str,
         to: Option<NodeId>,
         channel: Channel,
-    ) -> Result<(TcpStream, Identity), ConnectError> {
+    ) -> Result<(Stream, Identity), ConnectError> {
         let io_error = |error| ConnectError::Io { address: address.to_owned(), error };
         let refuse = |error| ConnectError::Handshake { address: address.to_owned(), error };
-        socket::prepare(&stream, self.config.dead_after).map_err(io_error)?;
+        socket::prepare(stream.socket(), self.config.dead_after).map_err(io_error)?;
         if !self.gatekeeper.may_introduce_itself() {
             let refused = Refused::new(RefusedReason::Busy, HelloError::Unrecorded.to_string());
             return Err(refuse(HandshakeError::Refused(refused)));

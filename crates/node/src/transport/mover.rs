@@ -7,13 +7,12 @@ use super::link::silence;
 use super::metrics::TransportMetrics;
 use crate::priority::give_way;
 use bytes::Bytes;
+use scatter_tls::{Detached, Stream};
 use scatter_wire::{Frame, FrameBuffer};
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::net::tcp::WriteHalf;
+use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot};
 
 /// Frames of one connection that are handed over and not written yet, beside those that wait in its queue.
@@ -36,8 +35,8 @@ pub(super) struct Written {
 }
 
 enum Task {
-    Read(std::net::TcpStream, FrameBuffer, mpsc::Sender<io::Result<Bytes>>),
-    Write(std::net::TcpStream, mpsc::Receiver<Frame>, oneshot::Receiver<()>),
+    Read(Detached, FrameBuffer, mpsc::Sender<io::Result<Bytes>>),
+    Write(Detached, mpsc::Receiver<Frame>, oneshot::Receiver<()>),
 }
 
 impl Mover {
@@ -61,17 +60,17 @@ impl Mover {
     }
 
     /// Reads a connection's frames, those in `buffer` first, until it ends or the receiver goes. An error comes last.
-    pub(super) fn read(&self, stream: TcpStream, buffer: FrameBuffer) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
+    pub(super) fn read(&self, stream: Stream, buffer: FrameBuffer) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
         let (frames, received) = mpsc::channel(UNHEARD);
-        self.give(Task::Read(stream.into_std()?, buffer, frames))?;
+        self.give(Task::Read(stream.detach()?, buffer, frames))?;
         Ok(received)
     }
 
     /// Writes frames to a connection.
-    pub(super) fn write(&self, stream: TcpStream) -> io::Result<Written> {
+    pub(super) fn write(&self, stream: Stream) -> io::Result<Written> {
         let (frames, received) = mpsc::channel(HANDED_OVER);
         let (kept, gone) = oneshot::channel();
-        self.give(Task::Write(stream.into_std()?, received, gone))?;
+        self.give(Task::Write(stream.detach()?, received, gone))?;
         Ok(Written { frames, _kept: kept })
     }
 
@@ -106,13 +105,13 @@ async fn run(mut tasks: mpsc::UnboundedReceiver<Task>, metrics: &Arc<TransportMe
 }
 
 async fn read(
-    stream: std::net::TcpStream,
+    stream: Detached,
     mut buffer: FrameBuffer,
     frames: &mpsc::Sender<io::Result<Bytes>>,
     metrics: &TransportMetrics,
 ) {
     let ended = async {
-        let mut stream = TcpStream::from_std(stream)?;
+        let mut stream = stream.attach()?;
         buffer.trust();
         loop {
             while let Some(frame) = buffer.next_frame()? {
@@ -140,22 +139,21 @@ async fn read(
 }
 
 async fn write(
-    stream: std::net::TcpStream,
+    stream: Detached,
     frames: &mut mpsc::Receiver<Frame>,
     metrics: &TransportMetrics,
     stall: Duration,
 ) -> io::Result<()> {
-    let mut stream = TcpStream::from_std(stream)?;
-    let (mut reader, mut writer) = stream.split();
+    let stream = stream.attach()?;
     loop {
         let frame = tokio::select! {
-            error = silence(&mut reader) => return Err(error),
+            error = silence(&stream) => return Err(error),
             frame = frames.recv() => frame,
         };
         let Some(frame) = frame else { return Ok(()) };
         let written = tokio::select! {
-            error = silence(&mut reader) => Err(error),
-            written = write_frame(&mut writer, frame, metrics, stall) => written,
+            error = silence(&stream) => Err(error),
+            written = write_frame(&stream, frame, metrics, stall) => written,
         };
         match written {
             Ok(()) => metrics.frames_sent.add(1),
@@ -167,17 +165,16 @@ async fn write(
     }
 }
 
-async fn write_frame(
-    writer: &mut WriteHalf<'_>,
-    mut frame: Frame,
-    metrics: &TransportMetrics,
-    stall: Duration,
-) -> io::Result<()> {
-    while !frame.is_empty() {
+async fn write_frame(stream: &Stream, mut frame: Frame, metrics: &TransportMetrics, stall: Duration) -> io::Result<()> {
+    while !frame.is_empty() || stream.has_unsent() {
         let parts = frame.parts().map(|part| IoSlice::new(part));
-        let written = match tokio::time::timeout(stall, writer.write_vectored(&parts)).await {
-            Ok(written) => written?,
-            Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer takes no more bytes")),
+        let written = match stream.try_write_vectored(&parts) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer takes no more bytes");
+                tokio::time::timeout(stall, stream.socket().writable()).await.map_err(stalled)??;
+                continue;
+            }
+            written => written?,
         };
         metrics.writes.add(1);
         metrics.bytes_sent.add(written);

@@ -92,7 +92,7 @@ pub(crate) fn bytes(id: u64, length: usize) -> ClientRequest {
 
 /// Repeats what a write says.
 pub(crate) fn echo(incoming: Incoming) {
-    let ClientBody::Write { command } = incoming.request.body else { panic!("tests only write") };
+    let ClientBody::Write { command } = incoming.request.into_inner().0.body else { panic!("tests only write") };
     let json = String::from_utf8(command.to_vec()).expect("text");
     incoming.responder.send(ReplyBody::Administered { json });
 }

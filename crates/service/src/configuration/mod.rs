@@ -26,6 +26,7 @@ const PREFIX: &str = "SCATTER_";
 const SECTIONS: &[&str] = &[
     "admin",
     "api",
+    "auth",
     "client",
     "cluster",
     "consensus",
@@ -36,6 +37,7 @@ const SECTIONS: &[&str] = &[
     "peer",
     "policy",
     "storage",
+    "tls",
     "trace",
 ];
 

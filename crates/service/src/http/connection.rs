@@ -1,8 +1,9 @@
 //! One connection: what it is doing, and its task.
 
 use super::body::OnEnd;
+use super::door::Door;
 use super::server::Shared;
-use super::{Body, Handler, head};
+use super::{Body, Handler};
 use crate::trace;
 use bytes::{Buf as _, Bytes};
 use http::header::{CONNECTION, EXPECT, HeaderValue};
@@ -13,6 +14,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use scatter_auth::Meter;
+use scatter_tls::{Port, Stream};
 use std::convert::Infallible;
 use std::future::{Future as _, poll_fn};
 use std::io::{self, IoSlice};
@@ -41,7 +44,7 @@ pub(super) enum Phase {
 }
 
 /// What the sweep sees of a connection. Written by the connection's task alone.
-#[derive(Default, Debug)]
+#[derive(Default)]
 pub(super) struct Watch {
     /// The phase in the low byte, above it the tick at which it began.
     phase: AtomicU64,
@@ -55,6 +58,8 @@ pub(super) struct Watch {
     unread: AtomicBool,
     /// What the handler has left of it.
     rest: Mutex<Option<Incoming>>,
+    /// Of the last request's caller, if its bytes are limited.
+    meter: Mutex<Option<Meter>>,
 }
 
 impl Watch {
@@ -99,7 +104,6 @@ impl Watch {
 }
 
 /// The body of a request. Its connection sees whether it is read to the end.
-#[derive(Debug)]
 pub struct RequestBody {
     /// There until it is dropped.
     body: Option<Incoming>,
@@ -139,7 +143,10 @@ impl HttpBody for RequestBody {
 
 /// A socket that notes progress in its connection's [`Watch`].
 struct Watched {
-    stream: TcpStream,
+    stream: Stream,
+    door: Arc<Mutex<Door>>,
+    /// Bytes that came and went since the meter last heard.
+    moved: u64,
     /// Bytes read before hyper was there to take them.
     before: Bytes,
     watch: Arc<Watch>,
@@ -150,6 +157,21 @@ struct Watched {
 
 impl Watched {
     fn wrote(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(written)) = result {
+            self.moved += written as u64;
+            self.charge();
+        }
+        self.note(result)
+    }
+
+    fn charge(&mut self) {
+        let moved = std::mem::take(&mut self.moved);
+        if let Some(meter) = &*self.watch.meter.lock() {
+            meter.charge(moved);
+        }
+    }
+
+    fn note<T>(&mut self, result: Poll<T>) -> Poll<T> {
         if result.is_pending() {
             if !self.blocked {
                 self.blocked = true;
@@ -160,6 +182,12 @@ impl Watched {
             self.watch.blocked.store(0, Ordering::Relaxed);
         }
         result
+    }
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        self.charge();
     }
 }
 
@@ -174,6 +202,7 @@ impl AsyncRead for Watched {
             buffer.put_slice(&this.before[..length]);
             this.before.advance(length);
         }
+        this.moved += (buffer.filled().len() - filled) as u64;
         if buffer.filled().len() == filled {
             this.ended = true;
         } else if this.watch.phase().0 == Phase::Idle {
@@ -205,7 +234,11 @@ impl AsyncWrite for Watched {
     }
 
     /// Called by hyper when it has written all it has.
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.stream.is_tls() {
+            let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+            ready!(self.note(flushed))?;
+        }
         if self.watch.phase().0 == Phase::Answered {
             let ends = self.watch.unread.load(Ordering::Relaxed);
             self.watch.enter(if ends { Phase::Lingers } else { Phase::Idle }, self.shared.tick());
@@ -244,13 +277,22 @@ impl Drop for Parked {
 }
 
 /// Serves one connection until it ends.
-pub(super) async fn run<H: Handler>(stream: TcpStream, watch: Arc<Watch>, shared: Arc<Shared>, handler: Arc<H>) {
-    let mut io = Watched { stream, before: Bytes::new(), watch, shared, blocked: false, ended: false };
+pub(super) async fn run<H: Handler>(socket: TcpStream, watch: Arc<Watch>, shared: Arc<Shared>, handler: Arc<H>) {
+    // A handshake counts as idleness, so a crowd of them makes room for others.
+    let from = socket.peer_addr().ok().map(|address| address.ip().to_canonical());
+    let stream = match shared.guard.tls().accept(Port::Http, socket).await {
+        Ok(stream) => stream,
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            return shared.guard.auth().turned_away(from, &format!("no TLS handshake on the HTTP port: {error}"));
+        }
+        Err(_) => return,
+    };
+    let door = Arc::new(Mutex::new(Door::new(&shared.guard, &stream)));
+    let mut io = Watched { stream, door, moved: 0, before: Bytes::new(), watch, shared, blocked: false, ended: false };
     let mut parked = None;
     loop {
-        // Before the first byte of a request, hyper and its buffers need not exist. (Readiness alone is no sign of a
-        // byte: tokio takes a new socket for ready until a read says otherwise.)
-        if io.before.is_empty() && !matches!(io.stream.peek(&mut [0]).await, Ok(1)) {
+        // Before the first byte of a request, hyper and its buffers need not exist.
+        if io.before.is_empty() && !has_more(&mut io).await {
             return;
         }
         drop(parked.take());
@@ -268,16 +310,29 @@ pub(super) async fn run<H: Handler>(stream: TcpStream, watch: Arc<Watch>, shared
     }
 }
 
+/// Waits for a byte. False at the end.
+async fn has_more(io: &mut Watched) -> bool {
+    if !io.stream.is_tls() {
+        // Readiness alone is no sign of a byte: tokio takes a new socket for ready until a read says otherwise.
+        return matches!(io.stream.socket().peek(&mut [0]).await, Ok(1));
+    }
+    // Neither is a byte on the socket, and TLS may hold some already.
+    let Ok(first) = io.stream.read_u8().await else { return false };
+    io.before = Bytes::copy_from_slice(&[first]);
+    true
+}
+
 async fn turn<H: Handler>(io: Watched, handler: Arc<H>) -> (Turn, Watched) {
     let (watch, shared) = (Arc::clone(&io.watch), Arc::clone(&io.shared));
     watch.park.store(false, Ordering::Relaxed);
     let service = service_fn({
-        let (watch, shared) = (Arc::clone(&watch), Arc::clone(&shared));
+        let (watch, shared, door) = (Arc::clone(&watch), Arc::clone(&shared), Arc::clone(&io.door));
         move |request| {
+            let door = Arc::clone(&door);
             let (handler, watch, shared) = (Arc::clone(&handler), Arc::clone(&watch), Arc::clone(&shared));
             async move {
                 let current = trace::Current::of(&request);
-                let mut answer = pin!(answer(&*handler, request, &watch, &shared));
+                let mut answer = pin!(answer(&*handler, request, &door, &watch, &shared));
                 let mut response = poll_fn(|cx| current.poll(|| answer.as_mut().poll(cx))).await;
                 current.end(&mut response);
                 Ok::<_, Infallible>(response)
@@ -311,7 +366,8 @@ async fn turn<H: Handler>(io: Watched, handler: Arc<H>) -> (Turn, Watched) {
 
 async fn answer<H: Handler>(
     handler: &H,
-    request: Request<Incoming>,
+    mut request: Request<Incoming>,
+    door: &Mutex<Door>,
     watch: &Arc<Watch>,
     shared: &Arc<Shared>,
 ) -> Response<Body> {
@@ -319,10 +375,12 @@ async fn answer<H: Handler>(
     watch.unread.store(!request.body().is_end_stream(), Ordering::Relaxed);
     // Who waits for a word before the body would be told to send it.
     let is_sent = !request.headers().contains_key(EXPECT);
-    let mut response = match head::check(&request, &shared.settings.hosts) {
-        Ok(()) => {
-            let own = Arc::clone(watch);
-            let response = handler.handle(request.map(|body| RequestBody { body: Some(body), watch: own })).await;
+    let admitted = door.lock().admit(&shared.guard, &shared.settings.hosts, &mut request);
+    *watch.meter.lock() = admitted.as_ref().ok().and_then(|admitted| admitted.caller.meter());
+    let mut response = match admitted {
+        Ok(admitted) => {
+            let request = request.map(|body| RequestBody { body: Some(body), watch: Arc::clone(watch) });
+            let response = handler.handle(request, admitted.caller).await;
             if watch.unread.load(Ordering::Relaxed) {
                 let rest = watch.rest.lock().take();
                 if let Some(rest) = rest.filter(|_| is_sent) {
@@ -331,7 +389,7 @@ async fn answer<H: Handler>(
             }
             response
         }
-        Err(problem) => problem.response(),
+        Err(refusal) => *refusal,
     };
     // Behind a body that nobody has read no other request can be found.
     if shared.is_leaving() || watch.unread.load(Ordering::Relaxed) {
@@ -380,11 +438,11 @@ async fn is_at_hand(mut body: Incoming) -> bool {
 const LINGER_BYTES: usize = 4 << 20;
 const LINGER: Duration = Duration::from_secs(2);
 
-pub(super) async fn linger(stream: &mut TcpStream) {
-    if stream.shutdown().await.is_err() {
-        return;
-    }
+pub(super) async fn linger(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
     let drained = async {
+        if stream.shutdown().await.is_err() {
+            return;
+        }
         let mut buffer = [0; 4096];
         let mut left = LINGER_BYTES;
         while left > 0 {

@@ -1,27 +1,58 @@
 //! What a request's head must say, whatever it asks for. What would change the meaning of the request or of its body
 //! and is not understood is refused, never ignored (RFC 9110, RFC 9112).
 
-use crate::problem::{Kind, Problem, WriteOutcome};
+use crate::problem::{Kind, Problem};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::uri::Authority;
 use http::{Request, Version};
 use std::net::IpAddr;
 
-/// Checks what concerns the connection: host, transfer coding, expectations. Browsers may change something by the names in `hosts`, beside
-/// those that nobody else can have.
-pub(super) fn check<B>(request: &Request<B>, hosts: &[String]) -> Result<(), Problem> {
+/// Checks what concerns the connection: host, transfer coding, expectations.
+pub(super) fn check<B>(request: &Request<B>) -> Result<(), Problem> {
     let headers = request.headers();
     let is_new = request.version() >= Version::HTTP_11;
-    let checked = check_host(headers, is_new).and_then(|()| check_transfer(headers)).and_then(|()| {
-        // Older clients know of no expectations, so theirs mean nothing.
-        if is_new { check_expectations(headers) } else { Ok(()) }
-    });
-    let checked = checked.and_then(|()| if request.method().is_safe() { Ok(()) } else { check_name(headers, hosts) });
-    checked.map_err(
-        |problem| {
-            if request.method().is_safe() { problem } else { problem.with_outcome(WriteOutcome::NotApplied) }
-        },
-    )
+    check_host(headers, is_new).and_then(|()| check_transfer(headers))?;
+    // Older clients know of no expectations, so theirs mean nothing.
+    if is_new { check_expectations(headers) } else { Ok(()) }
+}
+
+/// Keeps other sites' pages out. Browsers may ask by the names in `hosts`, beside those that nobody else can have; by any name with a proof that no
+/// such page has.
+pub(super) fn check_browser<B>(request: &Request<B>, hosts: &[String], has_proof: bool) -> Result<(), Problem> {
+    let headers = request.headers();
+    if !is_browser(headers) {
+        return Ok(());
+    }
+    if !has_proof {
+        check_name(headers, hosts)?;
+    }
+    if !request.method().is_safe() && is_foreign(headers) {
+        let detail = "nothing is changed for another site's page, whatever `http.hosts` lists";
+        return Err(Problem::new(Kind::Forbidden, detail));
+    }
+    Ok(())
+}
+
+/// A page's own GET over plain HTTP has neither `Origin` nor `Sec-Fetch-Site`. Tools that call themselves Mozilla name no language.
+fn is_browser(headers: &HeaderMap) -> bool {
+    const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+    let is_mozilla = || headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
+    headers.contains_key(header::ORIGIN)
+        || headers.contains_key(SEC_FETCH_SITE)
+        || headers.contains_key(header::ACCEPT_LANGUAGE) && is_mozilla()
+}
+
+/// Whether a browser sends a request for another site's page. Where the page was not fetched safely, it does not say how the sites
+/// relate, but does say whose page it is. A proxy in front may have given the host another name, and says which it was.
+fn is_foreign(headers: &HeaderMap) -> bool {
+    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    if let Some(site) = text("sec-fetch-site") {
+        return site != "same-origin" && site != "none";
+    }
+    let Some(origin) = text("origin") else { return false };
+    let authority = origin.split_once("://").map_or(origin, |(_, authority)| authority);
+    let hosts = [text("host"), text("x-forwarded-host")];
+    !hosts.into_iter().flatten().any(|host| host.eq_ignore_ascii_case(authority))
 }
 
 fn check_host(headers: &HeaderMap, is_needed: bool) -> Result<(), Problem> {
@@ -48,12 +79,8 @@ fn is_host(host: &HeaderValue) -> bool {
 /// Ends of names that only a network's own name server gives out.
 const PRIVATE_ENDS: [&str; 3] = [".svc", ".cluster.local", ".internal"];
 
-/// Refuses what a browser is to change here by a name that may be a stranger's: a site can point its own name at an address that only this
-/// browser reaches, and its page then counts as ours. No page can keep the browser from saying who asks.
+/// Refuses a name that may be a stranger's: a site can point its own name at an address that only this browser reaches, and its page then counts as ours.
 fn check_name(headers: &HeaderMap, hosts: &[String]) -> Result<(), Problem> {
-    if !headers.contains_key(header::ORIGIN) && !headers.contains_key("sec-fetch-site") {
-        return Ok(());
-    }
     let host = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let name = host.as_ref().map_or("", Authority::host);
     let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
@@ -62,7 +89,7 @@ fn check_name(headers: &HeaderMap, hosts: &[String]) -> Result<(), Problem> {
     if !name.is_empty() && (is_address || is_private || hosts.iter().any(|host| host.eq_ignore_ascii_case(&name))) {
         return Ok(());
     }
-    let detail = format!("browsers may change nothing here by the name `{name}`, unless it is listed in `http.hosts`");
+    let detail = format!("browsers may not ask here by the name `{name}`, unless it is listed in `http.hosts`");
     Err(Problem::new(Kind::Forbidden, detail))
 }
 
@@ -117,13 +144,9 @@ mod tests {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        match check(&request.body(()).expect("a request"), &["admin.example.com".to_owned()]) {
-            Ok(()) => 200,
-            Err(problem) => {
-                assert_eq!(problem.outcome, Some(WriteOutcome::NotApplied));
-                problem.kind.status().as_u16()
-            }
-        }
+        let request = request.body(()).expect("a request");
+        let checked = check(&request).and_then(|()| check_browser(&request, &["admin.example.com".to_owned()], false));
+        checked.map_or_else(|problem| problem.kind.status().as_u16(), |()| 200)
     }
 
     #[test]
@@ -142,7 +165,7 @@ mod tests {
 
     #[test]
     fn browsers_change_nothing_by_a_strangers_name() {
-        let browsers = [("origin", "http://site.example"), ("sec-fetch-site", "same-origin")];
+        let browsers = [("sec-fetch-site", "same-origin"), ("sec-fetch-site", "none")];
         for host in
             ["127.0.0.1:8081", "[::1]:8081", "localhost:8081", "node-1", "scatter.prod.svc", "a.svc.cluster.local:80"]
         {
@@ -158,6 +181,11 @@ mod tests {
             assert_eq!(status(Version::HTTP_11, &[("host", host)]), 200, "no browser: {host}");
         }
         assert_eq!(status(Version::HTTP_10, &[browsers[0]]), 403);
+        let (host, agent) = (("host", "site.example"), ("user-agent", "Mozilla/5.0"));
+        assert_eq!(status(Version::HTTP_11, &[host, agent, ("accept-language", "en")]), 403);
+        assert_eq!(status(Version::HTTP_11, &[host, agent]), 200);
+        assert_eq!(status(Version::HTTP_11, &[("host", "t"), ("origin", "http://site.example")]), 403);
+        assert_eq!(status(Version::HTTP_11, &[("host", "t"), ("origin", "http://t")]), 200);
     }
 
     #[test]

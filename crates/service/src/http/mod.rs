@@ -6,19 +6,23 @@
 
 mod body;
 mod connection;
+mod door;
 mod head;
 mod room;
+mod routes;
 mod server;
 mod site;
 
 pub use body::{Body, BodyLimits, read_body};
 pub use connection::RequestBody;
 pub use head::refuse_encoded;
+pub use routes::Routes;
 pub use server::{BindError, Listener, ServerMetrics, bind, serve};
 pub use site::{Readiness, Site};
 
 use crate::{Address, Unacceptable};
 use http::{Request, Response};
+use scatter_auth::Caller;
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::sync::Arc;
@@ -98,12 +102,12 @@ impl HttpSettings {
 /// What answers requests.
 pub trait Handler: Send + Sync + 'static {
     /// Answers one request. The connection waits for it; dropped if the client goes away.
-    fn handle(&self, request: Request<RequestBody>) -> impl Future<Output = Response<Body>> + Send;
+    fn handle(&self, request: Request<RequestBody>, caller: Caller) -> impl Future<Output = Response<Body>> + Send;
 }
 
 impl<H: Handler> Handler for Arc<H> {
-    fn handle(&self, request: Request<RequestBody>) -> impl Future<Output = Response<Body>> + Send {
-        H::handle(self, request)
+    fn handle(&self, request: Request<RequestBody>, caller: Caller) -> impl Future<Output = Response<Body>> + Send {
+        H::handle(self, request, caller)
     }
 }
 

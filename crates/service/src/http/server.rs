@@ -4,6 +4,7 @@ use super::connection::{self, Phase, Watch};
 use super::room::{self, Complaint, OTHER_FILES, Refused};
 use super::{Handler, HttpSettings};
 use crate::Address;
+use crate::guard::Guard;
 use crate::metrics::Counters;
 use crate::process::Shutdown;
 use parking_lot::Mutex;
@@ -60,6 +61,7 @@ pub struct Listener {
     /// The first one's.
     local: SocketAddr,
     other_files: u64,
+    guard: Guard,
 }
 
 impl Listener {
@@ -75,6 +77,12 @@ impl Listener {
     pub const fn with_other_files(mut self, files: u64) -> Self {
         self.other_files = files;
         self
+    }
+
+    /// Has connections and requests pass this guard. Without it all modes are off.
+    #[must_use]
+    pub fn with_guard(self, guard: Guard) -> Self {
+        Self { guard, ..self }
     }
 }
 
@@ -101,7 +109,7 @@ pub async fn bind(address: &Address, setting: &'static str) -> Result<Listener, 
     if failure.kind() != io::ErrorKind::AddrNotAvailable {
         tracing::warn!(%address, error = %failure, "not all addresses of `{setting}` are listened on");
     }
-    Ok(Listener { listeners, local, other_files: OTHER_FILES })
+    Ok(Listener { listeners, local, other_files: OTHER_FILES, guard: Guard::default() })
 }
 
 /// The next connection, whichever listener it comes to.
@@ -171,6 +179,7 @@ impl ServerMetrics {
 /// What all connections of a server share.
 pub(super) struct Shared {
     pub(super) settings: HttpSettings,
+    pub(super) guard: Guard,
     /// Of [`HttpSettings::maximum_connections`] what the process may open files for.
     most_connections: usize,
     started: Instant,
@@ -324,6 +333,7 @@ pub async fn serve<H: Handler>(
 ) {
     let shared = Arc::new(Shared {
         settings: settings.clone(),
+        guard: listener.guard.clone(),
         most_connections: room::most_connections(settings.maximum_connections, listener.other_files),
         started: Instant::now(),
         tick: AtomicU64::new(0),

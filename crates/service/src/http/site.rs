@@ -1,6 +1,7 @@
-//! The routes that every program has, and an `axum` router for those that it adds.
+//! The routes that every program has, and those that it adds.
 
-use super::{Body, BodyLimits, Handler, RequestBody, read_body, refuse_encoded};
+use super::routes::Asked;
+use super::{Body, Handler, RequestBody, Routes};
 use crate::configuration::Program;
 use crate::problem::{Kind, Problem};
 use crate::process::Shutdown;
@@ -8,25 +9,21 @@ use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Method, Request, Response};
 use prometheus::{Registry, TextEncoder};
+use scatter_auth::{Caller, Need};
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 use tower::ServiceExt as _;
 
 /// Says whether the program is able to serve, and if not, why. Must be quick: it is asked on a request's thread.
 pub type Readiness = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// Most bytes of a request's body to a route of the router.
-const MAX_BODY_BYTES: usize = 1 << 20;
-
-/// How long such a body may take in all.
-const MAX_BODY_TIME: Duration = Duration::from_secs(60);
+type Answer = fn(&Site, &Caller) -> Response<Body>;
 
 /// What reads take.
 const READS: &str = "GET, HEAD";
 
-/// The common routes and, for the rest, an optional router.
+/// The common routes and, for the rest, the program's own.
 pub struct Site {
     registry: Registry,
     readiness: Readiness,
@@ -34,7 +31,7 @@ pub struct Site {
     version: Bytes,
     openapi: Bytes,
     body_idle: Duration,
-    router: Option<axum::Router>,
+    router: axum::Router,
 }
 
 #[derive(Serialize)]
@@ -62,20 +59,14 @@ impl Site {
             version: serde_json::to_vec(&version).unwrap_or_default().into(),
             openapi: openapi.into(),
             body_idle: Duration::from_secs(10),
-            router: None,
+            router: Routes::default().finish(),
         }
     }
 
-    /// Answers all other paths with `router`. Its handlers get bodies read whole, at most 1 MiB; paths that it does not
-    /// have are answered with a problem.
+    /// Answers other paths with these routes.
     #[must_use]
-    pub fn with_router(mut self, router: axum::Router) -> Self {
-        let unknown = async |uri: http::Uri| Problem::unknown_path(uri.path());
-        let wrong_method = async |method: Method| {
-            Problem::new(Kind::MethodNotAllowed, format!("this path does not take {method}; see the header Allow"))
-        };
-        self.router = Some(router.fallback(unknown).method_not_allowed_fallback(wrong_method));
-        self
+    pub fn with_routes(self, routes: Routes) -> Self {
+        Self { router: routes.finish(), ..self }
     }
 
     /// Gives up bodies of requests to the router that pause for longer than this.
@@ -92,20 +83,22 @@ impl Site {
     }
 
     /// Answers one request.
-    pub async fn respond<B>(&self, request: Request<B>) -> Response<Body>
+    pub async fn respond<B>(&self, mut request: Request<B>, caller: Caller) -> Response<Body>
     where
-        B: http_body::Body<Data = Bytes> + Unpin,
+        B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {
         let is_head = request.method() == Method::HEAD;
-        let mut response = match self.common(request.uri().path()) {
-            Some(answer) => match *request.method() {
-                Method::GET | Method::HEAD => answer(self),
-                _ => Problem::method_not_allowed(request.method(), READS).response(),
+        let mut response = match Self::common(request.uri().path()) {
+            Some((need, answer)) => match (caller.allow(need), request.method()) {
+                (Err(refusal), _) => Problem::from(refusal).response(),
+                (Ok(_), &Method::GET | &Method::HEAD) => answer(self, &caller),
+                (Ok(_), method) => Problem::method_not_allowed(method, READS).response(),
             },
-            None => match &self.router {
-                Some(router) => self.route(router.clone(), request).await,
-                None => Problem::unknown_path(request.uri().path()).response(),
-            },
+            None => {
+                request.extensions_mut().insert(Asked { caller, body_idle: self.body_idle });
+                let Ok(response) = self.router.clone().oneshot(request).await;
+                response.map(Body::stream)
+            }
         };
         if is_head {
             without_body(&mut response);
@@ -113,13 +106,14 @@ impl Site {
         response
     }
 
-    fn common(&self, path: &str) -> Option<fn(&Self) -> Response<Body>> {
+    fn common(path: &str) -> Option<(Need<'static>, Answer)> {
         match path {
-            "/livez" => Some(|_| text("ok\n")),
-            "/readyz" => Some(Self::ready),
-            "/metrics" => Some(Self::metrics),
-            "/version" => Some(|site| json(site.version.clone())),
-            "/openapi.json" => Some(|site| json(site.openapi.clone())),
+            "/livez" => Some((Need::Nothing, |_, _| text("ok\n"))),
+            "/readyz" => Some((Need::Nothing, |site, _| site.ready())),
+            "/metrics" => Some((Need::Metrics, |site, _| site.metrics())),
+            "/version" => Some((Need::Name, |site, _| json(site.version.clone()))),
+            "/openapi.json" => Some((Need::Name, |site, _| json(site.openapi.clone()))),
+            "/v1/auth" => Some((Need::Name, |_, caller| json(caller.describe().to_string().into()))),
             _ => None,
         }
     }
@@ -140,36 +134,11 @@ impl Site {
             Err(error) => Problem::new(Kind::Internal, error.to_string()).response(),
         }
     }
-
-    async fn route<B>(&self, router: axum::Router, request: Request<B>) -> Response<Body>
-    where
-        B: http_body::Body<Data = Bytes> + Unpin,
-    {
-        let (head, mut body) = request.into_parts();
-        let limits = BodyLimits {
-            maximum_bytes: MAX_BODY_BYTES,
-            setting: None,
-            idle: self.body_idle,
-            deadline: Instant::now() + MAX_BODY_TIME,
-        };
-        let taken = if body.is_end_stream() { Ok(()) } else { refuse_encoded(&head.headers) };
-        let body = match taken {
-            Ok(()) => read_body(&mut body, limits, |_| Ok(())).await,
-            Err(problem) => Err(problem),
-        };
-        match body {
-            Ok(body) => match router.oneshot(Request::from_parts(head, axum::body::Body::from(body))).await {
-                Ok(response) => response.map(Body::stream),
-                Err(never) => match never {},
-            },
-            Err(problem) => problem.response(),
-        }
-    }
 }
 
 impl Handler for Site {
-    fn handle(&self, request: Request<RequestBody>) -> impl Future<Output = Response<Body>> + Send {
-        self.respond(request)
+    fn handle(&self, request: Request<RequestBody>, caller: Caller) -> impl Future<Output = Response<Body>> + Send {
+        self.respond(request, caller)
     }
 }
 

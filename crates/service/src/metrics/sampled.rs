@@ -23,6 +23,8 @@ enum Kind<S> {
     Counter(Read<S, f64>),
     /// One gauge for each value of a label.
     Gauges(&'static str, Read<S, Vec<(String, f64)>>),
+    /// The same for counters.
+    Counters(&'static str, Read<S, Vec<(String, f64)>>),
     Spread(Read<S, Spread>),
 }
 
@@ -56,6 +58,16 @@ impl<S> Reading<S> {
         Self::new(name, help, Kind::Counter(Box::new(read)))
     }
 
+    /// A counter for each value of `label`.
+    pub fn counters(
+        name: impl Into<String>,
+        help: &'static str,
+        label: &'static str,
+        read: impl Fn(&S) -> Vec<(String, f64)> + Send + Sync + 'static,
+    ) -> Self {
+        Self::new(name, help, Kind::Counters(label, Box::new(read)))
+    }
+
     /// A gauge for each value of `label`.
     pub fn gauges(
         name: impl Into<String>,
@@ -77,7 +89,7 @@ impl<S> Reading<S> {
 
     fn label(&self) -> Option<&'static str> {
         match self.kind {
-            Kind::Gauges(label, _) => Some(label),
+            Kind::Gauges(label, _) | Kind::Counters(label, _) => Some(label),
             Kind::Gauge(_) | Kind::Counter(_) | Kind::Spread(_) => None,
         }
     }
@@ -117,6 +129,14 @@ impl<S> Collector for Sampled<S> {
                 Kind::Gauges(name, read) => {
                     let series = read(&look).into_iter().map(|(of, value)| gauge(pairs(&[name], &[&of]), value));
                     (MetricType::GAUGE, series.collect())
+                }
+                Kind::Counters(name, read) => {
+                    let series = read(&look).into_iter().map(|(of, value)| {
+                        let mut metric = counter(value);
+                        metric.set_label(pairs(&[name], &[&of]));
+                        metric
+                    });
+                    (MetricType::COUNTER, series.collect())
                 }
                 Kind::Spread(read) => {
                     let Spread { bounds, counts, sum } = read(&look);

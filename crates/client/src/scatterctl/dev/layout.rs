@@ -35,6 +35,7 @@ pub(super) struct Member {
     pub(super) port: u16,
     /// Where a node listens to peers.
     pub(super) peer: Option<String>,
+    pub(super) is_secure: bool,
     program: &'static str,
     settings: Vec<(&'static str, OsString)>,
 }
@@ -81,9 +82,10 @@ impl Layout {
     }
 
     /// Every program of the cluster, nodes first.
-    pub(super) fn members(&self) -> Vec<Member> {
+    pub(super) fn members(&self, is_secure: bool) -> Vec<Member> {
         let nodes = (1..=self.nodes).map(|number| self.node(number));
-        nodes.chain([self.other(GATEWAY, "scatter-gateway", 8080), self.other(ADMIN, "scatter-admin", 8081)]).collect()
+        let others = [self.other(GATEWAY, "scatter-gateway", 8080), self.other(ADMIN, "scatter-admin", 8081)];
+        nodes.chain(others).map(|member| Member { is_secure, ..member }).collect()
     }
 
     fn peer(&self, number: u16) -> String {
@@ -110,18 +112,29 @@ impl Layout {
         if number <= self.founders {
             settings.push(("cluster.founders", self.peers(self.founders)));
         }
-        Member { name: node_name(number), port, peer: Some(self.peer(number)), program: "scatter-node", settings }
+        Member {
+            name: node_name(number),
+            port,
+            peer: Some(self.peer(number)),
+            is_secure: false,
+            program: "scatter-node",
+            settings,
+        }
     }
 
     fn other(&self, name: &str, program: &'static str, port: u16) -> Member {
         let port = port + self.offset;
         let settings =
             vec![("http.listen", format!("127.0.0.1:{port}").into()), ("cluster.seeds", self.peers(self.nodes))];
-        Member { name: name.to_owned(), port, peer: None, program, settings }
+        Member { name: name.to_owned(), port, peer: None, is_secure: false, program, settings }
     }
 }
 
 impl Member {
+    pub(super) fn url(&self) -> String {
+        format!("{}://127.0.0.1:{}", if self.is_secure { "https" } else { "http" }, self.port)
+    }
+
     /// The command that starts it, with a node's data in `folder`.
     pub(super) fn command(&self, folder: &Folder) -> Result<Command, Failure> {
         let mut command = Command::new(find(self.program)?);
@@ -130,7 +143,9 @@ impl Member {
             data.push(folder.path(&self.name));
             command.arg("--set").arg(data);
         }
-        for (key, value) in &self.settings {
+        let secure =
+            self.is_secure.then(|| super::secure::settings(folder, self.program.trim_start_matches("scatter-")));
+        for (key, value) in self.settings.iter().chain(secure.iter().flatten()) {
             let mut setting = OsString::from(format!("{key}="));
             setting.push(value);
             command.arg("--set").arg(setting);

@@ -12,7 +12,7 @@ pub(super) struct Advice {
 }
 
 /// Kind, why, what next, and the command; the gravest first.
-const ALL: [(&str, &str, &str, &str); 20] = [
+const ALL: [(&str, &str, &str, &str); 23] = [
     (
         "no_admin",
         "Without the admin program nobody sees what is wrong with the ring, and no order reaches it. Reads and writes need it not.",
@@ -120,6 +120,24 @@ const ALL: [(&str, &str, &str, &str); 20] = [
         "After a restart the admin program may not find the cluster.",
         "Give its setting `cluster.seeds` the peer addresses of nodes that run:",
         "scatterctl nodes",
+    ),
+    (
+        "certificate",
+        "Once a certificate has ended or is revoked, its program makes and takes no new connection.",
+        "Put a new one in its place, which is taken within ten seconds. With the authority's folder at hand:",
+        "scatterctl certs sign node",
+    ),
+    (
+        "files_not_taken",
+        "The earlier certificates and callers hold, and with these files the program would not start again.",
+        "Mend the file, which is read again within ten seconds. An auth file is tried by:",
+        "scatterctl auth check FILE",
+    ),
+    (
+        "unprotected",
+        "Anybody who reaches those ports can read and change all data.",
+        "Turn TLS and callers on, one restart at a time, as docs/security.md tells. It begins with:",
+        "scatterctl certs new",
     ),
     (
         "incomplete",

@@ -1,0 +1,52 @@
+//! The rights that the requests of the data API take, told by the very values that are carried out.
+
+use crate::backend::{ReadRequest, ScanRequest, WriteRequest};
+use scatter_auth::{Need, Needs};
+use scatter_core::command::{Condition, Operation, Write};
+use scatter_core::ring::Key;
+
+impl Needs for ReadRequest {
+    fn needs<E>(&self, mut need: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { key, consistency: _, deadline: _ } = self;
+        need(Need::Read(key.bytes()))
+    }
+}
+
+impl Needs for WriteRequest {
+    fn needs<E>(&self, mut need: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { operation, idempotency: _, deadline: _ } = self;
+        needs_of(operation, &mut need)
+    }
+}
+
+impl Needs for ScanRequest {
+    fn needs<E>(&self, mut need: impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
+        let Self { scan, limit: _, keys_only: _, consistency: _, deadline: _ } = self;
+        need(Need::List(scan.bounds().into()))
+    }
+}
+
+/// Calls `need` for each right that a write takes.
+pub fn needs_of<E>(operation: &Operation, need: &mut impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
+    match operation {
+        Operation::Put { key, value: _, ttl_ms: _, condition } | Operation::Delete { key, condition } => {
+            need(to_test(key, condition))
+        }
+        Operation::Batch { conditions, writes } => {
+            conditions.iter().try_for_each(|(key, condition)| need(to_test(key, condition)))?;
+            writes.iter().try_for_each(|write| {
+                let (Write::Put { key, value: _, ttl_ms: _ } | Write::Delete { key }) = write;
+                need(Need::Write(key.bytes()))
+            })
+        }
+    }
+}
+
+/// A condition tells of existence and version, which any write does too. One on a value would have to take the right to read.
+fn to_test<'a>(key: &'a Key, condition: &Condition) -> Need<'a> {
+    match condition {
+        Condition::Always | Condition::VersionIs { version: _ } | Condition::Exists | Condition::Absent => {
+            Need::Write(key.bytes())
+        }
+    }
+}

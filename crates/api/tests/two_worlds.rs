@@ -1,0 +1,205 @@
+//! Two stores differ only in keys that a caller may not read. Every request of every route and method gets the same bytes from both, and changes only
+//! keys that the caller may write.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, StatusCode};
+use http_body_util::{BodyExt as _, Full};
+use proptest::prelude::*;
+use proptest::sample::select;
+use scatter_api::testing::Memory;
+use scatter_api::{Api, ApiMetrics, ApiSettings, openapi};
+use scatter_auth::{Auth, AuthSettings, Caller, Credentials, Mode, token};
+use scatter_core::command::Operation;
+use scatter_service::http::{HttpSettings, Site};
+use scatter_service::{Program, Shutdown};
+use serde_json::Value;
+use std::sync::Arc;
+
+const PROGRAM: Program = Program { name: "scatter-test", about: "A test.", version: "1", flags: &[] };
+
+/// Prefixes of each other, dots, encoded slashes, and other bytes than text.
+const KEYS: [&[u8]; 14] = [
+    b"a",
+    b"ab",
+    b"a/",
+    b"a/b",
+    b"a/bc",
+    b"a/b/c",
+    b"a/../b/c",
+    b"a%2Fb",
+    b"a/\xff",
+    b"a/b\0",
+    b"a0",
+    b"ab/c",
+    b"b/c",
+    b"..",
+];
+const PATTERNS: [&str; 11] = ["a", "a*", "a/", "a/b", "a/b*", "a/b/", "ab/", "b/", "a%2Fb", "..", "*"];
+const METHODS: [&str; 10] = ["GET", "GET", "GET", "PUT", "DELETE", "HEAD", "POST", "PATCH", "OPTIONS", "TRACE"];
+
+/// The manual's rule, said once more.
+fn covers(patterns: &[&str], key: &[u8]) -> bool {
+    patterns.iter().any(|pattern| match pattern.as_bytes() {
+        [prefix @ .., b'*'] | prefix @ [.., b'/'] => key.starts_with(prefix),
+        whole => key == whole,
+    })
+}
+
+fn encoded(key: &[u8], slashes_too: bool) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.' || byte == b'/' && !slashes_too;
+    key.iter()
+        .map(|byte| if is_plain(*byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
+}
+
+struct World {
+    api: Api<Memory>,
+    memory: Memory,
+}
+
+impl World {
+    /// Both take as many versions for each key, so that those of the others are the same.
+    async fn new(value_of: impl Fn(&[u8]) -> Option<&'static str>) -> Self {
+        let site = Site::new(&PROGRAM, prometheus::Registry::new(), Arc::new(|| Ok(())), "{}", Shutdown::new());
+        let (memory, metrics) = (Memory::new(), ApiMetrics::register(&prometheus::Registry::new()).unwrap());
+        let world = Self {
+            api: Api::new(memory.clone(), &ApiSettings::default(), &HttpSettings::default(), metrics, site),
+            memory,
+        };
+        let root = Auth::default().peer(None, None);
+        for key in KEYS {
+            let path = format!("/v1/kv/{}", encoded(key, true));
+            world.ask(&root, "PUT", &path, None, "first").await;
+            world
+                .ask(
+                    &root,
+                    if value_of(key).is_some() { "PUT" } else { "DELETE" },
+                    &path,
+                    None,
+                    value_of(key).unwrap_or(""),
+                )
+                .await;
+        }
+        world.memory.keep_writes();
+        world
+    }
+
+    async fn ask(
+        &self,
+        caller: &Caller,
+        method: &str,
+        target: &str,
+        header: Option<(&str, &str)>,
+        body: &'static str,
+    ) -> (StatusCode, HeaderMap, Bytes) {
+        let request = header.into_iter().fold(Request::builder(), |request, (name, value)| request.header(name, value));
+        let request = request.method(method).uri(target).body(Full::new(Bytes::from(body))).unwrap();
+        let (head, body) = self.api.respond(request, caller.clone()).await.into_parts();
+        (head.status, head.headers, body.collect().await.unwrap().to_bytes())
+    }
+}
+
+fn key() -> impl Strategy<Value = String> {
+    (select(&KEYS[..]), any::<bool>()).prop_map(|(key, slashes_too)| encoded(key, slashes_too))
+}
+
+/// A path of the OpenAPI document, with a query of the kind that it takes.
+fn target() -> impl Strategy<Value = String> {
+    let document: Value = serde_json::from_slice(&openapi(&PROGRAM, &Value::Null)).unwrap();
+    let paths: Vec<String> =
+        document["paths"].as_object().unwrap().keys().cloned().chain(["/v1/none".to_owned()]).collect();
+    let of_key = select(&["", "", "?consistency=any", "?wait=1ms", "?ttl=1h"][..]);
+    let of_scan = select(&["", "&reverse", "&limit=1", "&limit=1&reverse", "&keys_only"][..]);
+    let stretch = prop_oneof![
+        key().prop_map(|prefix| format!("prefix={prefix}")),
+        (key(), key()).prop_map(|(start, end)| format!("start={start}&end={end}")),
+        key().prop_map(|start| format!("start={start}")),
+        key().prop_map(|end| format!("end={end}")),
+    ];
+    prop_oneof![
+        1 => (select(paths), key()).prop_map(|(path, key)| path.replace("{key}", &key)),
+        3 => (key(), of_key).prop_map(|(key, query)| format!("/v1/kv/{key}{query}")),
+        1 => key().prop_map(|key| format!("/v1/kv/?key={key}")),
+        3 => (stretch, of_scan).prop_map(|(stretch, more)| format!("/v1/kv?{stretch}{more}")),
+    ]
+}
+
+fn header() -> impl Strategy<Value = Option<(&'static str, &'static str)>> {
+    const ALL: [(&str, &str); 6] = [
+        ("if-match", "*"),
+        ("if-match", "\"2\", \"4\", \"8\""),
+        ("if-none-match", "*"),
+        ("if-none-match", "\"2\""),
+        ("idempotency-key", "1"),
+        ("accept", "application/x-ndjson"),
+    ];
+    proptest::option::of(select(&ALL[..]))
+}
+
+fn auth_of(text: &str, file: &tempfile::NamedTempFile) -> Auth {
+    std::fs::write(file, text).unwrap();
+    Auth::load(&AuthSettings { mode: Mode::On, file: file.path().to_owned(), ..AuthSettings::default() }).unwrap()
+}
+
+proptest! {
+    #[test]
+    fn a_caller_cannot_tell_two_worlds_apart(
+        read in proptest::collection::vec(select(&PATTERNS[..]), 0..3),
+        write in proptest::collection::vec(select(&PATTERNS[..]), 0..3),
+        is_named: bool,
+        gone: u16,
+        requests in proptest::collection::vec((select(&METHODS[..]), target(), header()), 60),
+    ) {
+        let ((token, line), file) = (token::generate(1), tempfile::NamedTempFile::new().unwrap());
+        let who = if is_named { format!("[who.a]\ntokens = [\"{line}\"]") } else { "[who.anyone]".to_owned() };
+        let auth = auth_of(&format!("[role.a]\nread = {read:?}\nwrite = {write:?}\n{who}\nroles = [\"a\"]"), &file);
+        let bearer = format!("Bearer {token}");
+        let caller = auth.visit(None, None).caller(if is_named { Credentials::One(bearer.as_bytes()) } else { Credentials::None });
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {
+            let one = World::new(|_| Some("one")).await;
+            // A writer learns existence and version, so those differ only where it may neither read nor write.
+            let is_gone = |key: &[u8]| !covers(&write, key) && gone >> KEYS.iter().position(|known| *known == key).unwrap() & 1 == 1;
+            let other = World::new(|key| if covers(&read, key) { Some("one") } else { (!is_gone(key)).then_some("another") }).await;
+            for (method, target, header) in &requests {
+                let answer = one.ask(&caller, method, target, *header, "new").await;
+                assert_eq!(answer, other.ask(&caller, method, target, *header, "new").await, "{method} {target} {header:?}");
+            }
+            for request in one.memory.writes() {
+                let (Operation::Put { key, .. } | Operation::Delete { key, .. }) = &request.operation else { panic!("a batch") };
+                assert!(covers(&write, key.bytes()), "{key:?}");
+            }
+            // Refusing everything would pass so far.
+            for key in KEYS {
+                let path = format!("/v1/kv/{}", encoded(key, false));
+                assert_eq!(one.ask(&caller, "PUT", &path, None, "").await.0.is_success(), covers(&write, key));
+                assert_eq!(matches!(one.ask(&caller, "GET", &path, None, "").await.0.as_u16(), 200 | 404), covers(&read, key));
+            }
+        });
+    }
+}
+
+#[tokio::test]
+async fn waits_and_streams_end_with_their_right() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let auth = auth_of("[role.a]\nread = [\"a/\"]\nwrite = [\"a/\"]\n[who.anyone]\nroles = [\"a\"]", &file);
+    let (world, caller) = (World::new(|_| Some("one")).await, auth.visit(None, None).caller(Credentials::None));
+    let root = Auth::default().peer(None, None);
+    for number in 0..1001 {
+        world.ask(&root, "PUT", &format!("/v1/kv/a/many/{number}"), None, "").await;
+    }
+    let lines =
+        Request::get("/v1/kv?prefix=a/many/").header("accept", "application/x-ndjson").body(Full::default()).unwrap();
+    let lines = world.api.respond(lines, caller.clone()).await;
+    let wait = |method| world.ask(&caller, method, "/v1/kv/a/b?wait=10m", Some(("if-none-match", "*")), "");
+    let take_away = async {
+        std::fs::write(&file, "[who.other]").unwrap();
+        auth.reload().unwrap();
+    };
+    let (read, written, ()) = tokio::join!(biased; wait("GET"), wait("PUT"), take_away);
+    assert_eq!((read.0.as_u16(), written.0.as_u16()), (401, 401));
+    let text = String::from_utf8(lines.into_body().collect().await.unwrap().to_bytes().into()).unwrap();
+    assert_eq!(text.lines().count(), 1001);
+    assert!(text.lines().last().unwrap().contains("problem:unauthenticated"));
+}

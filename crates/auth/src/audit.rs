@@ -1,0 +1,146 @@
+//! The audit log: JSON lines to a file or the program's log. It holds nothing up: lines that do not fit are counted.
+
+use crate::refusal::{Refusal, RefusalKind};
+use parking_lot::Mutex;
+use scatter_tls::FileError;
+use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender};
+
+/// The size at which a file takes the place of the one older file.
+const FILE_BYTES: u64 = 64 << 20;
+
+/// The most lines that wait for the disk.
+const MOST_WAITING: usize = 4096;
+
+/// The most callers whose refusals are told apart in a minute. Those of further ones are counted together.
+const MOST_TALLIED: usize = 1024;
+
+/// A caller, its address, and the ground.
+type Tallied = (String, Option<IpAddr>, RefusalKind);
+
+/// The audit log of a program.
+#[derive(Default)]
+pub struct Audit {
+    /// To the file's thread; without a file lines go to the log.
+    lines: Option<SyncSender<String>>,
+    lost: Arc<AtomicU64>,
+    /// Refusals since the last line about their like.
+    repeats: Mutex<HashMap<Tallied, u64>>,
+}
+
+impl Audit {
+    pub(crate) fn open(path: &Path) -> Result<Self, FileError> {
+        if path.as_os_str().is_empty() {
+            return Ok(Self::default());
+        }
+        let fault = |error| FileError::new(Some("auth.audit_file"), path, format!("it cannot be written: {error}"));
+        append(path).map_err(fault)?;
+        let (lines, waiting) = std::sync::mpsc::sync_channel(MOST_WAITING);
+        let audit = Self { lines: Some(lines), ..Self::default() };
+        let (path, lost) = (path.to_owned(), audit.lost.clone());
+        let keep = move || keep(&path, &waiting, &lost, FILE_BYTES);
+        std::thread::Builder::new().name("audit".to_owned()).spawn(keep).map_err(fault)?;
+        Ok(audit)
+    }
+
+    /// Writes a line: `facts`, an object that holds no value and no credential, with the time and `event`.
+    pub fn tell(&self, event: &str, mut facts: Value) {
+        facts["at"] = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string().into();
+        facts["event"] = event.into();
+        match &self.lines {
+            None => tracing::info!(target: "audit", "{facts}"),
+            Some(lines) if lines.try_send(format!("{facts}\n")).is_ok() => {}
+            Some(_) => _ = self.lost.fetch_add(1, Ordering::Relaxed),
+        }
+    }
+
+    /// Lines that the file did not take.
+    #[must_use]
+    pub fn lost(&self) -> u64 {
+        self.lost.load(Ordering::Relaxed)
+    }
+
+    /// Tells of the first refusal of its like, and counts the others.
+    pub(crate) fn refused(&self, event: &str, caller: &str, from: Option<IpAddr>, refusal: &Refusal) {
+        let mut repeats = self.repeats.lock();
+        let mut like = (caller.to_owned(), from, refusal.kind);
+        if repeats.len() >= MOST_TALLIED && !repeats.contains_key(&like) {
+            like = ("(others)".to_owned(), None, refusal.kind);
+        }
+        let is_first = *repeats.entry(like).and_modify(|count| *count += 1).or_default() == 0;
+        drop(repeats);
+        if is_first {
+            self.tell(
+                event,
+                json!({ "caller": caller, "from": from, "kind": refusal.kind.name(), "text": refusal.text }),
+            );
+        }
+    }
+
+    /// Tells the counts of refusals, and begins anew. To be called each minute.
+    pub fn sum_up(&self) {
+        let repeats = std::mem::take(&mut *self.repeats.lock());
+        for ((caller, from, kind), count) in repeats.into_iter().filter(|(_, count)| *count > 0) {
+            self.tell("more_refusals", json!({ "caller": caller, "from": from, "kind": kind.name(), "count": count }));
+        }
+    }
+}
+
+fn append(path: &Path) -> io::Result<File> {
+    File::options().create(true).append(true).open(path)
+}
+
+/// Opens the file for each burst of lines, so that it may be moved or removed meanwhile.
+fn keep(path: &Path, waiting: &Receiver<String>, lost: &AtomicU64, file_bytes: u64) {
+    while let Ok(first) = waiting.recv() {
+        let lines: Vec<String> = std::iter::once(first).chain(waiting.try_iter().take(MOST_WAITING)).collect();
+        if write(path, &lines.concat(), file_bytes).is_err() {
+            lost.fetch_add(lines.len() as u64, Ordering::Relaxed);
+        }
+    }
+}
+
+fn write(path: &Path, lines: &str, file_bytes: u64) -> io::Result<()> {
+    if std::fs::metadata(path).is_ok_and(|file| file.len() >= file_bytes) {
+        let mut older = PathBuf::from(path).into_os_string();
+        older.push(".1");
+        std::fs::rename(path, older)?;
+    }
+    let mut file = append(path)?;
+    let length = file.metadata()?.len();
+    // Half a line would spoil the next one too.
+    file.write_all(lines.as_bytes()).inspect_err(|_| drop(file.set_len(length)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_older_file_is_kept() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let read = |name| std::fs::read_to_string(folder.path().join(name)).expect("a file");
+        for line in ["one\n", "two\n", "three\n", "four\n", "five\n"] {
+            write(&folder.path().join("audit"), line, 8).expect("written");
+        }
+        assert_eq!((read("audit.1"), read("audit")), ("three\nfour\n".to_owned(), "five\n".to_owned()));
+    }
+
+    #[test]
+    fn the_first_refusal_is_told_and_the_others_counted() {
+        let (lines, waiting) = std::sync::mpsc::sync_channel(2);
+        let audit = Audit { lines: Some(lines), ..Audit::default() };
+        (0..5).for_each(|_| audit.refused("refused", "a", None, &Refusal::unauthenticated("no")));
+        audit.sum_up();
+        audit.tell("one too many", json!({}));
+        let told: Vec<Value> = waiting.try_iter().map(|line| serde_json::from_str(&line).expect("JSON")).collect();
+        assert_eq!((&told[0]["text"], &told[1]["count"], audit.lost()), (&json!("no"), &json!(4), 1));
+    }
+}

@@ -1,0 +1,321 @@
+//! A program's view of its callers: the file in force, and the way from a credential to a [`Caller`].
+
+use crate::audit::Audit;
+use crate::caller::{Caller, Identified, Who};
+use crate::issuer::Issuer;
+use crate::jwt::Verifier;
+use crate::limits::{Ledger, Seat};
+use crate::policy::{ANYONE, Policy};
+use crate::refusal::{Refusal, RefusalKind};
+use crate::role::Role;
+use crate::settings::{AuthSettings, Mode};
+use crate::token;
+use arc_swap::ArcSwap;
+use scatter_tls::{FileError, Peer};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::watch;
+
+/// The most bytes of an `Authorization` header.
+const MOST_HEADER_BYTES: usize = 16 << 10;
+
+/// Clones share everything. The default has the mode off.
+#[derive(Clone)]
+pub struct Auth(Arc<Inner>);
+
+struct Inner {
+    settings: AuthSettings,
+    in_force: ArcSwap<InForce>,
+    /// Rises after each change of the file or of an issuer's keys.
+    generation: AtomicU64,
+    changes: watch::Sender<()>,
+    verifier: Verifier,
+    ledger: Ledger,
+    audit: Audit,
+    refusals: [AtomicU64; RefusalKind::ALL.len()],
+}
+
+#[derive(Default)]
+struct InForce {
+    policy: Policy,
+    /// Seconds since 1970; `None` without a file.
+    since: Option<u64>,
+    issuers: Vec<Arc<Issuer>>,
+}
+
+/// The `Authorization` headers of a request.
+#[derive(Clone, Copy)]
+pub enum Credentials<'a> {
+    /// None.
+    None,
+    /// One.
+    One(&'a [u8]),
+    /// More, which is a fault.
+    Several,
+}
+
+/// The proof of a caller, kept so that it can be judged again.
+#[derive(Clone)]
+pub(crate) enum Credential {
+    /// It needs none: the mode is off, or it came plain to the peer port.
+    Unasked,
+    /// An `Authorization` header. It goes before a certificate, which may be a proxy's.
+    Header(Box<[u8]>),
+    SeveralHeaders,
+    /// The names in a certificate that came to the HTTP port; none without one.
+    Names(Vec<String>),
+    /// A certificate that came to the peer port.
+    Peer(Peer),
+}
+
+impl Default for Auth {
+    fn default() -> Self {
+        Self::new(&AuthSettings::default(), Audit::default())
+    }
+}
+
+impl std::fmt::Debug for Auth {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Auth").field(&self.0.settings).finish()
+    }
+}
+
+impl Auth {
+    fn new(settings: &AuthSettings, audit: Audit) -> Self {
+        Self(Arc::new(Inner {
+            settings: settings.clone(),
+            in_force: ArcSwap::default(),
+            generation: 0.into(),
+            changes: watch::Sender::default(),
+            verifier: Verifier::new(),
+            ledger: Ledger::new(settings.maximum_in_flight),
+            audit,
+            refusals: Default::default(),
+        }))
+    }
+
+    /// Reads the auth file, if one is named, and opens the audit log. JWTs are known after [`Auth::fetch_keys`].
+    pub fn load(settings: &AuthSettings) -> Result<Self, FileError> {
+        let auth = Self::new(settings, Audit::open(&settings.audit_file)?);
+        auth.reload()?;
+        Ok(auth)
+    }
+
+    /// Reads the file again. True if it has changed and is taken.
+    pub fn reload(&self) -> Result<bool, FileError> {
+        if self.0.settings.file.as_os_str().is_empty() {
+            return Ok(false);
+        }
+        let (policy, before) = (Policy::read(Some("auth.file"), &self.0.settings.file)?, self.0.in_force.load());
+        if policy.hash == before.policy.hash {
+            return Ok(false);
+        }
+        let issuers = policy.issuers.iter().map(|(name, written)| {
+            let same = before.issuers.iter().find(|known| known.name == *name && known.written == *written);
+            same.cloned().unwrap_or_else(|| Arc::new(Issuer::new(name, written)))
+        });
+        let issuers = issuers.collect();
+        self.0.in_force.store(Arc::new(InForce { policy, since: Some(crate::now()), issuers }));
+        self.changed();
+        Ok(true)
+    }
+
+    /// Fetches the keys of those issuers for which it is time. To be called each second, by one task.
+    pub async fn fetch_keys(&self) {
+        let in_force = self.0.in_force.load_full();
+        for issuer in in_force.issuers.iter().filter(|_| self.mode() != Mode::Off) {
+            if issuer.refresh().await {
+                self.changed();
+            }
+        }
+    }
+
+    fn changed(&self) {
+        self.0.generation.fetch_add(1, Ordering::Release);
+        self.0.changes.send_replace(());
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.0.generation.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.0.changes.subscribe()
+    }
+
+    /// The treatment of HTTP callers.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        self.0.settings.mode
+    }
+
+    /// The hash of the file in force, and the second since which it is.
+    #[must_use]
+    pub fn file(&self) -> Option<(String, u64)> {
+        let in_force = self.0.in_force.load();
+        Some((in_force.policy.hash(), in_force.since?))
+    }
+
+    /// A sentence for each issuer whose keys could not be fetched the last time.
+    #[must_use]
+    pub fn issuer_faults(&self) -> Vec<String> {
+        self.0.in_force.load().issuers.iter().filter_map(|issuer| issuer.fault()).collect()
+    }
+
+    /// The audit log.
+    #[must_use]
+    pub fn audit(&self) -> &Audit {
+        &self.0.audit
+    }
+
+    pub(crate) fn is_audited(&self) -> bool {
+        self.mode() != Mode::Off || !self.0.settings.audit_file.as_os_str().is_empty()
+    }
+
+    /// Refusals of a kind so far, those that were only observed included.
+    #[must_use]
+    pub fn refusals(&self, kind: RefusalKind) -> u64 {
+        self.0.refusals[kind as usize].load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn refused(&self, event: &str, caller: &str, from: Option<IpAddr>, refusal: &Refusal) {
+        self.0.refusals[refusal.kind as usize].fetch_add(1, Ordering::Relaxed);
+        self.0.audit.refused(event, caller, from, refusal);
+    }
+
+    /// Counts and audits a connection that was refused before any request.
+    pub fn turned_away(&self, from: Option<IpAddr>, why: &str) {
+        self.refused("refused", "(connection)", from, &Refusal::unauthenticated(why));
+    }
+
+    /// Audits a credential that came where others may have seen it, under the name of its holder.
+    pub fn exposed(&self, credentials: Credentials<'_>, from: Option<IpAddr>, how: &str) {
+        if let Credentials::One(header) = credentials {
+            let name =
+                self.by_header(header, &self.0.in_force.load()).map_or_else(|_| "(unknown)".to_owned(), |who| who.name);
+            self.refused("exposed", &format!("{name} (exposed)"), from, &Refusal::unauthenticated(how));
+        }
+    }
+
+    /// A connection to the HTTP port.
+    #[must_use]
+    pub fn visit(&self, peer: Option<&Peer>, from: Option<IpAddr>) -> Visit {
+        let names = peer.map(|peer| peer.names.clone()).unwrap_or_default();
+        Visit { auth: self.clone(), names, from, last: None, seat: None }
+    }
+
+    /// The caller behind a connection to the peer port, whatever the mode. A plain one may do everything: only `tls.peers` keeps it out.
+    #[must_use]
+    pub fn peer(&self, peer: Option<&Peer>, from: Option<IpAddr>) -> Caller {
+        self.caller(peer.cloned().map_or(Credential::Unasked, Credential::Peer), from)
+    }
+
+    pub(crate) fn caller(&self, credential: Credential, from: Option<IpAddr>) -> Caller {
+        // In this order, so that a caller is never newer by its number than by its rights.
+        let (generation, in_force) = (self.generation(), self.0.in_force.load());
+        let policy = &in_force.policy;
+        let who = match &credential {
+            Credential::Unasked => Ok(Who::with_role(ANYONE, Role::everything())),
+            Credential::Header(header) => self.by_header(header, &in_force),
+            Credential::SeveralHeaders => Err(Refusal::unauthenticated("the header `Authorization` is given twice")),
+            Credential::Names(names) => Ok(match policy.by_names(names) {
+                Some(entry) => Who::of(&entry.name, &[entry], policy.anyone()),
+                None => Who::of(ANYONE, &[], policy.anyone()),
+            }),
+            Credential::Peer(peer) => match (policy.by_names(&peer.names), peer.program) {
+                (Some(entry), _) => Ok(Who::of(&entry.name, &[entry], policy.anyone())),
+                (None, Some(program)) => Ok(Who::with_role(program.label(), Role::of(program))),
+                (None, None) => Err(Refusal::unauthenticated(format!(
+                    "the certificate of {} names no program of this cluster, and no caller of the auth file",
+                    peer.names.first().map_or("nobody", String::as_str)
+                ))),
+            },
+        };
+        let who = who.unwrap_or_else(Who::unknown);
+        let is_http = !matches!(credential, Credential::Unasked | Credential::Peer(_));
+        let account = (is_http && who.fault.is_none()).then(|| self.0.ledger.account(&who.name, who.limits));
+        let is_held_to_it = !is_http || self.mode() == Mode::On;
+        Caller(Arc::new(Identified { auth: self.clone(), credential, from, generation, who, account, is_held_to_it }))
+    }
+
+    fn by_header(&self, header: &[u8], in_force: &InForce) -> Result<Who, Refusal> {
+        let policy = &in_force.policy;
+        let token = bearer(header)
+            .ok_or_else(|| Refusal::unauthenticated("the header `Authorization` is not `Bearer TOKEN`"))?;
+        let (who, until) = if token.iter().filter(|byte| **byte == b'.').count() == 2 {
+            let jwt = self.0.verifier.verify(token, &in_force.issuers)?;
+            let entries = policy.by_claims(&jwt.issuer.name, &jwt.claims);
+            let who = Who::of(&format!("{}:{}", jwt.issuer.name, jwt.subject), &entries, policy.anyone());
+            (who, jwt.until)
+        } else {
+            let known = policy.tokens.get(&token::hash(token)).filter(|_| token.len() >= token::LEAST_LENGTH);
+            let (entry, until) = known.ok_or_else(|| Refusal::unauthenticated("the token is not known"))?;
+            (Who::of(&entry.name, &[entry], policy.anyone()), *until)
+        };
+        if crate::now() >= until {
+            return Err(Refusal::unauthenticated(format!(
+                "the token of {} ended at {}",
+                who.name,
+                crate::moment(until)
+            )));
+        }
+        Ok(Who { until: Some(until), ..who })
+    }
+}
+
+fn bearer(header: &[u8]) -> Option<&[u8]> {
+    let (scheme, token) = header.split_at_checked("Bearer ".len()).filter(|_| header.len() <= MOST_HEADER_BYTES)?;
+    let token = token.trim_ascii();
+    (scheme.eq_ignore_ascii_case(b"Bearer ") && token.iter().all(u8::is_ascii_graphic)).then_some(token)
+}
+
+/// One HTTP connection. It remembers its last caller, and counts as that one's; a proxy's carries many.
+pub struct Visit {
+    auth: Auth,
+    names: Vec<String>,
+    from: Option<IpAddr>,
+    last: Option<Caller>,
+    seat: Option<Seat>,
+}
+
+impl Visit {
+    /// The address that it comes from.
+    #[must_use]
+    pub const fn from(&self) -> Option<IpAddr> {
+        self.from
+    }
+
+    /// The caller of its next request.
+    pub fn caller(&mut self, credentials: Credentials<'_>) -> Caller {
+        let is_same = |last: &&Caller| match (&last.0.credential, credentials) {
+            (Credential::Unasked, _) => true,
+            (Credential::Names(_), Credentials::None) => last.is_current(),
+            (Credential::Header(known), Credentials::One(header)) => {
+                let is_equal = aws_lc_rs::constant_time::verify_slices_are_equal(known, header).is_ok();
+                is_equal && last.0.who.fault.is_none() && last.is_current()
+            }
+            _ => false,
+        };
+        if let Some(last) = self.last.as_ref().filter(is_same) {
+            return last.clone();
+        }
+        let credential = match credentials {
+            _ if self.auth.mode() == Mode::Off => Credential::Unasked,
+            Credentials::None => Credential::Names(self.names.clone()),
+            Credentials::One(header) => Credential::Header(header[..header.len().min(MOST_HEADER_BYTES + 1)].into()),
+            Credentials::Several => Credential::SeveralHeaders,
+        };
+        self.last.insert(self.auth.caller(credential, self.from)).clone()
+    }
+
+    /// Counts the connection as this caller's. After a refusal it is to be closed.
+    pub fn seat(&mut self, caller: &Caller) -> Result<(), Refusal> {
+        let Some(account) = &caller.0.account else { return Ok(()) };
+        if !self.seat.as_ref().is_some_and(|seat| seat.is_of(account)) {
+            self.seat = None;
+            self.seat = account.seat().map(Some).or_else(|refusal| caller.refuse(refusal).map(|()| None))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,56 @@
+//! The auth file as it is written.
+
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+use toml::Spanned;
+
+type Texts = Vec<Spanned<String>>;
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Written {
+    pub(crate) role: BTreeMap<String, Role>,
+    pub(crate) who: BTreeMap<Spanned<String>, Who>,
+    pub(crate) issuer: BTreeMap<Spanned<String>, Issuer>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Role {
+    pub(crate) read: Texts,
+    pub(crate) write: Texts,
+    pub(crate) status: bool,
+    pub(crate) metrics: bool,
+    pub(crate) orders: Texts,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Who {
+    pub(crate) roles: Texts,
+    pub(crate) tokens: Texts,
+    pub(crate) certificate: Option<Spanned<String>>,
+    pub(crate) jwt: Option<Spanned<BTreeMap<String, serde_json::Value>>>,
+    pub(crate) requests_per_second: Option<NonZeroU32>,
+    pub(crate) bytes_per_second: Option<NonZeroU64>,
+    pub(crate) connections: Option<NonZeroU32>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Issuer {
+    pub(crate) audience: String,
+    /// The claim `iss`.
+    pub(crate) issuer: Option<String>,
+    /// The file or URL of its JWK set.
+    pub(crate) keys: Option<String>,
+    /// The roots of that URL's server.
+    pub(crate) authority: Option<PathBuf>,
+    /// The three above come from the pod's service account.
+    pub(crate) kubernetes: bool,
+    /// The folder of that account's `token` and `ca.crt`.
+    pub(crate) account: Option<PathBuf>,
+}

@@ -1,0 +1,215 @@
+//! Limits of one caller at one program, and fair shares among callers.
+
+use crate::refusal::Refusal;
+use governor::clock::Clock as _;
+use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
+use std::num::{NonZeroU32, NonZeroU64};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::{Duration, Instant};
+
+/// The most callers whose accounts are remembered. One that is forgotten begins afresh.
+const MOST_ACCOUNTS: usize = 16_384;
+
+/// A caller may be ahead of its rates by so much.
+const BURST: Duration = Duration::from_secs(1);
+
+/// `None` is no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct Limits {
+    pub(crate) requests_per_second: Option<NonZeroU32>,
+    pub(crate) bytes_per_second: Option<NonZeroU64>,
+    pub(crate) connections: Option<NonZeroU32>,
+}
+
+impl Limits {
+    /// The limits of a caller that fits two entries: it has all that either gives.
+    pub(crate) fn wider(self, other: Self) -> Self {
+        fn wider<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
+            Some(one?.max(other?))
+        }
+        Self {
+            requests_per_second: wider(self.requests_per_second, other.requests_per_second),
+            bytes_per_second: wider(self.bytes_per_second, other.bytes_per_second),
+            connections: wider(self.connections, other.connections),
+        }
+    }
+}
+
+/// All accounts of a program. They outlive a new auth file that leaves their limits as they are.
+pub(crate) struct Ledger {
+    accounts: quick_cache::sync::Cache<(String, Limits), Arc<Account>>,
+    load: Arc<Load>,
+}
+
+/// The requests under way of all callers.
+struct Load {
+    /// From so many on, shares count.
+    half: usize,
+    requests: AtomicUsize,
+    callers: AtomicUsize,
+}
+
+/// One caller's use.
+pub(crate) struct Account {
+    name: String,
+    limits: Limits,
+    requests: Option<DefaultDirectRateLimiter>,
+    opened: Instant,
+    /// The bytes so far are paid for at so many nanoseconds after `opened`. They are known only afterwards, so a caller may be in debt.
+    paid_at: AtomicU64,
+    connections: AtomicUsize,
+    in_flight: AtomicUsize,
+    load: Arc<Load>,
+}
+
+impl Ledger {
+    pub(crate) fn new(maximum_in_flight: usize) -> Self {
+        let load = Load { half: maximum_in_flight / 2, requests: 0.into(), callers: 0.into() };
+        Self { accounts: quick_cache::sync::Cache::new(MOST_ACCOUNTS), load: Arc::new(load) }
+    }
+
+    pub(crate) fn account(&self, name: &str, limits: Limits) -> Arc<Account> {
+        let open = || {
+            Ok::<_, std::convert::Infallible>(Arc::new(Account {
+                name: name.to_owned(),
+                limits,
+                requests: limits.requests_per_second.map(|rate| RateLimiter::direct(Quota::per_second(rate))),
+                opened: Instant::now(),
+                paid_at: 0.into(),
+                connections: 0.into(),
+                in_flight: 0.into(),
+                load: self.load.clone(),
+            }))
+        };
+        let Ok(account) = self.accounts.get_or_insert_with(&(name.to_owned(), limits), open);
+        account
+    }
+}
+
+impl Account {
+    /// Counts a request against the rates.
+    pub(crate) fn admit(&self) -> Result<(), Refusal> {
+        let over = |limit: &str, most: u64, wait| {
+            Refusal::quota(format!("{} is over its `{limit}` of {most}", self.name), wait)
+        };
+        if let Some(most) = self.limits.bytes_per_second {
+            let debt = Duration::from_nanos(self.paid_at.load(Relaxed)).saturating_sub(self.opened.elapsed());
+            if debt > BURST {
+                return Err(over("bytes_per_second", most.get(), debt - BURST));
+            }
+        }
+        let (Some(limiter), Some(most)) = (&self.requests, self.limits.requests_per_second) else { return Ok(()) };
+        limiter
+            .check()
+            .map_err(|not| over("requests_per_second", most.get().into(), not.wait_time_from(limiter.clock().now())))
+    }
+
+    /// Counts a request as under way. Once half of the room is taken, a caller with its share of that half gets no more: the other half is for those
+    /// that have less.
+    pub(crate) fn turn(self: &Arc<Self>) -> Result<Turn, Refusal> {
+        let load = &self.load;
+        let (own, all) = (self.in_flight.fetch_add(1, Relaxed), load.requests.fetch_add(1, Relaxed));
+        if own == 0 {
+            load.callers.fetch_add(1, Relaxed);
+        }
+        let turn = Turn(self.clone());
+        if all >= load.half && own > 0 && own >= load.half / load.callers.load(Relaxed).max(1) {
+            let text = format!("{} has more than its share of `auth.maximum_in_flight` under way", self.name);
+            return Err(Refusal::quota(text, BURST));
+        }
+        Ok(turn)
+    }
+
+    /// Counts a connection.
+    pub(crate) fn seat(self: &Arc<Self>) -> Result<Seat, Refusal> {
+        let (before, seat) = (self.connections.fetch_add(1, Relaxed), Seat(self.clone()));
+        match self.limits.connections {
+            Some(most) if before >= most.get() as usize => {
+                Err(Refusal::quota(format!("{} is over its `connections` of {most}", self.name), BURST))
+            }
+            Some(_) | None => Ok(seat),
+        }
+    }
+
+    pub(crate) fn meter(self: &Arc<Self>) -> Option<Meter> {
+        self.limits.bytes_per_second.map(|rate| Meter(self.clone(), rate))
+    }
+}
+
+/// A request under way.
+pub struct Turn(Arc<Account>);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.load.requests.fetch_sub(1, Relaxed);
+        if self.0.in_flight.fetch_sub(1, Relaxed) == 1 {
+            self.0.load.callers.fetch_sub(1, Relaxed);
+        }
+    }
+}
+
+/// An open connection.
+pub(crate) struct Seat(Arc<Account>);
+
+impl Seat {
+    pub(crate) fn is_of(&self, account: &Arc<Account>) -> bool {
+        Arc::ptr_eq(&self.0, account)
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.0.connections.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Takes the bytes of a caller that has a limit on them.
+pub struct Meter(Arc<Account>, NonZeroU64);
+
+impl Meter {
+    /// So many have come or gone.
+    pub fn charge(&self, bytes: u64) {
+        let cost = u64::try_from(u128::from(bytes) * 1_000_000_000 / u128::from(self.1.get())).unwrap_or(u64::MAX);
+        let now = u64::try_from(self.0.opened.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        self.0.paid_at.update(Relaxed, Relaxed, |at| at.max(now).saturating_add(cost));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_caller_that_takes_all_it_can_leaves_room_for_others() {
+        let ledger = Ledger::new(16);
+        let all_of = |name| {
+            let account = ledger.account(name, Limits::default());
+            std::iter::from_fn(move || account.turn().ok()).take(100).collect::<Vec<_>>()
+        };
+        let greedy = all_of("greedy");
+        let modest = all_of("modest");
+        assert_eq!((greedy.len(), modest.len(), all_of("greedy").len()), (8, 4, 0));
+        drop((greedy, modest));
+        assert_eq!(all_of("modest").len(), 8);
+    }
+
+    #[test]
+    fn each_limit_is_named_with_a_time_to_come_again() {
+        let ledger = Ledger::new(16);
+        let limits =
+            Limits { bytes_per_second: NonZeroU64::new(1), connections: NonZeroU32::new(1), ..Limits::default() };
+        let account = ledger.account("a", limits);
+        let seat = account.seat().expect("room");
+        assert!(ledger.account("a", limits).seat().err().expect("full").text.contains("`connections` of 1"));
+        drop(seat);
+        assert!(account.seat().is_ok() && account.admit().is_ok());
+        account.meter().expect("a limit").charge(100_000);
+        let refusal = account.admit().expect_err("in debt");
+        assert!(refusal.text.contains("`bytes_per_second`") && refusal.retry_after > Some(Duration::from_secs(90_000)));
+        let account = ledger.account("b", Limits { requests_per_second: NonZeroU32::new(1), ..Limits::default() });
+        let refusal = std::iter::repeat_with(|| account.admit()).take(1000).find_map(Result::err).expect("a refusal");
+        assert!(refusal.text.contains("`requests_per_second` of 1") && refusal.retry_after.is_some());
+    }
+}

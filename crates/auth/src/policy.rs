@@ -1,0 +1,208 @@
+//! The auth file, checked and made ready to be asked.
+
+use crate::caller::Who;
+use crate::file::{self, Written};
+use crate::issuer;
+use crate::limits::Limits;
+use crate::need::{Need, Order};
+use crate::role::{Pattern, Role};
+use crate::token::{self, Hash};
+use scatter_tls::FileError;
+use serde_json::{Map, Value};
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+use std::sync::Arc;
+use toml::Spanned;
+
+/// The entry for callers without a credential. Its roles are everybody's.
+pub(crate) const ANYONE: &str = "anyone";
+
+/// A `[who.NAME]`.
+#[derive(Debug, Default)]
+pub(crate) struct Entry {
+    pub(crate) name: String,
+    pub(crate) roles: Vec<Arc<Role>>,
+    pub(crate) limits: Limits,
+}
+
+/// The claims that a JWT of an issuer must have for an entry.
+#[derive(Debug)]
+struct Claims {
+    issuer: String,
+    wanted: BTreeMap<String, Value>,
+    entry: Arc<Entry>,
+}
+
+/// The contents of an auth file.
+#[derive(Debug, Default)]
+pub struct Policy {
+    pub(crate) hash: Hash,
+    entries: BTreeMap<String, Arc<Entry>>,
+    /// With the second at which each ends.
+    pub(crate) tokens: HashMap<Hash, (Arc<Entry>, u64)>,
+    certificates: HashMap<String, Arc<Entry>>,
+    claims: Vec<Claims>,
+    pub(crate) issuers: BTreeMap<String, file::Issuer>,
+}
+
+/// A place in the text, and its fault.
+type Fault = (usize, String);
+
+fn at<T>(place: &Spanned<T>, fault: impl Into<String>) -> Fault {
+    (place.span().start, fault.into())
+}
+
+impl Policy {
+    /// Reads and checks a file.
+    pub fn read(setting: Option<&'static str>, path: &Path) -> Result<Self, FileError> {
+        let bytes = FileError::read(setting, path)?;
+        let located = |(offset, fault): Fault| {
+            let line = bytes.iter().take(offset).filter(|byte| **byte == b'\n').count() + 1;
+            FileError { line: Some(line), ..FileError::new(setting, path, fault) }
+        };
+        let text =
+            std::str::from_utf8(&bytes).map_err(|error| located((error.valid_up_to(), "it is not UTF-8".into())))?;
+        let policy = Self::parse(text).map_err(located)?;
+        if policy.entries.is_empty() {
+            // An editor that saves in place leaves it so for a moment.
+            return Err(FileError::new(setting, path, "it has no `[who.NAME]`, so nobody could do anything"));
+        }
+        Ok(policy)
+    }
+
+    fn parse(text: &str) -> Result<Self, Fault> {
+        let written: Written = toml::from_str(text)
+            .map_err(|error| (error.span().map_or(0, |span| span.start), without_quotations(error.message())))?;
+        let mut policy = Self { hash: token::hash(text.as_bytes()), ..Self::default() };
+        for (name, issuer) in written.issuer {
+            issuer::check(&issuer).map_err(|fault| at(&name, fault))?;
+            policy.issuers.insert(name.into_inner(), issuer);
+        }
+        let roles = written.role.into_iter().map(|(name, written)| Ok((name.clone(), Arc::new(role(name, written)?))));
+        let roles: BTreeMap<_, _> = roles.collect::<Result<_, Fault>>()?;
+        written.who.into_iter().try_for_each(|(name, who)| policy.add(name, who, &roles))?;
+        Ok(policy)
+    }
+
+    fn add(&mut self, name: Spanned<String>, who: file::Who, roles: &BTreeMap<String, Arc<Role>>) -> Result<(), Fault> {
+        let file::Who { roles: named, tokens, certificate, jwt, requests_per_second, bytes_per_second, connections } =
+            who;
+        if name.get_ref().is_empty() || name.get_ref().contains(':') {
+            return Err(at(&name, "a caller's name is not empty, and has no colon: such names are those of JWTs"));
+        }
+        if name.get_ref() == ANYONE && !(tokens.is_empty() && certificate.is_none() && jwt.is_none()) {
+            return Err(at(&name, "`anyone` stands for callers without a token, certificate or JWT"));
+        }
+        let known = |role: &Spanned<String>| {
+            roles
+                .get(role.get_ref())
+                .cloned()
+                .ok_or_else(|| at(role, format!("there is no `[role.{}]`", role.get_ref())))
+        };
+        let roles = named.iter().map(known).collect::<Result<_, _>>()?;
+        let limits = Limits { requests_per_second, bytes_per_second, connections };
+        let entry = Arc::new(Entry { name: name.into_inner(), roles, limits });
+        for line in &tokens {
+            let shape = "a token stands here as `YYYY-MM-DD sha256:HASH`, as `scatterctl auth token` tells it";
+            let (hash, until) = token::read_line(line.get_ref()).ok_or_else(|| at(line, shape))?;
+            if let Some((other, _)) = self.tokens.insert(hash, (entry.clone(), until)) {
+                return Err(at(line, format!("this hash stands twice, also under `{}`", other.name)));
+            }
+        }
+        if let Some(name) = &certificate {
+            let text = name.get_ref();
+            let text = if text.contains("://") { text.clone() } else { text.to_ascii_lowercase() };
+            if text.is_empty() || self.certificates.insert(text, entry.clone()).is_some() {
+                return Err(at(name, "this certificate's name is empty, or stands twice"));
+            }
+        }
+        if let Some(jwt) = &jwt {
+            let mut wanted = jwt.get_ref().clone();
+            let issuer = wanted.remove("issuer").and_then(|name| name.as_str().map(str::to_owned));
+            let issuer = issuer.filter(|name| self.issuers.contains_key(name));
+            let issuer = issuer.ok_or_else(|| at(jwt, "`jwt` names under `issuer` one of the `[issuer.NAME]`"))?;
+            self.claims.push(Claims { issuer, wanted, entry: entry.clone() });
+        }
+        self.entries.insert(entry.name.clone(), entry);
+        Ok(())
+    }
+
+    pub(crate) fn anyone(&self) -> Option<&Arc<Entry>> {
+        self.entries.get(ANYONE)
+    }
+
+    /// The entry of the first of a certificate's names that has one.
+    pub(crate) fn by_names(&self, names: &[String]) -> Option<&Arc<Entry>> {
+        names.iter().find_map(|name| self.certificates.get(name))
+    }
+
+    pub(crate) fn by_claims(&self, issuer: &str, claims: &Map<String, Value>) -> Vec<&Entry> {
+        let fits = |rule: &&Claims| {
+            rule.issuer == issuer && rule.wanted.iter().all(|(name, wanted)| holds(claims.get(name), wanted))
+        };
+        self.claims.iter().filter(fits).map(|rule| &*rule.entry).collect()
+    }
+
+    /// The hash of the file, in hexadecimal.
+    #[must_use]
+    pub fn hash(&self) -> String {
+        token::hexadecimal(&self.hash)
+    }
+
+    /// Each caller's name, its roles, and the last days of its tokens.
+    #[must_use]
+    pub fn callers(&self) -> Vec<(String, Vec<String>, Vec<String>)> {
+        let describe = |entry: &Arc<Entry>| {
+            let own = self.tokens.values().filter(|(holder, _)| Arc::ptr_eq(holder, entry));
+            let mut days: Vec<_> = own.map(|(_, until)| crate::moment(until - 1)[..10].to_owned()).collect();
+            days.sort();
+            (entry.name.clone(), entry.roles.iter().map(|role| role.name.clone()).collect(), days)
+        };
+        self.entries.values().map(describe).collect()
+    }
+
+    /// Judges for the caller of an entry, and says by which rule. `None` if there is no such entry.
+    #[must_use]
+    pub fn explain(&self, caller: &str, need: Need<'_>) -> Option<Result<String, String>> {
+        let entry = self.entries.get(caller)?;
+        let who = Who::of(&entry.name, &[entry], self.anyone());
+        Some(match who.roles.iter().find(|role| role.allows(need)) {
+            Some(role) => Ok(format!("{caller} may {need}; {}", role.rule(need).unwrap_or_default())),
+            None => Err(who.refusal(need).text),
+        })
+    }
+}
+
+/// Whether a claim has a wanted value. A list must hold it, or all of several; a table must have all that is wanted of it.
+fn holds(claim: Option<&Value>, wanted: &Value) -> bool {
+    match (claim, wanted) {
+        (None, _) => false,
+        (Some(claim), Value::Array(all)) => !all.is_empty() && all.iter().all(|wanted| holds(Some(claim), wanted)),
+        (Some(Value::Array(values)), _) => values.contains(wanted),
+        (Some(claim), Value::Object(all)) => {
+            !all.is_empty() && all.iter().all(|(name, wanted)| holds(claim.get(name), wanted))
+        }
+        (Some(claim), _) => claim == wanted,
+    }
+}
+
+/// A parser's message without the strings that it quotes: a token may have been pasted where it does not belong.
+fn without_quotations(message: &str) -> String {
+    message.split('"').step_by(2).collect::<Vec<_>>().join("…")
+}
+
+fn role(name: String, written: file::Role) -> Result<Role, Fault> {
+    let file::Role { read, write, status, metrics, orders: named } = written;
+    let patterns = |texts: Vec<Spanned<String>>| {
+        texts.iter().map(|text| Pattern::new(text.get_ref()).map_err(|fault| at(text, fault))).collect::<Result<_, _>>()
+    };
+    let mut orders = Vec::new();
+    for order in &named {
+        match order.get_ref().as_str() {
+            // It loses data, so it must be named.
+            "*" => orders.extend(Order::ALL.into_iter().filter(|order| *order != Order::Recover)),
+            name => orders.push(Order::named(name).map_err(|fault| at(order, fault))?),
+        }
+    }
+    Ok(Role { name, read: patterns(read)?, write: patterns(write)?, status, metrics, orders })
+}

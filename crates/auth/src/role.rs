@@ -1,0 +1,145 @@
+//! A role: rights under a name. No rule forbids, so their order never matters.
+
+use crate::need::{Keys, Need, Order};
+use scatter_tls::Program;
+
+/// The most patterns of a role that a refusal names.
+const MOST_TOLD: usize = 8;
+
+/// Keys as the auth file writes them: with `/` or `*` at the end all that begin so, else this one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Pattern(String);
+
+impl Pattern {
+    pub(crate) fn new(text: &str) -> Result<Self, String> {
+        if text.is_empty() {
+            return Err("a pattern is empty; `*` stands for all keys".to_owned());
+        }
+        if text.strip_suffix('*').unwrap_or(text).contains('*') {
+            return Err(format!("the pattern `{text}` has a `*` before its end"));
+        }
+        Ok(Self(text.to_owned()))
+    }
+
+    fn prefix(&self) -> Option<&[u8]> {
+        self.0.strip_suffix('*').or(self.0.ends_with('/').then_some(&self.0)).map(str::as_bytes)
+    }
+
+    fn has(&self, key: &[u8]) -> bool {
+        self.prefix().map_or(self.0.as_bytes() == key, |prefix| key.starts_with(prefix))
+    }
+
+    fn has_all(&self, keys: Keys<'_>) -> bool {
+        match (self.prefix(), keys) {
+            (Some([]), _) => true,
+            (_, Keys::All) => false,
+            (None, Keys::Between(from, to)) => self.has(from) && to.strip_suffix(&[0]) == Some(from),
+            // The last byte of UTF-8 is never the highest.
+            (Some(prefix @ [head @ .., last]), Keys::Between(from, to)) => {
+                prefix <= from && to <= &[head, &[last + 1]].concat()[..]
+            }
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Role {
+    pub(crate) name: String,
+    pub(crate) read: Vec<Pattern>,
+    pub(crate) write: Vec<Pattern>,
+    pub(crate) status: bool,
+    pub(crate) metrics: bool,
+    pub(crate) orders: Vec<Order>,
+}
+
+impl Role {
+    pub(crate) fn everything() -> Self {
+        let all = vec![Pattern("*".to_owned())];
+        let name = "everything".to_owned();
+        Self { name, read: all.clone(), write: all, status: true, metrics: true, orders: Order::ALL.to_vec() }
+    }
+
+    /// The role that a program's certificate gives at a node.
+    pub(crate) fn of(program: Program) -> Self {
+        let all = Self { name: format!("the certificate of {}s", program.label()), ..Self::everything() };
+        match program {
+            Program::Node => all,
+            Program::Gateway => Self { status: false, metrics: false, orders: Vec::new(), ..all },
+            Program::Admin => Self { read: Vec::new(), write: Vec::new(), ..all },
+        }
+    }
+
+    pub(crate) fn allows(&self, need: Need<'_>) -> bool {
+        match need {
+            Need::Nothing | Need::Name => false,
+            Need::Read(key) => self.read.iter().any(|pattern| pattern.has(key)),
+            Need::Write(key) => self.write.iter().any(|pattern| pattern.has(key)),
+            Need::List(keys) => self.read.iter().any(|pattern| pattern.has_all(keys)),
+            Need::Status => self.status,
+            Need::Metrics => self.metrics,
+            Need::Order(order) => self.orders.contains(&order),
+        }
+    }
+
+    /// Its rule for needs of this kind, in words; `None` if it has none.
+    pub(crate) fn rule(&self, need: Need<'_>) -> Option<String> {
+        let (verb, names): (_, Vec<&str>) = match need {
+            Need::Read(_) | Need::List(_) => ("reads", self.read.iter().map(|pattern| &*pattern.0).collect()),
+            Need::Write(_) => ("writes", self.write.iter().map(|pattern| &*pattern.0).collect()),
+            Need::Order(_) => ("orders", self.orders.iter().map(|order| order.name()).collect()),
+            Need::Status => ("sees", Vec::from_iter(self.status.then_some("the status"))),
+            Need::Metrics => ("sees", Vec::from_iter(self.metrics.then_some("the metrics"))),
+            Need::Nothing | Need::Name => return None,
+        };
+        let more = if names.len() > MOST_TOLD { " and more" } else { "" };
+        let told = names[..names.len().min(MOST_TOLD)].join(", ");
+        (!names.is_empty()).then(|| format!("{} {verb} {told}{more}", self.name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn only_a_slash_or_a_star_makes_a_prefix() {
+        for (pattern, key, has) in [
+            ("foo", "foo", true),
+            ("foo", "foobar", false),
+            ("foo", "foo/1", false),
+            ("foo/", "foo/1", true),
+            ("foo/", "foo", false),
+            ("foo/", "foo/../bar", true),
+            ("bar", "foo/../bar", false),
+            ("foo*", "foobar", true),
+            ("*", "x", true),
+        ] {
+            assert_eq!(Pattern::new(pattern).expect(pattern).has(key.as_bytes()), has, "{pattern} {key}");
+        }
+        assert!(Pattern::new("").is_err() && Pattern::new("a/*/b").is_err());
+    }
+
+    #[test]
+    fn a_pattern_lists_its_own_keys() {
+        let has = |pattern, from: &str, to: &str| {
+            Pattern::new(pattern).expect(pattern).has_all(Keys::Between(from.as_bytes(), to.as_bytes()))
+        };
+        assert!(has("a/", "a/", "a0") && has("a/b*", "a/bc", "a/c") && has("a/b", "a/b", "a/b\0"));
+        assert!(!has("a/b*", "a/", "a0") && !has("a/b", "a/b", "a/c"));
+        assert!(!Pattern::new("a*").expect("a pattern").has_all(Keys::All));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(20_000))]
+        #[test]
+        fn a_stretch_is_allowed_only_if_each_of_its_keys_is(
+            pattern in "[a/0]{1,2}\\*?", from in "[a/0\\x00]{0,3}", to in "[ab/01\\x00]{0,3}", key in "[ab/01\\x00]{1,3}",
+        ) {
+            let pattern = Pattern::new(&pattern).expect("a pattern");
+            if pattern.has_all(Keys::Between(from.as_bytes(), to.as_bytes())) && from <= key && key < to {
+                prop_assert!(pattern.has(key.as_bytes()));
+            }
+        }
+    }
+}

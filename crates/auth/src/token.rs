@@ -1,0 +1,70 @@
+//! Tokens, and the lines that stand for them in the auth file.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use std::time::UNIX_EPOCH;
+
+/// The life of a token, unless another is asked for.
+pub const DAYS: u64 = 90;
+
+/// The characters of 32 bytes in base 64. Nothing shorter is taken for a token, so a fast hash is enough.
+pub(crate) const LEAST_LENGTH: usize = 43;
+
+const DAY: u64 = 86_400;
+
+/// SHA-256.
+pub(crate) type Hash = [u8; 32];
+
+pub(crate) fn hash(bytes: &[u8]) -> Hash {
+    let mut hash = [0; 32];
+    hash.copy_from_slice(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes).as_ref());
+    hash
+}
+
+pub(crate) fn hexadecimal(hash: &Hash) -> String {
+    hash.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A new token, and its line for `tokens`, which lets it live for so many days.
+#[must_use]
+pub fn generate(days: u64) -> (String, String) {
+    // The beginning lets scanners of secrets know it.
+    let token = format!("scatter_{}", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()));
+    let line = line(&token, crate::now().saturating_add(days.saturating_mul(DAY)));
+    (token, line)
+}
+
+/// The line of a token whose last day has this second since 1970.
+#[must_use]
+pub fn line(token: &str, last: u64) -> String {
+    format!("{} sha256:{}", &crate::moment(last)[..10], hexadecimal(&hash(token.as_bytes())))
+}
+
+/// The hash of a line, and the second at which its token is good no more.
+pub(crate) fn read_line(line: &str) -> Option<(Hash, u64)> {
+    let (day, digits) = line.split_once(" sha256:")?;
+    let begins = humantime::parse_rfc3339(&format!("{day}T00:00:00Z")).ok()?.duration_since(UNIX_EPOCH).ok()?;
+    if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    let mut hash = [0; 32];
+    for (byte, at) in hash.iter_mut().zip((0..).step_by(2)) {
+        *byte = u8::from_str_radix(&digits[at..at + 2], 16).ok()?;
+    }
+    Some((hash, begins.as_secs() + DAY))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_holds_the_hash_and_the_last_day() {
+        let written = line("test", 3 * DAY + 5);
+        assert_eq!(written, "1970-01-04 sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08");
+        assert_eq!(read_line(&written), Some((hash(b"test"), 4 * DAY)));
+        for bad in [&written[1..], &written[..written.len() - 1], &written.replace("01-04", "02-30"), &generate(1).0] {
+            assert_eq!(read_line(bad), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The auth file, and the callers that it makes of tokens and certificates.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use scatter_auth::{Auth, AuthSettings, Credentials, Mode, Need, Order, Policy, RefusalKind, token};
+use scatter_tls::{Peer, Program};
+use tempfile::NamedTempFile;
+
+fn file(text: &str) -> NamedTempFile {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    file
+}
+
+fn load(mode: Mode, file: &NamedTempFile) -> Auth {
+    Auth::load(&AuthSettings { mode, file: file.path().to_owned(), ..AuthSettings::default() }).unwrap()
+}
+
+#[test]
+fn a_fault_is_told_with_its_line_and_no_secret() {
+    let (secret, line) = token::generate(1);
+    for (text, at, words) in [
+        ("[who.a]\nroles = [\"none\"]".to_owned(), 2, "no `[role.none]`"),
+        ("[role.a]\n\norders = [\"splitt\"]".to_owned(), 3, "known are split, merge"),
+        ("[role.a]\nread = [\n\"a/\",\n\"\"]".to_owned(), 4, "a pattern is empty"),
+        ("[role.a]\nreed = []".to_owned(), 2, "unknown field `reed`"),
+        (format!("[who.a]\ntokens = [\"{line}\"]\n[who.b]\ntokens = [\"{line}\"]"), 4, "stands twice, also under `a`"),
+        (format!("[who.a]\ntokens = [\"{secret}\"]"), 2, "YYYY-MM-DD sha256:HASH"),
+        (format!("[who.a]\ntokens = \"{secret}\""), 2, "expected a sequence"),
+        (format!("[who.anyone]\ntokens = [\"{line}\"]"), 1, "without a token"),
+        ("[who.a]\nrequests_per_second = 0".to_owned(), 2, "nonzero"),
+        ("[who.a]\njwt = { issuer = \"none\" }".to_owned(), 2, "[issuer.NAME]"),
+        ("[issuer.a]\nkubernetes = true".to_owned(), 1, "`audience`"),
+        ("[issuer.a]\naudience = \"a\"\nissuer = \"a\"\nkeys = \"http://a.example/\"".to_owned(), 1, "https"),
+    ] {
+        let fault = Policy::read(None, file(&text).path()).unwrap_err();
+        assert!(
+            fault.line == Some(at) && fault.fault.contains(words) && !fault.fault.contains(&secret),
+            "{text}: {fault}"
+        );
+    }
+    assert!(Policy::read(None, file("").path()).is_err());
+    Policy::read(None, file("\u{feff}[role.a]\r\n[who.a]\r\nroles = [\"a\"]\r\n").path()).unwrap();
+}
+
+#[test]
+fn the_manuals_file_is_good() {
+    let manual = include_str!("../../../docs/security.md");
+    let text =
+        manual.split("```toml\n").find(|block| block.starts_with("[role.shop]")).unwrap().split("```").next().unwrap();
+    let policy = Policy::read(None, file(text).path()).unwrap();
+    let words = policy.explain("checkout", Need::Write(b"catalogue/7")).unwrap();
+    assert_eq!(words, Err("checkout may not write catalogue/7; shop writes orders/".to_owned()));
+    let may = |order| policy.explain("night-shift", Need::Order(order)).unwrap().is_ok();
+    assert!(may(Order::Remove) && !may(Order::Recover));
+}
+
+#[test]
+fn each_request_of_a_connection_has_its_own_caller() {
+    let [(one, line), (other, other_line), (unknown, _), (ended, _)] = [1; 4].map(token::generate);
+    let (ended_line, short_line) = (token::line(&ended, 0), token::line("short", u64::MAX));
+    let file = file(&format!(
+        "[role.a]\nread = [\"a\"]\n[role.open]\nread = [\"open\"]\n[who.anyone]\nroles = [\"open\"]\n\
+         [who.one]\nroles = [\"a\"]\ntokens = [\"{line}\", \"{ended_line}\", \"{short_line}\"]\n[who.other]\ntokens = [\"{other_line}\"]"
+    ));
+    let auth = load(Mode::On, &file);
+    let mut visit = auth.visit(None, None);
+    let mut judge = |header: Option<String>, key: &str| {
+        let caller =
+            visit.caller(header.as_ref().map_or(Credentials::None, |header| Credentials::One(header.as_bytes())));
+        caller.allow(Need::Read(key.as_bytes())).err().map(|refusal| refusal.kind)
+    };
+    let (bearer, nameless) = (|token: &str| Some(format!("Bearer {token}")), Some(RefusalKind::Unauthenticated));
+    assert_eq!([judge(bearer(&one), "a"), judge(bearer(&one), "open"), judge(None, "open")], [None; 3]);
+    assert_eq!(
+        [judge(bearer(&one), "a"), judge(bearer(&other), "a"), judge(None, "a")],
+        [None, Some(RefusalKind::Forbidden), nameless]
+    );
+    for bad in [
+        bearer(&unknown),
+        bearer(&ended),
+        bearer("short"),
+        bearer(&one[1..]),
+        Some(format!("Basic {one}")),
+        Some(String::new()),
+    ] {
+        assert_eq!(judge(bad, "open"), nameless);
+    }
+    assert_eq!(judge(bearer(&one), "a"), None);
+    std::fs::write(&file, "[who.one]").unwrap();
+    assert_eq!((auth.reload(), judge(bearer(&one), "a")), (Ok(true), nameless));
+    assert_eq!(auth.refusals(RefusalKind::Forbidden), 1);
+}
+
+#[test]
+fn observed_refusals_pass_but_not_at_the_peer_port() {
+    let auth = load(
+        Mode::Observe,
+        &file("[role.public]\nread = [\"public/\"]\n[who.edge]\nroles = [\"public\"]\ncertificate = \"Edge.example\""),
+    );
+    assert!(auth.visit(None, None).caller(Credentials::None).allow(Need::Status).is_ok());
+    assert_eq!(auth.refusals(RefusalKind::Unauthenticated), 1);
+    let needs = [Need::Name, Need::Read(b"public/1"), Need::Write(b"other"), Need::Status, Need::Order(Order::Recover)];
+    for (program, name, expected) in [
+        (Some(Program::Node), "n", [true; 5]),
+        (Some(Program::Gateway), "g", [true, true, true, false, false]),
+        (Some(Program::Admin), "a", [true, false, false, true, true]),
+        (Some(Program::Gateway), "edge.example", [true, true, false, false, false]),
+        (None, "stranger.example", [false; 5]),
+    ] {
+        let caller = auth.peer(Some(&Peer { program, names: vec![name.to_owned()] }), None);
+        assert_eq!(needs.map(|need| caller.allow(need).is_ok()), expected, "{name}");
+    }
+}

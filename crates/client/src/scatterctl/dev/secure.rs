@@ -1,0 +1,42 @@
+//! Certificates and tokens of a cluster on this machine.
+
+use super::folder::Folder;
+use crate::Failure;
+use scatter_auth::{starter, token};
+use scatter_tls::issue::{self, Authority};
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+const CLUSTER: &str = "scatter";
+
+pub(super) fn folder(folder: &Folder) -> PathBuf {
+    folder.path("security")
+}
+
+/// Makes the files that an earlier run has not.
+pub(super) fn prepare(data: &Folder) -> Result<(), Failure> {
+    let folder = folder(data);
+    if !folder.join(issue::AUTHORITY).exists() {
+        let cluster = std::env::var("SCATTER_CLUSTER__NAME").unwrap_or_else(|_| CLUSTER.to_owned());
+        Authority::create(&folder, &cluster)?.sign_programs(&cluster, &issue::LOCAL_HOSTS.map(str::to_owned))?;
+    }
+    if !folder.join(starter::FILE).exists() {
+        starter::create(&folder, token::DAYS)?;
+    }
+    Ok(())
+}
+
+/// The settings that turn all on for `node`, `gateway` or `admin`.
+pub(super) fn settings(data: &Folder, program: &str) -> Vec<(&'static str, OsString)> {
+    let file = |name: &str| folder(data).join(name).into_os_string();
+    vec![
+        ("tls.peers", "require".into()),
+        ("tls.http", "require".into()),
+        ("tls.certificate", file(&format!("{program}.pem"))),
+        ("tls.key", file(&format!("{program}.key"))),
+        ("tls.authority", file(issue::AUTHORITY)),
+        ("tls.revoked", file(issue::REVOKED)),
+        ("auth.mode", "on".into()),
+        ("auth.file", file(starter::FILE)),
+    ]
+}

@@ -1,0 +1,201 @@
+//! `scatterctl auth`, `login` and `logout`.
+
+use super::credentials::{Logins, Proof, token_in};
+use crate::arguments::Connections;
+use crate::output::{Output, cell, talk};
+use crate::remote::{Remote, Server};
+use crate::ring::list;
+use crate::{Exit, Failure};
+use clap::{Subcommand, ValueEnum};
+use scatter_auth::{Need, Order, Policy, starter, token};
+use serde_json::{Value, json};
+use std::ffi::OsString;
+use std::io::IsTerminal as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum AuthCommand {
+    /// Writes a first auth file, and tokens for an operator, an application and Prometheus
+    New {
+        /// The folder for them
+        #[arg(long, value_name = "FOLDER", default_value = "security")]
+        dir: PathBuf,
+        /// The life of the tokens
+        #[arg(long, default_value_t = token::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
+        days: u64,
+    },
+    /// Makes a token, tells it once, and tells its line for the auth file
+    Token {
+        /// Its life
+        #[arg(long, default_value_t = token::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
+        days: u64,
+    },
+    /// Reads an auth file as the programs do, and lists its callers
+    Check {
+        /// The file
+        file: PathBuf,
+    },
+    /// Judges by an auth file, and ends with 8 for no; without one, the gateway tells you about yourself
+    Explain {
+        /// The name behind `who.`
+        #[arg(requires_all = ["action", "file"])]
+        caller: Option<String>,
+        /// The thing to do
+        action: Option<Action>,
+        /// The key, the prefix or the order
+        #[arg(required_if_eq_any = [("action", "read"), ("action", "write"), ("action", "order")])]
+        object: Option<OsString>,
+        /// The auth file
+        #[arg(long, requires = "caller")]
+        file: Option<PathBuf>,
+    },
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+pub(crate) enum Action {
+    Read,
+    Write,
+    Scan,
+    Status,
+    Metrics,
+    Order,
+}
+
+pub(crate) async fn auth(connections: &Connections, output: &Output, command: AuthCommand) -> Result<(), Failure> {
+    match command {
+        AuthCommand::New { dir, days } => {
+            starter::create(&dir, days)?;
+            talk(&format!("the tokens are in {0}/NAME.token, and for curl -H @FILE in {0}/NAME.header", dir.display()));
+            check(output, &dir.join(starter::FILE))
+        }
+        AuthCommand::Token { days } => {
+            let (token, line) = token::generate(days);
+            if output.is_json() {
+                return output.json(&json!({ "token": token, "line": line }));
+            }
+            talk(&format!("for the auth file, under [who.NAME]:\ntokens = [\"{line}\"]"));
+            output.line(&token)
+        }
+        AuthCommand::Check { file } => check(output, &file),
+        AuthCommand::Explain { caller: Some(caller), action: Some(action), object, file: Some(file) } => {
+            explain(output, &file, &caller, action, object.unwrap_or_default().as_bytes())
+        }
+        AuthCommand::Explain { .. } => {
+            let own = connections.gateway()?.own_rights().await?;
+            output.done(&own, &in_words(&own))
+        }
+    }
+}
+
+fn check(output: &Output, file: &Path) -> Result<(), Failure> {
+    let policy = Policy::read(None, file)?;
+    let callers = policy.callers();
+    if output.is_json() {
+        let callers =
+            callers.iter().map(|(name, roles, days)| json!({ "name": name, "roles": roles, "tokens_until": days }));
+        return output.json(&json!({ "sha256": policy.hash(), "callers": callers.collect::<Vec<_>>() }));
+    }
+    talk(&format!("{} is good; its sha256 is {}", file.display(), policy.hash()));
+    let rows: Vec<_> =
+        callers.into_iter().map(|(name, roles, days)| vec![name, roles.join(", "), days.join(", ")]).collect();
+    output.table(&["CALLER", "ROLES", "TOKENS UNTIL"], &rows)
+}
+
+fn explain(output: &Output, file: &Path, caller: &str, action: Action, object: &[u8]) -> Result<(), Failure> {
+    let usage = |text: String| Failure::new(Exit::Usage, text);
+    let scan;
+    let need = match action {
+        Action::Read => Need::Read(object),
+        Action::Write => Need::Write(object),
+        Action::Scan => {
+            scan = scatter_client::Scan::prefix(object.to_vec()).map_err(|error| usage(error.to_string()))?;
+            Need::List(scan.bounds().into())
+        }
+        Action::Status => Need::Status,
+        Action::Metrics => Need::Metrics,
+        Action::Order => Need::Order(Order::named(&String::from_utf8_lossy(object)).map_err(usage)?),
+    };
+    let missing = || Failure::new(Exit::NotFound, format!("{} has no [who.{caller}]", file.display()));
+    let words = Policy::read(None, file)?.explain(caller, need).ok_or_else(missing)?;
+    let words = words.map_err(|text| Failure::new(Exit::Refused, text))?;
+    output.done(&json!({ "allowed": true, "text": words }), &words)
+}
+
+fn in_words(own: &Value) -> String {
+    if own["mode"] == "off" {
+        return "everybody may do everything: `auth.mode` is off".to_owned();
+    }
+    let roles: Vec<String> = list(own, "roles").iter().map(cell).collect();
+    let until = own["until"].as_str().map(|until| format!(", until {until}")).unwrap_or_default();
+    let (hash, since) = (cell(&own["file"]["sha256"]), cell(&own["file"]["since"]));
+    format!(
+        "you are {}, with the roles [{}]{until}; by the auth file {hash:.12}, in force since {since}",
+        cell(&own["name"]),
+        roles.join(", ")
+    )
+}
+
+/// Keeps a token for those of gateway and admin program that take it.
+pub(crate) async fn login(connections: &Connections, output: &Output) -> Result<(), Failure> {
+    let given = connections.credentials.given()?;
+    let token = given.token.map_or_else(ask_for_token, Ok)?;
+    let authority = given.authority.map(std::path::absolute).transpose()?;
+    let proof = Proof { token: Some(token), authority, identity: None };
+    let (mut logins, mut taken, mut refusal) = (Logins::read()?, serde_json::Map::new(), None);
+    for server in connections.named_servers() {
+        let address = connections.address(server)?;
+        match Remote::new(server, address.clone(), &proof, None)?.own_rights().await {
+            Ok(own) => {
+                talk(&format!("{}: {}", address.shown, in_words(&own)));
+                logins.0.insert(address.shown.clone(), proof.clone());
+                taken.insert(address.shown, own);
+            }
+            Err(failure) => refusal = refusal.or(Some(failure)),
+        }
+    }
+    match refusal {
+        Some(failure) if taken.is_empty() => return Err(failure),
+        Some(failure) => talk(&failure.text),
+        None => {}
+    }
+    let words = format!("the token is kept in {}", logins.write()?.display());
+    output.done(&taken.into(), &words)
+}
+
+/// Forgets all logins.
+pub(crate) fn logout(output: &Output) -> Result<(), Failure> {
+    let count = Logins::read().map_or(0, |logins| logins.0.len());
+    Logins::default().write()?;
+    output.done(&json!({ "forgotten": count }), "no token is kept any more")
+}
+
+/// Reads a line of standard input, which a terminal does not show.
+fn ask_for_token() -> Result<String, Failure> {
+    // SAFETY: `termios` is plain numbers, for which all zeroes is a value.
+    let mut before: libc::termios = unsafe { std::mem::zeroed() };
+    // SAFETY: the call fills in what it is pointed to.
+    let is_terminal =
+        std::io::stdin().is_terminal() && unsafe { libc::tcgetattr(libc::STDIN_FILENO, &raw mut before) } == 0;
+    let set = |state: &libc::termios| {
+        // SAFETY: the call reads what it is pointed to.
+        is_terminal.then(|| unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, state) })
+    };
+    if set(&libc::termios { c_lflag: before.c_lflag & !libc::ECHO, ..before }).is_some() {
+        talk("paste the token, which is not shown, and press Enter");
+    }
+    let mut line = String::new();
+    let read = std::io::stdin().read_line(&mut line);
+    set(&before);
+    read?;
+    token_in(line.as_bytes(), "standard input")
+}
+
+impl Connections {
+    /// The servers whose place is said, or else both: a token is not to be tried on whoever listens at a default.
+    fn named_servers(&self) -> Vec<Server> {
+        let both = [Server::Gateway, Server::Admin];
+        let named: Vec<_> = both.into_iter().filter(|server| self.url(*server).is_some()).collect();
+        if named.is_empty() { both.into() } else { named }
+    }
+}

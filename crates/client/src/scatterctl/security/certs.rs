@@ -1,0 +1,125 @@
+//! `scatterctl certs`: an authority in a folder.
+
+use crate::output::{Output, talk};
+use crate::{Exit, Failure};
+use clap::{Args, Subcommand};
+use scatter_tls::issue::{self, Authority};
+use scatter_tls::{Program, Summary};
+use serde_json::json;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum CertsCommand {
+    /// Makes a root, an empty revocation list, and a certificate each for nodes, gateways and the admin program
+    New {
+        #[command(flatten)]
+        folder: Folder,
+        /// The cluster's name
+        #[arg(long, default_value = "scatter")]
+        cluster: String,
+        /// A name or address by which HTTP clients reach the programs, beside localhost; may be repeated
+        #[arg(long = "host", value_name = "HOST")]
+        hosts: Vec<String>,
+    },
+    /// Makes a key and a certificate, in the place of any of that file name
+    Sign {
+        /// node, gateway or admin; or a caller's DNS name or URI, as `certificate` has it in the auth file
+        name: String,
+        #[command(flatten)]
+        folder: Folder,
+        /// Writes STEM.pem and STEM.key [default: the name]
+        #[arg(long, value_name = "STEM")]
+        out: Option<String>,
+        /// The cluster's name [default: the one that the root was made for]
+        #[arg(long)]
+        cluster: Option<String>,
+        /// A name or address by which HTTP clients reach it, for a program beside localhost; may be repeated
+        #[arg(long = "host", value_name = "HOST")]
+        hosts: Vec<String>,
+        /// It ends on the first Wednesday after so many days
+        #[arg(long, default_value_t = issue::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
+        days: u64,
+    },
+    /// Adds a certificate to revoked.pem, which every program is then to be given
+    Revoke {
+        /// Its PEM file
+        file: PathBuf,
+        #[command(flatten)]
+        folder: Folder,
+    },
+    /// Shows the certificates of PEM files
+    Show {
+        /// The files
+        #[arg(required = true)]
+        files: Vec<PathBuf>,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Folder {
+    /// The authority's folder
+    #[arg(long, value_name = "FOLDER", default_value = "security")]
+    dir: PathBuf,
+}
+
+pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failure> {
+    let with_local = |hosts: Vec<String>| [issue::LOCAL_HOSTS.map(str::to_owned).into(), hosts].concat();
+    match command {
+        CertsCommand::New { folder: Folder { dir }, cluster, hosts } => {
+            hosts
+                .iter()
+                .try_for_each(|host| issue::check_name(host))
+                .map_err(|text| Failure::new(Exit::Usage, text))?;
+            Authority::create(&dir, &cluster)?.sign_programs(&cluster, &with_local(hosts))?;
+            talk(&format!("keep {} from all programs: it signs anything", dir.join(issue::AUTHORITY_KEY).display()));
+            let programs = Program::ALL.map(|program| dir.join(format!("{}.pem", program.label())));
+            show(output, &[&[dir.join(issue::AUTHORITY)], &programs[..]].concat())
+        }
+        CertsCommand::Sign { name, folder, out, cluster, hosts, days } => {
+            let authority = Authority::open(&folder.dir)?;
+            let names = match Program::ALL.into_iter().find(|program| program.label() == name) {
+                Some(program) => {
+                    let unknown = || Failure::new(Exit::Usage, "the root names no cluster; say which with --cluster");
+                    let cluster = cluster.as_deref().or(authority.cluster()).ok_or_else(unknown)?;
+                    [vec![program.name(cluster)], with_local(hosts)].concat()
+                }
+                None => [vec![name.clone()], hosts].concat(),
+            };
+            let stem = out.unwrap_or_else(|| name.replace("://", "-").replace('/', "-"));
+            show(output, &[authority.sign(&stem, &names, issue::validity(SystemTime::now(), days))?])
+        }
+        CertsCommand::Revoke { file, folder } => {
+            let (count, list) = (Authority::open(&folder.dir)?.revoke(&file)?, folder.dir.join(issue::REVOKED));
+            let words = format!(
+                "{} is on the list, which has {count}; give {} to every program",
+                file.display(),
+                list.display()
+            );
+            output.done(&json!({ "revoked": count, "file": list }), &words)
+        }
+        CertsCommand::Show { files } => show(output, &files),
+    }
+}
+
+fn show(output: &Output, files: &[PathBuf]) -> Result<(), Failure> {
+    let (mut rows, mut documents) = (Vec::new(), Vec::new());
+    for file in files {
+        for Summary { subject, issuer, serial, names, validity, is_authority } in Summary::read(file)? {
+            let [from, until] =
+                [validity.from, validity.until].map(|at| humantime::format_rfc3339_seconds(at).to_string());
+            let serial: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
+            let left = format!("{:.0} %", validity.left(SystemTime::now()) * 100.0);
+            let named = if is_authority { format!("root: {subject}") } else { names.join(", ") };
+            rows.push(vec![file.display().to_string(), named, from[..10].to_owned(), until.clone(), left]);
+            documents.push(json!({
+                "file": file.display().to_string(), "subject": subject, "issuer": issuer, "serial": serial, "names": names,
+                "from": from, "until": until, "authority": is_authority,
+            }));
+        }
+    }
+    if output.is_json() {
+        return output.json(&json!({ "certificates": documents }));
+    }
+    output.table(&["FILE", "NAMES", "FROM", "UNTIL", "LEFT"], &rows)
+}

@@ -1,0 +1,110 @@
+//! The proof that `scatterctl` shows to a server, and the roots by which it knows one. A token is never an argument, which others could see.
+
+use crate::address::Address;
+use crate::output::talk;
+use crate::{Exit, Failure};
+use clap::Args;
+use scatter_tls::{FileError, is_open_to_all};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Options of every command")]
+pub(crate) struct Credentials {
+    /// PEM file of the roots that sign https servers [default: $SCATTER_AUTHORITY, that of the login, or the system's]
+    #[arg(long, value_name = "FILE", global = true)]
+    authority: Option<PathBuf>,
+    /// File with a token or JWT [default: $SCATTER_TOKEN_FILE, $SCATTER_TOKEN itself, or that of the login]
+    #[arg(long, value_name = "FILE", global = true)]
+    token_file: Option<PathBuf>,
+    /// PEM file of a certificate to show
+    #[arg(long, value_name = "FILE", global = true, requires = "client_key")]
+    client_certificate: Option<PathBuf>,
+    /// PEM file of its key
+    #[arg(long, value_name = "FILE", global = true, requires = "client_certificate")]
+    client_key: Option<PathBuf>,
+}
+
+/// The credentials for one server.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Proof {
+    pub(crate) token: Option<String>,
+    pub(crate) authority: Option<PathBuf>,
+    #[serde(skip)]
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+}
+
+fn variable(name: &str) -> Option<std::ffi::OsString> {
+    std::env::var_os(name).filter(|value| !value.is_empty())
+}
+
+impl Credentials {
+    /// Those that flags and variables give.
+    pub(crate) fn given(&self) -> Result<Proof, Failure> {
+        let token = match self.token_file.clone().or_else(|| variable("SCATTER_TOKEN_FILE").map(PathBuf::from)) {
+            Some(path) => Some(token_in(&read_secret(&path)?, &path.display().to_string())?),
+            None => {
+                variable("SCATTER_TOKEN").map(|text| token_in(text.as_encoded_bytes(), "$SCATTER_TOKEN")).transpose()?
+            }
+        };
+        let authority = self.authority.clone().or_else(|| variable("SCATTER_AUTHORITY").map(PathBuf::from));
+        Ok(Proof { token, authority, identity: self.client_certificate.clone().zip(self.client_key.clone()) })
+    }
+
+    /// The same, and for the rest those of a login at this very server.
+    pub(crate) fn for_server(&self, address: &Address) -> Result<Proof, Failure> {
+        let Proof { token, authority, identity } = self.given()?;
+        let login = Logins::read()?.0.remove(&address.shown).unwrap_or_default();
+        let token = token.or(login.token.filter(|_| identity.is_none()));
+        Ok(Proof { token, authority: authority.or(login.authority), identity })
+    }
+}
+
+fn read_secret(path: &Path) -> Result<Vec<u8>, Failure> {
+    static WARNED: std::sync::Once = std::sync::Once::new();
+    if is_open_to_all(path) && path.is_file() {
+        WARNED.call_once(|| talk(&format!("every user of this machine may read {0}: chmod o-r {0}", path.display())));
+    }
+    Ok(FileError::read(None, path)?)
+}
+
+/// The token in a text, also where that is a header for curl.
+pub(super) fn token_in(text: &[u8], origin: &str) -> Result<String, Failure> {
+    let text = std::str::from_utf8(text).unwrap_or_default().trim_start_matches('\u{feff}').trim();
+    let token = text.strip_prefix("Authorization: Bearer ").unwrap_or(text);
+    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(Failure::new(Exit::Usage, format!("{origin} holds no token: one word of ASCII")));
+    }
+    Ok(token.to_owned())
+}
+
+/// The credentials that `login` has kept, by the URL of their server.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Logins(pub(super) BTreeMap<String, Proof>);
+
+impl Logins {
+    fn folder() -> Option<PathBuf> {
+        let config = variable("XDG_CONFIG_HOME").map(PathBuf::from);
+        Some(config.or_else(|| Some(Path::new(&variable("HOME")?).join(".config")))?.join("scatter"))
+    }
+
+    pub(super) fn read() -> Result<Self, Failure> {
+        let Some(path) = Self::folder().map(|folder| folder.join("logins.json")).filter(|path| path.exists()) else {
+            return Ok(Self::default());
+        };
+        let damaged = |_| FileError::new(None, &path, "it is damaged; remove it, and log in again");
+        Ok(serde_json::from_slice(&read_secret(&path)?).map_err(damaged)?)
+    }
+
+    pub(super) fn write(&self) -> Result<PathBuf, Failure> {
+        let folder =
+            Self::folder().ok_or_else(|| Failure::new(Exit::Usage, "$HOME is not set, so no login can be kept"))?;
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+        let (path, text) =
+            (folder.join("logins.json"), serde_json::to_string_pretty(self).map_err(std::io::Error::other)?);
+        scatter_tls::issue::write(&path, &text, true)?;
+        Ok(path)
+    }
+}

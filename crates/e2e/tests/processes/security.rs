@@ -1,0 +1,52 @@
+//! TLS, callers, limits and the audit log.
+
+mod callers;
+mod changing;
+mod command_line;
+mod files;
+mod peer_port;
+
+use scatter_e2e::cluster::{Cluster, Member};
+use scatter_e2e::http::{self, Proof, Reply, Request};
+use scatter_e2e::secure::Security;
+use scatter_e2e::wait;
+use std::net::SocketAddr;
+
+fn gateway(cluster: &mut Cluster) -> &mut Member {
+    cluster.gateway.as_mut().expect("a gateway")
+}
+
+fn admin(cluster: &mut Cluster) -> &mut Member {
+    cluster.admin.as_mut().expect("an admin program")
+}
+
+/// Adds a caller with a role of its own to the auth file.
+fn add_caller(security: &Security, name: &str, rights: &str, limits: &str) -> Proof {
+    let (token, line) = scatter_auth::token::generate(1);
+    let entry =
+        format!("[role.{name}]\n{rights}\n[who.{name}]\nroles = [\"{name}\"]\ntokens = [\"{line}\"]\n{limits}\n");
+    security.write("auth.toml", &(security.read("auth.toml") + &entry));
+    Proof { header: Some(format!("Authorization: Bearer {token}")), ..security.operator() }
+}
+
+fn ask(proof: &Proof, to: SocketAddr, method: &str, path: &str) -> Reply {
+    Request::new(method, path).with_proof(proof).ask(to).expect("a reply")
+}
+
+/// Has all programs read their files, and waits until each has taken some.
+fn reload(cluster: &mut Cluster, change: impl FnOnce()) {
+    let taken = |member: &mut Member| member.said().matches("\"files_taken\"").count();
+    let before: Vec<usize> = cluster.members().map(taken).collect();
+    change();
+    cluster.hang_up();
+    wait::until_true("the files are taken", || {
+        cluster.members().zip(&before).all(|(member, before)| taken(member) > *before)
+    });
+}
+
+/// The texts of the ring's problems of a kind.
+fn problems(admin: SocketAddr, kind: &str) -> Vec<String> {
+    let ring = http::get(admin, "/v1/ring").expect("the ring").json();
+    let all = ring["problems"].as_array().into_iter().flatten();
+    all.filter(|problem| problem["kind"] == kind).map(|problem| problem["text"].to_string()).collect()
+}

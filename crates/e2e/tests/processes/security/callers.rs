@@ -1,0 +1,190 @@
+//! Callers at the HTTP ports of all three programs.
+
+use super::{add_caller, admin, ask, gateway, reload};
+use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
+use scatter_e2e::http::{self, Connection, Proof, Request};
+use scatter_e2e::secure::Security;
+use scatter_e2e::wait;
+use serde_json::Value;
+
+fn nobody(security: &Security) -> Proof {
+    Proof { header: None, ..security.operator() }
+}
+
+#[test]
+fn no_route_of_any_document_is_left_out() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let (nobody, idle) = (nobody(&security), add_caller(&security, "idle", "", ""));
+    cluster.start_all();
+    let (group, _) = cluster.group();
+    put_patiently(cluster.nodes[0].http, "there", b"1");
+    for program in cluster.members().map(|member| member.http) {
+        let document = http::get(program, "/openapi.json").expect("a document").json();
+        for (path, item) in document["paths"].as_object().expect("paths") {
+            for method in ["GET", "PUT", "POST", "DELETE", "PATCH", "OPTIONS"] {
+                let is_open = ["/", "/livez", "/readyz"].contains(&path.as_str());
+                let takes_a_name = ["/version", "/openapi.json", "/v1/auth"].contains(&path.as_str());
+                let listed = &item[method.to_lowercase()]["responses"];
+                // One world has the key and the group, and one has not.
+                let [there, missing] = [("there", group.as_str()), ("other", "ab")].map(|(key, id)| {
+                    let path = path.replace("{key}", key).replace("{id}", id);
+                    [&nobody, &idle].map(|proof| ask(proof, program, method, &path).status)
+                });
+                let expected = match (is_open, takes_a_name, listed.is_object()) {
+                    (true, _, true) => vec![[200, 200]],
+                    (true, _, false) => vec![[405, 405], [401, 405]],
+                    (false, true, true) => vec![[401, 200]],
+                    (false, false, true) => vec![[401, 403]],
+                    (false, _, false) => vec![[401, 403], [401, 405]],
+                };
+                assert!(
+                    there == missing && expected.contains(&there),
+                    "{method} {path} at {program}: {there:?}, {missing:?}"
+                );
+                assert!(
+                    listed.is_null() || there.iter().all(|status| listed[status.to_string()].is_object()),
+                    "{path}"
+                );
+            }
+        }
+        assert_eq!([&nobody, &idle].map(|proof| ask(proof, program, "GET", "/v1/none").status), [401, 404]);
+    }
+}
+
+#[test]
+fn canaries_are_found_nowhere() {
+    let (mut cluster, security) = Cluster::prepare_secure(3);
+    let shop = add_caller(&security, "shop", "write = [\"orders/\"]", "");
+    let audit = |name: &str| security.path(&format!("{name}.audit"));
+    for member in cluster.members() {
+        member.set("log.level", "debug");
+        member.set("auth.audit_file", &audit(&member.name).display().to_string());
+    }
+    cluster.start_all();
+    let header = shop.header.clone().expect("a token");
+    let token = header.rsplit(' ').next().expect("a token");
+    let (jwt, value, key) =
+        ("eyJhbGciOiJFUzI1NiJ9.eyJpc3MiOiJjYW5hcnkifQ.Y2FuYXJ5LXNpZ25hdHVyZQ", "canary-value", "canary-key");
+    let mut told = String::new();
+    for to in [cluster.nodes[0].http, gateway(&mut cluster).http, admin(&mut cluster).http] {
+        let with = |header: String| Proof { header: Some(header), ..shop.clone() };
+        let put = |path: &str, proof: &Proof, headers: &[&str]| {
+            Request::new("PUT", path)
+                .with_proof(proof)
+                .with_headers(headers)
+                .with_body(value.as_bytes())
+                .ask(to)
+                .expect("a reply")
+        };
+        for (path, proof, headers, status) in [
+            ("/v1/kv/orders/1", &with(format!("Authorization: Bearer {jwt}")), &[][..], 401),
+            ("/v1/kv/orders/1", &with(format!("{header}x")), &[], 401),
+            ("/v1/kv/orders/1", &with(format!("Authorization: Basic {token}")), &[], 401),
+            ("/v1/kv/orders/1", &with(format!("{header}ä")), &[], 401),
+            ("/v1/kv/orders/1", &with(format!("{header}{}", "x".repeat(60_000))), &[], 401),
+            ("/v1/kv/orders/1", &shop, &[header.as_str()], 401),
+            (&format!("/v1/kv/orders/1?token={token}"), &shop, &[], 400),
+            (&format!("/v1/kv/orders/1?a=b&access_token={token}"), &shop, &[], 400),
+            ("/v1/kv/orders/1", &Proof { tls: None, ..shop.clone() }, &[], 400),
+        ] {
+            let reply = put(path, proof, headers);
+            assert!(reply.status == status && reply.is_not_applied(), "{path}: {reply:?}");
+            told += &format!("{reply:?}{}", reply.text());
+        }
+        for headers in [&[][..], &["If-Match: \"1\""], &["Request-Timeout: soon"], &["Scatter-Trace: times"]] {
+            told += &put("/v1/kv/orders/1", &shop, headers).text();
+        }
+    }
+    let refused = ask(&shop, gateway(&mut cluster).http, "GET", &format!("/v1/kv/{key}"));
+    assert!(
+        refused.status == 403 && refused.text().contains(&format!("shop may not read {key}")),
+        "{}",
+        refused.text()
+    );
+    assert_eq!(get_patiently(cluster.nodes[1].http, "orders/1").as_deref(), Some(value.as_bytes()));
+    let (group, _) = cluster.group();
+    let order = Request::new("POST", &format!("/v1/groups/{group}/split"))
+        .with_body(br#"{"at":"80"}"#)
+        .ask(admin(&mut cluster).http);
+    assert_eq!(order.expect("a reply").status, 200);
+
+    let read = |name: &str| std::fs::read_to_string(audit(name)).expect("an audit log");
+    wait::until_true("all is audited", || read("gateway").contains(key) && read("admin").contains("order_ended"));
+    let lines: Vec<Value> = read("admin").lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    let of = |event: &str| lines.iter().find(|line| line["event"] == event).expect(event);
+    assert!(
+        of("order")["caller"] == "operator" && of("order")["body"]["at"] == "80" && of("order_ended")["status"] == 200
+    );
+    assert_eq!(of("exposed")["caller"], "shop (exposed)");
+    let mut audited = String::new();
+    for member in cluster.members() {
+        told += &(member.said() + &member.process().command_line_and_environment());
+        for path in ["/metrics", "/v1/status", "/v1/ring", "/v1/operations", "/v1/auth"] {
+            told += &http::get(member.http, path).expect("a reply").text();
+        }
+        audited += &read(&member.name);
+    }
+    assert!(told.contains("DEBUG") && !told.contains(key));
+    for canary in [token, value, security.read("operator.token").trim()].into_iter().chain(jwt.split('.')) {
+        assert!(!told.contains(canary) && !audited.contains(canary), "{canary}");
+    }
+}
+
+#[test]
+fn a_token_that_is_taken_out_is_cut_off_with_its_streams() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let without = security.read("auth.toml");
+    let watcher = add_caller(&security, "watcher", "read = [\"a\"]\nwrite = [\"a\"]\nstatus = true", "");
+    cluster.start_all();
+    let (data, admin) = (gateway(&mut cluster).http, admin(&mut cluster).http);
+    put_patiently(data, "a", b"1");
+    let mut kept = Connection::new(data);
+    let mut read = || kept.ask(Request::new("GET", "/v1/kv/a").with_proof(&watcher)).expect("a reply").status;
+    assert_eq!(read(), 200);
+    let wait = |method| {
+        Request::new(method, "/v1/kv/a?wait=5m").with_headers(&["If-None-Match: *"]).with_proof(&watcher).send(data)
+    };
+    let waits = ["GET", "PUT"].map(|method| wait(method).expect("sent"));
+    let mut events = Request::new("GET", "/v1/events").with_proof(&watcher).send(admin).expect("sent");
+    events.read_until("retry:");
+    reload(&mut cluster, || security.write("auth.toml", &without));
+    assert_eq!((waits.map(|wait| wait.reply().expect("a reply").status), read()), ([401; 2], 401));
+    assert!(events.read_until("\r\n0\r\n").contains("event: refused"));
+}
+
+#[test]
+fn a_caller_over_a_limit_hears_which_and_others_nothing() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let limits = ["requests_per_second", "bytes_per_second", "connections"];
+    let callers = limits.map(|limit| add_caller(&security, limit, "read = [\"a\"]", &format!("{limit} = 1")));
+    cluster.start_all();
+    let data = gateway(&mut cluster).http;
+    for (limit, caller) in limits.iter().zip(&callers) {
+        let mut open = Vec::new();
+        let refused = wait::until("a refusal", || {
+            let mut connection = Connection::new(data);
+            let reply = connection.ask(Request::new("GET", "/v1/kv/a").with_proof(caller)).expect("a reply");
+            open.push(connection);
+            (reply.status != 404).then_some(reply)
+        });
+        assert!(refused.status == 429 && refused.text().contains(&format!("`{limit}` of 1")), "{}", refused.text());
+        assert!(refused.header("retry-after").is_some() && refused.is_not_applied());
+        assert_eq!(
+            (http::get(data, "/v1/kv/a").expect("a reply").status, ask(caller, data, "GET", "/readyz").status),
+            (404, 200)
+        );
+    }
+    assert_eq!(http::metric(data, "scatter_auth_refusals_total{kind=\"quota\"}"), Some(3));
+}
+
+#[test]
+fn requests_go_on_while_the_audits_disk_is_full() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    gateway(&mut cluster).set("auth.audit_file", "/dev/full");
+    cluster.start_all();
+    let data = gateway(&mut cluster).http;
+    assert_eq!(ask(&nobody(&security), data, "GET", "/v1/kv/a").status, 401);
+    put_patiently(data, "a", b"1");
+    // That the files were taken, and the refusal.
+    wait::until_true("the lines are counted", || http::metric(data, "scatter_audit_lost_total") == Some(2));
+}

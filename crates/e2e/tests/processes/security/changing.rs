@@ -1,0 +1,115 @@
+//! Certificates and modes change under load, and no request fails.
+
+use super::{admin, gateway, reload};
+use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::http::{self, Proof};
+use scatter_e2e::secure::{CLUSTER, Security};
+use scatter_e2e::workload::Workload;
+use scatter_e2e::{programs, wait};
+use scatter_tls::issue::LOCAL_HOSTS;
+
+#[test]
+fn leaves_and_then_the_root_are_replaced() {
+    let (mut cluster, security) = Cluster::prepare_secure(3);
+    let next = Security::create(&cluster.folder().join("next"));
+    cluster.start_all();
+    let addresses = [cluster.addresses(), vec![gateway(&mut cluster).http]].concat();
+    let workload = Workload::start(4, &addresses);
+    workload.wait_progress(20);
+    reload(&mut cluster, || {
+        security.authority.sign_programs(CLUSTER, &LOCAL_HOSTS.map(str::to_owned)).expect("new ones")
+    });
+    workload.wait_progress(20);
+    reload(&mut cluster, || {
+        security.write("authority.pem", &(security.read("authority.pem") + &next.read("authority.pem")))
+    });
+    security.call_as_operator(&mut cluster);
+    workload.wait_progress(20);
+    let take = |name: &str| security.write(name, &next.read(name));
+    reload(&mut cluster, || {
+        ["node.key", "node.pem", "gateway.key", "gateway.pem", "admin.key", "admin.pem"].into_iter().for_each(take)
+    });
+    workload.wait_progress(20);
+    // Connections that rest on the old root are cut off, and made anew.
+    reload(&mut cluster, || take("authority.pem"));
+    assert!(
+        cluster.nodes[0]
+            .said()
+            .lines()
+            .rfind(|line| line.contains("cut_off"))
+            .is_some_and(|line| !line.contains("\"cut_off\":0"))
+    );
+    security.call_as_operator(&mut cluster);
+    workload.wait_progress(50);
+    assert_eq!(workload.recorder.failed(), 0);
+    workload.finish(&addresses);
+}
+
+fn restart(member: &mut Member) {
+    assert!(member.terminate().success());
+    member.start();
+    member.wait_ready();
+}
+
+/// `SCATTER_RELEASED` names a folder with the programs of the last release. One node then begins and ends as that.
+#[test]
+fn a_plain_cluster_becomes_secure_and_plain_again() {
+    let mut cluster = Cluster::prepare(3, &[]);
+    let security = Security::create(&cluster.folder().join("security"));
+    cluster.prepare_gateway();
+    cluster.prepare_admin();
+    let released =
+        std::env::var_os("SCATTER_RELEASED").map(|folder| std::path::Path::new(&folder).join("scatter-node"));
+    cluster.nodes[2].run_as(released.clone().unwrap_or_else(|| programs::path("scatter-node")));
+    cluster.start_all();
+    let steps = [("allow", "observe"), ("require", "on"), ("allow", "observe"), ("off", "off")];
+    let plain = Proof { tls: None, ..security.operator() };
+    let mut workload = Workload::start(3, &cluster.addresses());
+    for (step, (tls, auth)) in steps.into_iter().enumerate() {
+        for turn in 0..5 {
+            // As behind a balancer, the program that restarts is not asked.
+            let asked = [if turn == 3 { cluster.nodes[0].http } else { gateway(&mut cluster).http }];
+            workload.turn_to(&asked);
+            workload.wait_progress(5);
+            let member = cluster.members().nth(turn).expect("five programs");
+            security.give(member, &[("tls.peers", tls), ("tls.http", tls), ("auth.mode", auth)]);
+            if turn == 2 {
+                member.run_as(
+                    released.clone().filter(|_| tls == "off").unwrap_or_else(|| programs::path("scatter-node")),
+                );
+            }
+            if tls == "off" {
+                member.unset(&["tls.", "auth."]);
+            }
+            http::prove(member.http, if tls == "off" { plain.clone() } else { security.operator() });
+            restart(member);
+            workload.wait_progress(5);
+            assert_eq!(workload.recorder.failed(), 0, "{tls}, program {turn}");
+        }
+        if step == 0 {
+            let count = |node: &Member| http::metric(node.http, "scatter_plain_connections{port=\"peer\"}");
+            wait::until_true("nobody is plain", || cluster.nodes.iter().all(|node| count(node) == Some(0)));
+            assert_eq!(
+                super::ask(&Proof::default(), admin(&mut cluster).http, "GET", "/v1/ring").status,
+                200,
+                "it is only observed"
+            );
+        }
+    }
+    workload.finish(&cluster.addresses());
+}
+
+#[test]
+fn a_large_copy_goes_over_tls() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    cluster.start_all();
+    let (data, value) = (gateway(&mut cluster).http, Vec::from_iter((0..1_u32 << 20).map(|at| (at % 251) as u8)));
+    (0..24).for_each(|number| drop(put_patiently(data, &format!("large-{number}"), &value)));
+    let newcomer = cluster.push_node(&[]);
+    security.give(&mut cluster.nodes[newcomer], &scatter_e2e::secure::ON);
+    security.call_as_operator(&mut cluster);
+    cluster.nodes[newcomer].start();
+    let newcomer = &cluster.nodes[newcomer];
+    wait::until_true("the newcomer has all", || newcomer.status()["replicas"][0]["keys"] == 24);
+    assert_eq!(get_patiently(newcomer.http, "large-23?consistency=any"), Some(value));
+}

@@ -1,0 +1,88 @@
+//! `scatterctl`, and the manual's commands for openssl.
+
+use super::{admin, gateway};
+use scatter_e2e::cluster::Cluster;
+use scatter_e2e::programs;
+use std::process::Command;
+
+/// Runs lines of a shell in the cluster's folder, which is its home too. Returns the exit code, and all that was said.
+fn shell(cluster: &mut Cluster, lines: &str) -> (Option<i32>, String) {
+    let programs = programs::path("scatterctl").with_file_name("");
+    let mut command = Command::new("sh");
+    command
+        .args(["-ec", &format!("exec 2>&1\n{lines}")])
+        .current_dir(cluster.folder())
+        .env_clear()
+        .env("HOME", cluster.folder());
+    command.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default()));
+    command.env("SCATTER_GATEWAY", format!("https://{}", gateway(cluster).http));
+    command.env("SCATTER_ADMIN", format!("https://{}", admin(cluster).http));
+    let output = command.output().expect("a shell");
+    (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[test]
+fn an_operator_logs_in_and_is_told_what_is_refused() {
+    let (mut cluster, _security) = Cluster::prepare_secure(1);
+    cluster.start_all();
+    let plain = format!("scatterctl get a --gateway {}", gateway(&mut cluster).http);
+    for (lines, code, words) in [
+        ("scatterctl get a", 6, "--authority"),
+        ("scatterctl get a --authority security/authority.pem", 8, "scatterctl login"),
+        (&plain, 2, "HTTPS alone"),
+        ("echo wrong | scatterctl login --authority security/authority.pem", 8, "not known"),
+        ("scatterctl login --authority security/authority.pem < security/operator.token", 0, "you are operator"),
+        (
+            "cd /; scatterctl put a 1; scatterctl get a; scatterctl ring --check; scatterctl auth explain",
+            0,
+            "in force since",
+        ),
+        ("scatterctl doctor --token-file security/app.token", 8, "may not see"),
+        ("stat -c %a .config/scatter/logins.json", 0, "600"),
+        ("scatterctl ring --token-file security/app.header", 8, "app may not see the status"),
+        ("SCATTER_TOKEN=$(scatterctl auth token) scatterctl get a", 8, "not known"),
+        ("SCATTER_TOKEN=x scatterctl get a --gateway http://gateway.invalid", 2, "by https or to this machine"),
+        (
+            "chmod 644 security/app.token; scatterctl get a --token-file security/app.token",
+            0,
+            "every user of this machine",
+        ),
+        ("scatterctl logout; scatterctl get a --authority security/authority.pem", 8, "without a name"),
+        ("scatterctl auth explain app write a --file security/auth.toml", 0, "data writes *"),
+        ("scatterctl auth explain app order split --file security/auth.toml", 8, "may not give the order split"),
+        ("printf '[who.a]\\nrole = 1' > bad; scatterctl auth check bad", 2, "bad, line 2"),
+        ("scatterctl certs new", 2, "not overwritten"),
+        ("scatterctl auth new", 2, "not overwritten"),
+        (
+            "scatterctl certs new --dir b --cluster b --host kv.example; scatterctl certs sign node --dir b --out n",
+            0,
+            "node.b.scatter.internal",
+        ),
+        (
+            "scatterctl certs sign spiffe://a/b --dir b; scatterctl certs revoke --dir b b/spiffe-a-b.pem",
+            0,
+            "which has 1",
+        ),
+        ("scatterctl certs revoke b/n.pem", 2, "no certificate that this authority has signed"),
+        ("scatterctl certs show b/gateway.pem", 0, "kv.example"),
+    ] {
+        let (ended, said) = shell(&mut cluster, lines);
+        assert!(ended == Some(code) && said.contains(words), "{lines}: {ended:?}\n{said}");
+    }
+}
+
+#[test]
+fn the_manuals_commands_for_openssl_make_a_nodes_certificate() {
+    if Command::new("openssl").arg("version").output().is_err() {
+        return scatter_e2e::not_run("the commands for openssl", "there is no openssl");
+    }
+    let manual = include_str!("../../../../../docs/security.md");
+    let lines =
+        manual.split("```sh\n").find(|block| block.starts_with("new=")).and_then(|block| block.split("```").next());
+    let (mut cluster, _security) = Cluster::prepare_secure(1);
+    let (ended, said) = shell(&mut cluster, &format!("cd security\n{}", lines.expect("the commands")));
+    assert_eq!(ended, Some(0), "{said}");
+    scatter_e2e::http::prove(cluster.nodes[0].http, scatter_e2e::http::Proof::default());
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_ready();
+}

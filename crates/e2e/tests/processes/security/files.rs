@@ -1,0 +1,98 @@
+//! Files that are bad, and ports that stand open.
+
+use super::{admin, gateway, problems};
+use scatter_e2e::cluster::{Cluster, put_patiently};
+use scatter_e2e::secure::CLUSTER;
+use scatter_e2e::{http, wait};
+use scatter_tls::{Program, Validity, issue};
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::{Duration, SystemTime};
+
+#[test]
+fn a_bad_file_ends_a_start_and_is_a_problem_later() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let bad = [
+        ("node.key", security.read("admin.key"), "node.key (`tls.key`): it is not the key of"),
+        ("node.pem", security.read("node.pem")[..300].to_owned(), "node.pem, line 1"),
+        ("auth.toml", "[who.a]\n\nroles = [\"none\"]".to_owned(), "auth.toml, line 3"),
+    ];
+    let with = |name: &str, text: &str, look: &mut dyn FnMut()| {
+        let good = security.read(name);
+        security.write(name, text);
+        look();
+        security.write(name, &good);
+    };
+    for (name, text, words) in &bad {
+        with(name, text, &mut || {
+            cluster.nodes[0].start();
+            assert_eq!(cluster.nodes[0].wait().code(), Some(2));
+            assert!(cluster.nodes[0].said().contains(words), "{}", cluster.nodes[0].said());
+        });
+    }
+    std::fs::set_permissions(security.path("gateway.key"), std::fs::Permissions::from_mode(0o644)).expect("a key");
+    cluster.start_all();
+    assert!(
+        gateway(&mut cluster).said().contains("may read the key")
+            && !cluster.nodes[0].said().contains("may read the key")
+    );
+    let admin = admin(&mut cluster).http;
+    for (name, text, words) in &bad {
+        with(name, text, &mut || {
+            cluster.hang_up();
+            wait::until_true(words, || problems(admin, "files_not_taken").iter().any(|text| text.contains(words)));
+            put_patiently(cluster.nodes[0].http, "a", b"1");
+        });
+    }
+    // Without a signal too.
+    wait::until_true("all is taken", || problems(admin, "files_not_taken").is_empty());
+}
+
+#[test]
+fn a_program_whose_certificate_has_ended_waits_for_a_new_one() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+    let sign = |program: Program, validity| {
+        security
+            .authority
+            .sign(program.label(), &[program.name(CLUSTER), "127.0.0.1".to_owned()], validity)
+            .expect("signed")
+    };
+    sign(Program::Gateway, Validity { from: now - day * 2, until: now - day });
+    sign(Program::Node, Validity { from: now - day * 4, until: now + day });
+    cluster.members().for_each(|member| member.start());
+    let data = gateway(&mut cluster).http;
+    let ready = wait::until("it answers", || {
+        http::Request::new("GET", "/readyz").with_proof(&http::Proof::default()).ask(data).ok()
+    });
+    assert!(
+        ready.status == 503 && ready.text().contains("gateway.pem") && ready.text().contains("clock says"),
+        "{}",
+        ready.text()
+    );
+    sign(Program::Gateway, issue::validity(now, issue::DAYS));
+    gateway(&mut cluster).process().signal(libc::SIGHUP);
+    put_patiently(data, "a", b"1");
+    admin(&mut cluster).wait_ready();
+    assert!(problems(admin(&mut cluster).http, "certificate").concat().contains("last quarter"));
+}
+
+#[test]
+fn allow_and_observe_beyond_this_machine_are_unprotected() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let node = &mut cluster.nodes[0];
+    node.set("http.listen", &format!("0.0.0.0:{}", node.http.port()));
+    node.set("peer.listen", &format!("0.0.0.0:{}", node.peer.port()));
+    node.set("peer.advertise", &node.peer.to_string());
+    security.give(node, &[("tls.peers", "allow"), ("tls.http", "allow"), ("auth.mode", "observe")]);
+    cluster.start_all();
+    let admin = admin(&mut cluster).http;
+    let told = wait::until("a problem", || problems(admin, "unprotected").pop());
+    for setting in ["tls.peers = ", "tls.http = ", "auth.mode = "] {
+        assert!(told.contains(setting) && cluster.nodes[0].said().contains(setting), "{told}");
+    }
+    cluster.nodes[0].kill();
+    security.give(&mut cluster.nodes[0], &scatter_e2e::secure::ON);
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_ready();
+    assert_eq!(cluster.nodes[0].status()["security"], serde_json::json!([]));
+}

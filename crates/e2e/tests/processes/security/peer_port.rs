@@ -1,0 +1,182 @@
+//! Certificates at the peer port, by a client of the test's own.
+
+use super::{admin, gateway, reload};
+use scatter_core::command::{Command, Condition, Operation, Write};
+use scatter_core::ring::Key;
+use scatter_core::scan::{PageLimits, Scan};
+use scatter_core::types::{GroupId, NodeId};
+use scatter_core::wait::{Ask, Until};
+use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
+use scatter_e2e::http::{self, Proof, Request};
+use scatter_e2e::secure::{CLUSTER, Security};
+use scatter_e2e::wait;
+use scatter_tls::{Mode, Tls, TlsSettings, issue};
+use scatter_wire::{
+    AdminRequest, Channel, ClientBody, Connection, ConnectionOptions, Consistency, Dialler, FORBIDDEN, Hello, Identity,
+    PeerHello, Refusal, ReplyBody, Trace, TraceId, Traced, handshake,
+};
+use std::io::{Read as _, Write as _};
+use std::time::{Duration, SystemTime};
+
+fn dialler(security: &Security, stem: &str) -> Dialler {
+    let [certificate, key] = ["pem", "key"].map(|end| security.path(&format!("{stem}.{end}")));
+    let settings = TlsSettings {
+        peers: Mode::Require,
+        certificate,
+        key,
+        authority: security.path(issue::AUTHORITY),
+        ..TlsSettings::default()
+    };
+    Dialler::default().with_tls(Tls::load(&settings, CLUSTER, false).expect("files"))
+}
+
+fn sign(security: &Security, stem: &str, name: &str) {
+    let names = [name.to_owned(), "127.0.0.1".to_owned()];
+    security.authority.sign(stem, &names, issue::validity(SystemTime::now(), 1)).expect("signed");
+}
+
+/// Gives the certificate of `edge.example` the keys under `public/`.
+fn add_edge(security: &Security, stem: &str) {
+    sign(security, stem, "edge.example");
+    let entry = "[role.public]\nread = [\"public/\"]\nwrite = [\"public/\"]\n[who.edge]\nroles = [\"public\"]\ncertificate = \"edge.example\"";
+    security.write("auth.toml", &(security.read("auth.toml") + entry));
+}
+
+/// Every kind of request that concerns a key.
+fn about(name: &str) -> Vec<ClientBody> {
+    let (key, open) = (Key::new(name.to_owned()).expect("a key"), Key::new("public/other").expect("a key"));
+    let write = |operation| ClientBody::write(&Command { lane: None, idempotency: None, operation });
+    let wait =
+        |until| ClientBody::Wait { ask: Ask { waiter: 1, key: key.clone(), until, ticket: None, patience_ms: 1 } };
+    let limits = PageLimits { rows: 1, bytes: 1, records: 1, keys_only: true };
+    let read = ClientBody::Read { key: key.clone(), consistency: Consistency::Any };
+    let trace = Trace { id: TraceId::new("a".into()).expect("an id"), span: None, times: false };
+    vec![
+        ClientBody::Traced { request: Box::new(Traced { trace, body: read.clone() }) },
+        read,
+        ClientBody::Scan {
+            scan: Scan::prefix(name.to_owned()).expect("a scan"),
+            limits,
+            consistency: Consistency::Any,
+        },
+        wait(Until::Differs { seen: None }),
+        wait(Until::Holds { condition: Condition::Exists, idempotency: None }),
+        write(Operation::Batch {
+            conditions: vec![(key.clone(), Condition::Exists)],
+            writes: vec![Write::Delete { key: open.clone() }],
+        }),
+        write(Operation::Batch {
+            conditions: Vec::new(),
+            writes: vec![Write::Delete { key: open }, Write::Delete { key: key.clone() }],
+        }),
+        write(Operation::Put { key: key.clone(), value: "x".into(), ttl_ms: None, condition: Condition::Always }),
+        write(Operation::Delete { key, condition: Condition::Always }),
+    ]
+}
+
+fn is_forbidden(reply: &ReplyBody) -> bool {
+    matches!(reply, ReplyBody::Refused { refusal: Refusal::Malformed { text }, .. } if text.starts_with(FORBIDDEN))
+}
+
+#[test]
+fn a_node_judges_each_request_by_the_certificate() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    add_edge(&security, "edge");
+    sign(&security, "foreign", "node.other.scatter.internal");
+    cluster.start_all();
+    let (node, address) = (cluster.nodes[0].http, cluster.nodes[0].peer.to_string());
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let patience = Duration::from_secs(60);
+    let connect = |dialler| {
+        runtime.block_on(Connection::connect(
+            &address,
+            ConnectionOptions { dialler, connect_timeout: patience, ..ConnectionOptions::default() },
+        ))
+    };
+    let ask = |stem, bodies: Vec<ClientBody>| {
+        let connection = connect(dialler(&security, stem)).expect("welcome");
+        Vec::from_iter(
+            bodies.into_iter().map(|body| runtime.block_on(connection.request(body, 60_000, 0)).expect("a reply")),
+        )
+    };
+    // Two worlds: one without the key, and one with it.
+    let refused = || ["edge", "admin"].map(|stem| ask(stem, about("private/1")));
+    let without = refused();
+    put_patiently(node, "private/1", b"secret");
+    assert!(without == refused() && without.iter().flatten().all(is_forbidden), "{without:?}");
+    assert_eq!(get_patiently(node, "private/1").as_deref(), Some(&b"secret"[..]));
+    assert!(
+        !["edge", "gateway"].iter().flat_map(|stem| ask(stem, about("public/1"))).any(|reply| is_forbidden(&reply))
+    );
+
+    let orders = [
+        AdminRequest::Status,
+        AdminRequest::Drain { on: false },
+        AdminRequest::Condemn { nodes: Vec::new() },
+        AdminRequest::Split { group: GroupId(1), at: None, range_version: None, dry_run: true },
+    ];
+    for (stem, may) in [("gateway", false), ("edge", false), ("admin", true)] {
+        let replies = ask(stem, orders.clone().map(|request| ClientBody::Administer { request }).into());
+        assert!(replies.iter().all(|reply| is_forbidden(reply) != may), "{stem}: {replies:?}");
+    }
+    let identity = connect(dialler(&security, "node")).expect("welcome").identity().clone();
+    let hello = Hello::Peer {
+        hello: PeerHello { from: Identity { node: NodeId(7), ..identity }, to: None, channel: Channel::Control },
+    };
+    let as_peer = |dialler: Dialler| {
+        let greeted = runtime.block_on(
+            dialler.connect(&address, patience, async |mut stream| Ok(handshake::connect(&mut stream, &hello).await)),
+        );
+        greeted.expect("a connection").map(drop).map_err(|error| error.to_string())
+    };
+    assert_eq!(as_peer(dialler(&security, "node")), Ok(()));
+    for stem in ["gateway", "admin", "edge", "foreign"] {
+        assert!(as_peer(dialler(&security, stem)).is_err_and(|error| error.contains("must name a node")), "{stem}");
+    }
+    assert!(as_peer(Dialler::default()).is_err_and(|error| error.contains("no plain connection")));
+    assert!(connect(Dialler::default()).is_err());
+    assert!(
+        connect(dialler(&security, "foreign"))
+            .is_err_and(|error| error.to_string().contains("names no program of this cluster"))
+    );
+
+    let mut browser = std::net::TcpStream::connect(&address).expect("a connection");
+    browser.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").expect("written");
+    let mut answer = String::new();
+    browser.read_to_string(&mut answer).expect("an answer");
+    assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("peer port"), "{answer}");
+}
+
+#[test]
+fn a_gateway_is_worth_its_certificate_until_that_is_revoked() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    add_edge(&security, "gateway");
+    sign(&security, "person", "person.example");
+    security.write(
+        "auth.toml",
+        &(security.read("auth.toml") + "\n[who.person]\nroles = [\"operator\"]\ncertificate = \"person.example\""),
+    );
+    admin(&mut cluster).set("tls.http_clients", &security.path(issue::AUTHORITY).display().to_string());
+    cluster.start_all();
+    let (data, admin) = (gateway(&mut cluster).http, admin(&mut cluster).http);
+    put_patiently(data, "public/1", b"1");
+    for reply in [http::put(data, "private/1", b"1"), http::get(admin, "/v1/keys?prefix=public/")] {
+        let reply = reply.expect("a reply");
+        assert!(reply.status == 403 && reply.text().contains("a node refuses this program"), "{}", reply.text());
+    }
+    let identity = [security.path("person.pem"), security.path("person.key")];
+    let tls = scatter_tls::client::config(Some(&security.path(issue::AUTHORITY)), Some((&identity[0], &identity[1])));
+    let person = Proof { tls: Some(tls.expect("files").into()), header: None };
+    let mut events = Request::new("GET", "/v1/events").with_proof(&person).send(admin).expect("sent");
+    events.read_until("retry:");
+    reload(&mut cluster, || {
+        for name in ["gateway.pem", "person.pem"] {
+            security.authority.revoke(&security.path(name)).expect("revoked");
+        }
+    });
+    assert!(events.reply().is_err() && Request::new("GET", "/v1/ring").with_proof(&person).ask(admin).is_err());
+    let cut_off =
+        Request::new("GET", "/v1/kv/public/1").with_headers(&["Request-Timeout: 500ms"]).ask(data).expect("a reply");
+    assert!(cut_off.status >= 500, "{}", cut_off.text());
+    wait::until_true("it says why", || http::get(data, "/readyz").is_ok_and(|ready| ready.text().contains("revoked")));
+}

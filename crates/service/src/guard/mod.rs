@@ -1,0 +1,164 @@
+//! A program's security: its TLS and its callers, their files read anew, and the problems of both.
+
+mod metrics;
+mod problems;
+
+pub use problems::{SECURITY_PROBLEM_KINDS, SecurityProblem};
+
+use crate::http::Readiness;
+use crate::{Address, Unacceptable};
+use parking_lot::Mutex;
+use scatter_auth::{Auth, AuthSettings};
+use scatter_tls::{FileError, Tls, TlsSettings};
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// How often the files are read: their contents count, since events and dates mislead on mounted secrets.
+const RELOAD_EVERY: Duration = Duration::from_secs(10);
+
+/// How often issuers are looked after, and repeated refusals summed up.
+const ISSUERS_EVERY: Duration = Duration::from_secs(1);
+const SUM_UP_EVERY: Duration = Duration::from_secs(60);
+
+/// The settings that concern a guard.
+#[derive(Clone, Copy, Debug)]
+pub struct Guarded<'a> {
+    /// The section `[tls]`.
+    pub tls: &'a TlsSettings,
+    /// The section `[auth]`.
+    pub auth: &'a AuthSettings,
+    /// `cluster.name`.
+    pub cluster: &'a str,
+    /// `http.listen`.
+    pub http: &'a Address,
+    /// `peer.listen` of a node.
+    pub peer: Option<&'a Address>,
+}
+
+impl Guarded<'_> {
+    /// For [`crate::Settings::check`]. It reads no file.
+    pub fn check(self) -> Result<(), Unacceptable> {
+        self.tls
+            .check(self.cluster)
+            .and_then(|()| self.auth.check())
+            .map_err(|(key, problem)| Unacceptable { key, problem })
+    }
+}
+
+/// Clones share everything. The default has all modes off.
+#[derive(Clone, Default, Debug)]
+pub struct Guard(Arc<Inner>);
+
+#[derive(Default, Debug)]
+struct Inner {
+    tls: Tls,
+    auth: Auth,
+    /// The ports that listen beyond this machine: HTTP, peers.
+    open: [Option<Address>; 2],
+    /// The faults of the files that were last not taken: of TLS, of callers.
+    not_taken: Mutex<[Option<FileError>; 2]>,
+}
+
+impl Guard {
+    /// Reads the files, says what stands open, and reads them again from time to time and on SIGHUP. A [`FileError`] ends a program with the exit
+    /// code of wrong settings.
+    pub async fn start(settings: Guarded<'_>) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+        let tls = Tls::load(settings.tls, settings.cluster, settings.peer.is_some())?;
+        let beyond = |address: &&Address| !address.is_loopback();
+        let open = [Some(settings.http), settings.peer].map(|address| address.filter(beyond).cloned());
+        let guard = Self(Arc::new(Inner { tls, auth: Auth::load(settings.auth)?, open, ..Inner::default() }));
+        guard.auth().fetch_keys().await;
+        guard.warn_of_open_keys();
+        for problem in guard.problems() {
+            tracing::warn!(kind = problem.kind, "{}", problem.text);
+        }
+        if guard.tls().certificates().is_empty() && guard.auth().file().is_none() {
+            return Ok(guard);
+        }
+        guard.auth().audit().tell("files_taken", guard.in_force());
+        tokio::spawn(guard.clone().keep_reloading(signal(SignalKind::hangup())?));
+        let auth = guard.auth().clone();
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(ISSUERS_EVERY).await;
+                auth.fetch_keys().await;
+            }
+        });
+        let auth = guard.auth().clone();
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(SUM_UP_EVERY).await;
+                auth.audit().sum_up();
+            }
+        });
+        Ok(guard)
+    }
+
+    /// A guard of parts that its maker reloads.
+    #[must_use]
+    pub fn of(tls: Tls, auth: Auth) -> Self {
+        Self(Arc::new(Inner { tls, auth, ..Inner::default() }))
+    }
+
+    /// Its TLS.
+    #[must_use]
+    pub fn tls(&self) -> &Tls {
+        &self.0.tls
+    }
+
+    /// Its callers.
+    #[must_use]
+    pub fn auth(&self) -> &Auth {
+        &self.0.auth
+    }
+
+    /// A program whose certificate others refuse is not ready, whatever `otherwise` says.
+    #[must_use]
+    pub fn readiness(&self, otherwise: Readiness) -> Readiness {
+        let tls = self.tls().clone();
+        Arc::new(move || tls.unusable().map_or_else(|| otherwise(), |fault| Err(format!("the certificate {fault}"))))
+    }
+
+    async fn keep_reloading(self, mut hangups: Signal) {
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(RELOAD_EVERY) => {}
+                _ = hangups.recv() => {}
+            }
+            let guard = self.clone();
+            // A panic there is in the log.
+            drop(tokio::task::spawn_blocking(move || guard.reload()).await);
+        }
+    }
+
+    fn reload(&self) {
+        let (tls, auth, audit) = (self.tls().reload(), self.auth().reload(), self.auth().audit());
+        let cut_off = tls.clone().ok().flatten();
+        let faults = [tls.err(), auth.clone().err()];
+        let before = std::mem::replace(&mut *self.0.not_taken.lock(), faults.clone());
+        for fault in faults.iter().filter(|fault| !before.contains(fault)).flatten() {
+            tracing::warn!("a file is not taken, and the earlier ones stay: {fault}");
+            audit.tell("files_not_taken", json!({ "fault": fault.to_string() }));
+        }
+        if cut_off.is_some() || auth == Ok(true) {
+            self.warn_of_open_keys();
+            let mut facts = self.in_force();
+            facts["cut_off"] = cut_off.unwrap_or(0).into();
+            audit.tell("files_taken", facts);
+        }
+    }
+
+    fn in_force(&self) -> serde_json::Value {
+        let certificates =
+            self.tls().certificates().into_iter().map(|(path, life)| format!("{} {life}", path.display()));
+        json!({ "certificates": certificates.collect::<Vec<_>>(), "auth_file": self.auth().file().map(|(hash, _)| hash) })
+    }
+
+    fn warn_of_open_keys(&self) {
+        for path in self.tls().open_keys() {
+            tracing::warn!("every user of this machine may read the key {0}: chmod o-r {0}", path.display());
+        }
+    }
+}

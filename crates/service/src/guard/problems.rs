@@ -1,0 +1,102 @@
+//! The problems of a program's security, for its log, `/v1/ring`, the page and `scatterctl doctor`.
+
+use super::Guard;
+use scatter_tls::{Mode, Port};
+use serde::{Deserialize, Serialize};
+use std::time::SystemTime;
+
+const UNPROTECTED: &str = "unprotected";
+const CERTIFICATE: &str = "certificate";
+const FILES_NOT_TAKEN: &str = "files_not_taken";
+
+/// Every kind of [`SecurityProblem`].
+pub const SECURITY_PROBLEM_KINDS: [&str; 3] = [UNPROTECTED, CERTIFICATE, FILES_NOT_TAKEN];
+
+/// A certificate is to be replaced when less than this share of its life is left.
+const LAST_SHARE: f64 = 0.25;
+
+/// One problem of one program.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SecurityProblem {
+    /// One of [`SECURITY_PROBLEM_KINDS`].
+    pub kind: String,
+    /// A sentence with the remedy.
+    pub text: String,
+}
+
+impl Guard {
+    /// All problems at this moment.
+    #[must_use]
+    pub fn problems(&self) -> Vec<SecurityProblem> {
+        let mut problems = Vec::new();
+        let mut add = |kind: &str, text| problems.push(SecurityProblem { kind: kind.to_owned(), text });
+        if let Some(text) = self.unprotected() {
+            add(UNPROTECTED, text);
+        }
+        let ending = || {
+            let mut all = self.tls().certificates().into_iter();
+            let (path, life) = all.find(|(_, life)| life.left(SystemTime::now()) < LAST_SHARE)?;
+            Some(format!("{}: it is in the last quarter of its life, {life}", path.display()))
+        };
+        if let Some(text) = self.tls().unusable().map(|fault| fault.to_string()).or_else(ending) {
+            add(CERTIFICATE, format!("the certificate {text}"));
+        }
+        for text in self.not_taken() {
+            add(FILES_NOT_TAKEN, text);
+        }
+        problems
+    }
+
+    pub(super) fn not_taken(&self) -> Vec<String> {
+        let files = self.0.not_taken.lock().clone().into_iter().flatten();
+        files.map(|fault| format!("the earlier files stay, for {fault}")).chain(self.auth().issuer_faults()).collect()
+    }
+
+    /// The ways in from other machines that nothing guards, with the lines that close them. `allow` and `observe` guard nothing.
+    pub(super) fn unprotected(&self) -> Option<String> {
+        let ([http, peer], tls) = (&self.0.open, self.tls());
+        let (mut open, mut lines) = (Vec::new(), Vec::new());
+        let plain = |port| match (tls.mode(port), tls.plain_connections(port)) {
+            (Mode::Allow, 0) => " (nobody is plain at the moment)".to_owned(),
+            (Mode::Allow, count) => format!(" (still plain: {count})"),
+            (Mode::Off | Mode::Require, _) => String::new(),
+        };
+        if let Some(peer) = peer.as_ref().filter(|_| tls.mode(Port::Peer) != Mode::Require) {
+            open.push(format!("anybody who reaches {peer} goes round every role{}", plain(Port::Peer)));
+            lines.push(r#"tls.peers = "require""#);
+            lines.extend((tls.mode(Port::Peer) == Mode::Off).then_some(r#"tls.authority = "authority.pem""#));
+        }
+        if let Some(http) = http.as_ref().filter(|_| tls.mode(Port::Http) != Mode::Require) {
+            open.push(format!("{http} takes plain HTTP{}", plain(Port::Http)));
+            lines.push(r#"tls.http = "require""#);
+        }
+        if !open.is_empty() && tls.certificates().is_empty() {
+            lines.extend([r#"tls.certificate = "PROGRAM.pem""#, r#"tls.key = "PROGRAM.key""#]);
+        }
+        if let Some(http) = http.as_ref().filter(|_| self.auth().mode() != scatter_auth::Mode::On) {
+            open.push(format!("anybody may do anything at {http}"));
+            lines.push(r#"auth.mode = "on""#);
+            lines.extend(self.auth().file().is_none().then_some(r#"auth.file = "auth.toml""#));
+        }
+        let way = "docs/security.md tells how to get there while the cluster runs";
+        (!open.is_empty()).then(|| format!("{}. The settings lack {}; {way}", open.join("; "), lines.join(", ")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Inner;
+    use super::*;
+    use std::sync::Arc;
+
+    #[test]
+    fn an_open_port_is_told_with_every_line_to_add() {
+        assert_eq!(Guard::default().problems(), []);
+        let open = ["0.0.0.0:8080", "10.0.0.1:7000"].map(|address| address.parse().ok());
+        let [problem] = &Guard(Arc::new(Inner { open, ..Inner::default() })).problems()[..] else { panic!("one") };
+        assert_eq!(problem.kind, UNPROTECTED);
+        for key in ["tls.peers", "tls.http", "tls.certificate", "tls.key", "tls.authority", "auth.mode", "auth.file"] {
+            assert!(problem.text.contains(&format!("{key} = \"")), "{key}: {}", problem.text);
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! A program's own routes. Each is added with the right that it takes, and judged before its body is read or its handler sees it.
+
+use super::{BodyLimits, read_body, refuse_encoded};
+use crate::problem::{Kind, Problem, WriteOutcome};
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::MethodRouter;
+use axum::{Extension, Router};
+use bytes::Bytes;
+use http::Method;
+use scatter_auth::{Caller, Need};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Most bytes of a request's body, and how long it may take in all.
+const MAX_BODY_BYTES: usize = 1 << 20;
+const MAX_BODY_TIME: Duration = Duration::from_secs(60);
+
+/// The most bytes of an order, or of its answer, in a line of the audit log.
+const MOST_AUDITED: usize = 8 << 10;
+
+/// The circumstances of a request, which the site adds to it.
+#[derive(Clone)]
+pub(super) struct Asked {
+    pub(super) caller: Caller,
+    pub(super) body_idle: Duration,
+}
+
+/// Routes whose handlers share `S`. They get bodies read whole, and the [`Caller`] as an extension.
+pub struct Routes<S = ()>(Router<S>);
+
+impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
+    fn default() -> Self {
+        let unknown = async |Extension(asked): Extension<Asked>, uri: http::Uri| match asked.caller.allow(Need::Name) {
+            Ok(_) => Problem::unknown_path(uri.path()),
+            Err(refusal) => refusal.into(),
+        };
+        Self(Router::new().fallback(unknown))
+    }
+}
+
+impl<S: Clone + Send + Sync + 'static> Routes<S> {
+    /// Adds a path.
+    #[must_use]
+    pub fn route(self, path: &str, need: Need<'static>, methods: MethodRouter<S>) -> Self {
+        let wrong_method = async |Extension(caller): Extension<Caller>, method: Method| match caller.allow(Need::Name) {
+            Ok(_) => {
+                Problem::new(Kind::MethodNotAllowed, format!("this path does not take {method}; see the header Allow"))
+            }
+            Err(refusal) => refusal.into(),
+        };
+        Self(self.0.route(path, methods.fallback(wrong_method).layer(from_fn_with_state(need, judge))))
+    }
+
+    /// Gives the handlers their state.
+    #[must_use]
+    pub fn with_state(self, state: S) -> Routes {
+        Routes(self.0.with_state(state))
+    }
+}
+
+impl Routes {
+    /// Has every reply go through `change`, refusals and unknown paths included.
+    #[must_use]
+    pub fn map_replies(self, change: fn(Response) -> Response) -> Self {
+        Self(self.0.layer(axum::middleware::map_response(move |response| std::future::ready(change(response)))))
+    }
+
+    pub(super) fn finish(self) -> Router {
+        self.0
+    }
+}
+
+async fn judge(
+    State(need): State<Need<'static>>,
+    Extension(asked): Extension<Asked>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (Asked { caller, body_idle }, (mut head, mut body)) = (asked, request.into_parts());
+    if let Err(refusal) = caller.allow(need) {
+        return Problem::from(refusal).into_response();
+    }
+    let limits = BodyLimits {
+        maximum_bytes: MAX_BODY_BYTES,
+        setting: None,
+        idle: body_idle,
+        deadline: Instant::now() + MAX_BODY_TIME,
+    };
+    let body = async {
+        if !http_body::Body::is_end_stream(&body) {
+            refuse_encoded(&head.headers)?;
+        }
+        read_body(&mut body, limits, |_| Ok(())).await
+    };
+    let body = match body.await {
+        Ok(body) => body,
+        Err(problem) => return problem.into_response(),
+    };
+    head.extensions.insert(caller.clone());
+    let (Need::Order(order), &Method::POST) = (need, &head.method) else {
+        return next.run(Request::from_parts(head, body.into())).await;
+    };
+    // Two lines, since an order goes on when its caller has gone.
+    let id = crate::trace::with_id(str::to_owned);
+    let path = head.uri.path_and_query().map(|path| path.as_str().chars().take(MOST_AUDITED).collect::<String>());
+    caller.audit("order", json!({ "order": order.name(), "request_id": id, "path": path, "body": audited(&body) }));
+    let mut ended = Ended { caller, facts: json!({ "order": order.name(), "request_id": id, "status": "abandoned" }) };
+    let (head, body) = next.run(Request::from_parts(head, body.into())).await.into_parts();
+    let Ok(body) = axum::body::to_bytes(body, usize::MAX).await else {
+        return Problem::new(Kind::Internal, "the answer broke off")
+            .with_outcome(WriteOutcome::Unknown)
+            .into_response();
+    };
+    (ended.facts["status"], ended.facts["answer"]) = (head.status.as_u16().into(), audited(&body));
+    Response::from_parts(head, Body::from(body))
+}
+
+/// Audits the end of an order, however its request ends.
+struct Ended {
+    caller: Caller,
+    facts: Value,
+}
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        self.caller.audit("order_ended", self.facts.take());
+    }
+}
+
+fn audited(body: &Bytes) -> Value {
+    let body = &body[..body.len().min(MOST_AUDITED)];
+    serde_json::from_slice(body).unwrap_or_else(|_| String::from_utf8_lossy(body).into())
+}

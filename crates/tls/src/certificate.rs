@@ -1,0 +1,100 @@
+//! The facts of a certificate that people and the judge need.
+
+use crate::files::{File, FileError};
+use std::fmt;
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::time::ASN1Time;
+
+/// The life of a certificate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Validity {
+    /// Its first moment.
+    pub from: SystemTime,
+    /// Its last.
+    pub until: SystemTime,
+}
+
+impl Validity {
+    /// Whether a moment lies inside.
+    #[must_use]
+    pub fn contains(self, now: SystemTime) -> bool {
+        (self.from..=self.until).contains(&now)
+    }
+
+    /// The share of it that is left, 0 to 1.
+    #[must_use]
+    pub fn left(self, now: SystemTime) -> f64 {
+        let seconds = |from| self.until.duration_since(from).unwrap_or_default().as_secs_f64();
+        (seconds(now) / seconds(self.from).max(1.0)).min(1.0)
+    }
+
+    /// The dates beside this machine's clock, which may be the one at fault.
+    #[must_use]
+    pub fn beside(self, now: SystemTime) -> String {
+        format!("valid {self}, and this machine's clock says {}", humantime::format_rfc3339_seconds(now))
+    }
+}
+
+impl fmt::Display for Validity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [from, until] = [self.from, self.until].map(humantime::format_rfc3339_seconds);
+        write!(f, "from {from} to {until}")
+    }
+}
+
+/// A certificate in short.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Summary {
+    /// Its subject.
+    pub subject: String,
+    /// The subject of its signer.
+    pub issuer: String,
+    /// Its serial number, by which it is revoked.
+    pub serial: Vec<u8>,
+    /// Its DNS names in lower case, URIs and addresses.
+    pub names: Vec<String>,
+    /// Its life.
+    pub validity: Validity,
+    /// Whether it may sign others.
+    pub is_authority: bool,
+}
+
+impl Summary {
+    /// All certificates of a PEM file; at least one.
+    pub fn read(path: &Path) -> Result<Vec<Self>, FileError> {
+        let file = File::read(None, path)?;
+        file.certificates()?.iter().map(|der| Self::of(der).ok_or_else(|| file.fault("it is not X.509"))).collect()
+    }
+
+    pub(crate) fn of(der: &[u8]) -> Option<Self> {
+        let (_, certificate) = X509Certificate::from_der(der).ok()?;
+        let names = certificate.subject_alternative_name().ok()?;
+        let names = names.iter().flat_map(|names| &names.value.general_names).filter_map(name).collect();
+        let moment = |time: ASN1Time| UNIX_EPOCH + Duration::from_secs(time.timestamp().try_into().unwrap_or(0));
+        let validity = certificate.validity();
+        Some(Self {
+            subject: certificate.subject().to_string(),
+            issuer: certificate.issuer().to_string(),
+            serial: certificate.raw_serial().to_vec(),
+            names,
+            validity: Validity { from: moment(validity.not_before), until: moment(validity.not_after) },
+            is_authority: certificate.is_ca(),
+        })
+    }
+}
+
+fn name(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+        GeneralName::URI(uri) => Some((*uri).to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let short = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+            short.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok().map(|address| address.to_string())
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,228 @@
+//! An authority in a folder: its root, the certificates that it signs, and its list of revoked ones.
+
+use crate::certificate::{Summary, Validity};
+use crate::files::{File, FileError};
+use crate::peer::{Program, check_cluster};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
+    SerialNumber,
+};
+use rustls::pki_types::ServerName;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
+
+/// The file of the root.
+pub const AUTHORITY: &str = "authority.pem";
+/// The file of its key, which no program needs.
+pub const AUTHORITY_KEY: &str = "authority.key";
+/// The file of its revocation list.
+pub const REVOKED: &str = "revoked.pem";
+
+/// The names by which a machine reaches itself.
+pub const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// The life of a certificate, unless another is asked for.
+pub const DAYS: u64 = 365;
+const ROOT_DAYS: u64 = 3652;
+const DAY: u64 = 86_400;
+
+/// From yesterday, for clocks that are behind, to noon (UTC) of the first Wednesday after so many days, when people are at work.
+#[must_use]
+pub fn validity(now: SystemTime, days: u64) -> Validity {
+    let last = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / DAY + days;
+    // The first day of 1970 was a Thursday.
+    let wednesday = last + (6 - last % 7);
+    Validity {
+        from: now - Duration::from_secs(DAY),
+        until: UNIX_EPOCH + Duration::from_secs(wednesday * DAY + DAY / 2),
+    }
+}
+
+/// Replaces a file at once, so that no reader sees half of it. A secret is closed to all but its owner.
+pub fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), FileError> {
+    let mut beside = path.as_os_str().to_owned();
+    beside.push(format!(".{:08x}.new", rand::random::<u32>()));
+    let mode = if is_secret { 0o600 } else { 0o644 };
+    let written =
+        std::fs::File::options().write(true).create_new(true).mode(mode).open(&beside).and_then(|mut file| {
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            std::fs::rename(&beside, path)
+        });
+    written.map_err(|error| {
+        // It may never have been made.
+        drop(std::fs::remove_file(&beside));
+        FileError::new(None, path, format!("it cannot be written: {error}"))
+    })
+}
+
+/// A root with its key.
+pub struct Authority {
+    folder: PathBuf,
+    issuer: Issuer<'static, KeyPair>,
+    root: Summary,
+}
+
+impl Authority {
+    /// Makes a new root in a folder that has none, and a list that revokes nobody.
+    pub fn create(folder: &Path, cluster: &str) -> Result<Self, FileError> {
+        let fault = |fault: &dyn std::fmt::Display| FileError::new(None, folder, fault);
+        check_cluster(cluster).map_err(|error| fault(&error))?;
+        if [AUTHORITY, AUTHORITY_KEY].iter().any(|name| folder.join(name).exists()) {
+            return Err(fault(&"it has an authority already, which is not overwritten"));
+        }
+        std::fs::create_dir_all(folder).map_err(|error| fault(&error))?;
+        // Lists are matched to roots by name, so two roots of one cluster must differ in it.
+        let name = format!("Scatter {cluster} authority {:08x}", rand::random::<u32>());
+        let mut params = params(&name, validity(SystemTime::now(), ROOT_DAYS));
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let key = KeyPair::generate().map_err(|error| fault(&error))?;
+        let root = params.self_signed(&key).map_err(|error| fault(&error))?;
+        write(&folder.join(AUTHORITY_KEY), &key.serialize_pem(), true)?;
+        write(&folder.join(AUTHORITY), &root.pem(), false)?;
+        let authority = Self::open(folder)?;
+        authority.write_list(Vec::new())?;
+        Ok(authority)
+    }
+
+    /// The authority of a folder: the first root of its file that the key belongs to.
+    pub fn open(folder: &Path) -> Result<Self, FileError> {
+        let (roots, key) = (File::read(None, &folder.join(AUTHORITY))?, File::read(None, &folder.join(AUTHORITY_KEY))?);
+        let pair = KeyPair::try_from(&key.key()?).map_err(|error| key.fault(error))?;
+        let public = pair.public_key_raw();
+        let der = roots.certificates()?.into_iter().find(|der| der.windows(public.len()).any(|part| part == public));
+        let der = der.ok_or_else(|| key.fault(format!("it is not the key of {}", roots.path.display())))?;
+        let root = Summary::of(&der).ok_or_else(|| roots.fault("it is not X.509"))?;
+        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|error| roots.fault(error))?;
+        Ok(Self { folder: folder.to_owned(), issuer, root })
+    }
+
+    /// The cluster that it was made for, if this program made it.
+    #[must_use]
+    pub fn cluster(&self) -> Option<&str> {
+        Some(self.root.subject.strip_prefix("CN=Scatter ")?.split_once(" authority ")?.0)
+    }
+
+    /// Writes `node.pem`, `node.key` and their like for all three programs, valid for these hosts too.
+    pub fn sign_programs(&self, cluster: &str, hosts: &[String]) -> Result<(), FileError> {
+        Program::ALL.into_iter().try_for_each(|program| {
+            let names = [&[program.name(cluster)], hosts].concat();
+            self.sign(program.label(), &names, validity(SystemTime::now(), DAYS)).map(drop)
+        })
+    }
+
+    /// Writes `STEM.key` and `STEM.pem`, a certificate for servers and clients of these DNS names, addresses and URIs. Returns the latter's path.
+    pub fn sign(&self, stem: &str, names: &[String], validity: Validity) -> Result<PathBuf, FileError> {
+        let [path, key_path] = ["pem", "key"].map(|end| self.folder.join(format!("{stem}.{end}")));
+        let fault = |fault: &dyn std::fmt::Display| FileError::new(None, &path, fault);
+        if stem.is_empty() || stem.contains('/') || [AUTHORITY, REVOKED].contains(&format!("{stem}.pem").as_str()) {
+            return Err(fault(&"no certificate can have this file's name"));
+        }
+        let mut params = params(names.first().map_or(stem, String::as_str), validity);
+        for name in names {
+            params.subject_alt_names.push(alternative_name(name).map_err(|error| fault(&error))?);
+        }
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.use_authority_key_identifier_extension = true;
+        params.is_ca = IsCa::ExplicitNoCa;
+        let key = KeyPair::generate().map_err(|error| fault(&error))?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(|error| fault(&error))?;
+        write(&key_path, &key.serialize_pem(), true)?;
+        write(&path, &certificate.pem(), false)?;
+        Ok(path)
+    }
+
+    /// Adds the certificate of a file to the list. Returns how many are on it.
+    pub fn revoke(&self, path: &Path) -> Result<usize, FileError> {
+        let certificate = Summary::read(path)?.swap_remove(0);
+        if certificate.issuer != self.root.subject || certificate.is_authority {
+            return Err(FileError::new(None, path, "it is no certificate that this authority has signed"));
+        }
+        let (file, mut revoked) = (self.folder.join(REVOKED), Vec::new());
+        if file.exists() {
+            let file = File::read(None, &file)?;
+            for der in file.revocations()? {
+                let (_, list) = CertificateRevocationList::from_der(&der).map_err(|error| file.fault(error))?;
+                if list.issuer().to_string() != self.root.subject {
+                    return Err(file.fault("it holds another authority's list, which would be lost"));
+                }
+                let entries = list.iter_revoked_certificates();
+                revoked.extend(entries.map(|entry| (entry.raw_serial().to_vec(), entry.revocation_date.to_datetime())));
+            }
+        }
+        if revoked.iter().all(|(serial, _)| *serial != certificate.serial) {
+            revoked.push((certificate.serial, SystemTime::now().into()));
+        }
+        let count = revoked.len();
+        self.write_list(revoked).map(|()| count)
+    }
+
+    fn write_list(&self, revoked: Vec<(Vec<u8>, time::OffsetDateTime)>) -> Result<(), FileError> {
+        let path = self.folder.join(REVOKED);
+        let entry = |(serial, at): (Vec<u8>, _)| RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: at,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let params = CertificateRevocationListParams {
+            this_update: (SystemTime::now() - Duration::from_secs(DAY)).into(),
+            next_update: self.root.validity.until.into(),
+            crl_number: SerialNumber::from(revoked.len() as u64 + 1),
+            issuing_distribution_point: None,
+            revoked_certs: revoked.into_iter().map(entry).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let list = params.signed_by(&self.issuer).and_then(|list| list.pem());
+        write(&path, &list.map_err(|error| FileError::new(None, &path, error))?, false)
+    }
+}
+
+fn params(name: &str, validity: Validity) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    (params.not_before, params.not_after) = (validity.from.into(), validity.until.into());
+    params
+}
+
+/// Checks that a text can stand in a certificate.
+pub fn check_name(name: &str) -> Result<(), String> {
+    alternative_name(name).map(drop)
+}
+
+fn alternative_name(name: &str) -> Result<SanType, String> {
+    named(name).ok_or_else(|| format!("`{name}` is no DNS name, address or URI"))
+}
+
+fn named(name: &str) -> Option<SanType> {
+    if let Ok(address) = name.parse() {
+        return Some(SanType::IpAddress(address));
+    }
+    if name.contains("://") {
+        return name.try_into().ok().map(SanType::URI);
+    }
+    ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).ok()?;
+    name.try_into().ok().map(SanType::DnsName)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_ends_at_noon_of_a_wednesday() {
+        for (now, until) in
+            [("2026-12-26T01:00:00Z", "2027-12-29T12:00:00Z"), ("2026-12-30T23:00:00Z", "2028-01-05T12:00:00Z")]
+        {
+            let [now, until] = [now, until].map(|text| humantime::parse_rfc3339(text).expect("a date"));
+            assert_eq!(validity(now, DAYS), Validity { from: now - Duration::from_secs(DAY), until });
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! From the files of the settings to configurations of rustls, if they fit together.
+
+use crate::certificate::{Summary, Validity};
+use crate::files::{File, FileError};
+use crate::peer::Program;
+use crate::provider;
+use crate::settings::{Mode, TlsSettings};
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::TLS13;
+use rustls::{CertificateError, ClientConfig, ServerConfig};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// The files that the modes need, read at about one moment.
+#[derive(Clone, PartialEq, Eq, Default)]
+pub(crate) struct Files {
+    /// Certificate, key and authority.
+    peers: Option<[File; 3]>,
+    /// Certificate and key.
+    http: Option<[File; 2]>,
+    http_clients: Option<File>,
+    revoked: Option<File>,
+}
+
+impl Files {
+    pub(crate) fn read(settings: &TlsSettings) -> Result<Self, FileError> {
+        let read = |setting, path: &Path| File::read(Some(setting), path);
+        let if_named = |setting, path: &Path| (!path.as_os_str().is_empty()).then(|| read(setting, path)).transpose();
+        let own =
+            || Ok::<_, FileError>([read("tls.certificate", &settings.certificate)?, read("tls.key", &settings.key)?]);
+        let mut files = Self::default();
+        if settings.peers != Mode::Off {
+            let [certificate, key] = own()?;
+            files.peers = Some([certificate, key, read("tls.authority", &settings.authority)?]);
+        }
+        if settings.http != Mode::Off {
+            files.http = Some(match if_named("tls.http_certificate", &settings.http_certificate)? {
+                Some(certificate) => [certificate, read("tls.http_key", &settings.http_key)?],
+                None => own()?,
+            });
+            files.http_clients = if_named("tls.http_clients", &settings.http_clients)?;
+        }
+        if files.peers.is_some() || files.http_clients.is_some() {
+            files.revoked = if_named("tls.revoked", &settings.revoked)?;
+        }
+        Ok(files)
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &File> {
+        self.peers.iter().map(|files| &files[1]).chain(self.http.iter().map(|files| &files[1]))
+    }
+}
+
+/// The side that the other end has in a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Side {
+    /// It was dialled.
+    Node,
+    /// It came to the peer port.
+    PeerClient,
+    /// It came to the HTTP port.
+    HttpClient,
+}
+
+/// A certificate that this program shows or relies on.
+#[derive(Clone)]
+pub(crate) struct Own {
+    pub(crate) file: File,
+    pub(crate) validity: Validity,
+    pub(crate) is_revoked: bool,
+}
+
+pub(crate) struct Peers {
+    pub(crate) server: Arc<ServerConfig>,
+    pub(crate) client: Arc<ClientConfig>,
+    pub(crate) node: ServerName<'static>,
+    nodes: Arc<WebPkiServerVerifier>,
+    clients: Arc<dyn ClientCertVerifier>,
+}
+
+/// All that is in force.
+#[derive(Default)]
+pub(crate) struct Material {
+    pub(crate) files: Files,
+    pub(crate) peers: Option<Peers>,
+    pub(crate) http: Option<Arc<ServerConfig>>,
+    http_clients: Option<Arc<dyn ClientCertVerifier>>,
+    pub(crate) own: Vec<Own>,
+}
+
+impl Material {
+    /// The dates of its own certificates are left to the caller. A node's must name a node.
+    pub(crate) fn new(files: Files, cluster: &str, is_node: bool) -> Result<Self, FileError> {
+        let mut material = Self { files: files.clone(), ..Self::default() };
+        let revoked = files.revoked.as_ref();
+        if let Some([certificate, key, authority]) = &files.peers {
+            let (identity, mut own) = identity(certificate, key)?;
+            if is_node && Program::of(&identity.cert[0], cluster) != Some(Program::Node) {
+                return Err(certificate.fault(format!("it lacks the DNS name {}", Program::Node.name(cluster))));
+            }
+            let peers = peers(identity.clone(), authority, revoked, cluster)?;
+            let at = SystemTime::now().min(own.validity.until).max(own.validity.from);
+            let sides = [Side::PeerClient].into_iter().chain(is_node.then_some(Side::Node));
+            material.peers = Some(peers);
+            for side in sides {
+                match material.verify(side, &identity.cert, at) {
+                    Ok(()) => {}
+                    Err(rustls::Error::InvalidCertificate(CertificateError::Revoked)) => own.is_revoked = true,
+                    Err(error) => {
+                        return Err(
+                            certificate.fault(format!("it is not good by {}: {error}", authority.path.display()))
+                        );
+                    }
+                }
+            }
+            material.own.push(own);
+        }
+        if let Some([certificate, key]) = &files.http {
+            let (identity, own) = identity(certificate, key)?;
+            material.http_clients = files.http_clients.as_ref().map(|file| clients(file, revoked, true)).transpose()?;
+            let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+            let verifier = material.http_clients.clone().unwrap_or_else(WebPkiClientVerifier::no_client_auth);
+            let mut config = builder
+                .map_err(|error| certificate.fault(error))?
+                .with_client_cert_verifier(verifier)
+                .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+            config.alpn_protocols = vec![b"http/1.1".to_vec()];
+            if material.http_clients.is_some() {
+                forbid_resumption(&mut config);
+            }
+            material.http = Some(Arc::new(config));
+            if material.own.iter().all(|known| known.file != own.file) {
+                material.own.push(own);
+            }
+        }
+        Ok(material)
+    }
+
+    /// Whether a chain was to be trusted at a moment.
+    pub(crate) fn verify(&self, side: Side, chain: &[CertificateDer<'_>], at: SystemTime) -> Result<(), rustls::Error> {
+        let at = UnixTime::since_unix_epoch(at.duration_since(UNIX_EPOCH).unwrap_or_default());
+        let (end, above) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        match (side, &self.peers, &self.http_clients) {
+            (Side::Node, Some(peers), _) => peers.nodes.verify_server_cert(end, above, &peers.node, &[], at).map(drop),
+            (Side::PeerClient, Some(Peers { clients, .. }), _) | (Side::HttpClient, _, Some(clients)) => {
+                clients.verify_client_cert(end, above, at).map(drop)
+            }
+            _ => Err(CertificateError::UnknownIssuer.into()),
+        }
+    }
+}
+
+fn identity(certificate: &File, key: &File) -> Result<(Arc<CertifiedKey>, Own), FileError> {
+    let chain = certificate.certificates()?;
+    let summary = Summary::of(&chain[0]).ok_or_else(|| certificate.fault("it is not X.509"))?;
+    let identity = CertifiedKey::from_der(chain, key.key()?, &provider()).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => key.fault(format!("it is not the key of {}", certificate.path.display())),
+        error => key.fault(error),
+    })?;
+    Ok((Arc::new(identity), Own { file: certificate.clone(), validity: summary.validity, is_revoked: false }))
+}
+
+fn lists(revoked: Option<&File>) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
+    revoked.map_or_else(|| Ok(Vec::new()), File::revocations)
+}
+
+/// An authority without a list has revoked nobody, and a list holds past its date: a forgotten one must not stop a cluster.
+fn clients(roots: &File, revoked: Option<&File>, is_optional: bool) -> Result<Arc<dyn ClientCertVerifier>, FileError> {
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.roots()?), provider());
+    let builder = builder.with_crls(lists(revoked)?).allow_unknown_revocation_status();
+    let builder = if is_optional { builder.allow_unauthenticated() } else { builder };
+    builder.build().map_err(|error| revoked.unwrap_or(roots).fault(error))
+}
+
+fn peers(identity: Arc<CertifiedKey>, roots: &File, revoked: Option<&File>, cluster: &str) -> Result<Peers, FileError> {
+    let clients = clients(roots, revoked, false)?;
+    let nodes = WebPkiServerVerifier::builder_with_provider(Arc::new(roots.roots()?), provider());
+    let nodes = nodes.with_crls(lists(revoked)?).allow_unknown_revocation_status().build();
+    let nodes = nodes.map_err(|error| revoked.unwrap_or(roots).fault(error))?;
+    let identity = Arc::new(SingleCertAndKey::from(identity));
+    let mut server = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .map_err(|error| roots.fault(error))?
+        .with_client_cert_verifier(clients.clone())
+        .with_cert_resolver(identity.clone());
+    forbid_resumption(&mut server);
+    let mut client = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .map_err(|error| roots.fault(error))?
+        .with_webpki_verifier(nodes.clone())
+        .with_client_cert_resolver(identity);
+    client.resumption = Resumption::disabled();
+    let node = ServerName::try_from(Program::Node.name(cluster)).map_err(|error| roots.fault(error))?;
+    Ok(Peers { server: Arc::new(server), client: Arc::new(client), node, nodes, clients })
+}
+
+/// A resumed session shows no certificate, so a ticket would outlive the one that it was given for.
+fn forbid_resumption(config: &mut ServerConfig) {
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+}

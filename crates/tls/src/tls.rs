@@ -1,0 +1,217 @@
+//! A program's TLS: its modes, the files in force, and the making of connections.
+
+use crate::certificate::Validity;
+use crate::files::{FileError, is_open_to_all};
+use crate::handshakes::Handshakes;
+use crate::material::{Files, Material, Side};
+use crate::peer::Peer;
+use crate::settings::{Mode, Port, TlsSettings};
+use crate::standing::{Grounds, Standing};
+use crate::stream::Stream;
+use arc_swap::ArcSwap;
+use rustls::{CertificateError, Connection};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_util::io::InspectReader;
+
+/// The first byte of a TLS connection. Frames begin with `S`, and HTTP with a letter.
+const HANDSHAKE: u8 = 0x16;
+
+/// A refused client is heard out for so long and so many bytes: closing with bytes unread would destroy the alert on its way.
+const LINGER: Duration = Duration::from_millis(200);
+const LINGER_BYTES: u64 = 64 << 10;
+
+/// Clones share everything. The default has both modes off.
+#[derive(Clone, Default)]
+pub struct Tls(Arc<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    settings: TlsSettings,
+    cluster: String,
+    is_node: bool,
+    material: ArcSwap<Material>,
+    standing: Standing,
+    /// By port.
+    handshakes: [Handshakes; 2],
+    /// By port; each plain connection that was accepted holds a clone.
+    plain: [Arc<()>; 2],
+}
+
+impl std::fmt::Debug for Tls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Tls").field(&self.0.settings).finish()
+    }
+}
+
+impl Tls {
+    /// Reads the files of a program of this cluster. A certificate outside its dates is taken: see [`Tls::unusable`].
+    pub fn load(settings: &TlsSettings, cluster: &str, is_node: bool) -> Result<Self, FileError> {
+        let material = ArcSwap::from_pointee(Material::new(Files::read(settings)?, cluster, is_node)?);
+        let (settings, cluster) = (settings.clone(), cluster.to_owned());
+        Ok(Self(Arc::new(Inner { settings, cluster, is_node, material, ..Inner::default() })))
+    }
+
+    /// Reads the files again, and takes them if they have changed and fit together. Then it tells how many connections that cut off.
+    pub fn reload(&self) -> Result<Option<usize>, FileError> {
+        let (files, before) = (Files::read(&self.0.settings)?, self.0.material.load_full());
+        if files == before.files {
+            return Ok(None);
+        }
+        let (material, now) = (Material::new(files, &self.0.cluster, self.0.is_node)?, SystemTime::now());
+        let mut new = material.own.iter().filter(|own| before.own.iter().all(|known| known.file != own.file));
+        if let Some(own) = new.find(|own| !own.validity.contains(now)) {
+            return Err(own.file.fault(format!("it is {}", own.validity.beside(now))));
+        }
+        let material = Arc::new(material);
+        self.0.material.store(material.clone());
+        Ok(Some(self.0.standing.verify(&material)))
+    }
+
+    /// The mode of a port.
+    #[must_use]
+    pub fn mode(&self, port: Port) -> Mode {
+        self.0.settings.mode(port)
+    }
+
+    /// The certificates that this program shows: their files and lives.
+    #[must_use]
+    pub fn certificates(&self) -> Vec<(PathBuf, Validity)> {
+        self.0.material.load().own.iter().map(|own| (own.file.path.clone(), own.validity)).collect()
+    }
+
+    /// The reason why others refuse a certificate of this program's, if they do.
+    #[must_use]
+    pub fn unusable(&self) -> Option<FileError> {
+        let now = SystemTime::now();
+        self.0.material.load().own.iter().find_map(|own| match own.validity.contains(now) {
+            false => Some(own.file.fault(format!("it is {}", own.validity.beside(now)))),
+            true => own.is_revoked.then(|| own.file.fault("it is revoked")),
+        })
+    }
+
+    /// Files of private keys that every user of the machine may read.
+    #[must_use]
+    pub fn open_keys(&self) -> Vec<PathBuf> {
+        let mut paths: Vec<_> = self.0.material.load().files.keys().map(|key| key.path.clone()).collect();
+        paths.dedup();
+        paths.retain(|path| is_open_to_all(path));
+        paths
+    }
+
+    /// How many plain connections that others made are open.
+    #[must_use]
+    pub fn plain_connections(&self, port: Port) -> usize {
+        Arc::strong_count(&self.0.plain[port as usize]) - 1
+    }
+
+    /// Waits for the first byte of a connection, and shakes hands if that asks for it. A plain one is returned in every mode, so that it can be told why it is
+    /// refused. Time limits are the caller's.
+    pub async fn accept(&self, port: Port, socket: TcpStream) -> io::Result<Stream> {
+        let mut first = [0];
+        if socket.peek(&mut first).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if first != [HANDSHAKE] || self.mode(port) == Mode::Off {
+            return Ok(Stream::counted(socket, self.0.plain[port as usize].clone()));
+        }
+        // Boxed: an idle connection is not to carry the room for it.
+        Box::pin(self.answer(port, socket)).await
+    }
+
+    async fn answer(&self, port: Port, socket: TcpStream) -> io::Result<Stream> {
+        let handshakes = &self.0.handshakes[port as usize];
+        let _seat = handshakes.seat(socket.peer_addr()?.ip()).await?;
+        let material = self.0.material.load_full();
+        let (side, config) = match port {
+            Port::Peer => (Side::PeerClient, material.peers.as_ref().map(|peers| peers.server.clone())),
+            Port::Http => (Side::HttpClient, material.http.clone()),
+        };
+        let acceptor = TlsAcceptor::from(config.ok_or(io::ErrorKind::Unsupported)?);
+        let shake = async move |socket| match acceptor.accept(socket).into_fallible().await {
+            Ok(stream) => Ok(stream.into_inner()),
+            Err((error, socket)) => {
+                drop(tokio::time::timeout(LINGER, hear_out(socket)).await);
+                Err(explained(error))
+            }
+        };
+        let (socket, tls) = handshakes.run(socket, shake).await?;
+        Ok(self.secured(socket, tls.into(), side, &material))
+    }
+
+    /// Makes the connection to a node that the mode asks for. `None` if the node hangs up without a byte and plain ones are allowed: it knows no
+    /// TLS, and is to be dialled again.
+    pub async fn connect(&self, socket: TcpStream) -> io::Result<Option<Stream>> {
+        let material = self.0.material.load_full();
+        let Some(peers) = &material.peers else { return Ok(Some(socket.into())) };
+        socket.set_nodelay(true)?;
+        let (connector, name) = (TlsConnector::from(peers.client.clone()), peers.node.clone());
+        let has_answered = Arc::new(AtomicBool::new(false));
+        let note = has_answered.clone();
+        let shake = async move |socket| {
+            let socket = InspectReader::new(socket, move |read: &[u8]| {
+                note.fetch_or(!read.is_empty(), Ordering::Relaxed);
+            });
+            let (socket, tls) = connector.connect(name, socket).await?.into_inner();
+            Ok((socket.into_inner(), tls))
+        };
+        let hangs_up = |error: &io::Error| {
+            use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+            !has_answered.load(Ordering::Relaxed)
+                && matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+        };
+        match self.0.handshakes[Port::Peer as usize].run(socket, shake).await {
+            Ok((socket, tls)) => Ok(Some(self.secured(socket, tls.into(), Side::Node, &material))),
+            Err(error) if !hangs_up(&error) => Err(explained(error)),
+            Err(_) if self.mode(Port::Peer) == Mode::Allow => Ok(None),
+            Err(_) => {
+                Err(io::Error::other("it hangs up on TLS: `tls.peers` is `require` here, and may be `off` there"))
+            }
+        }
+    }
+
+    fn secured(&self, socket: TcpStream, tls: Connection, side: Side, by: &Arc<Material>) -> Stream {
+        let peer = tls.peer_certificates().and_then(|chain| {
+            let peer = Peer::of(chain.first()?, (side != Side::HttpClient).then_some(&self.0.cluster));
+            let grounds = Grounds { side, chain: chain.to_vec(), at: SystemTime::now(), is_cut: false.into() };
+            let place = self.0.standing.enter(socket.as_raw_fd(), grounds);
+            // Files that were taken during the handshake did not find it listed.
+            let material = self.0.material.load();
+            if !Arc::ptr_eq(&material, by) {
+                place.verify(&material);
+            }
+            Some((peer, place))
+        });
+        Stream::secured(socket, tls, peer)
+    }
+}
+
+async fn hear_out(mut socket: TcpStream) -> io::Result<u64> {
+    socket.shutdown().await?;
+    tokio::io::copy(&mut socket.take(LINGER_BYTES), &mut tokio::io::sink()).await
+}
+
+/// Names the date of a certificate that is refused for it, and this machine's clock.
+fn explained(error: io::Error) -> io::Error {
+    let Some(rustls::Error::InvalidCertificate(fault)) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
+        return error;
+    };
+    let (what, date, now) = match fault {
+        CertificateError::ExpiredContext { time, not_after } => ("ended", not_after, time),
+        CertificateError::NotValidYetContext { time, not_before } => ("begins", not_before, time),
+        _ => return error,
+    };
+    let [date, now] =
+        [date, now].map(|at| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(at.as_secs())));
+    io::Error::new(
+        error.kind(),
+        format!("the other side's certificate {what} at {date}, and this machine's clock says {now}"),
+    )
+}
