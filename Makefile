@@ -15,7 +15,7 @@ SEED ?=
 ARGS ?=
 MODEL ?=
 
-.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-scans bench-groups openapi scale churn clean browser images containers package package-test
+.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-scans bench-security bench-groups openapi scale churn clean browser images containers package package-test
 
 # verify's steps go one after the other: each uses every core.
 .NOTPARALLEL:
@@ -142,6 +142,9 @@ bench: deps ## Measures Scatter against etcd and rewrites docs/benchmarks.md
 
 bench-scans: deps ## Measures scans against etcd, and one of 10 million keys; rewrites its part of docs/benchmarks.md
 	@exec scripts/bench.sh scans $(ARGS)
+
+bench-security: deps ## Measures what TLS, callers and crowds cost; rewrites its part of docs/benchmarks.md
+	@exec scripts/bench.sh security $(ARGS)
 
 bench-groups: deps ## Measures what groups cost, split, merge and replace their dead; rewrites its part of docs/benchmarks.md
 	@$(CARGO) build --release -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench

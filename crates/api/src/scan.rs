@@ -110,6 +110,7 @@ impl<B: Backend> Scanning<B> {
     async fn page(&self, rest: &Scan) -> Result<ScanReply, Problem> {
         let Question { limit, keys_only, consistency, .. } = self.question;
         let limit = limit.unwrap_or(question::DEFAULT_LIMIT);
+        self.caller.pace().await;
         let deadline = Instant::now() + self.timeout;
         let request =
             self.caller.renewed().allow(ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline });

@@ -113,7 +113,7 @@ impl Auth {
         }
         let issuers = policy.issuers.iter().map(|(name, written)| {
             let same = before.issuers.iter().find(|known| known.name == *name && known.written == *written);
-            same.cloned().unwrap_or_else(|| Arc::new(Issuer::new(name, written)))
+            same.cloned().unwrap_or_else(|| Arc::new(Issuer::new(name, written, &before.issuers)))
         });
         let issuers = issuers.collect();
         self.0.in_force.store(Arc::new(InForce { policy, since: Some(crate::now()), issuers }));
@@ -192,8 +192,9 @@ impl Auth {
     /// Audits a credential that came where others may have seen it, under the name of its holder.
     pub fn exposed(&self, credentials: Credentials<'_>, from: Option<IpAddr>, how: &str) {
         if let Credentials::One(header) = credentials {
-            let name =
-                self.by_header(header, &self.0.in_force.load()).map_or_else(|_| "(unknown)".to_owned(), |who| who.name);
+            let name = self
+                .by_header(header, from, &self.0.in_force.load())
+                .map_or_else(|_| "(unknown)".to_owned(), |who| who.name);
             self.refused("exposed", &format!("{name} (exposed)"), from, &Refusal::unauthenticated(how));
         }
     }
@@ -217,7 +218,7 @@ impl Auth {
         let policy = &in_force.policy;
         let who = match &credential {
             Credential::Unasked => Ok(Who::with_role(ANYONE, Role::everything())),
-            Credential::Header(header) => self.by_header(header, &in_force),
+            Credential::Header(header) => self.by_header(header, from, &in_force),
             Credential::SeveralHeaders => Err(Refusal::unauthenticated("the header `Authorization` is given twice")),
             Credential::Names(names) => Ok(match policy.by_names(names) {
                 Some(entry) => Who::of(&entry.name, &[entry], policy.anyone()),
@@ -234,17 +235,21 @@ impl Auth {
         };
         let who = who.unwrap_or_else(Who::unknown);
         let is_http = !matches!(credential, Credential::Unasked | Credential::Peer(_));
-        let account = (is_http && who.fault.is_none()).then(|| self.0.ledger.account(&who.name, who.limits));
+        let account = (is_http && who.fault.is_none()).then(|| match from.filter(|_| !who.is_named) {
+            // Else any stranger could use up the limits of `anyone`.
+            Some(from) => self.0.ledger.account(&format!("{ANYONE} at {from}"), who.limits),
+            None => self.0.ledger.account(&who.name, who.limits),
+        });
         let is_held_to_it = !is_http || self.mode() == Mode::On;
         Caller(Arc::new(Identified { auth: self.clone(), credential, from, generation, who, account, is_held_to_it }))
     }
 
-    fn by_header(&self, header: &[u8], in_force: &InForce) -> Result<Who, Refusal> {
+    fn by_header(&self, header: &[u8], from: Option<IpAddr>, in_force: &InForce) -> Result<Who, Refusal> {
         let policy = &in_force.policy;
         let token = bearer(header)
             .ok_or_else(|| Refusal::unauthenticated("the header `Authorization` is not `Bearer TOKEN`"))?;
         let (who, until) = if token.iter().filter(|byte| **byte == b'.').count() == 2 {
-            let jwt = self.0.verifier.verify(token, &in_force.issuers)?;
+            let jwt = self.0.verifier.verify(token, from, &in_force.issuers)?;
             let entries = policy.by_claims(&jwt.issuer.name, &jwt.claims);
             let who = Who::of(&format!("{}:{}", jwt.issuer.name, jwt.subject), &entries, policy.anyone());
             (who, jwt.until)

@@ -158,6 +158,14 @@ impl Caller {
         account.admit().and_then(|()| turn()).or_else(|refusal| self.refuse(refusal).map(|()| None))
     }
 
+    /// Waits until it is no longer over its limit on bytes: between the pages of a stream.
+    pub async fn pace(&self) {
+        if let Some(debt) = self.0.account.as_ref().filter(|_| self.0.is_held_to_it).and_then(|account| account.debt())
+        {
+            tokio::time::sleep(debt).await;
+        }
+    }
+
     /// The meter of its bytes, if it has a limit on them.
     #[must_use]
     pub fn meter(&self) -> Option<Meter> {
@@ -179,7 +187,13 @@ impl Caller {
     pub async fn loses(&self, need: Need<'_>) -> Refusal {
         let (mut caller, mut changes) = (self.clone(), self.0.auth.changes());
         loop {
-            caller = caller.renewed();
+            let renewed = caller.renewed();
+            // Its JWT could not be verified at the moment, which says nothing about it.
+            if let Some(wait) = renewed.0.who.fault.as_ref().and_then(|fault| fault.retry_after) {
+                tokio::time::sleep(wait).await;
+                continue;
+            }
+            caller = renewed;
             if let Err(refusal) = caller.foresee(need) {
                 return refusal;
             }

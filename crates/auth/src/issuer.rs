@@ -96,9 +96,12 @@ pub(crate) struct Issuer {
 }
 
 impl Issuer {
-    pub(crate) fn new(name: &str, written: &file::Issuer) -> Self {
+    /// Until its first fetch it has the keys of an earlier entry for the same issuer.
+    pub(crate) fn new(name: &str, written: &file::Issuer, earlier: &[Arc<Self>]) -> Self {
+        let same = earlier.iter().find(|earlier| earlier.written.issuer == written.issuer);
+        let known = ArcSwap::new(same.map(|same| same.known.load_full()).unwrap_or_default());
         let (name, written) = (name.to_owned(), written.clone());
-        Self { name, written, known: ArcSwap::default(), is_missed: false.into(), attempt: Mutex::default() }
+        Self { name, written, known, is_missed: false.into(), attempt: Mutex::default() }
     }
 
     pub(crate) fn fault(&self) -> Option<String> {

@@ -89,16 +89,19 @@ impl Ledger {
 }
 
 impl Account {
+    /// The time until its bytes are within their limit again.
+    pub(crate) fn debt(&self) -> Option<Duration> {
+        self.limits.bytes_per_second?;
+        Duration::from_nanos(self.paid_at.load(Relaxed)).checked_sub(self.opened.elapsed() + BURST)
+    }
+
     /// Counts a request against the rates.
     pub(crate) fn admit(&self) -> Result<(), Refusal> {
         let over = |limit: &str, most: u64, wait| {
             Refusal::quota(format!("{} is over its `{limit}` of {most}", self.name), wait)
         };
-        if let Some(most) = self.limits.bytes_per_second {
-            let debt = Duration::from_nanos(self.paid_at.load(Relaxed)).saturating_sub(self.opened.elapsed());
-            if debt > BURST {
-                return Err(over("bytes_per_second", most.get(), debt - BURST));
-            }
+        if let Some((debt, most)) = self.debt().zip(self.limits.bytes_per_second) {
+            return Err(over("bytes_per_second", most.get(), debt));
         }
         let (Some(limiter), Some(most)) = (&self.requests, self.limits.requests_per_second) else { return Ok(()) };
         limiter

@@ -201,3 +201,14 @@ async fn a_stream_ends_with_its_jwt() {
     let caller = world.caller(&signed(&world.key, "1", &claims(json!({ "exp": now() + 2 }))));
     assert!(caller.loses(Need::Read(b"a")).await.text.contains("ended at"));
 }
+
+#[tokio::test]
+async fn forgeries_from_one_address_keep_no_other_out() {
+    let world = World::new().await;
+    let forged = format!("Bearer {}", signed(&Ed25519KeyPair::generate().unwrap(), "1", &claims(json!({}))));
+    let mut stranger = world.auth.visit(None, Some([192, 0, 2, 1].into()));
+    for number in 0..10_000 {
+        assert!(stranger.caller(Credentials::One(forged.as_bytes())).allow(Need::Name).is_err());
+        assert!(number % 100 != 0 || world.reads(&signed(&world.key, "1", &claims(json!({ "jti": number })))));
+    }
+}

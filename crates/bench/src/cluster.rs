@@ -15,6 +15,9 @@ use crate::{etcd, probe};
 /// The name of every cluster that is measured.
 pub const NAME: &str = "bench";
 
+/// See [`Extras::everywhere`].
+pub const PROGRAM: &str = "{program}";
+
 /// How many nodes a replicated system has.
 pub const NODES: usize = 3;
 /// How long a system may take to become ready, or to have a leader again.
@@ -166,6 +169,8 @@ pub struct Cluster {
 pub struct Extras {
     /// Settings of the nodes, each as `key=value`.
     pub settings: Vec<String>,
+    /// Settings of all programs, in which [`PROGRAM`] stands for `node`, `gateway` or `admin`.
+    pub everywhere: Vec<String>,
     /// Whether there is an admin program.
     pub admin: bool,
     /// How many more nodes are prepared, to be started later and to join then.
@@ -230,14 +235,17 @@ impl Cluster {
         let ports = free_ports(count * 2 + 2)?;
         let (peers, https) = (&ports[..count], &ports[count..count * 2]);
         let founders = &peers[..NODES];
-        let set: Vec<OsString> = extras.settings.iter().flat_map(|setting| ["--set".into(), setting.into()]).collect();
+        let set = |program: &str, own: &[String]| -> Vec<OsString> {
+            let all = own.iter().chain(&extras.everywhere);
+            all.flat_map(|setting| ["--set".into(), setting.replace(PROGRAM, program).into()]).collect()
+        };
         let mut nodes = Vec::new();
         let mut spare = Vec::new();
         for (index, &http) in https.iter().enumerate() {
             let name = format!("node-{}", index + 1);
             let file = NodeFile::new(folder.join(&name), peers[index], founders, http, index < NODES);
             let mut launch = configured(programs, "scatter-node", &name, &toml::to_string(&file)?, folder)?;
-            launch.arguments.extend(set.iter().cloned());
+            launch.arguments.extend(set("node", &extras.settings));
             if index < NODES {
                 nodes.push(Member::start(launch, http)?);
             } else {
@@ -246,7 +254,9 @@ impl Cluster {
         }
         let start = |name: &str, port| {
             let text = toml::to_string(&GatewayFile::new(port, founders))?;
-            Member::start(configured(programs, &format!("scatter-{name}"), name, &text, folder)?, port)
+            let mut launch = configured(programs, &format!("scatter-{name}"), name, &text, folder)?;
+            launch.arguments.extend(set(name, &[]));
+            Member::start(launch, port)
         };
         let gateway = Some(start("gateway", ports[count * 2])?);
         let admin = if extras.admin { Some(start("admin", ports[count * 2 + 1])?) } else { None };

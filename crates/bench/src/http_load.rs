@@ -16,19 +16,25 @@ use mio::{Events, Interest, Poll, Registry, Token};
 use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared};
 use crate::measure::{Failure, Tally};
 use crate::response::{Head, ResponseReader};
+use crate::socket::{Proof, Socket};
 use crate::workload::{Chooser, KEY_DIGITS, KEY_PREFIX, Op, write_digits};
 
 /// How often deadlines and pauses are looked at.
 const TICK: Duration = Duration::from_millis(5);
 
 /// Runs the workers numbered `workers` until the window of `shared` ends and their last answers are in.
-pub fn run(shared: &Shared, endpoints: &[SocketAddr], workers: Range<usize>) -> Result<Tally, LoadError> {
+pub fn run(
+    shared: &Shared,
+    endpoints: &[SocketAddr],
+    proof: &Proof,
+    workers: Range<usize>,
+) -> Result<Tally, LoadError> {
     let mut poll = Poll::new()?;
     let mut events = Events::with_capacity(workers.len().max(1));
     let mut tally = Tally::new(shared.window, shared.plan.moments);
     let start = Instant::now();
     let mut workers: Vec<Worker> =
-        workers.enumerate().map(|(slot, number)| Worker::new(shared, endpoints, slot, number, start)).collect();
+        workers.enumerate().map(|(slot, number)| Worker::new(shared, endpoints, proof, slot, number, start)).collect();
     let mut next_tick = start;
     loop {
         let now = Instant::now();
@@ -61,11 +67,11 @@ struct Template {
 }
 
 impl Template {
-    fn new(op: Op, host: SocketAddr, value: &[u8]) -> Self {
+    fn new(op: Op, host: SocketAddr, proof: &Proof, value: &[u8]) -> Self {
         let mut bytes = format!("{op} /v1/kv/{KEY_PREFIX}").into_bytes();
         let digits_at = bytes.len();
         bytes.resize(digits_at + KEY_DIGITS, b'0');
-        bytes.extend_from_slice(format!(" HTTP/1.1\r\nhost: {host}\r\n").as_bytes());
+        bytes.extend_from_slice(format!(" HTTP/1.1\r\nhost: {host}\r\n{}", proof.header()).as_bytes());
         if op == Op::Put {
             bytes.extend_from_slice(format!("content-length: {}\r\n", value.len()).as_bytes());
         }
@@ -96,9 +102,10 @@ enum State {
 struct Worker<'a> {
     shared: &'a Shared,
     endpoints: &'a [SocketAddr],
+    proof: &'a Proof,
     slot: usize,
     endpoint: usize,
-    stream: Option<TcpStream>,
+    stream: Option<Socket<TcpStream>>,
     reader: ResponseReader,
     chooser: Chooser,
     put: Template,
@@ -110,20 +117,28 @@ struct Worker<'a> {
 }
 
 impl<'a> Worker<'a> {
-    fn new(shared: &'a Shared, endpoints: &'a [SocketAddr], slot: usize, number: usize, now: Instant) -> Self {
+    fn new(
+        shared: &'a Shared,
+        endpoints: &'a [SocketAddr],
+        proof: &'a Proof,
+        slot: usize,
+        number: usize,
+        now: Instant,
+    ) -> Self {
         let mut chooser = Chooser::new(shared.plan.workload, number as u64);
         let endpoint = number % endpoints.len();
         let value = chooser.value();
         Self {
             shared,
             endpoints,
+            proof,
             slot,
             endpoint,
             stream: None,
             reader: ResponseReader::new(),
             chooser,
-            put: Template::new(Op::Put, endpoints[endpoint], &value),
-            get: Template::new(Op::Get, endpoints[endpoint], &value),
+            put: Template::new(Op::Put, endpoints[endpoint], proof, &value),
+            get: Template::new(Op::Get, endpoints[endpoint], proof, &value),
             state: State::Resting(now),
             owed: None,
             current: (Op::Get, 0),
@@ -177,7 +192,7 @@ impl<'a> Worker<'a> {
             .register(&mut stream, Token(self.slot), Interest::READABLE | Interest::WRITABLE)
             .map_err(|_| Failure::Connect)?;
         self.reader.reset();
-        self.stream = Some(stream);
+        self.stream = Some(self.proof.over(stream, self.endpoints[self.endpoint]).map_err(|_| Failure::Connect)?);
         Ok(())
     }
 
@@ -287,8 +302,8 @@ impl<'a> Worker<'a> {
         if self.endpoints.len() > 1 {
             self.endpoint = (self.endpoint + 1) % self.endpoints.len();
             let value = self.chooser.value();
-            self.put = Template::new(Op::Put, self.endpoints[self.endpoint], &value);
-            self.get = Template::new(Op::Get, self.endpoints[self.endpoint], &value);
+            self.put = Template::new(Op::Put, self.endpoints[self.endpoint], self.proof, &value);
+            self.get = Template::new(Op::Get, self.endpoints[self.endpoint], self.proof, &value);
         }
     }
 }
@@ -408,13 +423,13 @@ mod tests {
     #[test]
     fn a_template_is_one_well_formed_request() {
         let mut chooser = Chooser::new(Workload { keys: 1, value_bytes: 3, put_percent: 100 }, 0);
-        let mut put = Template::new(Op::Put, "127.0.0.1:80".parse().unwrap(), b"abc");
+        let mut put = Template::new(Op::Put, "127.0.0.1:80".parse().unwrap(), &Proof::default(), b"abc");
         put.set(42, &mut chooser);
         let value = put.bytes.split_off(put.value_at);
         assert_eq!(value.len(), 3);
         let wanted = "PUT /v1/kv/bench-00000042 HTTP/1.1\r\nhost: 127.0.0.1:80\r\ncontent-length: 3\r\n\r\n";
         assert_eq!(String::from_utf8(put.bytes).unwrap(), wanted);
-        let mut get = Template::new(Op::Get, "127.0.0.1:80".parse().unwrap(), b"abc");
+        let mut get = Template::new(Op::Get, "127.0.0.1:80".parse().unwrap(), &Proof::default(), b"abc");
         get.set(7, &mut chooser);
         assert_eq!(
             String::from_utf8(get.bytes).unwrap(),

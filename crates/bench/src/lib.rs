@@ -23,4 +23,6 @@ pub mod process;
 pub mod report;
 pub mod response;
 pub mod scans;
+pub mod security;
+pub mod socket;
 pub mod workload;

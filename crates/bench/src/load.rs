@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::interrupt;
 use crate::measure::{Tally, Window};
+use crate::socket::Proof;
 use crate::workload::{Order, Workload};
 use crate::{etcd, http_load};
 
@@ -22,6 +23,8 @@ const FILL_LIMIT: Duration = Duration::from_secs(600);
 pub enum Target {
     /// Scatter's REST interface, one keep-alive connection per worker.
     Http(Vec<SocketAddr>),
+    /// The same by TLS, with a token, or both.
+    Proven(Vec<SocketAddr>, Proof),
     /// etcd's native gRPC interface.
     Etcd {
         /// The nodes.
@@ -116,7 +119,7 @@ pub struct Running {
 /// Starts a run; the warm-up begins at once.
 pub fn start(plan: Plan) -> Result<Running, LoadError> {
     let endpoints = match &plan.target {
-        Target::Http(endpoints) | Target::Etcd { endpoints, .. } => endpoints.len(),
+        Target::Http(endpoints) | Target::Proven(endpoints, _) | Target::Etcd { endpoints, .. } => endpoints.len(),
     };
     if endpoints == 0
         || plan.connections == 0
@@ -146,7 +149,8 @@ pub fn start(plan: Plan) -> Result<Running, LoadError> {
     for workers in deal(shared.plan.connections, shared.plan.threads) {
         let shared = Arc::clone(&shared);
         threads.push(std::thread::Builder::new().name("load".into()).spawn(move || match &shared.plan.target {
-            Target::Http(endpoints) => http_load::run(&shared, endpoints, workers),
+            Target::Http(endpoints) => http_load::run(&shared, endpoints, &Proof::default(), workers),
+            Target::Proven(endpoints, proof) => http_load::run(&shared, endpoints, proof, workers),
             Target::Etcd { endpoints, channels } => etcd::run(&shared, endpoints, *channels, workers),
         })?);
     }

@@ -11,9 +11,11 @@ use clap::Parser;
 use scatter_bench::cluster::{Cluster, Programs, System};
 use scatter_bench::load::{Length, Running};
 use scatter_bench::measure::Summary;
-use scatter_bench::options::{Command, CompareOptions, GapOptions, GroupsOptions, LoadOptions, Options, ScansOptions};
+use scatter_bench::options::{
+    Command, CompareOptions, GapOptions, GroupsOptions, LoadOptions, Options, ScansOptions, SecurityOptions,
+};
 use scatter_bench::report::Report;
-use scatter_bench::{compare, floor, gap, groups, interrupt, load, machine, options, process, report, scans};
+use scatter_bench::{compare, floor, gap, groups, interrupt, load, machine, options, process, report, scans, security};
 
 fn main() -> ExitCode {
     let outcome = match Options::parse().command {
@@ -22,6 +24,7 @@ fn main() -> ExitCode {
         Command::Gap(options) => run_gap(&options),
         Command::Groups(options) => run_groups(&options),
         Command::Scans(options) => run_scans(&options),
+        Command::Security(options) => run_security(&options),
         Command::Floor { listen } => floor::serve(listen).map_err(Into::into),
     };
     match outcome {
@@ -188,6 +191,25 @@ fn run_groups(options: &GroupsOptions) -> Result<(), Box<dyn Error>> {
         std::io::stdout().lock().write_all(text.as_bytes())?;
     }
     Ok(())
+}
+
+fn run_security(options: &SecurityOptions) -> Result<(), Box<dyn Error>> {
+    interrupt::listen()?;
+    let programs = programs("etcd".as_ref(), None)?;
+    let folder = work_folder(&programs, None)?;
+    let command = options.made_by.clone().unwrap_or_else(options::command_line);
+    let load = format!(
+        "closed loop, 64 connections, values of 256 bytes, {} rounds of {:?}.",
+        options.rounds, options.duration
+    );
+    let mut text = machine::Facts::gather(command, load, None, folder.path())?.markdown();
+    let measured =
+        security::measure(&programs, options.before.as_deref(), folder.path(), options.rounds, options.duration);
+    text += &measured.map_err(|error| -> Box<dyn Error> { error })?;
+    if let Some(path) = &options.write {
+        machine::rewrite(path, security::PART, &text)?;
+    }
+    Ok(std::io::stdout().lock().write_all(text.as_bytes())?)
 }
 
 fn run_scans(options: &ScansOptions) -> Result<(), Box<dyn Error>> {

@@ -35,6 +35,8 @@ pub enum Command {
     Groups(GroupsOptions),
     /// Start etcd and Scatter and measure pages of keys; then one long scan beside single keys.
     Scans(ScansOptions),
+    /// Start Scatter with each part of its security, and measure what that costs.
+    Security(SecurityOptions),
     /// Serve keys from memory over bare HTTP, as the floor that nothing can be under.
     Floor {
         /// Where to listen.
@@ -58,6 +60,26 @@ pub struct ScansOptions {
     /// etcd's server.
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
+    /// Put the tables into their part of this Markdown file.
+    #[arg(long)]
+    pub write: Option<PathBuf>,
+    /// The command that the tables name as their maker [default: this one].
+    #[arg(long)]
+    pub made_by: Option<String>,
+}
+
+/// The options of `security`.
+#[derive(Args, Debug)]
+pub struct SecurityOptions {
+    /// How often the cases are measured in turn.
+    #[arg(long, default_value_t = 7)]
+    pub rounds: usize,
+    /// How long each run is measured.
+    #[arg(long, default_value = "1s", value_parser = parse_duration)]
+    pub duration: Duration,
+    /// A folder with the programs of an earlier commit, which are measured beside these.
+    #[arg(long)]
+    pub before: Option<PathBuf>,
     /// Put the tables into their part of this Markdown file.
     #[arg(long)]
     pub write: Option<PathBuf>,

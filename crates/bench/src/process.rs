@@ -129,26 +129,21 @@ impl Drop for Server {
 
 /// User and system time a process has used since it began, its finished threads included.
 pub fn cpu_time(pid: u32) -> io::Result<Duration> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let ticks = ticks_of(&stat).ok_or(io::ErrorKind::InvalidData)?;
-    // SAFETY: sysconf takes a number and gives a number.
-    let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
-    let per_second = u32::try_from(per_second).ok().filter(|&ticks| ticks > 0).ok_or(io::ErrorKind::Unsupported)?;
-    Ok(Duration::from_secs(ticks) / per_second)
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    let pid = libc::pid_t::try_from(pid).map_err(io::Error::other)?;
+    // SAFETY: both calls fill in what they are pointed to. The clock counts nanoseconds, where /proc has hundredths of a second.
+    let failed = unsafe {
+        libc::clock_getcpuclockid(pid, &raw mut clock) != 0 || libc::clock_gettime(clock, &raw mut time) != 0
+    };
+    if failed {
+        return Err(io::Error::other(format!("there is no process {pid}")));
+    }
+    Ok(Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0)))
 }
 
 /// User and system time of several processes together.
 pub fn cpu_time_of(pids: &[u32]) -> io::Result<Duration> {
     pids.iter().map(|&pid| cpu_time(pid)).sum()
-}
-
-fn ticks_of(stat: &str) -> Option<u64> {
-    // The name stands in parentheses and may hold anything, parentheses and spaces too.
-    let (_, after_name) = stat.rsplit_once(')')?;
-    let mut fields = after_name.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    user.checked_add(system)
 }
 
 /// Memory of a process, in bytes.
@@ -178,14 +173,6 @@ fn memory_of(status: &str) -> Option<Memory> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ticks_survive_a_nasty_name() {
-        let stat = "42 (a) 1 (b c) S 1 42 42 0 -1 4194304 100 0 0 0 250 30 7 7 20 0 9 0 100 1 1";
-        assert_eq!(ticks_of(stat), Some(280));
-        assert_eq!(ticks_of("42 (cut off"), None);
-        assert_eq!(ticks_of("42 (short) S 1 2"), None);
-    }
 
     #[test]
     fn memory_is_read_in_bytes() {

@@ -52,7 +52,7 @@ async fn start(change: impl FnOnce(&mut HttpSettings)) -> Server {
     let registry = metrics::registry();
     let server_metrics = ServerMetrics::register(&registry).expect("metrics");
     let shutdown = Shutdown::new();
-    let router = Routes::default().route("/echo", Need::Nothing, axum::routing::post(async |body: bytes::Bytes| body));
+    let router = Routes::default().route("/echo", Need::Name, axum::routing::post(async |body: bytes::Bytes| body));
     let site = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", shutdown.clone())
         .with_routes(router)
         .with_body_idle(Duration::from_millis(settings.body_idle_ms));

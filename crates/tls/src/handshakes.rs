@@ -10,11 +10,12 @@ use std::sync::{Arc, OnceLock, Weak};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-/// The most handshakes that others have begun at a time. Further ones wait.
-const MOST_HANDSHAKES: usize = 1024;
+/// The most handshakes whose computing is lined up on the thread; further ones wait. None holds a seat while it waits for the other side, which costs
+/// strangers nothing: the port's bound on connections and a time limit see to those.
+const MOST_HANDSHAKES: usize = 16;
 
-/// The most of them from one address.
-const MOST_OF_ONE_ADDRESS: usize = 256;
+/// The most of them from one address, so that addresses take turns.
+const MOST_OF_ONE_ADDRESS: usize = 2;
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -32,7 +33,7 @@ impl Default for Handshakes {
 }
 
 impl Handshakes {
-    /// Waits for room for a handshake of somebody at this address.
+    /// Waits for the turn of somebody at this address to have its hello answered.
     pub(crate) async fn seat(&self, from: IpAddr) -> io::Result<[OwnedSemaphorePermit; 2]> {
         let own = self.seats_of(from).acquire_owned().await.map_err(io::Error::other)?;
         Ok([own, self.seats.clone().acquire_owned().await.map_err(io::Error::other)?])

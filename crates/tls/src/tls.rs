@@ -9,6 +9,7 @@ use crate::settings::{Mode, Port, TlsSettings};
 use crate::standing::{Grounds, Standing};
 use crate::stream::Stream;
 use arc_swap::ArcSwap;
+use rustls::server::Acceptor;
 use rustls::{CertificateError, Connection};
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -18,11 +19,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use tokio_util::io::InspectReader;
 
 /// The first byte of a TLS connection. Frames begin with `S`, and HTTP with a letter.
 const HANDSHAKE: u8 = 0x16;
+
+/// The longest that a handshake may take from its first byte.
+const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 
 /// A refused client is heard out for so long and so many bytes: closing with bytes unread would destroy the alert on its way.
 const LINGER: Duration = Duration::from_millis(200);
@@ -113,7 +117,7 @@ impl Tls {
     }
 
     /// Waits for the first byte of a connection, and shakes hands if that asks for it. A plain one is returned in every mode, so that it can be told why it is
-    /// refused. Time limits are the caller's.
+    /// refused. The wait for that byte is the caller's to end.
     pub async fn accept(&self, port: Port, socket: TcpStream) -> io::Result<Stream> {
         let mut first = [0];
         if socket.peek(&mut first).await? == 0 {
@@ -127,22 +131,30 @@ impl Tls {
     }
 
     async fn answer(&self, port: Port, socket: TcpStream) -> io::Result<Stream> {
-        let handshakes = &self.0.handshakes[port as usize];
-        let _seat = handshakes.seat(socket.peer_addr()?.ip()).await?;
+        let (tls, from) = (self.clone(), socket.peer_addr()?.ip());
         let material = self.0.material.load_full();
         let (side, config) = match port {
             Port::Peer => (Side::PeerClient, material.peers.as_ref().map(|peers| peers.server.clone())),
             Port::Http => (Side::HttpClient, material.http.clone()),
         };
-        let acceptor = TlsAcceptor::from(config.ok_or(io::ErrorKind::Unsupported)?);
-        let shake = async move |socket| match acceptor.accept(socket).into_fallible().await {
-            Ok(stream) => Ok(stream.into_inner()),
-            Err((error, socket)) => {
-                drop(tokio::time::timeout(LINGER, hear_out(socket)).await);
-                Err(explained(error))
+        let config = config.ok_or(io::ErrorKind::Unsupported)?;
+        let shake = async move |socket| {
+            let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+            let seat = tls.0.handshakes[port as usize].seat(from).await?;
+            // Other handshakes get on meanwhile, and other addresses in line.
+            tokio::task::yield_now().await;
+            let rest = hello.into_stream(config).into_fallible();
+            drop(seat);
+            match rest.await {
+                Ok(stream) => Ok(stream.into_inner()),
+                Err((error, socket)) => {
+                    drop(tokio::time::timeout(LINGER, hear_out(socket)).await);
+                    Err(explained(error))
+                }
             }
         };
-        let (socket, tls) = handshakes.run(socket, shake).await?;
+        let (socket, tls) =
+            tokio::time::timeout(HANDSHAKE_LIMIT, self.0.handshakes[port as usize].run(socket, shake)).await??;
         Ok(self.secured(socket, tls.into(), side, &material))
     }
 

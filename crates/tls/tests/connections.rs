@@ -219,3 +219,19 @@ async fn no_ticket_outlives_a_clients_certificate() {
         assert_eq!(client.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
     }
 }
+
+#[tokio::test]
+async fn handshakes_that_stand_still_keep_nobody_out() {
+    let folder = Folder::new();
+    let (node, mut hello) = (folder.tls("node"), Vec::new());
+    let config = Arc::new(scatter_tls::client::without_roots());
+    rustls::ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap().write_tls(&mut hello).unwrap();
+    let mut strangers = Vec::new();
+    for said in [&hello[..1], &hello].repeat(150) {
+        let ((mut dialled, accepted), node) = (sockets().await, node.clone());
+        dialled.write_all(said).await.unwrap();
+        strangers.push((dialled, tokio::spawn(async move { node.accept(Port::Peer, accepted).await })));
+    }
+    pair(&folder.tls("gateway"), &node).await;
+    assert!(strangers.iter().any(|(_, accept)| !accept.is_finished()), "it did not wait for their end");
+}

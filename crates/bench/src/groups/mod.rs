@@ -74,7 +74,12 @@ pub struct Settings {
 impl Settings {
     /// A cluster with an admin program, settings of its own, and so many nodes to be started later.
     fn extras(&self, own: impl IntoIterator<Item = String>, spare: usize) -> Extras {
-        Extras { settings: own.into_iter().chain(self.set.iter().cloned()).collect(), admin: true, spare }
+        Extras {
+            settings: own.into_iter().chain(self.set.iter().cloned()).collect(),
+            admin: true,
+            spare,
+            ..Extras::default()
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use scatter_tls::{Mode, Port, Program, Stream};
 use scatter_wire::handshake::{self, HandshakeError, Introduced};
 use scatter_wire::{Channel, FrameBuffer, Hello, PeerHello, Refused, RefusedReason, socket};
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -26,21 +26,31 @@ const HEARD_OUT_BYTES: u64 = 64 << 10;
 /// The newest connection of each peer and channel. An older one is dead or about to be: it is closed.
 type Readers = RefCell<HashMap<(NodeId, Channel), Rc<Notify>>>;
 
+/// The connections that have yet to say who they are, the oldest first, each with the way to end it.
+type Greeting = RefCell<BTreeMap<u64, Rc<Notify>>>;
+
 /// Accepts until it is dropped; then every connection it accepted is closed.
 pub(super) async fn accept(inner: Rc<Inner>, listeners: Vec<TcpListener>) {
     let readers = Rc::<Readers>::default();
-    let mut connections = JoinSet::new();
-    loop {
+    let (mut connections, greeting) = (JoinSet::new(), Rc::<Greeting>::default());
+    for number in 0.. {
         let accepted = tokio::select! {
             accepted = listen::accept(&listeners) => accepted,
             Some(_) = connections.join_next() => continue,
         };
         match accepted {
-            Ok((stream, from)) if connections.len() < inner.config.max_connections => {
+            Ok((stream, from)) => {
+                if connections.len() >= inner.config.max_connections {
+                    inner.metrics.accept_overflow.add(1);
+                    // A crowd that says nothing must not keep peers out.
+                    let Some((_, oldest)) = greeting.borrow_mut().pop_first() else { continue };
+                    oldest.notify_one();
+                    tokio::task::yield_now().await;
+                }
                 inner.metrics.accepted.add(1);
-                connections.spawn_local(connection(Rc::clone(&inner), Rc::clone(&readers), stream, from));
+                let place = (Rc::clone(&greeting), number);
+                connections.spawn_local(connection(Rc::clone(&inner), Rc::clone(&readers), place, stream, from));
             }
-            Ok(_) => inner.metrics.accept_overflow.add(1),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -49,10 +59,21 @@ pub(super) async fn accept(inner: Rc<Inner>, listeners: Vec<TcpListener>) {
     }
 }
 
-async fn connection(inner: Rc<Inner>, readers: Rc<Readers>, socket: TcpStream, from: SocketAddr) {
+async fn connection(
+    inner: Rc<Inner>,
+    readers: Rc<Readers>,
+    (greeting, number): (Rc<Greeting>, u64),
+    socket: TcpStream,
+    from: SocketAddr,
+) {
     inner.metrics.accepted_open.add(1);
     let limit = inner.config.handshake_timeout;
-    let result = tokio::time::timeout(limit, greet(&inner, socket, from)).await;
+    let gives_way = Rc::clone(greeting.borrow_mut().entry(number).or_default());
+    let result = tokio::select! {
+        result = tokio::time::timeout(limit, greet(&inner, socket, from)) => result,
+        () = gives_way.notified() => Ok(Ok(None)),
+    };
+    greeting.borrow_mut().remove(&number);
     match result {
         Ok(Ok(Some((stream, introduced)))) => established(&inner, &readers, stream, introduced, from).await,
         Ok(Ok(None)) => {}

@@ -54,22 +54,6 @@ impl Door {
         let (auth, path, credentials) = (guard.auth(), request.uri().path(), credentials(request.headers()));
         let is_probe = PROBES.contains(&path);
         let closing = |problem: Problem| problem.with_header(CONNECTION, HeaderValue::from_static("close"));
-        if self.is_exposed {
-            auth.exposed(credentials, self.visit.from(), "it came over plain HTTP, and is to be replaced");
-            if !is_probe {
-                let detail =
-                    "this port speaks HTTPS alone (`tls.http`); a token that came with this request is exposed";
-                return Err(closing(Problem::new(Kind::Malformed, detail)));
-            }
-        }
-        head::check(request)?;
-        if is_probe {
-            return Ok(Admitted { caller: self.visit.caller(Credentials::None), _turn: None });
-        }
-        // No page has a token that it was not given, and the page itself holds nothing.
-        let has_proof =
-            auth.mode() == scatter_auth::Mode::On && (path == "/" || !matches!(credentials, Credentials::None));
-        head::check_browser(request, hosts, has_proof)?;
         let parameters = request.uri().query().filter(|_| auth.mode() != scatter_auth::Mode::Off).unwrap_or_default();
         let mut waits = false;
         for (name, value) in parameters.split('&').filter_map(|pair| pair.split_once('=')) {
@@ -87,6 +71,22 @@ impl Door {
             }
             waits |= name == "wait";
         }
+        if self.is_exposed {
+            auth.exposed(credentials, self.visit.from(), "it came over plain HTTP, and is to be replaced");
+            if !is_probe {
+                let detail =
+                    "this port speaks HTTPS alone (`tls.http`); a token that came with this request is exposed";
+                return Err(closing(Problem::new(Kind::Malformed, detail)));
+            }
+        }
+        head::check(request)?;
+        if is_probe {
+            return Ok(Admitted { caller: self.visit.caller(Credentials::None), _turn: None });
+        }
+        // No page has a token that it was not given, and the page itself holds nothing.
+        let has_proof =
+            auth.mode() == scatter_auth::Mode::On && (path == "/" || !matches!(credentials, Credentials::None));
+        head::check_browser(request, hosts, has_proof)?;
         let caller = self.visit.caller(credentials);
         self.visit.seat(&caller).map_err(|refusal| closing(refusal.into()))?;
         Ok(Admitted { _turn: caller.admit(waits)?, caller })

@@ -29,7 +29,7 @@ pub(super) struct Asked {
     pub(super) body_idle: Duration,
 }
 
-/// Routes whose handlers share `S`. They get bodies read whole, and the [`Caller`] as an extension.
+/// Routes whose handlers share `S`. They get bodies read whole, none where no right is needed, and the [`Caller`] as an extension.
 pub struct Routes<S = ()>(Router<S>);
 
 impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
@@ -91,6 +91,10 @@ async fn judge(
         deadline: Instant::now() + MAX_BODY_TIME,
     };
     let body = async {
+        // Strangers are not to fill the memory.
+        if need == Need::Nothing {
+            return Ok(Bytes::new());
+        }
         if !http_body::Body::is_end_stream(&body) {
             refuse_encoded(&head.headers)?;
         }

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use scatter_tls::issue::{self, Authority};
 use scatter_tls::{Program, Summary};
 use serde_json::json;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 #[derive(Subcommand, Debug)]
@@ -22,7 +22,7 @@ pub(crate) enum CertsCommand {
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
     },
-    /// Makes a key and a certificate, in the place of any of that file name
+    /// Makes a key and a certificate, in the place of any of that file name, whose hosts it keeps unless --host is given
     Sign {
         /// node, gateway or admin; or a caller's DNS name or URI, as `certificate` has it in the auth file
         name: String,
@@ -77,7 +77,7 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
             show(output, &[&[dir.join(issue::AUTHORITY)], &programs[..]].concat())
         }
         CertsCommand::Sign { name, folder, out, cluster, hosts, days } => {
-            let authority = Authority::open(&folder.dir)?;
+            let (authority, keeps_hosts) = (Authority::open(&folder.dir)?, hosts.is_empty());
             let names = match Program::ALL.into_iter().find(|program| program.label() == name) {
                 Some(program) => {
                     let unknown = || Failure::new(Exit::Usage, "the root names no cluster; say which with --cluster");
@@ -87,6 +87,8 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
                 None => [vec![name.clone()], hosts].concat(),
             };
             let stem = out.unwrap_or_else(|| name.replace("://", "-").replace('/', "-"));
+            let path = folder.dir.join(format!("{stem}.pem"));
+            let names = if path.exists() { replace(&path, names, keeps_hosts)? } else { names };
             show(output, &[authority.sign(&stem, &names, issue::validity(SystemTime::now(), days))?])
         }
         CertsCommand::Revoke { file, folder } => {
@@ -102,13 +104,29 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
     }
 }
 
+/// Keeps a copy of a certificate that is about to be replaced, by which it can be revoked. Returns the names for the new one.
+fn replace(path: &Path, names: Vec<String>, keeps_hosts: bool) -> Result<Vec<String>, Failure> {
+    let old = Summary::read(path)?.swap_remove(0);
+    if old.is_authority {
+        return Err(Failure::new(Exit::Usage, format!("{} is a root, and is not overwritten", path.display())));
+    }
+    let copy = path.with_extension(format!("{:.8}.pem", hexadecimal(&old.serial)));
+    std::fs::copy(path, &copy)?;
+    talk(&format!("the one before stays valid; to end it: scatterctl certs revoke {}", copy.display()));
+    Ok(if keeps_hosts && old.names.first() == names.first() { old.names } else { names })
+}
+
+fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 fn show(output: &Output, files: &[PathBuf]) -> Result<(), Failure> {
     let (mut rows, mut documents) = (Vec::new(), Vec::new());
     for file in files {
         for Summary { subject, issuer, serial, names, validity, is_authority } in Summary::read(file)? {
             let [from, until] =
                 [validity.from, validity.until].map(|at| humantime::format_rfc3339_seconds(at).to_string());
-            let serial: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
+            let serial = hexadecimal(&serial);
             let left = format!("{:.0} %", validity.left(SystemTime::now()) * 100.0);
             let named = if is_authority { format!("root: {subject}") } else { names.join(", ") };
             rows.push(vec![file.display().to_string(), named, from[..10].to_owned(), until.clone(), left]);

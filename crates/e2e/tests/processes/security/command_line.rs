@@ -64,7 +64,8 @@ fn an_operator_logs_in_and_is_told_what_is_refused() {
             "which has 1",
         ),
         ("scatterctl certs revoke b/n.pem", 2, "no certificate that this authority has signed"),
-        ("scatterctl certs show b/gateway.pem", 0, "kv.example"),
+        ("scatterctl certs sign gateway --dir b >/dev/null; scatterctl certs show b/gateway.pem", 0, "kv.example"),
+        ("scatterctl certs revoke --dir b b/gateway.*.pem", 0, "which has 2"),
     ] {
         let (ended, said) = shell(&mut cluster, lines);
         assert!(ended == Some(code) && said.contains(words), "{lines}: {ended:?}\n{said}");

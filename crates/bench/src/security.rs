@@ -1,0 +1,91 @@
+//! The cost of security: of each part for a request, of connections, and of callers and strangers that take all they can.
+
+mod crowds;
+mod files;
+mod requests;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::cluster::{Cluster, Extras, Programs};
+use crate::load::{Length, Plan, Target};
+use crate::scans::Failure;
+use crate::socket::Proof;
+use crate::workload::Workload;
+use files::Files;
+
+/// The name of its part of the document.
+pub const PART: &str = "security";
+
+const KEYS: u64 = 10_000;
+
+/// The settings that the parts add. `allow` costs the same as `require`, and lets the generator ask for the leader.
+const CALLERS: &str = "auth.mode=on";
+const PEER_TLS: &str = "tls.peers=require";
+const HTTP_TLS: &str = "tls.http=allow";
+
+/// Measures all of it. `before` has the programs of an earlier commit.
+pub fn measure(
+    programs: &Programs,
+    before: Option<&Path>,
+    folder: &Path,
+    rounds: usize,
+    duration: Duration,
+) -> Result<String, Failure> {
+    let files = Files::create(&folder.join("security"))?;
+    let start = |name: &str, programs: &Programs, modes: &[&str]| -> Result<Cluster, Failure> {
+        let extras = Extras {
+            everywhere: if modes.is_empty() { Vec::new() } else { files.settings(modes) },
+            ..Extras::default()
+        };
+        Ok(Cluster::start_with(&extras, programs, &folder.join(name))?.0)
+    };
+    let earlier =
+        before.map(|scatter| start("before", &Programs { scatter: scatter.to_owned(), ..programs.clone() }, &[]));
+    let (off, callers) = (start("off", programs, &[])?, start("callers", programs, &[CALLERS])?);
+    let (peers, http) = (start("peers", programs, &[PEER_TLS])?, start("http", programs, &[HTTP_TLS])?);
+    let (earlier, with) = (earlier.transpose()?, |token: &str| Proof { tls: None, token: Some(token.to_owned()) });
+    let mut cases = vec![
+        ("modes off", &off, Proof::default()),
+        ("a token", &callers, with(&files.token)),
+        ("a JWT", &callers, with(&files.jwt)),
+        ("TLS between programs", &peers, Proof::default()),
+        ("TLS for HTTP", &http, Proof { tls: Some(files.tls.clone()), token: None }),
+    ];
+    cases.extend(earlier.iter().map(|cluster| ("the programs of `--before`", cluster, Proof::default())));
+    let mut text = requests::measure(&cases, rounds, duration)?;
+    drop((earlier, off, peers, http));
+    text += &crowds::greed(&callers, &files, rounds, duration)?;
+    drop(callers);
+    let mut connections = Vec::new();
+    for (name, tls) in [("plain", None), ("TLS", Some(files.tls.clone()))] {
+        connections
+            .push((name, crowds::connections(&start(name, programs, &[HTTP_TLS])?, &Proof { tls, token: None })?));
+    }
+    text += "\n| a connection to a gateway | CPU with one request, µs | memory of 10,000 idle ones, MiB |\n| --- | ---: | ---: |\n";
+    text.extend(connections.iter().map(|(name, (cpu, memory))| format!("| {name} | {cpu:.0} | {memory:.0} |\n")));
+    Ok(text + &crowds::strangers(&mut start("strangers", programs, &[PEER_TLS])?, &files)?)
+}
+
+fn plan(endpoints: Vec<SocketAddr>, proof: &Proof, connections: usize, put_percent: u8, length: Length) -> Plan {
+    Plan {
+        target: Target::Proven(endpoints, proof.clone()),
+        connections,
+        threads: 1,
+        workload: Workload { keys: KEYS, value_bytes: 256, put_percent },
+        length,
+        deadline: Duration::from_secs(5),
+        moments: false,
+        among: None,
+    }
+}
+
+fn gateway(cluster: &Cluster) -> Vec<SocketAddr> {
+    cluster.gateway.iter().map(|gateway| gateway.endpoint).collect()
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}

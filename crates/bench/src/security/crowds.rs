@@ -1,0 +1,116 @@
+//! Many connections, a caller that asks for all it can get, and strangers that keep beginning handshakes.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::files::{Files, LIMITED_RATE};
+use super::{gateway, median, plan};
+use crate::cluster::Cluster;
+use crate::gap::{self, Loss};
+use crate::load::{self, Length};
+use crate::scans::Failure;
+use crate::socket::Proof;
+use crate::{interrupt, probe, process};
+
+const IDLE: usize = 10_000;
+const STRANGERS: usize = 200;
+const GAPS: usize = 3;
+
+/// Connections are opened so many at a time, with a pause in which they give their buffers back, as in the life of a server.
+const WAVE: usize = 1000;
+const PAUSE: Duration = Duration::from_millis(2500);
+
+/// The gateway's microseconds for a connection with one request, and its MiB for all of them once they are idle.
+pub(super) fn connections(cluster: &Cluster, proof: &Proof) -> Result<(f64, f64), Failure> {
+    let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
+    let (to, pid) = (gateway.endpoint, gateway.server.pid());
+    rlimit::increase_nofile_limit(u64::MAX)?;
+    let (memory, mut used, mut open) = (process::memory(pid)?.resident, Duration::ZERO, Vec::new());
+    while open.len() < IDLE {
+        let before = process::cpu_time(pid)?;
+        for _ in 0..WAVE {
+            let socket = TcpStream::connect(to)?;
+            socket.set_nodelay(true)?;
+            let mut socket = proof.over(socket, to)?;
+            socket.write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n")?;
+            socket.read_exact(&mut [0])?;
+            open.push(socket);
+        }
+        used += process::cpu_time(pid)? - before;
+        interrupt::sleep(PAUSE)?;
+    }
+    let more = process::memory(pid)?.resident.saturating_sub(memory);
+    Ok((used.as_secs_f64() * 1e6 / IDLE as f64, more as f64 / f64::from(1 << 20)))
+}
+
+/// The writes of a caller with 4 connections, alone and beside one with 256.
+pub(super) fn greed(cluster: &Cluster, files: &Files, rounds: usize, duration: Duration) -> Result<String, Failure> {
+    let limited = format!("one limited to {LIMITED_RATE} a second");
+    let others =
+        [("nobody", None), ("one without a limit", Some(&files.greedy[0])), (&limited, Some(&files.greedy[1]))];
+    let run = |token: &String, connections| {
+        let (proof, length) =
+            (Proof { tls: None, token: Some(token.clone()) }, Length::Timed { warm_up: duration / 2, duration });
+        load::start(plan(gateway(cluster), &proof, connections, 100, length))
+    };
+    let mut figures = [const { (Vec::new(), Vec::new(), 0) }; 3];
+    for _ in 0..rounds.min(3) {
+        for ((_, other), (rates, waits, failed)) in others.iter().zip(&mut figures) {
+            let other = other.map(|token| run(token, 256)).transpose()?;
+            let own = run(&files.token, 4)?.finish()?.summary(duration);
+            other.map(load::Running::finish).transpose()?;
+            *failed += own.failures();
+            let put = own.put.ok_or("no write succeeded")?;
+            rates.push(put.operations_per_second);
+            waits.push(put.p99_us / 1000.0);
+        }
+    }
+    let mut text = "\n| a caller with 4 connections, beside 256 of | PUTs a second | p99, ms | failed |\n| --- | ---: | ---: | ---: |\n".to_owned();
+    for ((name, _), (rates, waits, failed)) in others.iter().zip(figures) {
+        text += &format!("| {name} | {:.0} | {:.1} | {failed} |\n", median(rates), median(waits));
+    }
+    Ok(text)
+}
+
+/// The gap after a killed leader, without and with strangers at the peer ports.
+pub(super) fn strangers(cluster: &mut Cluster, files: &Files) -> Result<String, Failure> {
+    let peer_port = |node: SocketAddr| -> Result<SocketAddr, Failure> {
+        let status: serde_json::Value =
+            serde_json::from_slice(&probe::get(node, "/v1/status", Duration::from_secs(5))?.1)?;
+        Ok(status["node"]["peer"].as_str().ok_or("a node does not tell its address")?.parse()?)
+    };
+    let ports = cluster.endpoints().into_iter().map(peer_port).collect::<Result<Vec<_>, _>>()?;
+    let mut hello = Vec::new();
+    rustls::ClientConnection::new(files.tls.clone(), ports[0].ip().into())?.write_tls(&mut hello)?;
+    let mut gaps = [Vec::new(), Vec::new()];
+    for _ in 0..GAPS {
+        for (count, gaps) in [0, STRANGERS].into_iter().zip(&mut gaps) {
+            let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+            for port in ports.iter().cycle().take(count) {
+                runtime.spawn(keep_knocking(*port, hello.clone()));
+            }
+            gaps.extend(gap::trials(cluster, Loss::Kill, 1)?.iter().map(|trial| format!("{:.2}", trial.seconds)));
+        }
+    }
+    let [without, with] = gaps.map(|gaps| gaps.join(", "));
+    Ok(format!(
+        "\nSeconds without a write after the leader is killed: {without}; while {STRANGERS} strangers keep beginning handshakes at the peer ports: {with}.\n"
+    ))
+}
+
+/// Has a node compute its side of a handshake, hangs up, and begins again.
+async fn keep_knocking(port: SocketAddr, hello: Vec<u8>) {
+    loop {
+        let knock = async {
+            let mut socket = tokio::net::TcpStream::connect(port).await?;
+            socket.write_all(&hello).await?;
+            socket.read_u8().await
+        };
+        if knock.await.is_err() {
+            tokio::time::sleep(load::PAUSE_AFTER_FAILURE).await;
+        }
+    }
+}

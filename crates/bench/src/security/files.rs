@@ -1,0 +1,66 @@
+//! Certificates, an issuer and an auth file for the clusters under measure.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use scatter_auth::token;
+use scatter_tls::issue::{self, Authority};
+use serde_json::json;
+
+use crate::cluster::{NAME, PROGRAM};
+use crate::scans::Failure;
+
+/// The limit of the caller that has one.
+pub(super) const LIMITED_RATE: u32 = 2000;
+
+pub(super) struct Files {
+    folder: PathBuf,
+    pub(super) tls: Arc<rustls::ClientConfig>,
+    pub(super) token: String,
+    pub(super) jwt: String,
+    /// The tokens of two other callers: without a limit, and with one.
+    pub(super) greedy: [String; 2],
+}
+
+impl Files {
+    pub(super) fn create(folder: &Path) -> Result<Self, Failure> {
+        Authority::create(folder, NAME)?.sign_programs(NAME, &issue::LOCAL_HOSTS.map(str::to_owned))?;
+        let (key, keys) = (Ed25519KeyPair::generate()?, folder.join("keys.json"));
+        let set =
+            json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key.public_key()) }] });
+        std::fs::write(&keys, set.to_string())?;
+        // With the padding it is about as long as a Kubernetes service account's.
+        let end = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + 80_000;
+        let claims = json!({ "iss": "bench", "aud": "scatter", "sub": "load", "exp": end, "padding": "x".repeat(600) });
+        let signed = [json!({ "alg": "EdDSA" }), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let jwt = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(key.sign(signed.as_bytes())));
+        let [(token, line), (free, free_line), (limited, limited_line)] = [1; 3].map(token::generate);
+        let text = format!(
+            "issuer.bench = {{ issuer = 'bench', keys = {keys:?}, audience = 'scatter' }}\n\
+             role.data = {{ read = ['*'], write = ['*'] }}\nrole.status.status = true\nwho.anyone.roles = ['status']\n\
+             who.load = {{ roles = ['data'], tokens = ['{line}'], jwt = {{ issuer = 'bench' }} }}\n\
+             who.free = {{ roles = ['data'], tokens = ['{free_line}'] }}\n\
+             who.limited = {{ roles = ['data'], tokens = ['{limited_line}'], requests_per_second = {LIMITED_RATE} }}\n"
+        );
+        std::fs::write(folder.join("auth.toml"), text)?;
+        let mut tls = scatter_tls::client::config(Some(&folder.join(issue::AUTHORITY)), None)?;
+        tls.resumption = rustls::client::Resumption::disabled();
+        Ok(Self { folder: folder.to_owned(), tls: Arc::new(tls), token, jwt, greedy: [free, limited] })
+    }
+
+    /// The settings of every program: these files, and modes.
+    pub(super) fn settings(&self, modes: &[&str]) -> Vec<String> {
+        let folder = self.folder.display();
+        let files = [
+            format!("tls.certificate={folder}/{PROGRAM}.pem"),
+            format!("tls.key={folder}/{PROGRAM}.key"),
+            format!("tls.authority={folder}/{}", issue::AUTHORITY),
+            format!("auth.file={folder}/auth.toml"),
+        ];
+        files.into_iter().chain(modes.iter().map(|mode| (*mode).to_owned())).collect()
+    }
+}

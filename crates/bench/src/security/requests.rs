@@ -1,0 +1,71 @@
+//! The servers' processor time for a request, case beside case in alternating rounds.
+
+use std::time::{Duration, Instant};
+
+use super::{gateway, median, plan};
+use crate::cluster::Cluster;
+use crate::load::{self, Length};
+use crate::scans::Failure;
+use crate::socket::Proof;
+use crate::{interrupt, process};
+
+const CONNECTIONS: usize = 64;
+const WARM_UP: Duration = Duration::from_millis(200);
+
+/// Each column's name, share of PUTs, and whether it goes through the gateway.
+const COLUMNS: [(&str, u8, bool); 4] =
+    [("GET, leader", 0, false), ("PUT, leader", 100, false), ("GET, gateway", 0, true), ("PUT, gateway", 100, true)];
+
+/// The first case is the one that all others are held against, round by round.
+pub(super) fn measure(cases: &[(&str, &Cluster, Proof)], rounds: usize, duration: Duration) -> Result<String, Failure> {
+    for (_, cluster, proof) in cases {
+        load::start(plan(gateway(cluster), proof, CONNECTIONS, 100, Length::EachOnce))?.finish()?;
+    }
+    let mut costs = vec![[const { Vec::new() }; COLUMNS.len()]; cases.len()];
+    for round in 0..rounds {
+        eprintln!("[{}/{rounds}] requests", round + 1);
+        for (column, (_, put_percent, through_gateway)) in COLUMNS.into_iter().enumerate() {
+            // No case always follows the same one.
+            for case in (0..cases.len()).map(|nth| if round % 2 == 0 { nth } else { cases.len() - 1 - nth }) {
+                costs[case][column].push(cost(cases[case].1, &cases[case].2, put_percent, through_gateway, duration)?);
+            }
+        }
+    }
+    let mut text = format!(
+        "\n| server CPU, µs a request | {} |\n| --- |{}\n",
+        COLUMNS.map(|(name, ..)| name).join(" | "),
+        " ---: |".repeat(COLUMNS.len())
+    );
+    for (nth, ((name, ..), own)) in cases.iter().zip(&costs).enumerate() {
+        let cells = own.iter().zip(&costs[0]).map(|(own, first)| {
+            let more = median(own.iter().zip(first).map(|(own, first)| (own / first - 1.0) * 100.0).collect());
+            let more = if nth == 0 { String::new() } else { format!(" ({more:+.1} %)") };
+            format!("{:.1}{more}", median(own.clone()))
+        });
+        text += &format!("| {name} | {} |\n", cells.collect::<Vec<_>>().join(" | "));
+    }
+    Ok(text)
+}
+
+fn cost(
+    cluster: &Cluster,
+    proof: &Proof,
+    put_percent: u8,
+    through_gateway: bool,
+    duration: Duration,
+) -> Result<f64, Failure> {
+    let endpoints = if through_gateway { gateway(cluster) } else { vec![cluster.nodes[cluster.leader()?].endpoint] };
+    let running =
+        load::start(plan(endpoints, proof, CONNECTIONS, put_percent, Length::Timed { warm_up: WARM_UP, duration }))?;
+    let (window, pids) = (running.window(), cluster.pids(through_gateway));
+    let used_at = |moment: Instant| -> Result<Duration, Failure> {
+        interrupt::sleep(moment.saturating_duration_since(Instant::now()))?;
+        Ok(process::cpu_time_of(&pids)?)
+    };
+    let (before, after) = (used_at(window.from)?, used_at(window.until)?);
+    let summary = running.finish()?.summary(duration);
+    if summary.failures() > 0 || summary.operations() == 0 {
+        return Err(format!("requests failed: {:?}", summary.errors).into());
+    }
+    Ok((after - before).as_secs_f64() * 1e6 / summary.operations() as f64)
+}
