@@ -412,6 +412,8 @@ bugs! {
     HungStoreCounts => "hung-store-counts",
     /// The store of a member that had nothing to apply is taken to work.
     IdleStoreCounts => "idle-store-counts",
+    /// A voter that waits for a place among the readers of snapshots keeps a leader in office that decides nothing.
+    WaitingKeepsLeader => "waiting-keeps-leader",
     /// A leader whose machine hangs gives way only to a voter that it hears.
     HungLeaderNeedsHeir => "hung-leader-needs-heir",
     /// A leader stands again whenever anybody has promised a higher ballot, however often.

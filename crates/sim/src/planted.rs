@@ -94,6 +94,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::TellsForEver
         | Bug::HungStoreCounts
         | Bug::IdleStoreCounts
+        | Bug::WaitingKeepsLeader
         | Bug::HungLeaderNeedsHeir
         | Bug::EachRefusalDeposes
         | Bug::LaggardStandsOn

@@ -149,6 +149,8 @@ pub enum Trial {
     HungSoleVoter,
     /// A store hangs just as the group is left to it.
     HungSuccessor,
+    /// The only follower of a leader needs snapshots of several groups, and none reaches it.
+    EndlessQueue,
     /// The store of a leader hangs, and it hears no voter that has applied more.
     HungWithoutHeir,
     /// A learner without state hears both the new leader and former members that lead each other.
@@ -238,6 +240,7 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
             Trial::HungAtDecision,
             Trial::HungSoleVoter,
             Trial::HungSuccessor,
+            Trial::EndlessQueue,
             Trial::HungWithoutHeir,
             Trial::BallotRelay,
             Trial::UnfedCandidate,
@@ -303,6 +306,7 @@ impl World {
             Some(Trial::UnfedCandidate) => self.with_trio(Self::stand_without_catching_up),
             Some(Trial::BallotRelay) => self.with_trio(Self::relay_ballots),
             Some(Trial::HungWithoutHeir) => self.with_trio(Self::hang_without_an_heir),
+            Some(Trial::EndlessQueue) => self.with_short_logs(Self::queue_without_end),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),

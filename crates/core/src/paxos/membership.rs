@@ -169,7 +169,7 @@ impl Change {
     /// Puts off the end while each newcomer that is still behind `near` comes further: a copy takes as long as there is much to copy.
     fn wait_for(&mut self, near: Slot, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) {
         let behind = self.add.iter().filter_map(|(node, _)| peers.get(node)).filter(|peer| peer.through < near);
-        if let Some(moved) = behind.map(|peer| peer.progress.at).min() {
+        if let Some(moved) = behind.map(|peer| peer.progress.excused_at()).min() {
             self.deadline = self.deadline.max(moved.after(cx.config.change_patience)).min(self.limit);
         }
     }

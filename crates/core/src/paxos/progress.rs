@@ -1,5 +1,6 @@
 //! How a member comes nearer to what its leader has, for a change of members to know whether to wait for it.
 
+use crate::planted::{self, Bug};
 use crate::time::Instant;
 use bytes::Bytes;
 
@@ -11,6 +12,8 @@ const MOST_SNAPSHOTS: u32 = 4;
 pub(super) struct Progress {
     /// When it last came nearer: it lacked less of the log than ever, or asked for another piece of a snapshot.
     pub(super) at: Instant,
+    /// When it was last told to wait for a snapshot.
+    waited_at: Instant,
     /// How many slots it lacked when that were fewest.
     least_gap: u64,
     /// The snapshot, and the piece of it that it asked for last.
@@ -21,7 +24,7 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(now: Instant) -> Self {
-        Self { at: now, least_gap: u64::MAX, pulled: (0, None), snapshots: 0 }
+        Self { at: now, waited_at: now, least_gap: u64::MAX, pulled: (0, None), snapshots: 0 }
     }
 
     /// It lacks so many slots of what is decided.
@@ -33,7 +36,15 @@ impl Progress {
 
     /// It waits for a snapshot while others read theirs, which is no fault of its own.
     pub(super) fn on_wait(&mut self, now: Instant) {
-        self.at = now;
+        self.waited_at = now;
+        if planted::on(Bug::WaitingKeepsLeader) {
+            self.at = now;
+        }
+    }
+
+    /// When it last came nearer or waited for its turn. A change of members can afford that patience; a group that decides nothing cannot.
+    pub(super) fn excused_at(&self) -> Instant {
+        self.at.max(self.waited_at)
     }
 
     /// It asks for a piece of a snapshot. The same one again does not bring it further, nor does one snapshot after the other.

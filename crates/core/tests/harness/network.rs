@@ -198,6 +198,7 @@ impl Network {
 fn damage(message: &mut PeerMessage) {
     if let PeerMessage::Replica { envelope } = message
         && let Message::SnapshotChunk { piece, .. } = &mut envelope.message
+        && !piece.chunk.is_empty()
     {
         let mut bytes = piece.chunk.to_vec();
         let middle = bytes.len() / 2;

@@ -72,9 +72,11 @@ fn accepted() -> Vec<Reading<Look>> {
         counter("scatter_connections_accepted_total", "Connections of peers and clients that were accepted.", |of| {
             &of.accepted
         }),
-        counter("scatter_accept_overflow_total", "Connections closed at once because too many were open.", |of| {
-            &of.accept_overflow
-        }),
+        counter(
+            "scatter_accept_overflow_total",
+            "Connections closed because too many were open: the oldest that has not said who it is, else the new one.",
+            |of| &of.accept_overflow,
+        ),
         counter(
             "scatter_handshake_failures_total",
             "Connections that never became any: garbage, timeouts, other versions.",

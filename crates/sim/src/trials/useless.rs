@@ -14,6 +14,9 @@ use scatter_core::entry::{EntryKind, Room};
 use scatter_core::time::nanos;
 use std::time::Duration;
 
+/// Larger pieces of snapshots are not filled.
+const MOST_PIECE_BYTES: usize = 8 << 10;
+
 /// In so many election timeouts a group is looked at for a new ballot.
 const RELAY_LOOKS: u32 = 40;
 
@@ -44,6 +47,35 @@ impl World {
         require(72, goes_on, || format!("group {group} waits for the store of host {leader}\n{}", describe(self)))?;
         [leader, follower].into_iter().for_each(|host| self.crash(host));
         Ok(())
+    }
+
+    /// I72: a leader gives way whose only follower waits for snapshots behind its own abandoned ones.
+    pub(super) fn queue_without_end(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, other, starved], ref keys } = *trio;
+        let mut groups = vec![group];
+        for key in keys[1..].iter().rev() {
+            groups.extend(self.split_at(group, key)?);
+        }
+        self.send_away(starved);
+        let pieces = 2 * self.hosts[leader].config.snapshot_chunk_bytes.min(MOST_PIECE_BYTES);
+        keys.iter().try_for_each(|key| self.propose_put(key, pieces, None))?;
+        self.quietly_for(self.flush_span())?;
+        self.nemesis.starved = Some(starved);
+        self.bring_back(starved)?;
+        self.quietly_for(SECOND)?;
+        self.network.cut(leader, other, Cut::Drop);
+        self.network.cut(other, leader, Cut::Drop);
+        keys.iter().try_for_each(|key| self.propose_put(key, 3, None))?;
+        let applied = |world: &Self, group| world.state_at(leader, group).map(|state| state.applied);
+        let mut stuck: Vec<_> = groups.into_iter().map(|group| (group, applied(self, group))).collect();
+        let end = self.now + 4 * LEADERLESS;
+        while !stuck.is_empty() && self.now < end {
+            self.quietly_for(SECOND / 10)?;
+            stuck.retain(|(group, before)| self.leads(leader, *group) && applied(self, *group) == *before);
+        }
+        require(72, stuck.is_empty(), || {
+            format!("host {leader} leads {stuck:?} and decides nothing\n{}", describe(self))
+        })
     }
 
     /// I72: nor for one that cannot reach a majority of the set that it has proposed, while another member can.
