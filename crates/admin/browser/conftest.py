@@ -82,6 +82,8 @@ def driver() -> Iterator[webdriver.Chrome]:
     options.binary_location = os.environ.get("CHROMIUM") or shutil.which("chromium")
     for argument in ("--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--hide-scrollbars"):
         options.add_argument(argument)
+    # The secure cluster has a root of its own.
+    options.accept_insecure_certs = True
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
     service = Service(os.environ.get("CHROMEDRIVER") or shutil.which("chromedriver"))
     driver = webdriver.Chrome(options=options, service=service)
@@ -116,10 +118,10 @@ def made_up() -> Iterator[Callable[[int], Front]]:
 class Real:
     """Five nodes, a gateway and the admin program, and the page of this source tree in front of it."""
 
-    def __init__(self, programs: Path, folder: Path):
+    def __init__(self, programs: Path, folder: Path, *flags: str):
         self.folder = folder
         offset = int(subprocess.check_output([TOP / "scripts/free-offset.py"]))
-        command = [programs / "scatterctl", "dev", "--nodes", "5", "--data", folder, "--ports", str(offset)]
+        command = [programs / "scatterctl", "dev", "--nodes", "5", "--data", folder, "--ports", str(offset), *flags]
         log = folder.parent / "dev.log"
         with log.open("w") as out:
             self.process = subprocess.Popen(command, stdout=out, stderr=out, start_new_session=True)
@@ -137,10 +139,19 @@ class Real:
         self.process.wait(PATIENCE)
 
 
-@pytest.fixture(scope="module")
-def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Real]:
+def running(tmp_path_factory: pytest.TempPathFactory, *flags: str) -> Iterator[Real]:
     programs = Path(os.environ.get("SCATTER_PROGRAMS", TOP / "target" / "debug"))
     assert (programs / "scatterctl").exists(), f"there are no programs in {programs}: `make browser` builds them"
-    cluster = Real(programs, tmp_path_factory.mktemp("cluster") / "data")
+    cluster = Real(programs, tmp_path_factory.mktemp("cluster") / "data", *flags)
     yield cluster
     cluster.stop()
+
+
+@pytest.fixture(scope="module")
+def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Real]:
+    yield from running(tmp_path_factory)
+
+
+@pytest.fixture(scope="module")
+def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Real]:
+    yield from running(tmp_path_factory, "--secure")

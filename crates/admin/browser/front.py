@@ -40,6 +40,7 @@ def page(nonce: str) -> str:
     text = re.sub(r"@([a-z]+\.(?:css|js))@\n", lambda part: (SOURCES / part[1]).read_text(), text)
     return "\n".join(line.lstrip() for line in text.rstrip("\n").split("\n")).replace("@NONCE@", nonce)
 
+
 ORDERS = ["split", "merge", "repartition", "members", "transfer-leader", "drain", "undrain", "remove", "recover"]
 EVERYBODY = {"mode": "off", "name": "anyone", "roles": ["everything"], "orders": ORDERS}
 
