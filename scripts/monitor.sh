@@ -2,6 +2,7 @@
 # Runs Prometheus beside the cluster of `make run`, with the alerts in k8s/alerts, until Ctrl-C. It listens on 127.0.0.1 alone, and
 # forgets what it has seen when it ends.
 #
+#   SECURE           as for scripts/run.sh (default: 1 if the cluster has certificates, unless its gateway answers without TLS)
 #   RUN_DATA         as for scripts/run.sh: whose nodes are watched (default: data)
 #   RUN_PORT_OFFSET  as for scripts/run.sh, added to Prometheus' port 9090 too (default: 0)
 set -euo pipefail
@@ -33,11 +34,27 @@ for folder in "${RUN_DATA:-data}"/node-*/; do
 done
 [ ${#ports[@]} -gt 0 ] || ports=(7101 7102 7103)
 
+# The files stay when the cluster is next run without them.
+security=$(realpath -m "${RUN_DATA:-data}/security")
+secure=${SECURE:-0}
+if [ -z "${SECURE:-}" ] && [ -f "$security/authority.pem" ]; then
+    curl -sf -o /dev/null --max-time 5 "http://127.0.0.1:$((8080 + offset))/version" || secure=1
+fi
+if [ "$secure" != 0 ] && [ ! -f "$security/prometheus.token" ]; then
+    echo "monitor: there is no $security/prometheus.token; \`make run SECURE=1\` makes it" >&2
+    exit 1
+fi
+
 # job NAME PORT...: what Prometheus reads of one program.
 job() {
     local name=$1 port
     shift
     echo "  - job_name: $name"
+    if [ "$secure" != 0 ]; then
+        echo "    scheme: https"
+        echo "    tls_config: {ca_file: '$security/authority.pem'}"
+        echo "    authorization: {credentials_file: '$security/prometheus.token'}"
+    fi
     echo "    static_configs:"
     echo "      - labels: {scatter_cluster: local}"
     echo "        targets:"

@@ -188,3 +188,77 @@ groups:
           summary: "{{ $labels.scatter_cluster }}: the admin program does not see the ring"
           description: Clients notice nothing, if the nodes run. But alerts on majorities, gaps and replicas depend on what it sees.
           runbook_url: docs/runbooks.md#admin-blind
+
+      - alert: ScatterCertificateEnds
+        # A quarter is left when the programs call it a problem; cert-manager renews at a third.
+        expr: scatter_certificate_life_left_ratio < 0.25
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its life left"
+          description: Once it has ended nobody can connect to the program anew. A new one is taken without a restart.
+          runbook_url: docs/runbooks.md#certificate-near-its-end
+
+      - alert: ScatterCertificateEndsNow
+        # Without a certificate the end is 0. One that lives for hours only is judged by its share.
+        expr: |
+          (scatter_certificate_end_timestamp_seconds > 0) - time() < 24 * 3600
+          and scatter_certificate_life_left_ratio < 0.1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} ends within a day, or has ended"
+          description: From its end on the program is not ready, and nobody can connect to it anew.
+          runbook_url: docs/runbooks.md#certificate-near-its-end
+
+      - alert: ScatterFilesNotTaken
+        # A certificate and its key are seldom replaced in the same moment.
+        expr: scatter_security_files_not_taken > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: {{ $labels.instance }} does not take its certificates, auth file or an issuer's keys"
+          description: The earlier ones stay in force, so nothing new is granted or revoked. With faulty files it will not start again.
+          runbook_url: docs/runbooks.md#files-not-taken
+
+      - alert: ScatterUnprotected
+        # The steps from off to required take their time.
+        expr: sum by (scatter_cluster) (scatter_unprotected) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: {{ $value }} programs are open to the network"
+          description: They listen beyond their machine without required TLS, or do not judge callers. Anybody who reaches them can read and write.
+          runbook_url: docs/runbooks.md#unprotected
+
+      - alert: ScatterRefusalsRise
+        # Against the hour before, so that a steady trickle of strangers is none of it.
+        expr: |
+          sum by (scatter_cluster, kind) (rate(scatter_auth_refusals_total[5m])) > 1
+          unless sum by (scatter_cluster, kind) (rate(scatter_auth_refusals_total[5m]))
+            < 3 * sum by (scatter_cluster, kind) (rate(scatter_auth_refusals_total[1h] offset 1h))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: {{ $value | humanize }} requests a second are refused as {{ $labels.kind }}"
+          description: A token has ended, a right was taken away, a caller is over its limit, or somebody tries what they may not.
+          runbook_url: docs/runbooks.md#refusals-rise
+
+      - alert: ScatterAuditLost
+        expr: increase(scatter_audit_lost_total[15m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: {{ $labels.instance }} loses lines of its audit log"
+          description: Requests go on, but orders and refusals leave no trace. The file's disk is full or slow, or the file cannot be written.
+          runbook_url: docs/runbooks.md#audit-lines-lost
+
+      - alert: ScatterAuthFilesDiffer
+        # A program without a file shows 0: that is a matter of `ScatterUnprotected`.
+        expr: max by (scatter_cluster) (scatter_auth_file_hash > 0) != min by (scatter_cluster) (scatter_auth_file_hash > 0)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: programs have judged by different auth files for ten minutes"
+          description: A caller is let in by one and refused by another, and a token that was taken out may still be good somewhere.
+          runbook_url: docs/runbooks.md#auth-files-differ

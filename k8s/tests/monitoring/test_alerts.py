@@ -3,11 +3,12 @@
 import os
 import subprocess
 import urllib.request
+from pathlib import Path
 
 import pytest
 import yaml
 
-from live import Cluster, until
+from live import Cluster, running, until
 from watched import ALERTS, ITS_OWN, TOP, anchors, documented, rules, selectors
 
 TESTS = sorted((TOP / "k8s/alerts/tests").glob("*.yaml"))
@@ -57,7 +58,9 @@ def test_every_runbook_has_an_alert() -> None:
 
 
 def test_what_alerts_look_at_is_there(cluster: Cluster) -> None:
-    series = sorted({selector.prettify() for rule in rules() for selector in selectors(rule["expr"])})
+    series = sorted(
+        {selector.prettify().split(" offset ")[0] for rule in rules() for selector in selectors(rule["expr"])}
+    )
     until("series for every alert", lambda: all(cluster.values(f"count({one.split('[')[0]})") for one in series))
 
 
@@ -80,3 +83,16 @@ def test_a_cluster_that_is_well_has_no_alerts(cluster: Cluster) -> None:
 def test_metrics_are_named_as_prometheus_asks(cluster: Cluster, program: str) -> None:
     with urllib.request.urlopen(cluster.programs()[program]) as reply:
         promtool("check", "metrics", given=reply.read())
+
+
+def test_a_secure_cluster_is_watched_too(programs: Path, tmp_path: Path) -> None:
+    offset, data = int(subprocess.check_output([TOP / "scripts/free-offset.py"])), tmp_path / "data"
+    secure = Cluster(offset, programs.absolute() / "scatterctl")
+    scatter = [secure.scatterctl, "dev", "--secure", "--data", data, "--ports", str(offset)]
+    settings = {"RUN_DATA": str(data), "RUN_PORT_OFFSET": str(offset)}
+    with running(scatter, tmp_path / "scatter.log"):
+        until("cluster", lambda: "ready" in (tmp_path / "scatter.log").read_text())
+        with running([TOP / "scripts/monitor.sh"], tmp_path / "monitor.log", **settings):
+            until("Prometheus", lambda: "ready" in (tmp_path / "monitor.log").read_text())
+            until("look at every program", lambda: len(secure.values("scatter_auth_file_hash > 0")) == 5)
+            assert secure.values("sum(scatter_auth_refusals_total)") == [0]
