@@ -2,7 +2,7 @@
 # Installs the Helm chart into real containers, upgrades, scales and breaks it, while clients write and read and a checker judges
 # what they were told. No Kubernetes is needed: k8s/tests/pods.py plays it.
 #
-#   scripts/pods.sh [PART...]    of `upgrade`, `scale`, `disaster`, `manifests`; all of them without any
+#   scripts/pods.sh [PART...]    of `upgrade`, `scale`, `disaster`, `secure`, `manifests`; all of them without any
 #
 # Takes the images that scripts/images.sh left, and root's rights: a name server listens on port 53 of the test's own network, and
 # volumes are given to the user that the programs run as. What it makes in the engine goes at the end.

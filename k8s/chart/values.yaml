@@ -83,7 +83,7 @@ gateway:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 512Mi}
   service:
-    # ClusterIP, NodePort or LoadBalancer. There are no callers to tell apart yet: whoever reaches it reads and writes.
+    # ClusterIP, NodePort or LoadBalancer. Further names and addresses belong into `security.certificates.hosts`.
     type: ClusterIP
     # The port of the service.
     port: 8080
@@ -100,7 +100,7 @@ gateway:
     cpu: 70
   # A way in from outside, for /v1/kv alone.
   ingress:
-    # Whether there is one. Whoever reaches it reads and writes.
+    # Whether there is one. Give it TLS of its own by `merge`, since tokens pass through it.
     enabled: false
     # Which controller serves it.
     className: ""
@@ -179,6 +179,58 @@ ctl:
   # Who gives way to whom when room is short.
   priorityClassName: ""
   # As of `node.merge`: Job, Pod.
+  merge: {}
+
+# TLS and callers. A mode that is empty is the strictest in a new installation, and stays as it is in an upgrade.
+security:
+  # TLS between the programs: off, allow or require. A running release gets from one end to the other by way of allow.
+  peers: ""
+  # TLS for HTTP clients: off, allow or require.
+  http: ""
+  # Whether callers are judged: off, observe or on.
+  auth: ""
+  # The chart makes a root and certificates for a year, unless cert-manager or secrets of yours bring them.
+  certificates:
+    # Further names and addresses by which clients reach gateways and the admin program. Those of services and ingress are there.
+    hosts: []
+    certManager:
+      # Whether cert-manager makes and renews them.
+      enabled: false
+      # Its issuer, such as `{kind: ClusterIssuer, name: inner}`; without one it makes a root for this release.
+      issuerRef: {}
+    # Names of existing secrets, each with tls.crt and tls.key, the nodes' with ca.crt too. All three or none.
+    secrets:
+      # With the DNS name node.CLUSTER.scatter.internal.
+      node: ""
+      # With gateway.CLUSTER.scatter.internal, and the name of its service.
+      gateway: ""
+      # With admin.CLUSTER.scatter.internal, and the name of its service.
+      admin: ""
+    # The roots to trust as PEM, instead of ca.crt: the old and the new one, while one replaces the other.
+    authority: ""
+    # Revocation lists as PEM, for an authority of your own.
+    revoked: ""
+  # The auth file has the roles `data`, `operator` and `scrape`, and the callers `operator`, `app` and `prometheus`.
+  callers:
+    # TOML that is added to it: further roles, callers and issuers. A change restarts nobody.
+    file: ""
+    # The name of an existing ConfigMap whose auth.toml is the whole file instead. It needs `tokenSecret`.
+    configMap: ""
+    # The name of an existing secret with operator.token and prometheus.token, for hooks and monitors. Then the chart makes no
+    # tokens and no callers: yours go into `file` or `configMap`.
+    tokenSecret: ""
+    # The chart's tokens are good for so many days from each installation or upgrade.
+    tokenDays: 365
+    # Kubernetes as the issuer `cluster`, so that pods call with tokens of their service accounts.
+    kubernetes:
+      # Whether it is one. The programs get a projected token, with which they fetch its keys.
+      enabled: false
+      # The audience of callers' tokens.
+      audience: scatter
+      # The API server's addresses, such as 192.0.2.1/32, where a namespace denies the way out. The programs' network policies
+      # then let them reach these, name servers and nodes, and nothing else.
+      apiServer: []
+  # As of `node.merge`: Secret, ConfigMap, Issuer, Certificate.
   merge: {}
 
 networkPolicy:

@@ -3,6 +3,8 @@
 import functools
 import json
 import os
+import re
+import shutil
 import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -37,6 +39,15 @@ class Values:
 
 
 LONG = "r" * 53
+# The annotation in which a release keeps its modes.
+RECORD = "scatter.internal/security"
+
+
+def modes(tls: str, auth: str) -> dict:
+    return {"security": {"peers": tls, "http": tls, "auth": auth}}
+
+
+OPEN, BETWEEN, CLOSED = modes("off", "off"), modes("allow", "observe"), modes("require", "on")
 
 PRODUCTION = {
     "image": {"registry": "registry.example.com/data", "pullSecrets": ["registry"]},
@@ -54,6 +65,13 @@ PRODUCTION = {
 }
 
 EVERYTHING_ON = {
+    "security": {
+        "certificates": {"certManager": {"enabled": True}, "hosts": ["kv.example.net", "192.0.2.7"]},
+        "callers": {
+            "file": '[who.billing]\nroles = ["data"]\njwt = { issuer = "cluster", sub = "billing" }\n',
+            "kubernetes": {"enabled": True, "apiServer": ["192.0.2.1/32"]},
+        },
+    },
     "labels": {"team": "storage"},
     "annotations": {"example.com/owner": "storage"},
     "gateway": {
@@ -146,6 +164,16 @@ SETS = {
             "gateway": {"config": {"client": {"lanes": 64}}},
         }
     ),
+    "open": Values(OPEN),
+    "own-secrets": Values(
+        {
+            "security": {
+                "certificates": {"secrets": {"node": "one", "gateway": "two", "admin": "three"}, "authority": "roots"},
+                "callers": {"configMap": "callers", "tokenSecret": "tokens"},
+            },
+            "monitoring": {"serviceMonitors": {"enabled": True}},
+        }
+    ),
     "by-digest": Values(
         {
             "image": {"registry": "registry.example.com/", "pullPolicy": "Always"},
@@ -184,6 +212,22 @@ def rendered(values: Values, version: str = "4", *further: str) -> str:
 def objects(values: Values, version: str = "4", *further: str) -> list[dict]:
     """The objects, hooks too."""
     return [found for found in yaml.load_all(rendered(values, version, *further), LOADER) if found]
+
+
+def objects_after(before: list[dict], values: Values, folder: Path) -> list[dict]:
+    """The objects in a cluster that has those from before. A copy of the chart finds them in a file."""
+    shutil.copytree(CHART, folder, dirs_exist_ok=True)
+    (folder / "found.json").write_text(json.dumps({f"{one['kind']}/{one['metadata']['name']}": one for one in before}))
+    found = 'get ((index . 0).Files.Get "found.json" | fromJson) (join "/" (rest .)) | default dict | toJson'
+    (folder / "templates/_found.tpl").write_text('{{ define "scatter.found" }}{{ ' + found + " }}{{ end }}")
+    arguments = ["template", values.release, str(folder), "--namespace", NAMESPACE]
+    return [item for item in yaml.load_all(helm("4", *arguments, values=values.values), LOADER) if item]
+
+
+def steady(found: list[dict]) -> list[dict]:
+    """Objects without what chance and the day put into them."""
+    found = [{**item, "data": sorted(item["data"])} if item["kind"] == "Secret" else item for item in found]
+    return json.loads(re.sub(r'\d{4}-\d\d-\d\d( sha256:\w+)?|(?<=made-of": ")\w+', "", json.dumps(found)))
 
 
 def of_kind(found: list[dict], kind: str) -> list[dict]:

@@ -16,11 +16,12 @@ from pathlib import Path
 
 import yaml
 
-from chart import LOADER, MANIFESTS, NAMESPACE, TOP
+from chart import BETWEEN, CLOSED, LOADER, MANIFESTS, NAMESPACE, OPEN, TOP
+from played.bearer import Bearer
 from played.clients import Clients
 from played.cluster import Cluster
 from played.engine import FailedError, docker
-from played.release import Release, UpgradeFailedError
+from played.release import Release, UpgradeFailedError, over
 
 PROGRAMS = Path(os.environ.get("SCATTER_PROGRAMS", TOP / "target/debug"))
 IMAGES = ("scatter-node", "scatter-gateway", "scatter-admin", "scatterctl")
@@ -37,7 +38,9 @@ BOUNDARIES = ("40", "80", "c0")
 PATIENCE = 180
 # Seconds for which nobody answers for names after a power cut.
 NAMES_SILENT = 30
-PARTS = ("upgrade", "scale", "disaster", "manifests")
+PARTS = ("upgrade", "scale", "disaster", "secure", "manifests")
+# These begin with a cluster of their own.
+APART = ("secure", "manifests")
 
 
 def say(text: str) -> None:
@@ -52,14 +55,22 @@ class Story:
         self.release = Release(self.cluster, "scatter", VALUES)
         self.clients = Clients(PROGRAMS / "scatter-churn")
 
+    def equip(self, bearer: Bearer, caller: str, server: str = f"scatter-gateway.{NAMESPACE}.svc") -> None:
+        """Gives a client the root and a token, if the release has any."""
+        if tokens := self.cluster.files.get(("secret", "scatter-tokens")):
+            bearer.secure(self.cluster.files["secret", "scatter-node-tls"]["ca.crt"], tokens[f"{caller}.token"], server)
+
     async def scatterctl(self, *arguments: str) -> dict:
         """What scatterctl finds from outside, by a port-forward."""
+        forward = Bearer(self.cluster.forward("scatter-admin"))
+        self.equip(forward, "operator", "127.0.0.1")
         process = await asyncio.create_subprocess_exec(
-            *(PROGRAMS / "scatterctl", "--admin", self.cluster.forward("scatter-admin"), "-o", "json", *arguments),
+            *(PROGRAMS / "scatterctl", "--admin", f"http://{await forward.open()}", "-o", "json", *arguments),
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
         )
         out, error = await process.communicate()
+        forward.server.close()
         if process.returncode:
             raise FailedError(f"scatterctl {' '.join(arguments)}: {error.decode().strip()}")
         return json.loads(out)
@@ -116,7 +127,9 @@ class Story:
         return balancer.address
 
     async def serve(self) -> None:
-        await self.clients.start(await self.gateways())
+        self.bearer = Bearer(await self.gateways())
+        self.equip(self.bearer, "app")
+        await self.clients.start(await self.bearer.open())
         await self.served("clients are served", wholly=True)
 
     async def apply(self, overlay: str) -> None:
@@ -138,6 +151,18 @@ class Story:
         await self.release.upgrade({"image": {"tag": "second"}})
         await self.ready()
         await self.served(f"upgraded in {time.monotonic() - began:.0f} s", wholly=True)
+
+    async def secure(self) -> None:
+        """A release that is open gets TLS and tokens as the notes say, and no client notices."""
+        self.release.values = over(VALUES, OPEN)
+        await self.install()
+        for values in (BETWEEN, CLOSED):
+            if "nobody answers" in await self.release.upgrade(values):
+                raise FailedError("the job that empties nodes did not reach the admin program")
+            await self.ready()
+            await self.served(f"security: {values['security']}", wholly=True)
+            await self.release.test()
+            self.equip(self.bearer, "app")
 
     async def scale(self) -> None:
         """Nodes come, go, and come back on their old volumes. The others are left alone."""
@@ -214,12 +239,14 @@ async def run(parts: list[str]) -> None:
     async def release(story: Story) -> None:
         await story.install()
         for part in parts:
-            if part != "manifests":
+            if part not in APART:
                 await getattr(story, part)()
 
     try:
-        if parts != ["manifests"]:
+        if set(parts) - set(APART):
             await play(release)
+        if "secure" in parts:
+            await play(Story.secure)
         if "manifests" in parts:
             await play(lambda story: story.apply("small"))
     finally:

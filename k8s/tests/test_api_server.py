@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from api_server import ApiServer, FailedError, api_server, until
-from chart import CHART, EVERYTHING_OFF, EVERYTHING_ON, MANIFESTS, SETS, Values, objects, of_kind
+from chart import BETWEEN, CHART, CLOSED, EVERYTHING_OFF, EVERYTHING_ON, MANIFESTS, OPEN, SETS, Values, objects, of_kind
 from host import Host
 from played.release import over
 from test_chart import OPERATORS
@@ -58,7 +58,8 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
         pytest.skip("there is no kube-apiserver")
     with contextlib.ExitStack() as stack:
         server = stack.enter_context(api_server(tmp_path_factory.mktemp("api-server")))
-        stack.enter_context(further_kinds(server, OPERATORS, "ServiceMonitor", "PrometheusRule"))
+        for api, kinds in OPERATORS.items():
+            stack.enter_context(further_kinds(server, api, *kinds))
         yield server
 
 
@@ -162,8 +163,10 @@ def test_the_server_tells_what_it_does_not_like(server: ApiServer) -> None:
 
 
 def released_chart(folder: Path, release: str, for_life: dict) -> Path:
-    """A chart of what is known of a released one: a StatefulSet with the fields that nobody can change."""
-    (nodes,) = of_kind(objects(Values()), "StatefulSet")
+    """A chart of what is known of a released one: a StatefulSet with the fields nobody can change, and its service."""
+    (nodes,) = of_kind(objects(Values(OPEN)), "StatefulSet")
+    peers = next(item for item in of_kind(objects(Values(OPEN)), "Service") if item["spec"].get("clusterIP"))
+    del peers["metadata"]["namespace"], peers["metadata"]["annotations"]
     (claim,) = for_life["volumeClaimTemplates"]
     claim["spec"]["resources"] = nodes["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]
     nodes["spec"] |= for_life
@@ -171,6 +174,7 @@ def released_chart(folder: Path, release: str, for_life: dict) -> Path:
     (folder / "templates").mkdir()
     (folder / "Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "scatter", "version": release}))
     (folder / "templates/nodes.yaml").write_text(json.dumps(nodes))
+    (folder / "templates/peers.yaml").write_text(json.dumps(peers))
     return folder
 
 
@@ -223,6 +227,36 @@ def test_every_kind_of_upgrade(helm: str, server: ApiServer, host: Host, tmp_pat
     release.finish()
     assert release.there.sizes() == {"node": 3, "gateway": 6, "admin": 1}
     assert release.there.names("persistentvolumeclaims") == claims
+
+
+@pytest.mark.parametrize("helm", ["HELM3", "HELM"])
+def test_a_release_from_before_security_stays_open_until_told(helm: str, server: ApiServer, tmp_path: Path) -> None:
+    there = Namespace(server, helm)
+
+    def peers() -> str:
+        (nodes,) = there.get("statefulsets", APPS)
+        settings = {one["name"]: one.get("value") for one in nodes["spec"]["template"]["spec"]["containers"][0]["env"]}
+        return settings.get("SCATTER_TLS__PEERS", "off")
+
+    def secrets() -> dict:
+        found = there.get("secrets")
+        return {one["metadata"]["name"]: one["data"] for one in found if not one["type"].startswith("helm")}
+
+    for_life = json.loads((Path(__file__).parent / "released.json").read_text())["0.1.0"]
+    there.bring("install", {}, chart=released_chart(tmp_path, "0.1.0", for_life))
+    assert "NOT PROTECTED" in there.helm("upgrade", "scatter", str(CHART), "--no-hooks", "--reuse-values")
+    there.bring("upgrade", {})
+    assert (peers(), secrets()) == ("off", {})
+    with pytest.raises(FailedError, match="Upgrade to allow first"):
+        there.bring("upgrade", CLOSED)
+    there.bring("upgrade", BETWEEN)
+    made = secrets()
+    assert len(made) == 5
+    for values, mode in ((CLOSED, "require"), ({}, "require"), (BETWEEN, "allow"), (OPEN, "off")):
+        there.bring("upgrade", values)
+        assert (peers(), secrets()) == (mode, made)
+    there.helm("rollback", "scatter", "--no-hooks")
+    assert (peers(), secrets()) == ("allow", made)
 
 
 def test_nodes_are_replaced_one_at_a_time(server: ApiServer, host: Host) -> None:

@@ -17,6 +17,7 @@ from chart import (
     CHART,
     EVERYTHING_ON,
     NAMESPACE,
+    OPEN,
     SETS,
     TOP,
     RefusedError,
@@ -26,13 +27,17 @@ from chart import (
     of_kind,
     pod_template,
     rendered,
+    steady,
 )
 from write import is_free
 
 every_set = pytest.mark.parametrize("name", SETS)
 # The oldest, the one in the middle and the newest that are tried.
 KUBERNETES = ("1.31", "1.34", "1.37")
-OPERATORS = "monitoring.coreos.com/v1"
+OPERATORS = {
+    "monitoring.coreos.com/v1": ("ServiceMonitor", "PrometheusRule"),
+    "cert-manager.io/v1": ("Issuer", "Certificate"),
+}
 LABEL_LETTERS = 63
 
 
@@ -53,7 +58,7 @@ def test_helm_has_nothing_to_say(name: str, version: str) -> None:
     values = SETS[name]
     said = helm(version, "lint", "--strict", "--namespace", NAMESPACE, str(CHART), values=values.values)
     assert "0 chart(s) failed" in said
-    assert objects(values, version) == objects(values), "Helm 3 and 4 make different objects of it"
+    assert steady(objects(values, version)) == steady(objects(values)), "Helm 3 and 4 make different objects of it"
 
 
 @every_set
@@ -61,7 +66,7 @@ def test_kubernetes_knows_every_field(name: str) -> None:
     found = objects(SETS[name])
     assert found
     for item in found:
-        if item["apiVersion"] != OPERATORS:
+        if item["apiVersion"] not in OPERATORS:
             for version in KUBERNETES:
                 kubernetes_validate.validate(item, version, strict=True)
 
@@ -224,12 +229,12 @@ def test_values_of_an_older_chart_will_do(key: str) -> None:
     for name in above:
         part = part.setdefault(name, {})
     part.pop(last, None)
-    whole = rendered(Values(copy.deepcopy(values)))
+    whole = steady(objects(Values(copy.deepcopy(values))))
     part[last] = None
     if isinstance(DEFAULTS[key], dict):
         assert objects(Values(values))
     else:
-        assert rendered(Values(values)) == whole
+        assert steady(objects(Values(values))) == whole
 
 
 # Nodes.
@@ -351,8 +356,8 @@ def test_nodes_are_emptied_before_they_are_taken_away() -> None:
     assert container["args"][:3] == ["drain", f"--pods={nodes}", "--keep=4"]
     assert {"--wait", "--if-reachable"} <= set(container["args"])
     admin = the(found, "Service", "admin")
-    address = f"http://{admin['metadata']['name']}:{admin['spec']['ports'][0]['port']}"
-    assert container["env"] == [{"name": "SCATTER_ADMIN", "value": address}]
+    address = f"https://{admin['metadata']['name']}:{admin['spec']['ports'][0]['port']}"
+    assert container["env"][0] == {"name": "SCATTER_ADMIN", "value": address}
 
 
 # Ways in.
@@ -404,11 +409,11 @@ def test_what_is_merged_finds_things_by_their_names() -> None:
     node, beside = pod["containers"]
     assert beside == BESIDE
     assert node["env"] == [*plain["containers"][0]["env"], {"name": "RUST_BACKTRACE", "value": "1"}]
-    assert [mount["name"] for mount in node["volumeMounts"]] == ["data", "scratch"]
+    assert [mount["name"] for mount in node["volumeMounts"]] == ["data", "security", "scratch"]
     assert node["image"] == plain["containers"][0]["image"]
     assert pod["hostAliases"]
     assert pod["securityContext"].keys() == plain["securityContext"].keys() - {"fsGroup"}
-    assert the(found, "Service", "node")["metadata"]["annotations"] == {"example.com/merged": "yes"}
+    assert the(found, "Service", "node")["metadata"]["annotations"]["example.com/merged"] == "yes"
     assert of_kind(found, "Ingress")[0]["spec"]["tls"][0]["secretName"] == "kv"
 
 
@@ -438,7 +443,7 @@ def test_dashboards_and_alerts_are_taken_as_they_are(tmp_path: Path) -> None:
 
     def printed(values: dict) -> list[dict]:
         found = [item for item in yaml.safe_load_all(helm("4", *arguments, values=values)) if item]
-        return [item for item in found if item["kind"] in ("ConfigMap", "PrometheusRule")]
+        return [item for item in found if item["metadata"]["labels"]["app.kubernetes.io/component"] == "monitoring"]
 
     assert not printed(EVERYTHING_ON)
 
@@ -476,6 +481,11 @@ def test_dashboards_and_alerts_are_taken_as_they_are(tmp_path: Path) -> None:
         ({"node": {"replicas": 1}}, "node.founders (3) is above node.replicas (1)"),
         ({"node": {"config": {"peer": {"advertise": "node.example.com:7000"}}}}, "node.config.peer.advertise"),
         ({"gateway": {"autoscaling": {"enabled": True, "minReplicas": 20}}}, "gateway.autoscaling.minReplicas (20)"),
+        ({"security": {"peers": "on"}}, "peers"),
+        ({"security": {"http": "off"}}, "tokens would travel in the clear"),
+        ({"gateway": {"config": {"tls": {"http": "off"}}}}, "set security.http instead"),
+        ({"security": {"certificates": {"secrets": {"node": "one"}}}}, "all of node, gateway and admin"),
+        ({"security": {"callers": {"configMap": "callers"}}}, "needs a tokenSecret"),
         ({"admin": {"merge": {"Ingress": {}}}}, "Ingress"),
     ],
 )
@@ -505,6 +515,13 @@ def test_the_notes_lead_to_what_there_is(tmp_path: Path) -> None:
         assert (kind, name) in names
         assert name in said
     assert f"kubectl -n {NAMESPACE} port-forward svc/scatter-admin 8081" in said
+
+
+def test_the_notes_say_that_a_release_is_open(tmp_path: Path) -> None:
+    assert "NOT PROTECTED" in notes(OPEN, tmp_path / "open")
+    said = notes({}, tmp_path / "closed")
+    assert "NOT PROTECTED" not in said
+    assert r"get secret scatter-node-tls -o jsonpath='{.data.ca\.crt}' | base64 -d" in said
 
 
 def test_the_chart_has_the_version_of_the_programs() -> None:

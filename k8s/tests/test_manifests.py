@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from chart import LOADER, MANIFESTS, TOP, of_kind, pod_template
-from test_chart import KUBERNETES, OPERATORS
+from test_chart import KUBERNETES, OPERATORS, environment
 from write import files
 
 overlays = pytest.mark.parametrize("overlay", ["base", "small", "production"])
@@ -31,7 +31,7 @@ def test_what_is_made_from_the_chart_is_up_to_date() -> None:
 @overlays
 def test_kubernetes_knows_every_field(overlay: str) -> None:
     for item in built(overlay):
-        if item["apiVersion"] != OPERATORS:
+        if item["apiVersion"] not in OPERATORS:
             for version in KUBERNETES:
                 kubernetes_validate.validate(item, version, strict=True)
 
@@ -53,3 +53,16 @@ def test_overlays_change_what_they_say() -> None:
         assert container["resources"]["limits"]["memory"] == memory
         assert {"SCATTER_PEER__ADVERTISE", "SCATTER_NODE__ZONE"} <= {variable["name"] for variable in container["env"]}
     assert len(of_kind(built("production"), "ServiceMonitor")) == 3
+
+
+def test_production_has_all_on_and_no_secret() -> None:
+    found = built("production")
+    assert not of_kind(found, "Secret")
+    issued = {item["spec"]["secretName"] for item in of_kind(found, "Certificate")}
+    for item in of_kind(found, "StatefulSet") + of_kind(found, "Deployment"):
+        pod = pod_template(item)["spec"]
+        settings = environment(pod["containers"][0], {})
+        modes = [settings[f"SCATTER_{name}"] for name in ("TLS__PEERS", "TLS__HTTP", "AUTH__MODE")]
+        assert modes == ["require", "require", "on"]
+        (volume,) = pod["volumes"]
+        assert {source["secret"]["name"] for source in volume["projected"]["sources"] if "secret" in source} <= issued

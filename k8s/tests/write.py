@@ -1,15 +1,24 @@
 """Writes what is made from the chart: the table of its values, their defaults for `--reuse-values`, the manifests."""
 
+import copy
 import json
 import re
 from pathlib import Path
 
 import yaml
 
-from chart import CHART, MANIFESTS, Values, objects
+from chart import CHART, MANIFESTS, NAMESPACE, OPEN, RECORD, Values, objects, of_kind, pod_template
 
 # Of a chart, and not of manifests.
 HELMS_OWN = ("app.kubernetes.io/managed-by", "helm.sh/chart")
+# Nothing secret is rendered: certificates are cert-manager's, tokens the user's.
+PRODUCTION = {
+    "security": {
+        "certificates": {"certManager": {"enabled": True}},
+        "callers": {"configMap": "scatter-callers", "tokenSecret": "scatter-tokens"},
+    },
+    "monitoring": {"serviceMonitors": {"enabled": True}, "rules": {"enabled": True}},
+}
 
 
 def schema_of(path: list[str]) -> dict:
@@ -103,26 +112,53 @@ Dumper.add_representer(str, Dumper.represent_text)
 def manifest(found: list[dict]) -> str:
     """Objects as a file for kubectl, in the namespace that kubectl is told."""
     documents = []
-    for item in found:
+    for item in copy.deepcopy(found):
         del item["metadata"]["namespace"]
         for label in HELMS_OWN:
             del item["metadata"]["labels"][label]
+        # The chart's note to its next upgrade.
+        if item["metadata"].get("annotations", {}).keys() == {RECORD}:
+            del item["metadata"]["annotations"]
         head = {key: item.pop(key) for key in ("apiVersion", "kind", "metadata")}
         documents.append(yaml.dump({**head, **item}, Dumper=Dumper, sort_keys=False, width=10**6))
     return "# Written by `make manifests` from the Helm chart.\n" + "---\n".join(documents)
 
 
+def securing(item: dict) -> dict | None:
+    """The patch that turns all on in an object of the base, if it needs one."""
+    if item["kind"] == "Service":
+        spec = {"ports": [port for port in item["spec"]["ports"] if port["name"] == "http"]}
+    elif template := pod_template(item):
+        (container,) = template["spec"]["containers"]
+        own = {
+            "name": container["name"],
+            "env": [one for one in container["env"] if one["name"].startswith(("SCATTER_TLS__", "SCATTER_AUTH__"))],
+            "volumeMounts": [mount for mount in container["volumeMounts"] if mount["name"] == "security"],
+        }
+        spec = {"template": {"spec": {"containers": [own], "volumes": template["spec"]["volumes"]}}}
+    else:
+        return None
+    return {"apiVersion": item["apiVersion"], "kind": item["kind"], "metadata": item["metadata"], "spec": spec}
+
+
 def manifests() -> dict[Path, str]:
-    """The files of kustomize's base, and of monitoring."""
-    monitored = Values({"monitoring": {"serviceMonitors": {"enabled": True}, "rules": {"enabled": True}}})
-    base = objects(Values(), "4", "--no-hooks")
+    """The files of kustomize's base, and of monitoring and security."""
+    base = objects(Values(OPEN), "4", "--no-hooks")
+    production = objects(Values(PRODUCTION), "4", "--no-hooks")
+    patches = [patch for item in production if (patch := securing(item))]
     parts: dict[str, list[dict]] = {}
     for item in base:
         parts.setdefault(item["metadata"]["labels"]["app.kubernetes.io/component"], []).append(item)
     out = {MANIFESTS / f"base/{component}.yaml": manifest(found) for component, found in parts.items()}
     kinds = ("ServiceMonitor", "PrometheusRule")
-    watching = [item for item in objects(monitored, "4", "--no-hooks") if item["kind"] in kinds]
+    watching = [item for item in production if item["kind"] in kinds]
     out[MANIFESTS / "production/monitoring.yaml"] = manifest(watching)
+    for item in of_kind(production, "Certificate"):
+        if "dnsNames" in item["spec"]:
+            item["spec"]["dnsNames"] = [name for name in item["spec"]["dnsNames"] if NAMESPACE not in name.split(".")]
+    kinds = ("Issuer", "Certificate", "ConfigMap")
+    out[MANIFESTS / "production/certificates.yaml"] = manifest([item for item in production if item["kind"] in kinds])
+    out[MANIFESTS / "production/security.yaml"] = manifest(patches)
     return out
 
 

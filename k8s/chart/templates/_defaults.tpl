@@ -85,6 +85,31 @@ ctl:
   affinity: {}
   priorityClassName: ''
   merge: {}
+security:
+  peers: ''
+  http: ''
+  auth: ''
+  certificates:
+    hosts: []
+    certManager:
+      enabled: false
+      issuerRef: {}
+    secrets:
+      node: ''
+      gateway: ''
+      admin: ''
+    authority: ''
+    revoked: ''
+  callers:
+    file: ''
+    configMap: ''
+    tokenSecret: ''
+    tokenDays: 365
+    kubernetes:
+      enabled: false
+      audience: scatter
+      apiServer: []
+  merge: {}
 networkPolicy:
   enabled: true
 monitoring:

@@ -134,7 +134,7 @@ none. Takes (list $ component kind...).
 {{- define "scatter.objects" -}}
 {{- $ := index . 0 -}}
 {{- $component := index . 1 -}}
-{{- include "scatter.complete" (list $.Values (fromYaml (include "scatter.defaults" $))) -}}
+{{- include "scatter.secure" $ -}}
 {{- range $kind := slice . 2 -}}
 {{- range $text := splitList "\n---\n" (include (printf "scatter.%s.%s" $component $kind) $) -}}
 {{- if trim $text -}}
@@ -237,6 +237,14 @@ spec:
     - port: http
       path: /metrics
       interval: {{ .interval }}
+      {{- with $.Values.security.wanted }}
+      {{- if ne .http "off" }}
+      scheme: https
+      # Prometheus asks pods by their addresses, which no certificate has.
+      tlsConfig: {serverName: {{ include "scatter.certificate.program" $component }}, ca: {{ toJson .root }}}
+      authorization: {credentials: {name: {{ .tokens }}, key: prometheus.token}}
+      {{- end }}
+      {{- end }}
       # What alerts and dashboards tell clusters, programs and pods by.
       relabelings:
         - {targetLabel: scatter_cluster, sourceLabels: [__meta_kubernetes_namespace], replacement: "$1/{{ include "scatter.name" $ }}"}

@@ -14,6 +14,7 @@ The kubelet puts in $(POD_NAME) and $(POD_NAMESPACE), so that all nodes have one
 {{- define "scatter.node.settings" -}}
 {{- $name := include "scatter.name" . -}}
 {{- $settings := fromYaml (include "scatter.node.defaults" .) -}}
+{{- include "scatter.overlay" (list $settings (fromYaml (include "scatter.security.settings" .))) -}}
 {{- include "scatter.overlay" (list $settings .Values.node.config) -}}
 {{- $port := include "scatter.port" $settings.peer.listen -}}
 {{- if not $settings.peer.advertise -}}
@@ -56,6 +57,7 @@ cluster: {}
 {{- if and .enabled .hosts }}{{ $_ := set $http "hosts" .hosts }}{{ end -}}
 {{- end -}}
 {{- $settings := dict "http" $http "cluster" (fromYaml (include "scatter.client.cluster" .)) -}}
+{{- include "scatter.overlay" (list $settings (fromYaml (include "scatter.security.settings" .))) -}}
 {{- include "scatter.overlay" (list $settings .Values.gateway.config) -}}
 {{- toYaml $settings -}}
 {{- end -}}
@@ -63,6 +65,7 @@ cluster: {}
 {{- define "scatter.admin.settings" -}}
 {{- $http := dict "listen" "0.0.0.0:8081" "linger_ms" 5000 -}}
 {{- $settings := dict "http" $http "cluster" (fromYaml (include "scatter.client.cluster" .)) -}}
+{{- include "scatter.overlay" (list $settings (fromYaml (include "scatter.security.settings" .))) -}}
 {{- include "scatter.overlay" (list $settings .Values.admin.config) -}}
 {{- toYaml $settings -}}
 {{- end -}}

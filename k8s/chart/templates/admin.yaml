@@ -16,6 +16,7 @@ spec:
     spec:
       {{- include "scatter.podSpec" (list . "admin") | nindent 6 }}
       terminationGracePeriodSeconds: {{ include "scatter.grace" $settings }}
+      {{- include "scatter.security.volumes" (list . "admin") | nindent 6 }}
       containers:
         - name: admin
           {{- include "scatter.container" (list . "admin") | nindent 10 }}
@@ -24,6 +25,9 @@ spec:
           ports:
             - {name: http, containerPort: {{ include "scatter.port" $settings.http.listen }}}
           {{- include "scatter.probes" . | nindent 10 }}
+          {{- with include "scatter.security.mounts" . }}
+          volumeMounts: {{ nindent 12 . }}
+          {{- end }}
 {{- end }}
 {{- end }}
 
@@ -35,7 +39,7 @@ metadata: {{ include "scatter.metadata" (list . "admin" (printf "%s-admin" (incl
 spec:
   selector: {{ include "scatter.selector" (list . "admin") | nindent 4 }}
   ports:
-    - {name: http, port: 8081, targetPort: http, appProtocol: http}
+    - {name: http, port: 8081, targetPort: http, appProtocol: {{ include "scatter.security.scheme" . }}}
 {{- end }}
 {{- end }}
 
@@ -47,8 +51,8 @@ metadata: {{ include "scatter.metadata" (list . "admin" (printf "%s-admin" (incl
 spec:
   podSelector:
     matchLabels: {{ include "scatter.selector" (list . "admin") | nindent 6 }}
-  policyTypes: [Ingress]
-  # It takes orders from whoever reaches it.
+  {{- include "scatter.security.egress" . | nindent 2 }}
+  # Unless callers are judged it takes orders from whoever reaches it.
   ingress:
     - from:
         - podSelector:

@@ -1,13 +1,34 @@
 {{- include "scatter.objects" (list . "ctl" "Job" "Pod") }}
 
-{{/* Empties nodes before they are taken away. If that cannot be, Helm changes nothing, and shows why. */}}
+{{/*
+Empties nodes before they are taken away. If that cannot be, Helm changes nothing, and shows why. Before an upgrade it meets the admin
+program as that runs. A rollback to here comes from a later revision, which is nearer to this one than to the one before.
+*/}}
 {{- define "scatter.ctl.Job" -}}
 {{- if and .Values.admin.enabled .Values.node.drain.enabled }}
+{{- with .Values.security }}
+{{- if eq (include "scatter.ctl.volumes" .running) (include "scatter.ctl.volumes" .wanted) }}
+{{- include "scatter.ctl.drain" (list $ "drain" "pre-upgrade,pre-rollback" .wanted) }}
+{{- else }}
+{{- include "scatter.ctl.drain" (list $ "drain" "pre-upgrade" .running) }}
+---
+{{- include "scatter.ctl.drain" (list $ "drain-back" "pre-rollback" .wanted) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes (list $ name hooks `running`-or-`wanted`). */}}
+{{- define "scatter.ctl.drain" -}}
+{{- $job := index . 1 }}
+{{- $when := index . 2 }}
+{{- $access := index . 3 }}
+{{- with index . 0 }}
 {{- $name := include "scatter.name" . }}
-{{- $hook := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-output-log-policy" "hook-failed" }}
+{{- $hook := dict "helm.sh/hook" $when "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-output-log-policy" "hook-failed" }}
 apiVersion: batch/v1
 kind: Job
-metadata: {{ include "scatter.metadata" (list . "ctl" (printf "%s-drain" $name) $hook) | nindent 2 }}
+metadata: {{ include "scatter.metadata" (list . "ctl" (printf "%s-%s" $name $job) $hook) | nindent 2 }}
 spec:
   backoffLimit: 0
   template:
@@ -15,6 +36,7 @@ spec:
     spec:
       {{- include "scatter.podSpec" (list . "ctl") | nindent 6 }}
       restartPolicy: Never
+      {{- include "scatter.ctl.volumes" $access | nindent 6 }}
       containers:
         - name: drain
           {{- include "scatter.container" (list . "ctl") | nindent 10 }}
@@ -25,8 +47,7 @@ spec:
             - --wait
             - --if-reachable
             - --timeout={{ .Values.node.drain.timeout }}
-          env:
-            - {name: SCATTER_ADMIN, value: "http://{{ $name }}-admin:8081"}
+          {{- include "scatter.ctl.access" (list $access "SCATTER_ADMIN" (print $name "-admin:8081")) | nindent 10 }}
 {{- end }}
 {{- end }}
 
@@ -34,7 +55,8 @@ spec:
 {{- define "scatter.ctl.Pod" -}}
 {{- if .Values.gateway.enabled }}
 {{- $name := include "scatter.name" . }}
-{{- $gateway := printf "http://%s-gateway:%d" $name (int .Values.gateway.service.port) }}
+{{- $access := .Values.security.wanted }}
+{{- $gateway := include "scatter.ctl.access" (list $access "SCATTER_GATEWAY" (printf "%s-gateway:%d" $name (int .Values.gateway.service.port))) }}
 {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" }}
 {{- $pod := fromYaml (include "scatter.podMetadata" (list . "ctl")) }}
 apiVersion: v1
@@ -43,21 +65,23 @@ metadata: {{ include "scatter.metadata" (list . "ctl" (printf "%s-test" $name) (
 spec:
   {{- include "scatter.podSpec" (list . "ctl") | nindent 2 }}
   restartPolicy: Never
+  {{- include "scatter.ctl.volumes" $access | nindent 2 }}
   initContainers:
     - name: put
       {{- include "scatter.container" (list . "ctl") | nindent 6 }}
       args: [put, helm-test/{{ .Release.Name }}, written by helm test, --ttl=10m]
-      env: [{name: SCATTER_GATEWAY, value: {{ $gateway }}}]
+      {{- $gateway | nindent 6 }}
   containers:
     - name: get
       {{- include "scatter.container" (list . "ctl") | nindent 6 }}
       args: [get, helm-test/{{ .Release.Name }}]
-      env: [{name: SCATTER_GATEWAY, value: {{ $gateway }}}]
+      {{- $gateway | nindent 6 }}
     {{- if .Values.admin.enabled }}
     - name: doctor
       {{- include "scatter.container" (list . "ctl") | nindent 6 }}
-      args: [doctor]
-      env: [{name: SCATTER_ADMIN, value: "http://{{ $name }}-admin:8081"}]
+      # To `doctor` a cluster that is open is at fault, even if its values want it so.
+      args: {{ eq (list $access.peers $access.http $access.auth | join " ") "require require on" | ternary "[doctor]" "[ring, --check]" }}
+      {{- include "scatter.ctl.access" (list $access "SCATTER_ADMIN" (print $name "-admin:8081")) | nindent 6 }}
     {{- end }}
 {{- end }}
 {{- end }}

@@ -26,6 +26,7 @@ spec:
       {{- include "scatter.podSpec" (list . "gateway") | nindent 6 }}
       {{- include "scatter.spread" (list . "gateway" "ScheduleAnyway") | nindent 6 }}
       terminationGracePeriodSeconds: {{ include "scatter.grace" $settings }}
+      {{- include "scatter.security.volumes" (list . "gateway") | nindent 6 }}
       containers:
         - name: gateway
           {{- include "scatter.container" (list . "gateway") | nindent 10 }}
@@ -34,6 +35,9 @@ spec:
           ports:
             - {name: http, containerPort: {{ include "scatter.port" $settings.http.listen }}}
           {{- include "scatter.probes" . | nindent 10 }}
+          {{- with include "scatter.security.mounts" . }}
+          volumeMounts: {{ nindent 12 . }}
+          {{- end }}
 {{- end }}
 {{- end }}
 
@@ -46,7 +50,7 @@ spec:
   type: {{ .Values.gateway.service.type }}
   selector: {{ include "scatter.selector" (list . "gateway") | nindent 4 }}
   ports:
-    - {name: http, port: {{ int .Values.gateway.service.port }}, targetPort: http, appProtocol: http}
+    - {name: http, port: {{ int .Values.gateway.service.port }}, targetPort: http, appProtocol: {{ include "scatter.security.scheme" . }}}
 {{- end }}
 {{- end }}
 
@@ -80,9 +84,13 @@ spec:
 {{- define "scatter.gateway.Ingress" -}}
 {{- if and .Values.gateway.enabled .Values.gateway.ingress.enabled }}
 {{- $name := printf "%s-gateway" (include "scatter.name" .) }}
+{{- $annotations := deepCopy .Values.gateway.ingress.annotations }}
+{{- if eq (include "scatter.security.scheme" .) "https" }}
+{{- $annotations = merge $annotations (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
+{{- end }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
-metadata: {{ include "scatter.metadata" (list . "gateway" $name .Values.gateway.ingress.annotations) | nindent 2 }}
+metadata: {{ include "scatter.metadata" (list . "gateway" $name $annotations) | nindent 2 }}
 spec:
   {{- with .Values.gateway.ingress.className }}
   ingressClassName: {{ . }}
@@ -108,7 +116,7 @@ metadata: {{ include "scatter.metadata" (list . "gateway" (printf "%s-gateway" (
 spec:
   podSelector:
     matchLabels: {{ include "scatter.selector" (list . "gateway") | nindent 6 }}
-  policyTypes: [Ingress]
+  {{- include "scatter.security.egress" . | nindent 2 }}
   # Their clients may be anywhere.
   ingress:
     - ports: [{port: http}]

@@ -25,6 +25,7 @@ spec:
       {{- include "scatter.podSpec" (list . "node") | nindent 6 }}
       {{- include "scatter.spread" (list . "node" (ternary "DoNotSchedule" "ScheduleAnyway" .Values.node.spreadHosts)) | nindent 6 }}
       terminationGracePeriodSeconds: {{ include "scatter.grace" $settings }}
+      {{- include "scatter.security.volumes" (list . "node") | nindent 6 }}
       containers:
         - name: node
           {{- include "scatter.container" (list . "node") | nindent 10 }}
@@ -41,6 +42,7 @@ spec:
           {{- include "scatter.probes" . | nindent 10 }}
           volumeMounts:
             - {name: data, mountPath: {{ dir $settings.node.data_dir }}}
+            {{- include "scatter.security.mounts" . | nindent 12 }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
@@ -54,7 +56,7 @@ spec:
 {{- define "scatter.node.Service" -}}
 apiVersion: v1
 kind: Service
-metadata: {{ include "scatter.metadata" (list . "node" (printf "%s-peers" (include "scatter.name" .)) dict) | nindent 2 }}
+metadata: {{ include "scatter.metadata" (list . "node" (printf "%s-peers" (include "scatter.name" .)) (dict "scatter.internal/security" (toJson .Values.security.wanted))) | nindent 2 }}
 spec:
   clusterIP: None
   # Nodes are ready once they have found each other, by these names.
@@ -63,7 +65,7 @@ spec:
   {{- $settings := fromYaml (include "scatter.node.settings" .) }}
   ports:
     - {name: peer, port: {{ include "scatter.port" $settings.peer.listen }}, targetPort: peer, appProtocol: tcp}
-    - {name: http, port: {{ include "scatter.port" $settings.http.listen }}, targetPort: http, appProtocol: http}
+    - {name: http, port: {{ include "scatter.port" $settings.http.listen }}, targetPort: http, appProtocol: {{ include "scatter.security.scheme" . }}}
 {{- end }}
 
 {{- define "scatter.node.PodDisruptionBudget" -}}
@@ -78,7 +80,7 @@ metadata: {{ include "scatter.metadata" (list . "node" (printf "%s-node" (includ
 spec:
   podSelector:
     matchLabels: {{ include "scatter.selector" (list . "node") | nindent 6 }}
-  policyTypes: [Ingress]
+  {{- include "scatter.security.egress" . | nindent 2 }}
   ingress:
     - from:
         - podSelector:

@@ -1,9 +1,18 @@
 # Five nodes on hosts of their own, with fast volumes, and what the Prometheus operator needs. Before you apply this, say where the
 # images are, which storage class is fast, and in which namespace Prometheus runs.
+#
+# TLS and tokens are required. It takes cert-manager, and callers that you make; none of their files but auth.toml belongs in git:
+#
+#   scatterctl auth new
+#   kubectl create configmap scatter-callers --from-file=security/auth.toml
+#   kubectl create secret generic scatter-tokens --from-file=security/prometheus.token
+#
+# A cluster that runs without them must get there in steps: see docs/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
   - ../base
+  - certificates.yaml
   - monitoring.yaml
 images:
   - {name: scatter-node, newName: registry.example.com/scatter-node}
@@ -13,6 +22,7 @@ replicas:
   - {name: scatter-node, count: 5}
   - {name: scatter-gateway, count: 3}
 patches:
+  - path: security.yaml
   - target: {kind: StatefulSet, name: scatter-node}
     patch: |
       - {op: add, path: /spec/volumeClaimTemplates/0/spec/storageClassName, value: fast}

@@ -188,6 +188,74 @@ spec:
           for: 5m
           labels:
             severity: warning
+        - alert: ScatterCertificateEnds
+          annotations:
+            description: Once it has ended nobody can connect to the program anew. A new one is taken without a restart.
+            runbook_url: docs/runbooks.md#certificate-near-its-end
+            summary: '{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its life left'
+          expr: scatter_certificate_life_left_ratio < 0.25
+          for: 15m
+          labels:
+            severity: warning
+        - alert: ScatterCertificateEndsNow
+          annotations:
+            description: From its end on the program is not ready, and nobody can connect to it anew.
+            runbook_url: docs/runbooks.md#certificate-near-its-end
+            summary: '{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} ends within a day, or has ended'
+          expr: |
+            (scatter_certificate_end_timestamp_seconds > 0) - time() < 24 * 3600
+            and scatter_certificate_life_left_ratio < 0.1
+          for: 1m
+          labels:
+            severity: critical
+        - alert: ScatterFilesNotTaken
+          annotations:
+            description: The earlier ones stay in force, so nothing new is granted or revoked. With faulty files it will not start again.
+            runbook_url: docs/runbooks.md#files-not-taken
+            summary: '{{ $labels.scatter_cluster }}: {{ $labels.instance }} does not take its certificates, auth file or an issuer''s keys'
+          expr: scatter_security_files_not_taken > 0
+          for: 5m
+          labels:
+            severity: warning
+        - alert: ScatterUnprotected
+          annotations:
+            description: They listen beyond their machine without required TLS, or do not judge callers. Anybody who reaches them can read and write.
+            runbook_url: docs/runbooks.md#unprotected
+            summary: '{{ $labels.scatter_cluster }}: {{ $value }} programs are open to the network'
+          expr: sum by (scatter_cluster) (scatter_unprotected) > 0
+          for: 1h
+          labels:
+            severity: warning
+        - alert: ScatterRefusalsRise
+          annotations:
+            description: A token has ended, a right was taken away, a caller is over its limit, or somebody tries what they may not.
+            runbook_url: docs/runbooks.md#refusals-rise
+            summary: '{{ $labels.scatter_cluster }}: {{ $value | humanize }} requests a second are refused as {{ $labels.kind }}'
+          expr: |
+            sum by (scatter_cluster, kind) (rate(scatter_auth_refusals_total[5m])) > 1
+            unless sum by (scatter_cluster, kind) (rate(scatter_auth_refusals_total[5m]))
+              < 3 * sum by (scatter_cluster, kind) (rate(scatter_auth_refusals_total[1h] offset 1h))
+          for: 10m
+          labels:
+            severity: warning
+        - alert: ScatterAuditLost
+          annotations:
+            description: Requests go on, but orders and refusals leave no trace. The file's disk is full or slow, or the file cannot be written.
+            runbook_url: docs/runbooks.md#audit-lines-lost
+            summary: '{{ $labels.scatter_cluster }}: {{ $labels.instance }} loses lines of its audit log'
+          expr: increase(scatter_audit_lost_total[15m]) > 0
+          for: 1m
+          labels:
+            severity: warning
+        - alert: ScatterAuthFilesDiffer
+          annotations:
+            description: A caller is let in by one and refused by another, and a token that was taken out may still be good somewhere.
+            runbook_url: docs/runbooks.md#auth-files-differ
+            summary: '{{ $labels.scatter_cluster }}: programs have judged by different auth files for ten minutes'
+          expr: max by (scatter_cluster) (scatter_auth_file_hash > 0) != min by (scatter_cluster) (scatter_auth_file_hash > 0)
+          for: 10m
+          labels:
+            severity: warning
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
@@ -200,7 +268,11 @@ metadata:
   name: scatter-admin
 spec:
   endpoints:
-    - interval: 15s
+    - authorization:
+        credentials:
+          key: prometheus.token
+          name: scatter-tokens
+      interval: 15s
       path: /metrics
       port: http
       relabelings:
@@ -213,6 +285,13 @@ spec:
         - sourceLabels:
             - __meta_kubernetes_pod_name
           targetLabel: instance
+      scheme: https
+      tlsConfig:
+        ca:
+          secret:
+            key: ca.crt
+            name: scatter-node-cert
+        serverName: admin.scatter.scatter.internal
   selector:
     matchLabels:
       app.kubernetes.io/component: admin
@@ -230,7 +309,11 @@ metadata:
   name: scatter-gateway
 spec:
   endpoints:
-    - interval: 15s
+    - authorization:
+        credentials:
+          key: prometheus.token
+          name: scatter-tokens
+      interval: 15s
       path: /metrics
       port: http
       relabelings:
@@ -243,6 +326,13 @@ spec:
         - sourceLabels:
             - __meta_kubernetes_pod_name
           targetLabel: instance
+      scheme: https
+      tlsConfig:
+        ca:
+          secret:
+            key: ca.crt
+            name: scatter-node-cert
+        serverName: gateway.scatter.scatter.internal
   selector:
     matchLabels:
       app.kubernetes.io/component: gateway
@@ -260,7 +350,11 @@ metadata:
   name: scatter-node
 spec:
   endpoints:
-    - interval: 15s
+    - authorization:
+        credentials:
+          key: prometheus.token
+          name: scatter-tokens
+      interval: 15s
       path: /metrics
       port: http
       relabelings:
@@ -273,6 +367,13 @@ spec:
         - sourceLabels:
             - __meta_kubernetes_pod_name
           targetLabel: instance
+      scheme: https
+      tlsConfig:
+        ca:
+          secret:
+            key: ca.crt
+            name: scatter-node-cert
+        serverName: node.scatter.scatter.internal
   selector:
     matchLabels:
       app.kubernetes.io/component: node

@@ -1,6 +1,8 @@
 """The API server and its controllers, as far as the chart needs them."""
 
 import asyncio
+import base64
+import os
 import shutil
 import time
 from collections.abc import Callable
@@ -43,6 +45,8 @@ class Cluster:
         self.controllers: dict[str, Controller] = {}
         self.services: dict[str, dict] = {}
         self.balancers: dict[str, Balancer] = {}
+        # The files of secrets and ConfigMaps, by kind and name.
+        self.files: dict[tuple[str, str], dict[str, str]] = {}
         self.alone: list[Pod] = []
         self.ending: dict[str, asyncio.Task] = {}
 
@@ -81,6 +85,10 @@ class Cluster:
                 if item["spec"].get("clusterIP") != "None" and name not in self.balancers:
                     self.balancers[name] = Balancer(SERVICE_LATE)
                     await self.balancers[name].open(self.engine.host, item["spec"]["ports"][0]["port"])
+            elif kind == "Secret":
+                self.files["secret", name] = {key: base64.b64decode(one).decode() for key, one in item["data"].items()}
+            elif kind == "ConfigMap":
+                self.files["configMap", name] = item["data"]
             elif kind not in LEFT_OUT:
                 raise FailedError(f"nobody here plays a {kind}")
         self._changed()
@@ -124,7 +132,7 @@ class Cluster:
         """Where a service's pod is reached from outside, as by `kubectl port-forward`."""
         spec = self.services[name]["spec"]
         pod = next(pod for pod in self.pods if selects(spec["selector"], pod) and pod.is_ready)
-        return f"http://{pod.address}:{pod.port(spec['ports'][0]['targetPort'])}"
+        return f"{pod.address}:{pod.port(spec['ports'][0]['targetPort'])}"
 
     def describe(self) -> str:
         """The pods, as `kubectl get pods` has them, and why they are not ready."""
@@ -147,7 +155,23 @@ class Cluster:
         metadata = {**template["metadata"], "name": name, "namespace": self.namespace, "labels": labels}
         claims = [claim["metadata"]["name"] for claim in spec.get("volumeClaimTemplates", [])]
         volumes = {claim: self.volumes / f"{claim}-{name}" for claim in claims}
+        for volume in template["spec"].get("volumes", []):
+            folder = self.volumes / f"{volume['name']}-{name}"
+            self._project(folder, volume["projected"], template["spec"]["securityContext"]["fsGroup"])
+            volumes[volume["name"]] = folder
         return Pod(self.host, metadata, template["spec"], revision, spec.get("serviceName", ""), volumes)
+
+    def _project(self, folder: Path, projected: dict, group: int) -> None:
+        """Writes a pod's files as they are when it is made: root's, and its group's."""
+        folder.mkdir(exist_ok=True)
+        for kind, source in (pair for one in projected["sources"] for pair in one.items()):
+            if (kind, source["name"]) not in self.files:
+                raise FailedError(f"a pod would wait for the {kind} {source['name']}")
+            for item in source["items"]:
+                path = folder / item["path"]
+                path.write_text(self.files[kind, source["name"]][item["key"]])
+                os.chown(path, 0, group)
+                path.chmod(projected["defaultMode"])
 
     def _end(self, pod: Pod) -> None:
         async def end() -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from chart import Values, objects
+from chart import Values, objects_after
 from played.cluster import Cluster
 from played.engine import FailedError
 
@@ -23,11 +23,14 @@ def over(under: dict, values: dict) -> dict:
 class Release:
     def __init__(self, cluster: Cluster, name: str, values: dict) -> None:
         self.cluster, self.name, self.values = cluster, name, values
+        # What the chart finds when it looks.
+        self.there: list[dict] = []
 
-    async def _render(self, values: dict, *further: str) -> dict[str, list[dict]]:
+    async def _render(self, values: dict) -> dict[str, list[dict]]:
         """The objects by the hook that they are for. Those that are for none are under an empty name."""
         found: dict[str, list[dict]] = {"": []}
-        for item in await asyncio.to_thread(objects, Values(values, self.name), "4", *further):
+        copy = self.cluster.folder / "chart"
+        for item in await asyncio.to_thread(objects_after, self.there, Values(values, self.name), copy):
             annotations = item["metadata"].get("annotations", {})
             for hook in annotations.get(HOOK, "").split(","):
                 found.setdefault(hook, []).append(item)
@@ -51,13 +54,15 @@ class Release:
         found = await self._render(self.values)
         await self._run(found.get("pre-install", []))
         await self.cluster.apply(found[""])
+        self.there = found[""]
 
     async def upgrade(self, values: dict) -> str:
         """As with `--reuse-values`. Returns what the hooks said."""
         values = over(self.values, values)
-        found = await self._render(values, "--is-upgrade")
+        found = await self._render(values)
         said = await self._run(found.get("pre-upgrade", []))
         await self.cluster.apply(found[""])
+        self.there = found[""]
         self.values = values
         return said
 

@@ -1,0 +1,210 @@
+{{/*
+Works out, once for all templates, how the release is secured: `.Values.security.running` before this upgrade, `.wanted` after it. Each has
+the three modes, and where a client finds root and tokens. The nodes' service keeps it for the next time, as it is always there: without
+the service this is a new installation, and a service without the annotation is from a chart that knew no security.
+*/}}
+{{- define "scatter.secure" -}}
+{{- if not (get (.Values.security | default dict) "wanted") -}}
+{{- include "scatter.complete" (list .Values (fromYaml (include "scatter.defaults" .))) -}}
+{{- $security := .Values.security -}}
+{{- $name := include "scatter.name" . -}}
+{{- $running := dict -}}
+{{- with fromJson (include "scatter.found" (list . "Service" (printf "%s-peers" $name))) -}}
+{{- $running = dig "metadata" "annotations" "scatter.internal/security" `{"peers": "off", "http": "off", "auth": "off"}` . | fromJson -}}
+{{- end -}}
+{{- $wanted := dict -}}
+{{- range $key, $strictest := dict "peers" "require" "http" "require" "auth" "on" -}}
+{{- $mode := get $security $key -}}
+{{- /* YAML reads a bare on or off as a truth value. */ -}}
+{{- if kindIs "bool" $mode }}{{ $mode = ternary "on" "off" $mode }}{{ end -}}
+{{- $_ := set $wanted $key (coalesce $mode (get $running $key) $strictest) -}}
+{{- end -}}
+{{- $_ := set $wanted "isOn" (ne (print $wanted.peers $wanted.http $wanted.auth) "offoffoff") -}}
+{{- /* Files outlast their use: pods that are yet to be replaced have them mounted. */ -}}
+{{- $_ := set $wanted "hasFiles" (or $wanted.isOn (eq (toString $running.hasFiles) "true")) -}}
+{{- $_ := set $wanted "tokens" ($security.callers.tokenSecret | default (printf "%s-tokens" $name)) -}}
+{{- $root := dict "secret" (dict "name" (include "scatter.certificate.secret" (list . "node")) "key" "ca.crt") -}}
+{{- if $security.certificates.authority -}}
+{{- $root = dict "configMap" (dict "name" (printf "%s-security" $name) "key" "authority.pem") -}}
+{{- end -}}
+{{- $_ := set $wanted "root" $root -}}
+{{- $_ := set $security "wanted" $wanted -}}
+{{- $_ := set $security "running" ($running | default $wanted) -}}
+{{- include "scatter.security.check" . -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Refuses what cannot work. */}}
+{{- define "scatter.security.check" -}}
+{{- range $component := list "node" "gateway" "admin" -}}
+{{- range $setting, $value := dict "tls.peers" "peers" "tls.http" "http" "auth.mode" "auth" -}}
+{{- $path := splitList "." $setting -}}
+{{- if dig (first $path) (last $path) "" (index $.Values $component).config -}}
+{{- fail (printf "%s.config.%s: set security.%s instead, which hooks, monitors and the other programs follow" $component $setting $value) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- with .Values.security -}}
+{{- if has (printf "%s %s" .running.peers .wanted.peers) (list "off require" "require off") -}}
+{{- fail (printf "security.peers cannot go from %s to %s at once: old and new pods would not understand each other. Upgrade to allow first" .running.peers .wanted.peers) -}}
+{{- end -}}
+{{- if and (eq .wanted.auth "on") (eq .wanted.http "off") -}}
+{{- fail "security.auth is on and security.http is off: tokens would travel in the clear, and scatterctl sends none so" -}}
+{{- end -}}
+{{- $given := compact (values .certificates.secrets) -}}
+{{- if and $given (or (ne (len $given) 3) .certificates.certManager.enabled) -}}
+{{- fail "security.certificates.secrets takes all of node, gateway and admin, and no certManager beside them" -}}
+{{- end -}}
+{{- if and .callers.configMap (or .callers.file (not .callers.tokenSecret)) -}}
+{{- fail "security.callers.configMap is the whole auth file: it needs a tokenSecret with tokens that it knows, and takes no `file`" -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The name of the secret with a program's tls.crt, tls.key and ca.crt. Takes (list $ component). */}}
+{{- define "scatter.certificate.secret" -}}
+{{- $certificates := (index . 0).Values.security.certificates -}}
+{{- $own := printf "%s-%s-%s" (include "scatter.name" (index . 0)) (index . 1) (ternary "cert" "tls" $certificates.certManager.enabled) -}}
+{{- get $certificates.secrets (index . 1) | default $own -}}
+{{- end -}}
+
+{{/* The name by which a certificate says which program it is of. Takes (list $ component). */}}
+{{- define "scatter.certificate.program" -}}
+{{- printf "%s.%s.scatter.internal" (index . 1) (dig "cluster" "name" "scatter" (index . 0).Values.node.config) -}}
+{{- end -}}
+
+{{/* All names and addresses in a program's certificate, as YAML; localhost is for `kubectl port-forward`. Takes (list $ component). */}}
+{{- define "scatter.certificate.names" -}}
+{{- $ := index . 0 -}}
+{{- $component := index . 1 -}}
+{{- $hosts := list (include "scatter.certificate.program" .) "localhost" "127.0.0.1" -}}
+{{- if ne $component "node" -}}
+{{- $service := printf "%s-%s" (include "scatter.name" $) $component -}}
+{{- $long := printf "%s.%s" $service $.Release.Namespace -}}
+{{- $hosts = concat $hosts (list $service $long (print $long ".svc") (print $long ".svc.cluster.local")) $.Values.security.certificates.hosts -}}
+{{- end -}}
+{{- if and (eq $component "gateway") $.Values.gateway.ingress.enabled }}{{ $hosts = concat $hosts $.Values.gateway.ingress.hosts }}{{ end -}}
+{{- $names := dict "dnsNames" list "ipAddresses" list -}}
+{{- range uniq $hosts -}}
+{{- $kind := regexMatch "^[0-9.]+$|:" . | ternary "ipAddresses" "dnsNames" -}}
+{{- $_ := set $names $kind (append (get $names $kind) .) -}}
+{{- end -}}
+{{- toYaml $names -}}
+{{- end -}}
+
+{{/* The settings of [tls] and [auth], which are the same for all programs. */}}
+{{- define "scatter.security.settings" -}}
+{{- with .Values.security.wanted -}}
+{{- if .isOn -}}
+tls:
+  peers: {{ quote .peers }}
+  http: {{ quote .http }}
+  certificate: /etc/scatter/security/tls.crt
+  key: /etc/scatter/security/tls.key
+  authority: /etc/scatter/security/authority.pem
+  revoked: /etc/scatter/security/revoked.pem
+auth:
+  mode: {{ quote .auth }}
+  file: /etc/scatter/security/auth.toml
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The root as a source of a projected volume. Takes `running` or `wanted`. */}}
+{{- define "scatter.security.root" -}}
+{{- range $kind, $place := .root -}}
+{{ $kind }}: {name: {{ $place.name }}, items: [{key: {{ $place.key }}, path: authority.pem}]}
+{{- end -}}
+{{- end -}}
+
+{{/*
+A program's files, in one volume that is mounted whole: so the kubelet replaces them in place, and a certificate together with its key.
+The pod's group alone reads them. Takes (list $ component).
+*/}}
+{{- define "scatter.security.volumes" -}}
+{{- $security := (index . 0).Values.security -}}
+{{- $own := printf "%s-security" (include "scatter.name" (index . 0)) -}}
+{{- if $security.wanted.isOn -}}
+volumes:
+  - name: security
+    projected:
+      defaultMode: 288
+      sources:
+        - secret:
+            name: {{ include "scatter.certificate.secret" . }}
+            items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
+        - {{ include "scatter.security.root" $security.wanted }}
+        - configMap: {name: {{ $own }}, items: [{key: revoked.pem, path: revoked.pem}]}
+        - configMap: {name: {{ $security.callers.configMap | default $own }}, items: [{key: auth.toml, path: auth.toml}]}
+  {{- if $security.callers.kubernetes.enabled }}
+  - name: account
+    projected:
+      defaultMode: 288
+      sources:
+        - serviceAccountToken: {path: token, expirationSeconds: 3600}
+        - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+  {{- end }}
+{{- end -}}
+{{- end -}}
+
+{{- define "scatter.security.mounts" -}}
+{{- if .Values.security.wanted.isOn -}}
+- {name: security, mountPath: /etc/scatter/security, readOnly: true}
+{{- if .Values.security.callers.kubernetes.enabled }}
+- {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+{{- end }}
+{{- end -}}
+{{- end -}}
+
+{{/* The ways of a network policy. It limits the way out only if it is told where the API server is. */}}
+{{- define "scatter.security.egress" -}}
+{{- $kubernetes := .Values.security.callers.kubernetes -}}
+{{- if and $kubernetes.enabled $kubernetes.apiServer -}}
+policyTypes: [Ingress, Egress]
+egress:
+  - to:
+      {{- range $kubernetes.apiServer }}
+      - ipBlock: {cidr: {{ quote . }}}
+      {{- end }}
+    ports: [{port: 443}, {port: 6443}]
+  - to:
+      - podSelector:
+          matchLabels: {{ include "scatter.selector" (list . "node") | nindent 12 }}
+  # Names. OpenShift's servers of them listen on 5353.
+  - ports: [{port: 53, protocol: UDP}, {port: 53}, {port: 5353, protocol: UDP}, {port: 5353}]
+{{- else -}}
+policyTypes: [Ingress]
+{{- end -}}
+{{- end -}}
+
+{{/* The scheme by which proxies reach a service: one that old pods and new ones both take, as long as they run side by side. */}}
+{{- define "scatter.security.scheme" -}}
+{{- with .Values.security -}}
+{{- or (eq .wanted.http "off") (and (eq .wanted.http "allow") (eq .running.http "off")) | ternary "http" "https" -}}
+{{- end -}}
+{{- end -}}
+
+{{/* How a container of scatterctl reaches a program. Takes (list `running`-or-`wanted` variable host:port). */}}
+{{- define "scatter.ctl.access" -}}
+{{- $access := index . 0 -}}
+env:
+  - {name: {{ index . 1 }}, value: "{{ eq $access.http "off" | ternary "http" "https" }}://{{ index . 2 }}"}
+{{- if ne $access.http "off" }}
+  - {name: SCATTER_AUTHORITY, value: /etc/scatter/security/authority.pem}
+  - {name: SCATTER_TOKEN_FILE, value: /etc/scatter/security/operator.token}
+volumeMounts: [{name: security, mountPath: /etc/scatter/security, readOnly: true}]
+{{- end }}
+{{- end -}}
+
+{{/* Its files. Takes `running` or `wanted`. */}}
+{{- define "scatter.ctl.volumes" -}}
+{{- if ne .http "off" -}}
+volumes:
+  - name: security
+    projected:
+      defaultMode: 288
+      sources:
+        - {{ include "scatter.security.root" . }}
+        - secret: {name: {{ .tokens }}, items: [{key: operator.token, path: operator.token}]}
+{{- end -}}
+{{- end -}}

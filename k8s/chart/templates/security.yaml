@@ -1,0 +1,163 @@
+{{- include "scatter.objects" (list . "security" "Secret" "ConfigMap" "Issuer" "Certificate") }}
+
+{{/* Sets `.Values.security.tokens`: those that the release has, and new ones for those that it lacks. */}}
+{{- define "scatter.security.tokens" -}}
+{{- if not .Values.security.tokens -}}
+{{- $found := fromJson (include "scatter.found" (list . "Secret" .Values.security.wanted.tokens)) -}}
+{{- $tokens := dict -}}
+{{- range list "operator" "app" "prometheus" -}}
+{{- $_ := set $tokens . (dig "data" (print . ".token") "" $found | b64dec | trim | default (print "scatter_" (randAlphaNum 43))) -}}
+{{- end -}}
+{{- $_ := set .Values.security "tokens" $tokens -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "scatter.security.Secret" -}}
+{{- $name := include "scatter.name" . }}
+{{- $security := .Values.security }}
+{{- if and $security.wanted.hasFiles (not $security.callers.tokenSecret) }}
+{{- include "scatter.security.tokens" . }}
+apiVersion: v1
+kind: Secret
+metadata: {{ include "scatter.metadata" (list . "security" $security.wanted.tokens dict) | nindent 2 }}
+data:
+  {{- range $caller, $token := $security.tokens }}
+  {{ $caller }}.token: {{ b64enc $token }}
+  {{- end }}
+{{- end }}
+{{- if and $security.wanted.hasFiles (not $security.certificates.certManager.enabled) (not $security.certificates.secrets.node) }}
+{{- $root := dict }}
+{{- with (fromJson (include "scatter.found" (list . "Secret" (print $name "-authority")))).data }}
+{{- $root = buildCustomCert (get . "tls.crt") (get . "tls.key") }}
+{{- else }}
+{{- $root = genCAWithKey (printf "Scatter authority %s" (randAlphaNum 8)) 3650 (genPrivateKey "ecdsa") }}
+{{- end }}
+---
+# No pod has this key.
+apiVersion: v1
+kind: Secret
+metadata: {{ include "scatter.metadata" (list . "security" (print $name "-authority") dict) | nindent 2 }}
+type: kubernetes.io/tls
+data: {tls.crt: {{ b64enc $root.Cert }}, tls.key: {{ b64enc $root.Key }}}
+{{- range $component := list "node" "gateway" "admin" }}
+{{- $secret := include "scatter.certificate.secret" (list $ $component) }}
+{{- $names := fromYaml (include "scatter.certificate.names" (list $ $component)) }}
+{{- $found := fromJson (include "scatter.found" (list $ "Secret" $secret)) }}
+{{- /* Templates cannot read a certificate, so what it was made of, and when it is due, stands beside it. */}}
+{{- $madeOf := print (toJson $names) $root.Cert | sha256sum | trunc 16 }}
+{{- $due := dig "metadata" "annotations" "scatter.internal/renew-from" "" $found }}
+{{- $data := $found.data }}
+{{- if or (ne $madeOf (dig "metadata" "annotations" "scatter.internal/made-of" "" $found)) (ge (dateInZone "2006-01-02" now "UTC") $due) }}
+{{- $new := genSignedCertWithKey $component $names.ipAddresses $names.dnsNames 365 $root (genPrivateKey "ecdsa") }}
+{{- $data = dict "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) "ca.crt" (b64enc $root.Cert) }}
+{{- $due = dateInZone "2006-01-02" (dateModify (printf "%dh" (mul 243 24)) now) "UTC" }}
+{{- end }}
+---
+apiVersion: v1
+kind: Secret
+metadata: {{ include "scatter.metadata" (list $ "security" $secret (dict "scatter.internal/made-of" $madeOf "scatter.internal/renew-from" $due)) | nindent 2 }}
+type: kubernetes.io/tls
+data: {{ toJson $data }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The auth file: the roles and callers of `scatterctl auth new`, and what the values add. */}}
+{{- define "scatter.security.file" -}}
+{{- $callers := .Values.security.callers -}}
+[role.data]
+read = ["*"]
+write = ["*"]
+
+[role.operator]
+status = true
+orders = ["*", "recover"]
+
+[role.scrape]
+metrics = true
+{{- if not $callers.tokenSecret }}
+{{- include "scatter.security.tokens" . }}
+{{- $last := dateInZone "2006-01-02" (dateModify (printf "%dh" (mul $callers.tokenDays 24)) now) "UTC" }}
+{{- range $caller, $roles := dict "operator" (list "operator" "data" "scrape") "app" (list "data") "prometheus" (list "scrape") }}
+
+[who.{{ $caller }}]
+roles = {{ toJson $roles }}
+tokens = ["{{ $last }} sha256:{{ get $.Values.security.tokens $caller | sha256sum }}"]
+{{- end }}
+{{- end }}
+{{- if $callers.kubernetes.enabled }}
+
+[issuer.cluster]
+kubernetes = true
+audience = {{ toJson $callers.kubernetes.audience }}
+{{- end }}
+{{- with $callers.file }}
+
+{{ trim . }}
+{{- end }}
+{{ end -}}
+
+{{- define "scatter.security.ConfigMap" -}}
+{{- if .Values.security.wanted.hasFiles }}
+apiVersion: v1
+kind: ConfigMap
+metadata: {{ include "scatter.metadata" (list . "security" (printf "%s-security" (include "scatter.name" .)) dict) | nindent 2 }}
+data:
+  revoked.pem: {{ toJson .Values.security.certificates.revoked }}
+  {{- with .Values.security.certificates.authority }}
+  authority.pem: {{ toJson . }}
+  {{- end }}
+  {{- if not .Values.security.callers.configMap }}
+  auth.toml: {{ include "scatter.security.file" . | toJson }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "scatter.security.Issuer" -}}
+{{- $name := include "scatter.name" . }}
+{{- $manager := .Values.security.certificates.certManager }}
+{{- if and .Values.security.wanted.hasFiles $manager.enabled (not $manager.issuerRef) }}
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata: {{ include "scatter.metadata" (list . "security" (print $name "-self") dict) | nindent 2 }}
+spec: {selfSigned: {}}
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata: {{ include "scatter.metadata" (list . "security" $name dict) | nindent 2 }}
+spec: {ca: {secretName: {{ $name }}-root}}
+{{- end }}
+{{- end }}
+
+{{- define "scatter.security.Certificate" -}}
+{{- $name := include "scatter.name" . }}
+{{- $manager := .Values.security.certificates.certManager }}
+{{- if and .Values.security.wanted.hasFiles $manager.enabled }}
+{{- if not $manager.issuerRef }}
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata: {{ include "scatter.metadata" (list . "security" (print $name "-root") dict) | nindent 2 }}
+spec:
+  isCA: true
+  commonName: {{ $name }} authority
+  secretName: {{ $name }}-root
+  duration: 87600h
+  # A root with a new key would replace the old one at once, and the cluster distrust itself.
+  privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Never}
+  issuerRef: {kind: Issuer, name: {{ $name }}-self}
+{{- end }}
+{{- range $component := list "node" "gateway" "admin" }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata: {{ include "scatter.metadata" (list $ "security" (printf "%s-%s" $name $component) dict) | nindent 2 }}
+spec:
+  commonName: {{ $component }}
+  secretName: {{ include "scatter.certificate.secret" (list $ $component) }}
+  {{- include "scatter.certificate.names" (list $ $component) | nindent 2 }}
+  usages: [digital signature, server auth, client auth]
+  privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
+  issuerRef: {{ $manager.issuerRef | default (dict "kind" "Issuer" "name" $name) | toJson }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,62 @@
+"""A proxy for clients that speak plain HTTP and have no token: it carries their requests on by TLS, with one.
+
+bearer.py AUTHORITY TOKEN_FILE HOST:PORT    prints where it listens, and runs until it is ended
+"""
+
+import asyncio
+import contextlib
+import re
+import ssl
+import sys
+from pathlib import Path
+
+
+class Bearer:
+    """One connection onwards for each that comes, and both end together: a client learns no more than without it."""
+
+    def __init__(self, address: str) -> None:
+        self.host, self.port = address.rsplit(":", 1)
+        self.tls: dict = {}
+        self.header = b""
+
+    def secure(self, authority: str, token: str, name: str) -> None:
+        """From now on connections are made by TLS, to a server of that name."""
+        self.tls = {"ssl": ssl.create_default_context(cadata=authority), "server_hostname": name}
+        self.header = f"Authorization: Bearer {token.strip()}\r\n".encode()
+
+    async def open(self) -> str:
+        """Begins to listen; its address."""
+        self.server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        return f"127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
+
+    async def _serve(self, client: asyncio.StreamReader, reply: asyncio.StreamWriter) -> None:
+        header = self.header
+        with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(reply):
+            server, request = await asyncio.open_connection(self.host, self.port, **self.tls)
+            asking = asyncio.create_task(self._ask(client, request, header))
+            try:
+                while piece := await server.read(65536):
+                    reply.write(piece)
+            finally:
+                asking.cancel()
+                request.close()
+
+    @staticmethod
+    async def _ask(client: asyncio.StreamReader, request: asyncio.StreamWriter, header: bytes) -> None:
+        with contextlib.suppress(OSError, EOFError), contextlib.closing(request):
+            while True:
+                head = await client.readuntil(b"\r\n\r\n")
+                length = re.search(rb"(?im)^content-length: *(\d+)", head)
+                body = await client.readexactly(int(length[1])) if length else b""
+                request.write(head[:-2] + header + b"\r\n" + body)
+
+
+async def main(authority: str, token: str, address: str) -> None:
+    bearer = Bearer(address)
+    bearer.secure(Path(authority).read_text(), Path(token).read_text(), bearer.host)
+    print(await bearer.open(), flush=True)
+    await bearer.server.serve_forever()
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))

@@ -1,0 +1,120 @@
+"""Certificates, tokens and modes: what the chart makes of them, and keeps from one upgrade to the next."""
+
+import base64
+import copy
+import hashlib
+import itertools
+import subprocess
+from pathlib import Path
+
+import pytest
+import tomllib
+
+from chart import BETWEEN, CLOSED, OPEN, SETS, Values, objects, objects_after, of_kind, pod_template
+from played.release import over
+from test_chart import environment_of, every_set, the
+
+WAYS_IN = {"gateway": {"ingress": {"enabled": True}}, "monitoring": {"serviceMonitors": {"enabled": True}}}
+
+
+def secrets(found: list[dict]) -> dict[str, dict]:
+    return {item["metadata"]["name"]: item["data"] for item in of_kind(found, "Secret")}
+
+
+def auth_file(found: list[dict]) -> str:
+    return the(found, "ConfigMap", "security")["data"]["auth.toml"]
+
+
+def test_a_new_installation_has_all_on() -> None:
+    found = objects(Values())
+    for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):
+        settings = environment_of(found, kind, component)
+        modes = [settings[f"SCATTER_{name}"] for name in ("TLS__PEERS", "TLS__HTTP", "AUTH__MODE")]
+        assert modes == ["require", "require", "on"]
+    callers = tomllib.loads(auth_file(found))["who"]
+    for name, token in secrets(found)["scatter-tokens"].items():
+        (line,) = callers[name.removesuffix(".token")]["tokens"]
+        assert line.endswith(hashlib.sha256(base64.b64decode(token)).hexdigest())
+
+
+def test_a_bare_off_in_yaml_is_off() -> None:
+    assert objects(Values({"security": {"peers": False, "http": False, "auth": False}})) == objects(Values(OPEN))
+
+
+@pytest.mark.parametrize("name", ["default", "everything-on"])
+def test_the_programs_take_the_auth_file(name: str, programs: Path, tmp_path: Path) -> None:
+    (tmp_path / "auth.toml").write_text(auth_file(objects(SETS[name])))
+    subprocess.run([programs / "scatterctl", "auth", "check", tmp_path / "auth.toml"], check=True)
+
+
+@every_set
+def test_files_are_replaced_in_place_and_closed_to_others(name: str) -> None:
+    for pod in (template["spec"] for item in objects(SETS[name]) if (template := pod_template(item))):
+        assert "subPath" not in str(pod)
+        assert "-authority'" not in str(pod), "a pod has the root's key"
+        assert all(one["projected"]["defaultMode"] == 0o440 for one in pod.get("volumes", []) if "projected" in one)
+
+
+def test_an_upgrade_replaces_only_what_is_due(tmp_path: Path) -> None:
+    first = objects(Values())
+
+    def replaced(before: list[dict], values: dict) -> set[str]:
+        after = secrets(objects_after(before, Values(values), tmp_path))
+        return {name for name in after if after[name] != secrets(first)[name]}
+
+    assert replaced(first, {}) == set()
+    named = {"gateway": {"ingress": {"enabled": True, "hosts": ["kv.example.com"]}}}
+    assert replaced(first, named) == {"scatter-gateway-tls"}
+    aged = copy.deepcopy(first)
+    (node,) = (item for item in aged if item["metadata"]["name"] == "scatter-node-tls")
+    node["metadata"]["annotations"]["scatter.internal/renew-from"] = "2001-01-01"
+    assert replaced(aged, {}) == {"scatter-node-tls"}
+
+
+def test_hooks_and_proxies_speak_what_the_pods_take(tmp_path: Path) -> None:
+    takes = {"off": {"http"}, "allow": {"http", "https"}, "require": {"https"}}
+    found = objects(Values(OPEN))
+    for steps in itertools.pairwise((OPEN, BETWEEN, CLOSED, BETWEEN, OPEN)):
+        old, new = (takes[step["security"]["http"]] for step in steps)
+        there = secrets(found)
+        found = objects_after(found, Values(over(WAYS_IN, steps[1])), tmp_path)
+        hooks = {
+            hook: pod_template(item)["spec"]
+            for item in of_kind(found, "Job") + of_kind(found, "Pod")
+            for hook in item["metadata"]["annotations"]["helm.sh/hook"].split(",")
+        }
+        for hook, taken in (("pre-upgrade", old), ("pre-rollback", new), ("test", new)):
+            assert hooks[hook]["containers"][0]["env"][0]["value"].split(":")[0] in taken
+        for volume in hooks["pre-upgrade"].get("volumes", []):
+            assert {source["secret"]["name"] for source in volume["projected"]["sources"]} <= there.keys()
+        annotations = the(found, "Ingress", "gateway")["metadata"]["annotations"]
+        assert annotations.get("nginx.ingress.kubernetes.io/backend-protocol", "HTTP").lower() in old & new
+        (endpoint,) = the(found, "ServiceMonitor", "node")["spec"]["endpoints"]
+        assert endpoint.get("scheme", "http") in new
+        assert ("authorization" in endpoint) == ("https" in new)
+
+
+def test_cert_manager_keeps_the_roots_key() -> None:
+    root, *programs = sorted(
+        of_kind(objects(SETS["everything-on"]), "Certificate"), key=lambda one: "usages" in str(one)
+    )
+    assert root["spec"]["privateKey"]["rotationPolicy"] == "Never"
+    names = {f"{program}.scatter.scatter.internal" for program in ("node", "gateway", "admin")}
+    assert {one["spec"]["dnsNames"][0] for one in programs} == names
+    assert all({"server auth", "client auth"} <= set(one["spec"]["usages"]) for one in programs)
+
+
+def test_nothing_is_made_where_all_is_given() -> None:
+    """So it can be rendered without a cluster, again and again."""
+    assert objects(SETS["own-secrets"], "3") == objects(SETS["own-secrets"])
+    assert not secrets(objects(SETS["own-secrets"]))
+
+
+def test_kubernetes_as_an_issuer_can_be_asked() -> None:
+    found = objects(SETS["everything-on"])
+    assert tomllib.loads(auth_file(found))["issuer"] == {"cluster": {"kubernetes": True, "audience": "scatter"}}
+    for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):
+        assert "serviceAccountToken" in str(pod_template(the(found, kind, component))["spec"]["volumes"])
+        way = the(found, "NetworkPolicy", component)["spec"]["egress"][0]
+        assert way["to"] == [{"ipBlock": {"cidr": "192.0.2.1/32"}}]
+    assert "serviceAccountToken" not in str(objects(Values()))
