@@ -2,12 +2,14 @@
 #
 #   docker build -f docker/Dockerfile --target node -t scatter-node .
 #
-# Targets: node, gateway, admin, ctl.
+# Targets: node, gateway, admin, ctl; and setup, which compose.yaml alone needs.
 
 # Compiles the programs: Rust and a C++ compiler on Debian 12, for its C library is the one of the images.
 ARG RUST_IMAGE=docker.io/library/rust:1.95-bookworm
 # Carries them: C and C++ libraries, no shell.
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian12:nonroot
+# Has a shell.
+ARG SHELL_IMAGE=debian:12-slim
 # compile, or prebuilt: what scripts/dist.sh has put into dist/.
 ARG BINARIES=compile
 
@@ -27,6 +29,14 @@ FROM scratch AS prebuilt
 COPY dist /scatter/dist
 
 FROM ${BINARIES} AS binaries
+
+FROM ${SHELL_IMAGE} AS setup
+LABEL org.opencontainers.image.title="scatter-setup" \
+      org.opencontainers.image.description="Makes certificates and tokens for the cluster of Scatter's Compose file"
+COPY --from=binaries /scatter/dist/scatterctl /usr/local/bin/
+COPY docker/setup.sh /usr/local/bin/scatter-setup
+USER 65532:65532
+ENTRYPOINT ["scatter-setup"]
 
 FROM ${RUNTIME_IMAGE} AS runtime
 ARG VERSION=unknown

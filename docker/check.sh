@@ -99,7 +99,7 @@ main() {
     done
     export world
     unshare --net --mount --pid --fork --kill-child "$0" --inside
-    say "all of them run as user 65532 on a read-only root, without a shell"
+    say "those of the four programs run as user 65532 on a read-only root, without a shell"
 }
 
 clean() {

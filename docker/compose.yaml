@@ -4,14 +4,23 @@
 #   docker compose -f docker/compose.yaml run --rm ctl ring
 #   docker compose -f docker/compose.yaml --profile monitoring up --wait
 #
-# Everything listens on 127.0.0.1 alone: there are neither TLS nor callers with rights of their own. docs/containers.md tells how to
-# do harm to it and how it heals.
+# Everything listens on 127.0.0.1 alone, and wants TLS and a token; `setup` makes them. docs/containers.md tells how to fetch them, how to
+# do harm to the cluster, and how it heals.
 
 x-service: &service
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+
+x-program: &program
+  <<: *service
+  command: ["--config", "/etc/scatter/settings.toml"]
+  depends_on:
+    setup: {condition: service_completed_successfully}
+  # Modes are read at the start: with another label Compose starts the program anew.
+  labels:
+    internal.scatter.security: ${SECURITY:-}
 
 x-build: &build
   context: ..
@@ -24,7 +33,7 @@ x-healthy: &healthy
   start_period: 60s
 
 x-node: &node
-  <<: *service
+  <<: *program
   image: scatter-node:${SCATTER_VERSION:?docker/.env has it}
   build:
     <<: *build
@@ -41,13 +50,39 @@ x-seeds: &seeds
   SCATTER_CLUSTER__SEEDS: node-1:7000,node-2:7000,node-3:7000
 
 services:
+  # Runs before the others, and alone has the root's key. It looks at the nodes' volumes to tell a new cluster from one that has clients.
+  setup:
+    <<: *service
+    restart: "no"
+    image: scatter-setup:${SCATTER_VERSION:?docker/.env has it}
+    build:
+      <<: *build
+      target: setup
+    user: "0:0"
+    cap_add: [CHOWN, DAC_OVERRIDE]
+    network_mode: none
+    environment:
+      SECURITY: ${SECURITY:-}
+    volumes:
+      - authority:/authority
+      - node-files:/files/node
+      - gateway-files:/files/gateway
+      - admin-files:/files/admin
+      - ctl-files:/files/ctl
+      - prometheus-files:/files/prometheus
+      - node-1:/data/1:ro
+      - node-2:/data/2:ro
+      - node-3:/data/3:ro
+      - node-4:/data/4:ro
+      - node-5:/data/5:ro
+
   node-1:
     <<: *node
     environment:
       <<: *founder
       SCATTER_NODE__ZONE: a
       SCATTER_PEER__ADVERTISE: node-1:7000
-    volumes: ["node-1:/var/lib/scatter"]
+    volumes: ["node-1:/var/lib/scatter", "node-files:/etc/scatter:ro"]
 
   node-2:
     <<: *node
@@ -55,7 +90,7 @@ services:
       <<: *founder
       SCATTER_NODE__ZONE: b
       SCATTER_PEER__ADVERTISE: node-2:7000
-    volumes: ["node-2:/var/lib/scatter"]
+    volumes: ["node-2:/var/lib/scatter", "node-files:/etc/scatter:ro"]
 
   node-3:
     <<: *node
@@ -63,7 +98,7 @@ services:
       <<: *founder
       SCATTER_NODE__ZONE: c
       SCATTER_PEER__ADVERTISE: node-3:7000
-    volumes: ["node-3:/var/lib/scatter"]
+    volumes: ["node-3:/var/lib/scatter", "node-files:/etc/scatter:ro"]
 
   node-4:
     <<: *node
@@ -71,7 +106,7 @@ services:
       <<: *seeds
       SCATTER_NODE__ZONE: a
       SCATTER_PEER__ADVERTISE: node-4:7000
-    volumes: ["node-4:/var/lib/scatter"]
+    volumes: ["node-4:/var/lib/scatter", "node-files:/etc/scatter:ro"]
 
   node-5:
     <<: *node
@@ -79,10 +114,10 @@ services:
       <<: *seeds
       SCATTER_NODE__ZONE: b
       SCATTER_PEER__ADVERTISE: node-5:7000
-    volumes: ["node-5:/var/lib/scatter"]
+    volumes: ["node-5:/var/lib/scatter", "node-files:/etc/scatter:ro"]
 
   gateway-1: &gateway
-    <<: *service
+    <<: *program
     image: scatter-gateway:${SCATTER_VERSION:?docker/.env has it}
     build:
       <<: *build
@@ -91,6 +126,7 @@ services:
     healthcheck:
       <<: *healthy
       test: ["CMD", "scatter-gateway", "--check", "ready"]
+    volumes: ["gateway-files:/etc/scatter:ro"]
     ports: ["127.0.0.1:${GATEWAY_1_PORT:-8080}:8080"]
 
   gateway-2:
@@ -98,7 +134,7 @@ services:
     ports: ["127.0.0.1:${GATEWAY_2_PORT:-8082}:8080"]
 
   admin:
-    <<: *service
+    <<: *program
     image: scatter-admin:${SCATTER_VERSION:?docker/.env has it}
     build:
       <<: *build
@@ -107,28 +143,29 @@ services:
     healthcheck:
       <<: *healthy
       test: ["CMD", "scatter-admin", "--check", "ready"]
+    volumes: ["admin-files:/etc/scatter:ro"]
     ports: ["127.0.0.1:${ADMIN_PORT:-8081}:8081"]
 
   ctl:
     <<: *service
     restart: "no"
     profiles: [tools]
-    image: scatterctl:${SCATTER_VERSION:?docker/.env has it}
-    build:
-      <<: *build
-      target: ctl
-    environment:
-      SCATTER_GATEWAY: http://gateway-1:8080
-      SCATTER_ADMIN: http://admin:8081
+    image: scatter-setup:${SCATTER_VERSION:?docker/.env has it}
+    entrypoint: ["scatter-setup", "ctl"]
+    pull_policy: never
+    volumes: ["ctl-files:/etc/scatter:ro"]
 
   prometheus:
     <<: *service
     profiles: [monitoring]
+    depends_on:
+      setup: {condition: service_completed_successfully}
     image: ${PROMETHEUS_IMAGE:-docker.io/prom/prometheus:v3.5.0}
     ports: ["127.0.0.1:${PROMETHEUS_PORT:-9090}:9090"]
     volumes:
       - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ../k8s/chart/alerts:/etc/prometheus/alerts:ro
+      - prometheus-files:/etc/scatter:ro
       - prometheus:/prometheus
 
 volumes:
@@ -138,3 +175,9 @@ volumes:
   node-4:
   node-5:
   prometheus:
+  authority:
+  node-files:
+  gateway-files:
+  admin-files:
+  ctl-files:
+  prometheus-files:

@@ -4,16 +4,17 @@ global:
 
 rule_files: [/etc/prometheus/alerts/*.yaml]
 
+# setup.sh writes the targets, with the scheme that they speak.
 scrape_configs:
   - job_name: scatter-node
-    static_configs:
-      - labels: {scatter_cluster: compose}
-        targets: ["node-1:7100", "node-2:7100", "node-3:7100", "node-4:7100", "node-5:7100"]
+    file_sd_configs: [{files: [/etc/scatter/node.yaml]}]
+    tls_config: {ca_file: /etc/scatter/authority.pem}
+    authorization: {credentials_file: /etc/scatter/prometheus.token}
   - job_name: scatter-gateway
-    static_configs:
-      - labels: {scatter_cluster: compose}
-        targets: ["gateway-1:8080", "gateway-2:8080"]
+    file_sd_configs: [{files: [/etc/scatter/gateway.yaml]}]
+    tls_config: {ca_file: /etc/scatter/authority.pem}
+    authorization: {credentials_file: /etc/scatter/prometheus.token}
   - job_name: scatter-admin
-    static_configs:
-      - labels: {scatter_cluster: compose}
-        targets: ["admin:8081"]
+    file_sd_configs: [{files: [/etc/scatter/admin.yaml]}]
+    tls_config: {ca_file: /etc/scatter/authority.pem}
+    authorization: {credentials_file: /etc/scatter/prometheus.token}

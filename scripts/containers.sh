@@ -4,13 +4,16 @@
 #   scripts/containers.sh [--release | --debug]    which build the images carry, as in scripts/images.sh; `make containers` takes --debug
 #
 # A node is killed, another paused, another cut off from the network, each the leader of a group; then all containers are removed and
-# made anew on their volumes. Nothing is ever pulled: the images are built here and loaded. What it makes in the engine goes at the end.
+# made anew on their volumes. All that is with TLS and tokens, which a proxy adds for the clients. Last, the volumes are made those of a
+# release that knew neither. Nothing is ever pulled: the images are built here and loaded. What it makes in the engine goes at the end.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=${CARGO_TARGET_DIR:-target}
 clients=$target/debug/scatter-churn
 SCATTER_VERSION=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
 export SCATTER_VERSION COMPOSE_PROJECT_NAME=scatter-containers
+unset SECURITY
+proxies=()
 services=(node-{1..5} gateway-1 gateway-2 admin)
 # How long anything may take to become ready, or the ring to be well again.
 limit=180
@@ -62,7 +65,15 @@ start_all() {
     say "all containers are healthy after $((SECONDS - began)) s"
 }
 
-ask_admin() { curl --silent --fail --max-time 10 "http://127.0.0.1:$ADMIN_PORT$1"; }
+setup() { compose run --rm -T setup "$@"; }
+
+ask_admin() { curl --silent --fail --max-time 10 --cacert "$scratch/authority.pem" -H "@$scratch/operator.header" "https://127.0.0.1:$ADMIN_PORT$1"; }
+
+# answers STATUS SCHEME [CURL'S ARGUMENT...]: whether a gateway does so, when it is asked for the greeting.
+answers() {
+    [ "$(curl --silent --max-time 10 --output /dev/null --write-out '%{http_code}' --cacert "$scratch/authority.pem" "${@:3}" \
+        "$2://127.0.0.1:$GATEWAY_1_PORT/v1/kv/greeting")" = "$1" ]
+}
 
 is_well() { [[ $(ask_admin /v1/ring) == *'"problems":[]'* ]]; }
 
@@ -122,11 +133,59 @@ remove_and_start() {
     go_on "all is there again"
 }
 
+fetch_files() {
+    local file
+    for file in authority.pem operator.header app.header app.token; do setup show "$file" >"$scratch/$file" 2>/dev/null; done
+}
+
+is_closed() {
+    answers 400 http || fail "plain HTTP is taken"
+    answers 401 https || fail "a caller without a token is not refused"
+    await "a caller with a token reads" answers 200 https -H "@$scratch/app.header"
+}
+
+# A caller is added without a restart, and a faulty file reaches nobody.
+change_callers() {
+    setup show auth.toml >"$scratch/auth.toml" 2>/dev/null
+    if echo '[rol.data]' | setup callers >/dev/null 2>&1; then fail "a faulty auth file is taken"; fi
+    printf '[who.anyone]\nroles = ["data"]\n' | cat "$scratch/auth.toml" - | quietly setup callers
+    await "anyone may read" answers 200 https
+    quietly setup callers <"$scratch/auth.toml"
+    await "anyone may read no more" answers 401 https
+}
+
+# Puts a proxy before each gateway, and their addresses into `addresses`.
+start_proxies() {
+    local port
+    for port in "$GATEWAY_1_PORT" "$GATEWAY_2_PORT"; do
+        python3 -B k8s/tests/played/bearer.py "$scratch/authority.pem" "$scratch/app.token" "127.0.0.1:$port" >"$scratch/proxy-$port" &
+        proxies+=($!)
+        await "the proxy listens" test -s "$scratch/proxy-$port"
+        addresses+=("$(cat "$scratch/proxy-$port")")
+    done
+}
+
+upgrade_from_open() {
+    quietly compose down --timeout 20
+    quietly docker volume rm "$COMPOSE_PROJECT_NAME"_{authority,{node,gateway,admin,ctl,prometheus}-files}
+    start_all
+    await "a client without TLS and token reads" answers 200 http
+    quietly compose run --rm -T ctl get greeting
+    say "data without certificates beside it stays open"
+    SECURITY=require start_all
+    fetch_files
+    is_closed
+    quietly setup
+    grep -q "security is 'require'" "$scratch/said" || fail "the mode is forgotten"
+    say "SECURITY=require closes it, and is remembered"
+}
+
 clean() {
     local code=$?
     trap - EXIT
     [ "$code" = 0 ] || compose logs --tail 15 >&2 || true
     [ -z "${judge:-}" ] || kill "$judge" 2>/dev/null || true
+    [ ${#proxies[@]} = 0 ] || kill "${proxies[@]}" 2>/dev/null || true
     compose down --volumes --remove-orphans --timeout 20 >/dev/null 2>&1 || true
     rm -rf "$scratch"
     exit "$code"
@@ -140,8 +199,14 @@ trap clean EXIT
 for image in "$target"/images/*.tar; do quietly docker load --input "$image"; done
 for name in GATEWAY_1_PORT GATEWAY_2_PORT ADMIN_PORT; do take_port "$name"; done
 start_all
+fetch_files
+quietly compose run --rm -T ctl put greeting hello
+is_closed
+change_callers
+addresses=()
+start_proxies
 mkfifo "$scratch/ask" "$scratch/hear"
-"$clients" judge "127.0.0.1:$GATEWAY_1_PORT" "127.0.0.1:$GATEWAY_2_PORT" <"$scratch/ask" >"$scratch/hear" &
+"$clients" judge "${addresses[@]}" <"$scratch/ask" >"$scratch/hear" &
 judge=$!
 exec {ask}>"$scratch/ask" {hear}<"$scratch/hear"
 go_on "nothing was done"
@@ -152,4 +217,5 @@ exec {ask}>&-
 cat <&"$hear"
 wait "$judge" || fail "what clients were told is not what a sound store tells"
 judge=
+upgrade_from_open
 say "PASSED in $SECONDS s"

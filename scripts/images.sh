@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Builds and checks the images of scatter-node, scatter-gateway, scatter-admin and scatterctl, without an engine or a registry.
+# Builds and checks the images of scatter-node, scatter-gateway, scatter-admin and scatterctl, and scatter-setup for Compose, without an
+# engine or a registry.
 #
 #   scripts/images.sh            from a release build of this machine; `make images` does the same
 #   scripts/images.sh --debug    from the build that `make run` and the tests use: ready sooner, several times slower
 #   FROM_SOURCE=1                compiles inside a container, as `docker build` does (many minutes)
-#   RUNTIME_IMAGE, RUST_IMAGE    what the Dockerfile begins with; without them the like is made of Debian's packages
+#   RUNTIME_IMAGE, RUST_IMAGE, SHELL_IMAGE    what the Dockerfile begins with; without them the like is made of Debian's packages
 #   SCATTER_PROGRAMS             a folder with the programs: nothing is built
 #
 # The images stay in the storage of buildah and podman, and as archives for `docker load` in target/images.
@@ -14,8 +15,8 @@ out=${CARGO_TARGET_DIR:-target}/images
 cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
 revision=$(git rev-parse HEAD 2>/dev/null || echo unknown)
-targets=(node gateway admin ctl)
-declare -A image_of=([node]=scatter-node [gateway]=scatter-gateway [admin]=scatter-admin [ctl]=scatterctl)
+targets=(node gateway admin ctl setup)
+declare -A image_of=([node]=scatter-node [gateway]=scatter-gateway [admin]=scatter-admin [ctl]=scatterctl [setup]=scatter-setup)
 # For so many days what was made of Debian's packages is used again; then it is made anew, with their security updates.
 base_days=7
 
@@ -46,11 +47,12 @@ base() {
 
 build() {
     local image=${image_of[$1]}:$version log=$out/$1.log layers=false
-    # Else each of the four would compile everything.
+    # Else each of them would compile everything.
     [ "$binaries" = prebuilt ] || layers=true
-    buildah build --isolation chroot --format docker --layers="$layers" --file docker/Dockerfile --target "$1" --tag "$image" \
+    buildah build --isolation chroot --format docker --layers="$layers" --file docker/Dockerfile --ignorefile docker/Dockerfile.dockerignore \
+        --target "$1" --tag "$image" \
         --build-arg "RUNTIME_IMAGE=$runtime" --build-arg "RUST_IMAGE=$rust" --build-arg "BINARIES=$binaries" \
-        --build-arg "VERSION=$version" --build-arg "REVISION=$revision" . >"$log" 2>&1 \
+        --build-arg "SHELL_IMAGE=$shell" --build-arg "VERSION=$version" --build-arg "REVISION=$revision" . >"$log" 2>&1 \
         || { tail -n 30 "$log" >&2; fail "$image was not built; the whole log: $log"; }
 }
 
@@ -81,6 +83,7 @@ mkdir -p "$out"
 scripts/tools.sh buildah mmdebstrap >/dev/null
 "$(scripts/tools.sh hadolint)" docker/Dockerfile
 runtime=$(base runtime "${RUNTIME_IMAGE:-}")
+shell=$(base shell "${SHELL_IMAGE:-}")
 if [ "${FROM_SOURCE:-0}" = 1 ]; then
     binaries=compile
     rust=$(base rust "${RUST_IMAGE:-}")
