@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tries the Debian package as its users do. Three machines, each a minimal Debian with a systemd of its own, in one network that
 # reaches nothing else: they install the package, become a cluster, are upgraded one after the other while a key is read, and lose
-# the package again.
+# the package again. The first makes certificates and tokens, the others are given theirs. Last, an installation that has none is upgraded.
 #
 #   packaging/test.sh            makes the package for release first
 #   packaging/test.sh --debug    takes the build that `make run` uses
@@ -27,6 +27,8 @@ registered=(--register=no)
 network=
 before=
 after=
+# How scatterctl is to ask; nothing where the release before knew no security.
+access=()
 
 say() { echo "package test: $*"; }
 
@@ -104,7 +106,7 @@ on() {
     local pid=${leader[$1]}
     shift
     nsenter --target "$pid" --mount --uts --ipc --net --pid --cgroup --root --wd -- \
-        env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive "$@"
+        env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive "${access[@]}" "$@"
 }
 
 is_up() {
@@ -167,6 +169,58 @@ is_active() { on "$1" systemctl --quiet is-active "$2"; }
 is_whole() { on 1 scatterctl --timeout 5s ring --check >/dev/null 2>&1; }
 version_on() { on "$1" dpkg-query --show scatter | cut -f 2; }
 reads() { [ "$(on "$1" scatterctl get greeting)" = hello ] || fail "machine $1 does not read the key"; }
+
+install_on() { on "$1" apt-get install -q -y "/root/$2.deb" >"$work/install" 2>&1 || { cat "$work/install"; fail "it does not install"; }; }
+
+# As docs/packages.md says: a further machine gets its files from the first before it installs.
+give_files() {
+    local i=$1
+    on 1 scatterctl certs sign node --dir /etc/scatter/authority --out "node-$i" --host "127.0.0.$i" >/dev/null
+    on "$i" mkdir -p -m 0700 /etc/scatter/security
+    on 1 tar -C /etc/scatter/authority -c --transform "s/node-$i/node/" authority.pem revoked.pem auth.toml "node-$i".{pem,key} \
+        | on "$i" tar -C /etc/scatter/security -x
+}
+
+install_everywhere() {
+    local i
+    install_on 1 before
+    if on 1 test -e /etc/scatter/node.env; then
+        access=(SCATTER_GATEWAY=https://127.0.0.1:8080 SCATTER_ADMIN=https://127.0.0.1:8081
+            SCATTER_AUTHORITY=/etc/scatter/security/authority.pem "SCATTER_TOKEN=$(on 1 cat /etc/scatter/authority/operator.token)")
+    elif [ -z "${PACKAGE_BEFORE:-}" ]; then
+        fail "a new installation is open"
+    fi
+    for i in "${machines[@]:1}"; do
+        [ ${#access[@]} = 0 ] || give_files "$i"
+        install_on "$i" before
+    done
+}
+
+is_closed() {
+    local code=0
+    [ ${#access[@]} != 0 ] || return 0
+    on 2 env -u SCATTER_TOKEN scatterctl get greeting 2>/dev/null || code=$?
+    [ "$code" = 8 ] || fail "a caller without a token is not refused: exit code $code"
+    on 1 scatterctl doctor >"$work/doctor" || fail "$(cat "$work/doctor")"
+    [ -z "$(on 1 find /etc/scatter \( -name '*.key' -o -name '*.token' \) -perm /o=r)" ] || fail "everybody may read a secret"
+    if on 1 runuser -u scatter -- test -r /etc/scatter/authority/authority.key; then fail "the programs may read the root's key"; fi
+    on 2 test ! -e /etc/scatter/authority || fail "a machine that was given its files has made others"
+}
+
+# Machine 3 by itself, as a release before security left it.
+an_open_one_stays_open() {
+    access=()
+    install_on 3 before
+    on 3 sh -c 'rm -rf /etc/scatter/*.env /etc/scatter/security /etc/scatter/authority'
+    founders='["127.0.0.3:7000"]' configure 3
+    on 3 sh -c "echo 'name = \"alone\"' >>/etc/scatter/node.toml"
+    on 3 systemctl enable --quiet --now scatter-node
+    access=(SCATTER_GATEWAY=http://127.0.0.3:7100)
+    until_true "the key is written" on 3 sh -c 'scatterctl put greeting hello >/dev/null'
+    install_on 3 after
+    until_true "the key is read without TLS and token" on 3 sh -c 'scatterctl get greeting >/dev/null'
+    on 3 test ! -e /etc/scatter/node.env || fail "an upgrade turns security on"
+}
 
 nothing_runs_without_settings() {
     local unit
@@ -236,9 +290,7 @@ make_base
 make_network
 for i in "${machines[@]}"; do start_machine "$i"; done
 for i in "${machines[@]}"; do until_true "machine $i has started" is_up "$i"; done
-for i in "${machines[@]}"; do
-    on "$i" apt-get install -q -y /root/before.deb >"$work/install-$i" 2>&1 || { cat "$work/install-$i"; fail "it does not install"; }
-done
+install_everywhere
 say "installed $(version_on 1) on three machines"
 nothing_runs_without_settings
 files_are_good
@@ -246,7 +298,10 @@ wrong_settings_are_told_once
 become_a_cluster
 say "a cluster of three; the key is written and read"
 for i in "${machines[@]}"; do upgrade "$i"; done
+is_closed
 say "upgraded to $(version_on 1), one after the other; the key is there"
 remove_and_purge
 say "removed and purged; the others go on"
+an_open_one_stays_open
+say "an installation without security stays so in an upgrade"
 say "passed"
