@@ -82,7 +82,7 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
               summary: "a: 2 programs are open to the network"
-              description: They listen beyond their machine without required TLS, or do not judge callers. Anybody who reaches them can read and write.
+              description: They listen beyond their machine without required TLS, or do not judge callers. Anybody can read and write.
               runbook_url: "docs/runbooks.md#unprotected"
   - name: "ScatterUnprotected does not fire: it is made secure within half an hour"
     interval: 1m

@@ -228,7 +228,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: {{ $value }} programs are open to the network"
-          description: They listen beyond their machine without required TLS, or do not judge callers. Anybody who reaches them can read and write.
+          description: They listen beyond their machine without required TLS, or do not judge callers. Anybody can read and write.
           runbook_url: docs/runbooks.md#unprotected
 
       - alert: ScatterRefusalsRise

@@ -219,7 +219,7 @@ spec:
             severity: warning
         - alert: ScatterUnprotected
           annotations:
-            description: They listen beyond their machine without required TLS, or do not judge callers. Anybody who reaches them can read and write.
+            description: They listen beyond their machine without required TLS, or do not judge callers. Anybody can read and write.
             runbook_url: docs/runbooks.md#unprotected
             summary: '{{ $labels.scatter_cluster }}: {{ $value }} programs are open to the network'
           expr: sum by (scatter_cluster) (scatter_unprotected) > 0
