@@ -49,7 +49,7 @@ build() {
     local image=${image_of[$1]}:$version log=$out/$1.log layers=false
     # Else each of them would compile everything.
     [ "$binaries" = prebuilt ] || layers=true
-    buildah build --isolation chroot --format docker --layers="$layers" --file docker/Dockerfile --ignorefile docker/Dockerfile.dockerignore \
+    buildah build --isolation chroot --format docker --layers="$layers" --file docker/Dockerfile \
         --target "$1" --tag "$image" \
         --build-arg "RUNTIME_IMAGE=$runtime" --build-arg "RUST_IMAGE=$rust" --build-arg "BINARIES=$binaries" \
         --build-arg "SHELL_IMAGE=$shell" --build-arg "VERSION=$version" --build-arg "REVISION=$revision" . >"$log" 2>&1 \

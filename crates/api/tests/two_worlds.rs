@@ -165,6 +165,10 @@ proptest! {
             for (method, target, header) in &requests {
                 let answer = one.ask(&caller, method, target, *header, "new").await;
                 assert_eq!(answer, other.ask(&caller, method, target, *header, "new").await, "{method} {target} {header:?}");
+                if let Some(cursor) = serde_json::from_slice::<Value>(&answer.2).unwrap_or_default()["cursor"].as_str() {
+                    let next = format!("{target}&cursor={cursor}");
+                    assert_eq!(one.ask(&caller, "GET", &next, None, "").await, other.ask(&caller, "GET", &next, None, "").await);
+                }
             }
             for request in one.memory.writes() {
                 let (Operation::Put { key, .. } | Operation::Delete { key, .. }) = &request.operation else { panic!("a batch") };

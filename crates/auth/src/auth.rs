@@ -157,6 +157,12 @@ impl Auth {
         Some((in_force.policy.hash(), in_force.since?))
     }
 
+    /// See [`Policy::tokens_end`].
+    #[must_use]
+    pub fn tokens_end(&self) -> Option<u64> {
+        self.0.in_force.load().policy.tokens_end()
+    }
+
     /// A sentence for each issuer whose keys could not be fetched the last time.
     #[must_use]
     pub fn issuer_faults(&self) -> Vec<String> {

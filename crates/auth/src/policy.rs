@@ -161,6 +161,17 @@ impl Policy {
         self.entries.values().map(describe).collect()
     }
 
+    /// The first second at which one of the callers that have tokens has no good one.
+    #[must_use]
+    pub fn tokens_end(&self) -> Option<u64> {
+        let mut ends = HashMap::<&str, u64>::new();
+        for (holder, until) in self.tokens.values() {
+            let end = ends.entry(&holder.name).or_default();
+            *end = (*end).max(*until);
+        }
+        ends.into_values().min()
+    }
+
     /// Judges for the caller of an entry, and says by which rule. `None` if there is no such entry.
     #[must_use]
     pub fn explain(&self, caller: &str, need: Need<'_>) -> Option<Result<String, String>> {

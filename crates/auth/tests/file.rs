@@ -112,3 +112,12 @@ fn observed_refusals_pass_but_not_at_the_peer_port() {
         assert_eq!(needs.map(|need| caller.allow(need).is_ok()), expected, "{name}");
     }
 }
+
+#[test]
+fn a_caller_lasts_as_long_as_its_last_token() {
+    const DAY: u64 = 86_400;
+    let [old, new, other] = [("a", 1), ("b", 9), ("c", 5)].map(|(token, day)| token::line(token, day * DAY));
+    let text = format!("[who.a]\ntokens = [\"{old}\", \"{new}\"]\n[who.b]\ntokens = [\"{other}\"]\n[who.anyone]");
+    let end = |text| Policy::read(None, file(text).path()).unwrap().tokens_end();
+    assert_eq!((end(&text), end("[who.anyone]")), (Some(6 * DAY), None));
+}

@@ -168,3 +168,25 @@ tests:
       - {series: 'scatter_problems{scatter_cluster="a", kind="files_not_taken"}', values: '3x30'}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 20m, exp_samples: []}
+  - name: "ScatterTokenEnds: ten days are left"
+    interval: 1m
+    input_series:
+      - {series: 'scatter_auth_tokens_end_timestamp_seconds{scatter_cluster="a", instance="gateway-1"}', values: '864000x30'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: ScatterTokenEnds
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, severity: warning}
+            exp_annotations:
+              summary: "a: a caller's last token ends within two weeks, or has ended"
+              description: From then on it hears 401. `scatterctl auth check` lists the last days.
+              runbook_url: "docs/runbooks.md#token-near-its-end"
+  - name: "ScatterTokenEnds does not fire: twenty days are left, or there is none"
+    interval: 1m
+    input_series:
+      - {series: 'scatter_auth_tokens_end_timestamp_seconds{scatter_cluster="a"}', values: '1728000x30'}
+      - {series: 'scatter_auth_tokens_end_timestamp_seconds{scatter_cluster="b"}', values: '0x30'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: ScatterTokenEnds
+        exp_alerts: []

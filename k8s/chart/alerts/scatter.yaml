@@ -211,6 +211,15 @@ groups:
           description: From its end on the program is not ready, and nobody can connect to it anew.
           runbook_url: docs/runbooks.md#certificate-near-its-end
 
+      - alert: ScatterTokenEnds
+        expr: min by (scatter_cluster) (scatter_auth_tokens_end_timestamp_seconds > 0) - time() < 14 * 24 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: a caller's last token ends within two weeks, or has ended"
+          description: From then on it hears 401. `scatterctl auth check` lists the last days.
+          runbook_url: docs/runbooks.md#token-near-its-end
+
       - alert: ScatterFilesNotTaken
         # A certificate and its key are seldom replaced in the same moment.
         expr: scatter_security_files_not_taken > 0

@@ -208,6 +208,15 @@ spec:
           for: 1m
           labels:
             severity: critical
+        - alert: ScatterTokenEnds
+          annotations:
+            description: From then on it hears 401. `scatterctl auth check` lists the last days.
+            runbook_url: docs/runbooks.md#token-near-its-end
+            summary: '{{ $labels.scatter_cluster }}: a caller''s last token ends within two weeks, or has ended'
+          expr: min by (scatter_cluster) (scatter_auth_tokens_end_timestamp_seconds > 0) - time() < 14 * 24 * 3600
+          for: 15m
+          labels:
+            severity: warning
         - alert: ScatterFilesNotTaken
           annotations:
             description: The earlier ones stay in force, so nothing new is granted or revoked. With faulty files it will not start again.

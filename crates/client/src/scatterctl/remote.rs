@@ -186,7 +186,10 @@ impl Remote {
         }
         if error.is_connect() {
             let text = format!("cannot reach the {name} at {place}: {cause}{}; {}", remedy(&cause), self.hint());
-            return Failure::new(Exit::Unavailable, text);
+            // Somebody is there, and trying again will not help.
+            let is_mismatch =
+                ["invalid peer certificate", "InvalidContentType"].iter().any(|words| cause.contains(words));
+            return Failure::new(if is_mismatch { Exit::Usage } else { Exit::Unavailable }, text);
         }
         self.unheard(format!("no answer from the {name} at {place}: {cause}"), effect, Exit::Unavailable)
     }

@@ -1,7 +1,7 @@
 //! A node whose disk fills up.
 
 use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently};
-use scatter_e2e::http;
+use scatter_e2e::http::{self, Proof, Request};
 use scatter_e2e::small_disk;
 use scatter_e2e::wait;
 use std::net::SocketAddr;
@@ -225,4 +225,26 @@ fn writes_go_on_by_themselves_when_space_returns() {
     cluster.nodes[(small + 1) % 3].kill();
     expect_all(cluster.nodes[(small + 2) % 3].http, &written);
     put_patiently(to, "through", b"a majority with it");
+}
+
+#[test]
+fn callers_are_judged_on_a_full_disk() {
+    let Some(disk) = small_disk::run_again("full_disk::callers_are_judged_on_a_full_disk", DISK_MEBIBYTES) else {
+        return;
+    };
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let node = &mut cluster.nodes[0];
+    node.set("node.data_dir", &disk.join("data").display().to_string());
+    node.set("storage.segment_bytes", "1048576");
+    cluster.start_all();
+    let (node, gateway) = (cluster.nodes[0].http, cluster.gateway.as_ref().expect("a gateway").http);
+    put_patiently(node, "kept", b"1");
+    take_the_rest(&disk);
+    fill(node, 0);
+    let nobody = Proof { header: None, ..security.operator() };
+    for (to, method) in [node, gateway].into_iter().flat_map(|to| ["GET", "PUT", "DELETE"].map(|method| (to, method))) {
+        let reply = Request::new(method, "/v1/kv/kept").with_proof(&nobody).ask(to).expect("a reply");
+        assert_eq!(reply.status, 401, "{method} at {to}");
+    }
+    assert_eq!(get_patiently(node, "kept").as_deref(), Some(&b"1"[..]));
 }

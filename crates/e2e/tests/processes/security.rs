@@ -4,6 +4,7 @@ mod callers;
 mod changing;
 mod command_line;
 mod files;
+mod kubernetes;
 mod peer_port;
 
 use scatter_e2e::cluster::{Cluster, Member};

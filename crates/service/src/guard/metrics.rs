@@ -61,6 +61,11 @@ fn readings() -> Vec<Reading<Guard>> {
             "Since when that file is in force, in seconds since 1970; 0 without one.",
             |guard: &Guard| guard.auth().file().map_or(0, |(_, since)| since) as f64,
         ),
+        Reading::gauge(
+            "scatter_auth_tokens_end_timestamp_seconds",
+            "The first moment at which a caller of the auth file has no good token left, in seconds since 1970; 0 without tokens.",
+            |guard: &Guard| guard.auth().tokens_end().unwrap_or(0) as f64,
+        ),
         Reading::counters(
             "scatter_auth_refusals_total",
             "Requests and connections that were refused, or with `observe` would be, by kind.",

@@ -27,7 +27,8 @@ fn an_operator_logs_in_and_is_told_what_is_refused() {
     cluster.start_all();
     let plain = format!("scatterctl get a --gateway {}", gateway(&mut cluster).http);
     for (lines, code, words) in [
-        ("scatterctl get a", 6, "--authority"),
+        ("scatterctl get a", 2, "--authority"),
+        ("scatterctl drain --pods scatter --keep 3 --if-reachable", 2, "--authority"),
         ("scatterctl get a --authority security/authority.pem", 8, "scatterctl login"),
         (&plain, 2, "HTTPS alone"),
         ("echo wrong | scatterctl login --authority security/authority.pem", 8, "not known"),

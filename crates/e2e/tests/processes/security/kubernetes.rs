@@ -1,0 +1,80 @@
+//! Service accounts as callers, against an API server of the test's own.
+
+use super::{ask, gateway};
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use scatter_e2e::cluster::Cluster;
+use scatter_e2e::http::Proof;
+use scatter_e2e::secure::{CLUSTER, Security};
+use scatter_e2e::wait;
+use scatter_tls::{Mode, Port, Tls, TlsSettings, issue};
+use serde_json::{Value, json};
+use std::time::{SystemTime, UNIX_EPOCH};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpListener;
+
+/// A token of a service account.
+fn token(key: &Ed25519KeyPair, account: &str, audience: &str) -> String {
+    let end = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time").as_secs() + 3600;
+    let subject = format!("system:serviceaccount:shop:{account}");
+    let claims = json!({ "iss": "https://cluster.example", "aud": [audience], "sub": subject, "exp": end });
+    let parts = [json!({ "alg": "EdDSA", "kid": "1" }), claims];
+    let text = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    format!("{text}.{}", URL_SAFE_NO_PAD.encode(key.sign(text.as_bytes())))
+}
+
+/// Tells its keys over TLS, to the holder of one token.
+async fn serve(listener: TcpListener, tls: Tls, token: String, keys: Value) -> std::io::Result<()> {
+    loop {
+        let Ok(stream) = tls.accept(Port::Http, listener.accept().await?.0).await else { continue };
+        let (mut lines, mut head) = (BufReader::new(stream).lines(), Vec::new());
+        while let Some(line) = lines.next_line().await?.filter(|line| !line.is_empty()) {
+            head.push(line);
+        }
+        let expected = ["GET /openid/v1/jwks HTTP/1.1".to_owned(), format!("authorization: Bearer {token}")];
+        let is_known = expected.iter().all(|line| head.contains(line));
+        let (status, body) = if is_known { ("200 OK", keys.to_string()) } else { ("403 Forbidden", String::new()) };
+        let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        lines.get_mut().write_all(answer.as_bytes()).await?;
+        lines.get_mut().flush().await?;
+    }
+}
+
+#[test]
+fn a_service_account_is_known_by_the_keys_of_the_api_server() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    let account = Security::create(&cluster.folder().join("account"));
+    let key = Ed25519KeyPair::generate().expect("a key");
+    let own = token(&key, "scatter", "api");
+    account.write("token", &own);
+    account.write("ca.crt", &account.read(issue::AUTHORITY));
+    let entries = format!(
+        "[issuer.cluster]\nkubernetes = true\naudience = \"scatter\"\naccount = \"{}\"\n[role.bills]\nread = [\"bills/\"]\n\
+         [who.billing]\nroles = [\"bills\"]\njwt = {{ issuer = \"cluster\", sub = \"system:serviceaccount:shop:billing\" }}",
+        account.path("").display()
+    );
+    security.write("auth.toml", &(security.read("auth.toml") + &entries));
+
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    for member in cluster.members() {
+        member.set_variable("KUBERNETES_SERVICE_HOST", "127.0.0.1");
+        member.set_variable("KUBERNETES_SERVICE_PORT", &port.to_string());
+    }
+    let [certificate, secret] = ["admin.pem", "admin.key"].map(|name| account.path(name));
+    let settings = TlsSettings { http: Mode::Require, certificate, key: secret, ..TlsSettings::default() };
+    let public = json!({ "kty": "OKP", "crv": "Ed25519", "kid": "1", "x": URL_SAFE_NO_PAD.encode(key.public_key()) });
+    let tls = Tls::load(&settings, CLUSTER, false).expect("files");
+    runtime.spawn(serve(listener, tls, own, json!({ "keys": [public] })));
+    cluster.start_all();
+
+    let data = gateway(&mut cluster).http;
+    let status = |name, audience| {
+        let header = Some(format!("Authorization: Bearer {}", token(&key, name, audience)));
+        ask(&Proof { header, ..security.operator() }, data, "GET", "/v1/kv/bills/1").status
+    };
+    wait::until_true("the keys are fetched", || status("billing", "scatter") == 404);
+    assert_eq!([status("other", "scatter"), status("billing", "api")], [403, 401]);
+}
