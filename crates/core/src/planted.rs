@@ -414,6 +414,8 @@ bugs! {
     IdleStoreCounts => "idle-store-counts",
     /// A voter that waits for a place among the readers of snapshots keeps a leader in office that decides nothing.
     WaitingKeepsLeader => "waiting-keeps-leader",
+    /// A leader that is outbid stands again at once, though it has decided nothing since the last time.
+    BarrenStandsAgain => "barren-stands-again",
     /// A leader whose machine hangs gives way only to a voter that it hears.
     HungLeaderNeedsHeir => "hung-leader-needs-heir",
     /// A leader stands again whenever anybody has promised a higher ballot, however often.

@@ -152,8 +152,8 @@ pub struct Replica {
     pub(crate) flushed: Slot,
     /// When the machine last got on, or was handed something while it had nothing to do.
     pub(crate) moved_at: Instant,
-    /// When it last gave up leading for a member that had promised a higher ballot.
-    pub(crate) refused_at: Option<Instant>,
+    /// When it last gave up leading for a member that had promised a higher ballot, and what was decided then.
+    pub(crate) refused_at: Option<(Instant, Slot)>,
     /// The configuration that it had when an asker first knew a later one, and when that was.
     pub(crate) outdated: Option<(crate::types::ConfigurationVersion, Instant)>,
     /// The newest decided configuration; `None` until a new replica has its first snapshot.

@@ -97,6 +97,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::WaitingKeepsLeader
         | Bug::HungLeaderNeedsHeir
         | Bug::EachRefusalDeposes
+        | Bug::BarrenStandsAgain
         | Bug::LaggardStandsOn
         | Bug::SuccessorUntold
         | Bug::RetiredAwaitsForEver

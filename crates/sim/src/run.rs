@@ -87,6 +87,8 @@ pub fn run(seed: u64, profile: Option<Profile>, text: bool) -> Report {
 }
 
 fn live(world: &mut World) -> Checked {
+    let trial = world.plan.trial;
+    world.note([0; 3], || format!("the trial: {trial:?}"));
     begin(world)?;
     world.run_until(world.plan.duration)?;
     world.heal()?;

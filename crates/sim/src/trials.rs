@@ -9,6 +9,7 @@ mod outage;
 mod owed;
 mod probes;
 mod queue;
+mod relay;
 mod replay;
 mod seen;
 mod trio;
@@ -155,6 +156,8 @@ pub enum Trial {
     HungWithoutHeir,
     /// A learner without state hears both the new leader and former members that lead each other.
     BallotRelay,
+    /// The only follower of a leader gets no snapshot, and brings it the ballots of former members.
+    BarrenRelay,
     /// Elections are slow, and the first to stand cannot catch up.
     UnfedCandidate,
     /// A group splits again and again, while its leader alone applies that.
@@ -243,6 +246,7 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
             Trial::EndlessQueue,
             Trial::HungWithoutHeir,
             Trial::BallotRelay,
+            Trial::BarrenRelay,
             Trial::UnfedCandidate,
         ],
     };
@@ -305,6 +309,7 @@ impl World {
             Some(Trial::HungSuccessor) => self.with_trio(Self::hang_as_the_leader_leaves),
             Some(Trial::UnfedCandidate) => self.with_trio(Self::stand_without_catching_up),
             Some(Trial::BallotRelay) => self.with_trio(Self::relay_ballots),
+            Some(Trial::BarrenRelay) => self.with_short_logs(Self::relay_to_a_barren_leader),
             Some(Trial::HungWithoutHeir) => self.with_trio(Self::hang_without_an_heir),
             Some(Trial::EndlessQueue) => self.with_short_logs(Self::queue_without_end),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),

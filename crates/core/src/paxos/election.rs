@@ -496,17 +496,23 @@ impl Replica {
             Role::Leader(leader) if leader.ballot == ballot && promised > ballot => {
                 // A member that cannot learn the set may carry ballots between this leader and former members. It is outbid only now and then.
                 let pause = self.leader_patience(cx) * REFUSAL_PATIENCES;
-                let is_repeat = self.refused_at.is_some_and(|at| cx.now.instant.since(at) < pause);
+                let is_repeat = self.refused_at.is_some_and(|(at, _)| cx.now.instant.since(at) < pause);
                 if is_repeat && self.hears_majority(cx.config.election_min, cx) && !planted::on(Bug::EachRefusalDeposes)
                 {
                     return;
                 }
-                self.refused_at = Some(cx.now.instant);
+                let is_barren = self.refused_at.is_some_and(|(_, decided)| decided == self.decided);
+                self.refused_at = Some((cx.now.instant, self.decided));
+                self.seen_round = self.seen_round.max(promised.round);
+                // Nothing was decided since the last time. No ballot would last long enough to be found fruitless.
+                if is_barren && self.recovery.is_none() && !planted::on(Bug::BarrenStandsAgain) {
+                    self.step_back(cx);
+                    return;
+                }
                 // Somebody was elected over this leader, or tried to be: only a new election settles it. It lets go of its
                 // own lease for good, so that nobody has to wait for it.
                 let ticket = Ticket { ballot, stamp: leader.last_stamp };
                 self.step_down(None, cx);
-                self.seen_round = self.seen_round.max(promised.round);
                 self.stand_with(Some(ticket), cx);
             }
             Role::Follower(_) if decided > self.decided && refusal == Refusal::Configuration => {

@@ -130,7 +130,7 @@ impl Replica {
     }
 
     /// Steps down, and stands later than the others.
-    fn step_back(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn step_back(&mut self, cx: &mut Context<'_>) {
         self.step_down(None, cx);
         if let Role::Follower(follower) = &mut self.role {
             follower.election_at = follower.election_at.after(cx.config.election_max * 4);

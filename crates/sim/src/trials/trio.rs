@@ -3,6 +3,7 @@
 use super::probes::STEP;
 use crate::history::Time;
 use crate::invariants::{Broken, Checked, voters};
+use crate::network::Cut;
 use crate::plan::SECOND;
 use crate::run::progress;
 use crate::world::World;
@@ -90,6 +91,17 @@ impl World {
     pub(super) fn merge_in(&mut self, gainer: GroupId, from: Side, key: &Key) -> Result<bool, Broken> {
         self.order_reshape(gainer, Order::TakeOver { from, boundary: None })?;
         self.step_to(|world| world.server_of(&key.position()) == Some(gainer))
+    }
+
+    /// Nothing that these hosts send reaches those.
+    pub(super) fn silence(&mut self, these: &[usize], those: &[usize]) {
+        these.iter().for_each(|from| those.iter().for_each(|to| self.network.cut(*from, *to, Cut::Drop)));
+    }
+
+    /// Nothing passes between these hosts and those, either way.
+    pub(super) fn sever(&mut self, these: &[usize], those: &[usize]) {
+        self.silence(these, those);
+        self.silence(those, these);
     }
 
     /// Waits until something is so, and then for word of it to get around.

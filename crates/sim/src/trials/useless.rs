@@ -17,9 +17,6 @@ use std::time::Duration;
 /// Larger pieces of snapshots are not filled.
 const MOST_PIECE_BYTES: usize = 8 << 10;
 
-/// In so many election timeouts a group is looked at for a new ballot.
-const RELAY_LOOKS: u32 = 40;
-
 impl World {
     /// I72: a group does not wait for a leader whose store hangs, whatever that has under way.
     pub(super) fn lead_with_hung_store(&mut self, trio: &Trio) -> Checked {
@@ -39,8 +36,7 @@ impl World {
     /// I72: not even if the only follower that it hears has applied no more.
     pub(super) fn hang_without_an_heir(&mut self, trio: &Trio) -> Checked {
         let Trio { group, hosts: [leader, follower, unheard], ref keys } = *trio;
-        self.network.cut(leader, unheard, Cut::Drop);
-        self.network.cut(unheard, leader, Cut::Drop);
+        self.sever(&[leader], &[unheard]);
         [leader, follower].into_iter().for_each(|host| self.hang_store(host));
         self.propose_put(&keys[1], 2, None)?;
         let goes_on = self.remove(&keys[0], 4 * LEADERLESS)?;
@@ -63,8 +59,7 @@ impl World {
         self.nemesis.starved = Some(starved);
         self.bring_back(starved)?;
         self.quietly_for(SECOND)?;
-        self.network.cut(leader, other, Cut::Drop);
-        self.network.cut(other, leader, Cut::Drop);
+        self.sever(&[leader], &[other]);
         keys.iter().try_for_each(|key| self.propose_put(key, 3, None))?;
         let applied = |world: &Self, group| world.state_at(leader, group).map(|state| state.applied);
         let mut stuck: Vec<_> = groups.into_iter().map(|group| (group, applied(self, group))).collect();
@@ -131,46 +126,8 @@ impl World {
         require(72, leads, || format!("group {group} follows its former members\n{}", describe(self)))
     }
 
-    /// I72: nor does a learner that cannot learn the set let former members depose the leader again and again.
-    pub(super) fn relay_ballots(&mut self, trio: &Trio) -> Checked {
-        let Trio { group, hosts: [leader, ref former @ ..], .. } = *trio;
-        let &[heir, idle, ..] = &self.strangers_to(&trio.hosts)[..] else { return Ok(()) };
-        self.leave_a_learner(trio, idle)?;
-        self.change_members(group, self.candidate(heir).into_iter().collect(), self.nodes_on(former))?;
-        if !self.await_set_at(heir)? {
-            return Ok(());
-        }
-        // They have the set, and their word of that is on its way.
-        former
-            .iter()
-            .for_each(|host| [leader, heir].into_iter().for_each(|other| self.network.cut(other, *host, Cut::Drop)));
-        let is_changed =
-            |world: &Self| world.state_at(heir, group).is_some_and(|state| state.configuration.members.len() == 3);
-        if !self.step_to(is_changed)? {
-            return Ok(());
-        }
-        former
-            .iter()
-            .for_each(|host| [leader, heir].into_iter().for_each(|other| self.network.cut(*host, other, Cut::Drop)));
-        let ballot = |world: &Self| {
-            world.hosts[heir]
-                .process
-                .as_ref()
-                .and_then(|process| process.node.leadership(group))
-                .map(|(_, ballot)| ballot)
-        };
-        let span = self.hosts.iter().map(|host| nanos(host.config.election_min)).min().unwrap_or(SECOND);
-        let mut elections = 0;
-        for _ in 0..RELAY_LOOKS {
-            let before = ballot(self);
-            self.quietly_for(span)?;
-            elections += u32::from(ballot(self) != before);
-        }
-        require(72, elections < RELAY_LOOKS * 3 / 4, || format!("group {group} elects without end\n{}", describe(self)))
-    }
-
     /// Leaves a group a learner that answers, and never gets its state.
-    fn leave_a_learner(&mut self, trio: &Trio, idle: usize) -> Checked {
+    pub(super) fn leave_a_learner(&mut self, trio: &Trio, idle: usize) -> Checked {
         self.nemesis.starved = Some(idle);
         self.change_members(trio.group, self.candidate(idle).into_iter().collect(), Vec::new())?;
         self.quietly_for(nanos(self.hosts[trio.hosts[0]].config.change_patience) + 2 * SECOND)
