@@ -36,7 +36,8 @@ impl Admin {
         let Ok(Loaded::Run(settings)) = loaded else { panic!("good arguments") };
         let process = Process { program: PROGRAM, shutdown: Shutdown::new() };
         tokio::spawn(async move { scatter_admin::run(*settings, process).await.expect("it runs") });
-        let http = Client::builder().no_proxy().build().expect("a client");
+        let tls = scatter_tls::client::without_roots();
+        let http = Client::builder().use_preconfigured_tls(tls).no_proxy().build().expect("a client");
         let admin = Self { cluster, http, base: format!("http://{listen}") };
         while admin.http.get(format!("{}/livez", admin.base)).send().await.is_err() {
             tokio::task::yield_now().await;

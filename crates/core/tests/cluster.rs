@@ -101,13 +101,13 @@ fn of_two_orders_for_the_same_members_one_is_heard() {
 }
 
 /// A group whose log has been cut, of three, to which a fourth node comes that takes long to copy it: a second, where changes of members
-/// are given up after a tenth of that without progress.
+/// are given up after a quarter of that without progress.
 fn with_a_slow_copy() -> (Cluster, char) {
     let mut cluster = Cluster::empty();
     for letter in "ABCD".chars() {
         let mut config = harness::config(letter);
         (config.snapshot_chunk_bytes, config.log_retain_slots) = (256, 0);
-        config.change_patience = Duration::from_millis(100);
+        config.change_patience = Duration::from_millis(250);
         cluster.add(letter, harness::address(letter), if letter == 'D' { "" } else { "ABC" }, "ABC", config);
         cluster.start(letter);
     }
@@ -143,7 +143,7 @@ fn a_newcomer_that_stands_still_is_given_up() {
     assert_eq!(cluster.replies.get(&request), None);
     // It answers, but its machine stores nothing any more.
     cluster.hold_machines('D', true);
-    cluster.run(300);
+    cluster.run(450);
     let given_up =
         |reply: &Reply| matches!(reply, Reply::Refused(Refused::GivenUp(text)) if text.contains("stay learners"));
     assert!(cluster.replies.get(&request).is_some_and(given_up), "{:?}", cluster.replies.get(&request));
@@ -260,6 +260,8 @@ fn a_change_that_a_leader_cannot_begin_is_given_up() {
     cluster.crash(former);
     cluster.run(2000);
     let leader = cluster.leader().unwrap();
+    // Else it would give way to a voter that it does not hear.
+    cluster.start(former);
     let request = cluster.change_in(leader, cluster.group(), "", &former.to_string());
     cluster.run(1000);
     assert_eq!(cluster.replies.get(&request), None);

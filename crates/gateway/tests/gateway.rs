@@ -39,7 +39,8 @@ impl Gateway {
         let shutdown = Shutdown::new();
         let process = Process { program: PROGRAM, shutdown: shutdown.clone() };
         let task = tokio::spawn(async move { scatter_gateway::run(*settings, process).await.expect("it runs") });
-        let http = Client::builder().no_proxy().build().expect("a client");
+        let tls = scatter_tls::client::without_roots();
+        let http = Client::builder().use_preconfigured_tls(tls).no_proxy().build().expect("a client");
         let gateway = Self { cluster, http, base: format!("http://{listen}"), shutdown, task };
         while gateway.http.get(gateway.url("/livez")).send().await.is_err() {
             tokio::task::yield_now().await;

@@ -212,7 +212,7 @@ impl Worker {
         snapshot_bytes_per_second: u64,
     ) -> std::io::Result<Self> {
         Ok(Self {
-            reader: Reader::start(serving.clone(), inbox.clone(), snapshot_bytes_per_second)?,
+            reader: Reader::start(&serving, inbox.clone(), snapshot_bytes_per_second)?,
             stage,
             store,
             serving,

@@ -79,7 +79,8 @@ fn garbage_is_hung_up_on() {
         for garbage in [&b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"[..], &[0xff; 100][..], &[0; 3][..]] {
             let mut stream = TcpStream::connect(node.address()).await.expect("connected");
             stream.write_all(garbage).await.expect("written");
-            assert_eq!(closed(&mut stream).await, b"");
+            let answer = closed(&mut stream).await;
+            assert!(if garbage.starts_with(b"GET") { answer.starts_with(b"HTTP/1.1 400") } else { answer.is_empty() });
         }
         until(|| node.transport.metrics().handshake_failures.get() == 3).await;
         node.still_serves().await;

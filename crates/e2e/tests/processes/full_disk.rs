@@ -236,6 +236,7 @@ fn callers_are_judged_on_a_full_disk() {
     let node = &mut cluster.nodes[0];
     node.set("node.data_dir", &disk.join("data").display().to_string());
     node.set("storage.segment_bytes", "1048576");
+    node.set("storage.memtable_bytes", "1048576");
     cluster.start_all();
     let (node, gateway) = (cluster.nodes[0].http, cluster.gateway.as_ref().expect("a gateway").http);
     put_patiently(node, "kept", b"1");

@@ -7,8 +7,8 @@ use crate::storage::rocks::RocksView;
 use scatter_core::Input;
 use scatter_core::stage::Reading;
 use scatter_core::store::StoreError;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// Hands pieces to be read to the thread, which ends with the handle.
@@ -18,9 +18,11 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Reads at most so many bytes a second, for all who fetch together.
-    pub(super) fn start(serving: Arc<Serving>, inbox: Arc<Inbox>, bytes_per_second: u64) -> std::io::Result<Self> {
+    pub(super) fn start(serving: &Arc<Serving>, inbox: Arc<Inbox>, bytes_per_second: u64) -> std::io::Result<Self> {
         let (readings, work) = channel();
         let limit = Limit { bytes_per_second, next_at: Instant::now() };
+        // The store must not be closed by this thread while the process ends.
+        let serving = Arc::downgrade(serving);
         std::thread::Builder::new().name("snapshot".to_owned()).spawn(move || run(&work, &serving, &inbox, limit))?;
         Ok(Self { readings })
     }
@@ -51,10 +53,11 @@ impl Limit {
     }
 }
 
-fn run(work: &Receiver<Reading<RocksView>>, serving: &Serving, inbox: &Inbox, mut limit: Limit) {
+fn run(work: &Receiver<Reading<RocksView>>, serving: &Weak<Serving>, inbox: &Inbox, mut limit: Limit) {
     give_way();
     for reading in work {
         std::thread::sleep(limit.wait(Instant::now()));
+        let Some(serving) = serving.upgrade() else { return };
         let begun = Instant::now();
         let read = reading.read().and_then(|input| {
             if let Input::SnapshotRead { piece, .. } = &input {
