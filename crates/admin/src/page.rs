@@ -29,8 +29,8 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
     ];
     let document = include_str!("page/index.html").to_owned();
     let document = parts.into_iter().fold(document, |document, (line, text)| document.replace(line, text));
-    // What is indented for people need not travel.
-    document.lines().map(str::trim_start).collect::<Vec<_>>().join("\n")
+    // Indentation and lines of comment are for people, and need not travel.
+    document.lines().map(str::trim_start).filter(|line| !line.starts_with("// ")).collect::<Vec<_>>().join("\n")
 });
 
 /// Headers of every reply of the program.
