@@ -157,7 +157,8 @@ impl Replica {
         let is_behind =
             |stage: &Stage| matches!(stage, Stage::Preparing(promises) if promises.decided.0 > self.decided);
         let is_behind = matches!(&self.role, Role::Candidate(candidate) if is_behind(&candidate.stage));
-        if !is_behind || self.recovery.is_some() || planted::on(Bug::LaggardStandsOn) {
+        let stands_on = planted::on(Bug::LaggardStandsOn) || planted::on(Bug::LaggardElected);
+        if !is_behind || self.recovery.is_some() || stands_on {
             return self.stand(cx);
         }
         let pause = cx.config.election_max + self.candidate_patience(cx) * 2;
