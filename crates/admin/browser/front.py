@@ -38,7 +38,8 @@ def page(nonce: str) -> str:
     """The document, put together as page.rs does it."""
     text = (SOURCES / "index.html").read_text()
     text = re.sub(r"@([a-z]+\.(?:css|js))@\n", lambda part: (SOURCES / part[1]).read_text(), text)
-    return "\n".join(line.lstrip() for line in text.rstrip("\n").split("\n")).replace("@NONCE@", nonce)
+    lines = (line.lstrip() for line in text.rstrip("\n").split("\n"))
+    return "\n".join(line for line in lines if not line.startswith("// ")).replace("@NONCE@", nonce)
 
 
 ORDERS = ["split", "merge", "repartition", "members", "transfer-leader", "drain", "undrain", "remove", "recover"]
