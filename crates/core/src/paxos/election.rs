@@ -506,7 +506,8 @@ impl Replica {
                 self.refused_at = Some((cx.now.instant, self.decided));
                 self.seen_round = self.seen_round.max(promised.round);
                 // Nothing was decided since the last time. No ballot would last long enough to be found fruitless.
-                if is_barren && self.recovery.is_none() && !planted::on(Bug::BarrenStandsAgain) {
+                let stands_again = planted::on(Bug::BarrenStandsAgain) || planted::on(Bug::EachRefusalDeposes);
+                if is_barren && self.recovery.is_none() && !stands_again {
                     self.step_back(cx);
                     return;
                 }
