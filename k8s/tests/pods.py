@@ -86,8 +86,8 @@ class Story:
         if wholly and counts["refused"] + counts["unheard"]:
             raise FailedError("requests failed though nothing had gone wrong")
 
-    async def rest(self) -> None:
-        """Waits until nothing is wrong with the ring, and no node is idle."""
+    async def rest(self, apart_from: str = "") -> None:
+        """Waits until nothing is wrong with the ring, one kind of problem apart, and no node is idle."""
         began, why = time.monotonic(), "nobody has looked yet"
         while why:
             if time.monotonic() - began > PATIENCE:
@@ -95,7 +95,8 @@ class Story:
             await asyncio.sleep(0.5)
             nodes = (await self.scatterctl("nodes"))["nodes"]
             idle = [node["peer"] for node in nodes if node["state"] == "alive" and not node["replicas"]]
-            why = (await self.scatterctl("ring"))["problems"] or idle
+            problems = (await self.scatterctl("ring"))["problems"]
+            why = [problem for problem in problems if problem["kind"] != apart_from] or idle
         say(f"nothing is wrong, and every node has replicas, {time.monotonic() - began:.0f} s later")
 
     async def given_up(self, node: str) -> None:
@@ -161,6 +162,7 @@ class Story:
                 raise FailedError("the job that empties nodes did not reach the admin program")
             await self.ready()
             await self.served(f"security: {values['security']}", wholly=True)
+            await self.rest(apart_from="unprotected")
             await self.release.test()
             self.equip(self.bearer, "app")
 

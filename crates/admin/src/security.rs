@@ -7,7 +7,7 @@ use scatter_core::types::NodeId;
 use scatter_service::guard::{SECURITY_PROBLEM_KINDS, SecurityProblem};
 use tokio::time::Instant;
 
-/// How many times as long as a picture the nodes' word is good: they read their files only now and then.
+/// How many times as long as a picture the nodes' word is good, if they are more than are asked at once.
 const KEPT: u32 = 10;
 
 /// The nodes' last word.
@@ -19,10 +19,11 @@ pub(crate) struct Heard {
 }
 
 impl Admin {
-    /// Asks the nodes that answer, unless the same ones were asked lately.
+    /// Asks the nodes that answer, unless they are many and the same ones were asked lately.
     pub(crate) async fn security_problems(&self, picture: &Picture) -> Vec<Problem> {
         let (mut heard, nodes) = (self.security.lock().await, Vec::from_iter(picture.answering()));
-        if heard.asked != nodes || heard.at.is_none_or(|at| at.elapsed() > self.keep * KEPT) {
+        let is_recent = heard.asked == nodes && heard.at.is_some_and(|at| at.elapsed() <= self.keep * KEPT);
+        if nodes.len() <= ASKED_AT_ONCE || !is_recent {
             let ask = |node| async move {
                 let told = self.told(node, self.survey).await.unwrap_or_default();
                 futures::stream::iter(told.security.into_iter().filter_map(move |problem| shown(problem, Some(node))))

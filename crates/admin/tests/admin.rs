@@ -689,6 +689,21 @@ async fn many_pages_share_one_question_for_the_health_of_nodes() {
 }
 
 #[tokio::test]
+async fn a_mended_problem_of_security_is_gone_from_the_next_picture() {
+    let admin = Admin::start_with("admin.keep_ms=60000").await;
+    let tell = |problems: &str| admin.cluster.told.lock().insert(NodeId(1), format!(r#","security":[{problems}]"#));
+    let is_shown_after_an_order = async |to: u64| {
+        let order = admin.post(&format!("/v1/groups/{GROUP}/transfer-leader"), format!(r#"{{"to":"{to}"}}"#)).await;
+        assert!(order.0.is_success(), "{order:?}");
+        admin.get("/v1/ring").await.1["problems"].to_string().contains("stands open")
+    };
+    tell(r#"{"kind":"unprotected","text":"a port stands open"}"#);
+    assert!(is_shown_after_an_order(2).await);
+    tell("");
+    assert!(!is_shown_after_an_order(3).await);
+}
+
+#[tokio::test]
 async fn what_policies_decide_is_in_the_history_with_its_reason() {
     let admin = Admin::start().await;
     let decision = |outcome: &str| {
