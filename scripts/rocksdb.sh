@@ -35,10 +35,11 @@ find_sources() {
 }
 
 # What librocksdb-sys itself compiles them with, warnings aside. Its messages name source files, but not where this machine keeps them.
+# It goes into programs alone (-fPIE), so its functions may be inlined into each other; nothing reads its counters of single calls (PERF_CONTEXT).
 flags() {
     cat <<FLAGS
--std=c++20 -O2 -fPIC -ffunction-sections -fdata-sections -w -include cstdint --param ggc-min-heapsize=$heap_kib
--DNDEBUG=1 -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX
+-std=c++20 -O2 -fPIE -ffunction-sections -fdata-sections -w -include cstdint --param ggc-min-heapsize=$heap_kib
+-DNDEBUG=1 -DNPERF_CONTEXT -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX
 -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT
 -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
 "-I$rocksdb/rocksdb/include" "-I$rocksdb/rocksdb" "-I$rocksdb" "-I$lz4" "-ffile-prefix-map=$rocksdb/="
