@@ -257,6 +257,7 @@ impl Connection {
             .map_err(|error| ConnectError::Handshake { address: address.to_owned(), error })?;
         let (mut buffer, version) = (welcomed.buffer, welcomed.version);
         buffer.set_limit(options.frame_limit);
+        buffer.trust();
         count(&options.metrics.connected, 1);
         let shared = Arc::new(Shared {
             state: Mutex::new(State {

@@ -27,6 +27,9 @@ pub const MAX_BATCH_ITEMS: usize = 16 << 10;
 /// Where a batch goes on in another frame, so that a reader can begin before all of it has arrived.
 const SOFT_BATCH_BYTES: usize = 256 << 10;
 
+/// From this size on, bytes are kept from being copied once more.
+pub(crate) const LARGE_BYTES: usize = 64 << 10;
+
 /// What a read asks for at first, and at most.
 const READ_BYTES: std::ops::RangeInclusive<usize> = 16 << 10..=256 << 10;
 
@@ -284,8 +287,12 @@ impl FrameBuffer {
             Ok(Some(length)) => (HEADER_BYTES + length).saturating_sub(self.bytes.len()),
             Ok(None) | Err(_) => 0,
         };
-        let known = if self.trusts { missing } else { missing.min(self.bytes.len()) };
-        let wanted = known.max(self.read_bytes);
+        let wanted = match self.trusts {
+            // Little beyond a large frame: the beginning of the next one would have to be moved.
+            true if missing > 0 && self.bytes.len() + missing >= LARGE_BYTES => missing + READ_BYTES.start(),
+            true => missing.max(self.read_bytes),
+            false => missing.min(self.bytes.len()).max(self.read_bytes),
+        };
         let spare = self.bytes.capacity() - self.bytes.len();
         if spare < missing.min(wanted) || spare < *READ_BYTES.start() / 8 {
             self.bytes.reserve(wanted);

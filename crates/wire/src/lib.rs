@@ -37,6 +37,7 @@ pub mod frame;
 pub mod handshake;
 pub mod hello;
 pub mod pool;
+mod replies;
 pub mod reply;
 pub mod request;
 pub mod socket;
@@ -49,6 +50,7 @@ pub use dial::{Dialler, LOOK_UP_LIMIT, LookUp, Resolver};
 pub use frame::{DEFAULT_FRAME_LIMIT, Frame, FrameBatch, FrameBuffer, FrameError, Versions};
 pub use hello::{Answer, Channel, Hello, Identity, PeerHello, Refused, RefusedReason};
 pub use pool::Pool;
+pub use replies::{Replies, Unsent};
 pub use reply::{
     ClientReply, Description, Epoch, FORBIDDEN, NodeInfo, NodeState, PendingInfo, ReadPath, Refusal, ReplicaInfo,
     ReplicaRole, ReplyBody,

@@ -2,12 +2,21 @@
 
 use crate::reply::whole_seconds;
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use scatter_core::scan::{Row, Rows};
-use std::time::SystemTime;
+use std::sync::LazyLock;
 
 /// About how many bytes a row has more as JSON than packed.
 const NAMES_BYTES: usize = 80;
+
+/// So many bytes show of most binary values that they are no plain text.
+const FIRST_LOOK_BYTES: usize = 32;
+
+/// Standard base64, by the vector instructions that the processor has.
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+static BASE64: LazyLock<base64::engine::Simd> =
+    LazyLock::new(|| base64::engine::Simd::standard(base64::engine::general_purpose::PAD));
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+static BASE64: LazyLock<base64::engine::GeneralPurpose> = LazyLock::new(|| base64::engine::general_purpose::STANDARD);
 
 /// A page: `{"keys": […], "cursor": "…"}`.
 pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
@@ -21,8 +30,8 @@ pub(super) fn document(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
     }
     writer.put("]");
     if let Some(cursor) = cursor {
-        writer.put(",");
-        writer.bytes("cursor", cursor.as_bytes());
+        writer.put(r#","cursor"#);
+        writer.bytes(cursor.as_bytes());
     }
     writer.put("}\n");
     writer.out
@@ -40,53 +49,57 @@ pub(super) fn lines(rows: &Rows) -> Vec<u8> {
 
 struct Writer {
     out: Vec<u8>,
-    /// The last time that was written, and its text: neighbours are often of the same second.
-    modified: (Option<SystemTime>, String),
+    /// The last second that was written, and its text: neighbours are often of the same one.
+    modified: (Option<u64>, String),
 }
 
 impl Writer {
     fn new(rows: &Rows) -> Self {
-        Self { out: Vec::with_capacity(rows.bytes() + (rows.len() + 2) * NAMES_BYTES), modified: (None, String::new()) }
+        // As much as base64 takes.
+        let bytes = rows.bytes() / 3 * 4 + (rows.len() + 2) * NAMES_BYTES;
+        Self { out: Vec::with_capacity(bytes), modified: (None, String::new()) }
     }
 
+    #[inline]
     fn put(&mut self, text: &str) {
         self.out.extend_from_slice(text.as_bytes());
     }
 
-    fn number(&mut self, name: &str, number: u64) {
-        self.put(name);
+    #[inline]
+    fn number(&mut self, number: u64) {
         self.put(itoa::Buffer::new().format(number));
     }
 
     fn row(&mut self, row: &Row<'_>) {
-        self.put("{");
-        self.bytes("key", row.key);
-        self.number(r#","version":"#, row.version.0);
-        let modified = whole_seconds(row.modified);
-        if self.modified.0 != Some(modified) {
-            self.modified = (Some(modified), humantime::format_rfc3339_seconds(modified).to_string());
+        self.put(r#"{"key"#);
+        self.bytes(row.key);
+        self.put(r#","version":"#);
+        self.number(row.version.0);
+        let second = Some(row.modified.0 / 1_000_000);
+        if self.modified.0 != second {
+            self.modified = (second, humantime::format_rfc3339_seconds(whole_seconds(row.modified)).to_string());
         }
         self.put(r#","modified":""#);
         self.out.extend_from_slice(self.modified.1.as_bytes());
-        self.number(r#"","bytes":"#, row.bytes.into());
-        match row.ttl_ms {
-            Some(ttl_ms) => self.number(r#","ttl_ms":"#, ttl_ms),
-            None => self.put(r#","ttl_ms":null"#),
+        self.put(r#"","bytes":"#);
+        self.number(row.bytes.into());
+        if let Some(ttl_ms) = row.ttl_ms {
+            self.put(r#","ttl_ms":"#);
+            self.number(ttl_ms);
+        } else {
+            self.put(r#","ttl_ms":null"#);
         }
         if let Some(value) = row.value {
-            self.put(",");
-            self.bytes("value", value);
+            self.put(r#","value"#);
+            self.bytes(value);
         }
         self.put("}");
     }
 
-    fn bytes(&mut self, name: &str, bytes: &[u8]) {
-        self.put("\"");
-        self.put(name);
-        // Without an early end many bytes are looked at in one step.
-        let is_plain =
-            bytes.iter().fold(true, |all, byte| all & (b' '..0x80).contains(byte) & !matches!(byte, b'"' | b'\\'));
-        if is_plain {
+    /// Ends the name that was begun, which tells how the bytes are written, and writes them.
+    fn bytes(&mut self, bytes: &[u8]) {
+        let (first, rest) = bytes.split_at(bytes.len().min(FIRST_LOOK_BYTES));
+        if is_plain(first) && is_plain(rest) {
             self.put(r#"":""#);
             self.out.extend_from_slice(bytes);
             self.put("\"");
@@ -99,15 +112,22 @@ impl Writer {
             let at = self.out.len();
             self.out.resize(at + bytes.len().div_ceil(3) * 4, 0);
             // There is just the room that it takes.
-            let _ = STANDARD.encode_slice(bytes, &mut self.out[at..]);
+            let _ = BASE64.encode_slice(bytes, &mut self.out[at..]);
             self.put("\"");
         }
     }
 }
 
+/// Whether the bytes are a JSON string as they are. Without an early end many are looked at in one step.
+#[inline]
+fn is_plain(bytes: &[u8]) -> bool {
+    bytes.iter().fold(true, |all, byte| all & (b' '..0x80).contains(byte) & !matches!(byte, b'"' | b'\\'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base64::engine::general_purpose::STANDARD;
     use proptest::prelude::*;
     use scatter_core::scan::RowsBuilder;
     use scatter_core::time::LogTime;
@@ -115,7 +135,8 @@ mod tests {
     use serde_json::{Value, json};
 
     fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
-        prop_oneof![any::<Vec<u8>>(), any::<String>().prop_map(Vec::from), "[\\x00-\\x7f]*".prop_map(Vec::from)]
+        let bytes = prop::collection::vec(any::<u8>(), 0..400);
+        prop_oneof![bytes, any::<String>().prop_map(Vec::from), "[\\x00-\\x7f]*".prop_map(Vec::from)]
     }
 
     #[test]

@@ -62,6 +62,12 @@ impl Rows {
         std::iter::from_fn(move || take(&mut rest, self.keys_only))
     }
 
+    /// Takes all rows off, as the byte string of their byte form: for a sender that does not copy them.
+    pub fn take_packed(&mut self) -> Bytes {
+        self.count = 0;
+        std::mem::take(&mut self.packed)
+    }
+
     /// Takes the first rows off, until they come to `bytes`.
     #[must_use]
     pub fn split_first(&mut self, bytes: usize) -> Self {

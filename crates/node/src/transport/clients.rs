@@ -5,13 +5,14 @@
 //! reads is not read from until it does.
 
 use super::{Asked, Inner, TransportConfig, TransportMetrics};
-use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use scatter_auth::{Allowed, Caller};
 use scatter_core::types::RequestId;
 use scatter_tls::Stream;
 use scatter_wire::frame::decode_batch;
-use scatter_wire::{ClientBody, ClientReply, ClientRequest, FORBIDDEN, FrameBatch, FrameBuffer, Refusal, ReplyBody};
+use scatter_wire::{
+    ClientBody, ClientReply, ClientRequest, FORBIDDEN, FrameBuffer, Refusal, Replies, ReplyBody, Unsent,
+};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -77,7 +78,7 @@ struct Client {
 
 #[derive(Debug)]
 struct State {
-    replies: FrameBatch,
+    replies: Replies,
     /// Replies in `replies`.
     count: usize,
     /// Bytes the task took and has not written yet.
@@ -98,10 +99,10 @@ impl Client {
             return;
         }
         let body = self.withhold(&state, body);
-        if let Err(error) = state.replies.push(&ClientReply { id, body }) {
+        if let Err(error) = state.replies.push(ClientReply { id, body }) {
             let text = format!("the reply cannot be sent: {error}");
             // A refusal is small: it cannot fail in turn.
-            drop(state.replies.push(&ClientReply { id, body: ReplyBody::refused(Refusal::Unavailable { text }) }));
+            drop(state.replies.push(ClientReply { id, body: ReplyBody::refused(Refusal::Unavailable { text }) }));
         }
         state.count += 1;
         if !std::mem::replace(&mut state.awake, true) {
@@ -112,7 +113,7 @@ impl Client {
     /// A client that does not read its replies gets no more values: they would pile up here. Outcomes are small, and of a
     /// write nothing less may be said.
     fn withhold(&self, state: &State, body: ReplyBody) -> ReplyBody {
-        if state.replies.len() + state.writing < self.max_reply_bytes {
+        if state.replies.bytes() + state.writing < self.max_reply_bytes {
             return body;
         }
         match body {
@@ -133,13 +134,13 @@ impl Client {
     }
 
     /// What is to be written next. When there is nothing, the next reply wakes the task.
-    fn take(&self) -> Option<BytesMut> {
+    fn take(&self) -> Option<Unsent> {
         let mut state = self.state.lock();
         self.metrics.client_replies.add(std::mem::take(&mut state.count));
-        let bytes = state.replies.take();
-        state.writing = bytes.len();
-        state.awake = !bytes.is_empty();
-        state.awake.then_some(bytes)
+        let unsent = state.replies.take();
+        state.writing = unsent.bytes();
+        state.awake = state.writing > 0;
+        state.awake.then_some(unsent)
     }
 
     /// Whether the client may ask more, given that `left` bytes of the last write still wait.
@@ -148,7 +149,7 @@ impl Client {
         state.writing = left;
         state.requests < config.max_client_requests
             && state.request_bytes < config.max_client_request_bytes
-            && state.replies.len() + left < REPLY_BYTES_PAUSE
+            && state.replies.bytes() + left < REPLY_BYTES_PAUSE
     }
 
     /// Counts requests as open and gives each its way back. Those that the caller may not make are answered at once.
@@ -183,7 +184,7 @@ impl Client {
 pub(super) async fn serve(inner: &Inner, stream: Stream, buffer: FrameBuffer, from: IpAddr) -> io::Result<()> {
     let client = Arc::new(Client {
         state: Mutex::new(State {
-            replies: FrameBatch::new(inner.config.frame_limit),
+            replies: Replies::new(inner.config.frame_limit),
             count: 0,
             writing: 0,
             requests: 0,
@@ -226,7 +227,7 @@ struct Session<'a> {
     stream: Stream,
     caller: Caller,
     buffer: FrameBuffer,
-    writing: Option<BytesMut>,
+    writing: Option<Unsent>,
 }
 
 impl Session<'_> {
@@ -271,7 +272,7 @@ impl Session<'_> {
 
     /// Bytes of the last write that wait. Those that TLS has taken and the socket has not count as one.
     fn left(&self) -> usize {
-        self.writing.as_ref().map_or(0, |bytes| bytes.len().max(1))
+        self.writing.as_ref().map_or(0, |unsent| unsent.bytes().max(1))
     }
 
     /// Hands requests that have arrived whole to the service, as many as the client may have open.
@@ -294,18 +295,21 @@ impl Session<'_> {
             if self.writing.is_none() {
                 self.writing = self.client.take();
             }
-            let Some(bytes) = &mut self.writing else { return Ok(true) };
-            match self.stream.try_write(bytes) {
+            let Some(unsent) = &mut self.writing else { return Ok(true) };
+            let written = unsent.write(|slices| match slices {
+                [only] => self.stream.try_write(only),
+                several => self.stream.try_write_vectored(several),
+            });
+            match written {
                 Ok(written) => {
                     progress = true;
                     self.inner.metrics.client_writes.add(1);
                     self.inner.metrics.client_bytes_sent.add(written);
-                    bytes.advance(written);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(progress),
                 Err(error) => return Err(error),
             }
-            if bytes.is_empty() && !self.stream.has_unsent() {
+            if unsent.bytes() == 0 && !self.stream.has_unsent() {
                 self.writing = None;
             }
         }

@@ -21,7 +21,7 @@ impl RecentPages {
         self.0.lock().iter().any(|(low, high)| holds(low, high))
     }
 
-    /// A page began at `edge`, and `last` was its last record.
+    /// A page began at `edge`, and the next one would begin at `last`.
     fn note(&self, edge: &[u8], last: Vec<u8>, reverse: bool) {
         let span = if reverse { (last, edge.to_vec()) } else { (edge.to_vec(), last) };
         let mut spans = self.0.lock();
@@ -47,8 +47,15 @@ impl Browse for RocksView {
             pairs.seek_to_first()
         }
         while let Some((key, _)) = pairs.item().filter(|(key, value)| visit(key, value) == Visit::Continue) {
-            key.clone_into(&mut last);
-            if reverse { pairs.prev() } else { pairs.next() }
+            if reverse {
+                key.clone_into(&mut last);
+                pairs.prev();
+            } else {
+                pairs.next();
+            }
+        }
+        if !reverse {
+            pairs.key().unwrap_or(end).clone_into(&mut last);
         }
         self.inner.recent_pages.note(edge, last, reverse);
         pairs.status().map_err(|error| self.inner.read_error(error))

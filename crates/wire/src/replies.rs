@@ -1,0 +1,170 @@
+//! Replies on their way to one client. Small ones are gathered into frames; the rows of a large page are sent from where they lie.
+
+use crate::frame::{FrameBatch, FrameError, HEADER_BYTES, LARGE_BYTES};
+use crate::reply::{ClientReply, ReplyBody};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use scatter_core::codec::Encode;
+use std::collections::VecDeque;
+use std::io::IoSlice;
+
+/// Where the rows of a page begin in its frame: after the request's id, the reply's tag, `keys_only` and their length.
+const ROWS_AT: usize = HEADER_BYTES + 8 + 1 + 1 + 4;
+
+/// The most parts of one write.
+const MOST_SLICES: usize = 16;
+
+/// Replies that wait for the next write, in their order.
+#[derive(Debug)]
+pub struct Replies {
+    /// All that goes before `batch`.
+    earlier: Unsent,
+    batch: FrameBatch,
+    limit: usize,
+}
+
+impl Replies {
+    /// None yet. Frames have at most `limit` bytes.
+    #[must_use]
+    pub fn new(limit: usize) -> Self {
+        Self { earlier: Unsent::default(), batch: FrameBatch::new(limit), limit }
+    }
+
+    /// Bytes gathered so far.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.earlier.bytes() + self.batch.len()
+    }
+
+    /// Adds a reply. One that is over the limit by itself is refused and leaves no trace.
+    pub fn push(&mut self, mut reply: ClientReply) -> Result<(), FrameError> {
+        let rows = match &mut reply.body {
+            ReplyBody::Page { page, .. } if page.rows.bytes() >= LARGE_BYTES => page.rows.take_packed(),
+            _ => return self.batch.push(&reply),
+        };
+        let mut head = BytesMut::with_capacity(256);
+        head.put_u32_le(0);
+        reply.encode(&mut head);
+        let length = head.len() - HEADER_BYTES + rows.len();
+        let announced = u32::try_from(length).ok().filter(|_| length <= self.limit);
+        let announced = announced.ok_or(FrameError::TooLong { length, limit: self.limit })?;
+        head[..HEADER_BYTES].copy_from_slice(&announced.to_le_bytes());
+        head[ROWS_AT - 4..ROWS_AT].copy_from_slice(&(rows.len() as u32).to_le_bytes());
+        let tail = head.split_off(ROWS_AT);
+        for part in [self.batch.take().freeze(), head.freeze(), rows, tail.freeze()] {
+            self.earlier.push(part);
+        }
+        Ok(())
+    }
+
+    /// Takes everything gathered, as whole frames.
+    pub fn take(&mut self) -> Unsent {
+        Unsent { last: self.batch.take(), ..std::mem::take(&mut self.earlier) }
+    }
+}
+
+/// Bytes that are to be written.
+#[derive(Debug, Default)]
+pub struct Unsent {
+    /// None of them is empty.
+    parts: VecDeque<Bytes>,
+    part_bytes: usize,
+    last: BytesMut,
+}
+
+impl Unsent {
+    /// How many there are.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.part_bytes + self.last.len()
+    }
+
+    /// Offers the first of them to `write`, and passes over as many as that has taken.
+    pub fn write(&mut self, write: impl FnOnce(&[IoSlice<'_>]) -> std::io::Result<usize>) -> std::io::Result<usize> {
+        let mut slices = [IoSlice::new(&[]); MOST_SLICES];
+        let parts = self.parts.iter().map(|part| &part[..]).chain([&self.last[..]]);
+        let count = slices.iter_mut().zip(parts).map(|(slice, part)| *slice = IoSlice::new(part)).count();
+        let written = write(&slices[..count])?;
+        self.advance(written);
+        Ok(written)
+    }
+
+    fn push(&mut self, part: Bytes) {
+        if !part.is_empty() {
+            self.part_bytes += part.len();
+            self.parts.push_back(part);
+        }
+    }
+
+    fn advance(&mut self, mut written: usize) {
+        while let Some(part) = self.parts.front_mut().filter(|_| written > 0) {
+            let of_part = written.min(part.len());
+            part.advance(of_part);
+            if part.is_empty() {
+                self.parts.pop_front();
+            }
+            self.part_bytes -= of_part;
+            written -= of_part;
+        }
+        self.last.advance(written);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame::{FrameBuffer, decode_batch};
+    use crate::reply::{Epoch, ReadPath};
+    use proptest::prelude::*;
+    use scatter_core::scan::{Page, RowsBuilder, Scan};
+    use scatter_core::time::LogTime;
+    use scatter_core::types::{GroupId, RequestId, Version};
+
+    const LIMIT: usize = 300_000;
+
+    fn page(id: usize, bytes: usize) -> ClientReply {
+        let mut rows = RowsBuilder::new(false);
+        rows.push(b"key", Version(1), LogTime(2), None, &vec![id as u8; bytes]);
+        let page = Page { rows: rows.finish(), rest: id.is_multiple_of(2).then(Scan::all) };
+        let (group, epoch, path) = (GroupId(3), Epoch::default(), ReadPath::Quorum);
+        ClientReply {
+            id: RequestId(id as u64),
+            body: ReplyBody::Page { page, group, epoch, path, staleness_ms: Some(4) },
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn replies_read_back_however_writes_are_cut(
+            sizes in prop::collection::vec(prop_oneof![0..300_usize, 60_000..400_000_usize], 0..16),
+            step in prop_oneof![1_000..5_000_usize, Just(usize::MAX)],
+            trusts: bool,
+        ) {
+            let (mut replies, mut expected) = (Replies::new(LIMIT), Vec::new());
+            for reply in sizes.iter().enumerate().map(|(id, bytes)| page(id, *bytes)) {
+                let fits = reply.to_bytes().len() <= LIMIT;
+                prop_assert_eq!(replies.push(reply.clone()).is_ok(), fits);
+                expected.extend(fits.then_some(reply));
+            }
+            let (mut left, mut unsent) = (replies.bytes(), replies.take());
+            let (mut buffer, mut read) = (FrameBuffer::new(LIMIT), Vec::new());
+            if trusts {
+                buffer.trust();
+            }
+            while unsent.bytes() > 0 {
+                let written = unsent.write(|slices| {
+                    Ok(slices.iter().fold(0, |taken, slice| {
+                        let piece = &slice[..slice.len().min(step - taken)];
+                        buffer.space().extend_from_slice(piece);
+                        taken + piece.len()
+                    }))
+                });
+                left -= written.expect("memory takes all");
+                while let Some(frame) = buffer.next_frame().expect("valid") {
+                    read.extend(decode_batch::<ClientReply>(frame).expect("valid"));
+                }
+            }
+            prop_assert!(read == expected);
+            prop_assert_eq!((left, replies.bytes(), buffer.is_empty()), (0, 0, true));
+        }
+    }
+}
