@@ -72,7 +72,8 @@ impl Client {
     /// Reaches one node without a socket from now on: the node that the client is part of.
     pub fn register_local(&self, node: std::sync::Arc<dyn scatter_wire::LocalNode>) {
         let link = scatter_wire::Connection::local(node);
-        self.shared.nodes.register(&link);
+        // The search for the ring has begun, and may have reached the node by a socket already.
+        self.shared.nodes.prefer(&link);
         // It may be nobody else who can tell of the ring, and its own address may lead there from outside only.
         let identity = link.identity();
         self.shared.nodes.vouched(identity.node, &identity.peer_address);

@@ -224,19 +224,24 @@ impl Nodes {
     }
 
     /// Keeps a connection for the node that answered, unless an open one is kept already.
-    pub(crate) fn register(&self, link: &Connection) {
+    fn register(&self, link: &Connection) {
         let node = link.identity().node;
-        let current = self.links.load();
-        if current.get(&node).is_some_and(|known| !known.is_closed()) {
-            return;
-        }
-        drop(current);
-        self.links.rcu(|links| {
-            let mut links = HashMap::clone(links);
-            links.insert(node, link.clone());
-            links
+        self.links.rcu(|links| match links.get(&node) {
+            Some(known) if !known.is_closed() => Arc::clone(links),
+            Some(_) | None => with(links, link),
         });
     }
+
+    /// Keeps a connection for its node instead of any other.
+    pub(crate) fn prefer(&self, link: &Connection) {
+        self.links.rcu(|links| with(links, link));
+    }
+}
+
+fn with(links: &HashMap<NodeId, Connection>, link: &Connection) -> Arc<HashMap<NodeId, Connection>> {
+    let mut links = links.clone();
+    links.insert(link.identity().node, link.clone());
+    Arc::new(links)
 }
 
 impl Book {

@@ -379,6 +379,16 @@ async fn a_node_that_is_not_reached_at_its_own_address_finds_the_ring_through_it
 }
 
 #[tokio::test]
+async fn the_own_node_is_asked_without_a_socket_though_one_was_open_before() {
+    let (cluster, client) = start().await;
+    put(&client, "a").await.expect("written through a socket");
+    let inside = Arc::new(Inside::new(&cluster, 1, &cluster.address(1)));
+    client.register_local(inside.clone());
+    put(&client, "b").await.expect("written");
+    assert_eq!(inside.writes(), 1);
+}
+
+#[tokio::test]
 async fn a_client_that_starts_before_its_cluster_waits_for_it() {
     let cluster = Cluster::start(3).await;
     let address = cluster.kill(2).await;

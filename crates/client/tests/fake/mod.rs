@@ -578,12 +578,19 @@ fn identity(cluster_name: String, node: NodeId, peer_address: String) -> Identit
 pub(crate) struct Inside {
     cluster: Arc<Cluster>,
     identity: Identity,
+    writes: Mutex<usize>,
 }
 
 impl Inside {
     /// One whose address leads nowhere.
     pub(crate) fn new(cluster: &Arc<Cluster>, id: u64, address: &str) -> Self {
-        Self { cluster: Arc::clone(cluster), identity: identity(String::new(), NodeId(id), address.to_owned()) }
+        let identity = identity(String::new(), NodeId(id), address.to_owned());
+        Self { cluster: Arc::clone(cluster), identity, writes: Mutex::new(0) }
+    }
+
+    /// How many writes it was asked for.
+    pub(crate) fn writes(&self) -> usize {
+        *self.writes.lock()
     }
 }
 
@@ -599,6 +606,7 @@ impl LocalNode for Inside {
     }
 
     fn serve(&self, body: ClientBody, budget_ms: u32, reply: LocalReply) {
+        *self.writes.lock() += usize::from(matches!(body, ClientBody::Write { .. }));
         let request = ClientRequest { id: RequestId(1), budget_ms, hops: 0, body };
         if let Some(answer) = self.cluster.answer(self.identity.node, &self.identity.peer_address, &request) {
             drop(reply.send(Ok(answer)));
