@@ -20,6 +20,7 @@ pub mod operator;
 pub mod options;
 pub mod probe;
 pub mod process;
+pub mod processors;
 pub mod report;
 pub mod response;
 pub mod scans;

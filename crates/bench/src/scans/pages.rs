@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use super::{Failure, Values, fill};
 use crate::cluster::{Cluster, Programs, System};
+use crate::processors::Processors;
 use crate::report::spread;
 use crate::response::parse_head;
 use crate::{etcd, interrupt, process};
@@ -29,7 +30,7 @@ enum Way {
     Gateway,
 }
 
-/// How much work the clients do. They share the processors with the servers.
+/// How much work the clients do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Reader {
     /// Receives the whole answer, and looks only at the number of keys.
@@ -42,10 +43,40 @@ enum Reader {
 const WAYS: [(Way, &str, f64); 3] =
     [(Way::Etcd, "etcd, leader", 0.0), (Way::Leader, "scatter, leader", 4.0), (Way::Gateway, "scatter, gateway", 3.0)];
 
-/// Starts both systems and measures them in turn. Returns a table.
+/// Measures both systems with clients that share the servers' processors, then with clients that have their own. Returns tables.
 pub fn measure(programs: &Programs, folder: &Path, rounds: usize, duration: Duration) -> Result<String, Failure> {
+    let all = Processors::own()?;
+    let shared = Seating { servers: all.clone(), clients: all.clone(), readers: &[Reader::Parses, Reader::Counts] };
+    let mut text = "Clients and servers on the same processors:\n\n".to_owned();
+    text += &table(programs, &folder.join("shared"), &shared, rounds, duration)?;
+    if let Some((servers, clients)) = all.halves() {
+        let apart = Seating { servers, clients, readers: &[Reader::Parses] };
+        text += "\nThe servers on one half of the processors, the clients on the other:\n\n";
+        text += &table(programs, &folder.join("apart"), &apart, rounds, duration)?;
+    }
+    all.enter()?;
+    Ok(text)
+}
+
+/// Who runs where.
+struct Seating {
+    servers: Processors,
+    clients: Processors,
+    readers: &'static [Reader],
+}
+
+/// Starts both systems, which size their threads by the processors that they find, and measures them in turn.
+fn table(
+    programs: &Programs,
+    folder: &Path,
+    seating: &Seating,
+    rounds: usize,
+    duration: Duration,
+) -> Result<String, Failure> {
+    seating.servers.enter()?;
     let peer = Cluster::start(System::Etcd, programs, &folder.join("etcd"))?;
     let scatter = Cluster::start(System::Scatter, programs, &folder.join("scatter"))?;
+    seating.clients.enter()?;
     let mut table =
         "| values | client | asked | million keys/s | server CPU, µs per key | ratio to etcd (min – max) | bar | met |\n"
             .to_owned();
@@ -57,8 +88,8 @@ pub fn measure(programs: &Programs, folder: &Path, rounds: usize, duration: Dura
             peer.nodes[peer.leader()?].endpoint,
             (0..KEYS).map(|number| (values.key(number), values.value(VALUE_BYTES))),
         )?;
-        for reader in [Reader::Parses, Reader::Counts] {
-            table += &compare((&peer, &scatter), (values, reader), rounds, duration)?;
+        for reader in seating.readers {
+            table += &compare((&peer, &scatter), (values, *reader), rounds, duration)?;
         }
     }
     Ok(table)
