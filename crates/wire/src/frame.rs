@@ -486,6 +486,16 @@ mod tests {
     }
 
     #[test]
+    fn a_large_frame_that_is_trusted_gets_its_room_at_once_and_little_more() {
+        let length = 100_000;
+        let mut buffer = received(&(length as u32).to_le_bytes(), LIMIT);
+        buffer.trust();
+        (0..8).for_each(|_| buffer.filled(LIMIT));
+        let room = buffer.space().capacity();
+        assert!((length..length + 2 * READ_BYTES.start()).contains(&room), "{room}");
+    }
+
+    #[test]
     fn an_item_over_the_limit_leaves_the_batch_as_it_was() {
         let mut batch = FrameBatch::new(100);
         let large = Bytes::from(vec![1; 200]);

@@ -103,7 +103,9 @@ impl Writer {
             self.put(r#"":""#);
             self.out.extend_from_slice(bytes);
             self.put("\"");
-        } else if let Ok(text) = std::str::from_utf8(bytes) {
+        } else if !has_stray_continuation(first)
+            && let Ok(text) = std::str::from_utf8(bytes)
+        {
             self.put(r#"":"#);
             // A text always goes into a vector.
             let _ = serde_json::to_writer(&mut self.out, text);
@@ -122,6 +124,13 @@ impl Writer {
 #[inline]
 fn is_plain(bytes: &[u8]) -> bool {
     bytes.iter().fold(true, |all, byte| all & (b' '..0x80).contains(byte) & !matches!(byte, b'"' | b'\\'))
+}
+
+/// Whether a byte that continues a character follows one of ASCII. That rules out UTF-8, and takes no branch that random bytes would mislead.
+#[inline]
+fn has_stray_continuation(bytes: &[u8]) -> bool {
+    let pairs = bytes.iter().zip(bytes.get(1..).unwrap_or_default());
+    pairs.fold(false, |any, (before, byte)| any | (before.is_ascii() & (byte & 0xc0 == 0x80)))
 }
 
 #[cfg(test)]

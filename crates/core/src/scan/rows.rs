@@ -12,6 +12,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// Bytes of a row before its key.
 const HEAD_BYTES: usize = 30;
 
+/// Unused bytes before the first row. Rows are sent from where they lie, behind a few bytes of their frame; from the very beginning of a
+/// page of memory to a few bytes behind the beginning of another, AMD's processors copy several times slower.
+const LEAD_BYTES: usize = 256;
+
 /// One key, as a scan lists it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row<'a> {
@@ -122,14 +126,20 @@ pub struct RowsBuilder {
 impl RowsBuilder {
     /// None yet.
     #[must_use]
-    pub const fn new(keys_only: bool) -> Self {
-        Self { packed: Vec::new(), keys_only, count: 0 }
+    pub fn new(keys_only: bool) -> Self {
+        Self { packed: vec![0; LEAD_BYTES], keys_only, count: 0 }
     }
 
-    /// Makes room for so many rows like those that it has, within `bytes`.
+    /// Makes room for rows like those that it has, until it [has](Self::has) so many or so many bytes.
     pub fn reserve(&mut self, rows: usize, bytes: usize) {
-        let each = self.packed.len().div_ceil(self.count.max(1));
-        self.packed.reserve(each.saturating_mul(rows).min(bytes + each).saturating_sub(self.packed.len()));
+        let each = self.content_bytes().div_ceil(self.count.max(1)).max(1);
+        let more = rows.min(bytes.div_ceil(each)).saturating_sub(self.count);
+        self.packed.reserve(more * (HEAD_BYTES + each));
+    }
+
+    /// Bytes of keys and values.
+    const fn content_bytes(&self) -> usize {
+        self.packed.len() - LEAD_BYTES - self.count * HEAD_BYTES
     }
 
     /// How many rows it has.
@@ -158,13 +168,16 @@ impl RowsBuilder {
     /// Whether there are so many rows, or so many bytes of their keys and values.
     #[must_use]
     pub const fn has(&self, rows: usize, bytes: usize) -> bool {
-        self.count >= rows || self.packed.len() - self.count * HEAD_BYTES >= bytes
+        self.count >= rows || self.content_bytes() >= bytes
     }
 
-    /// The rows.
+    /// The rows. They hold at most twice the memory that they need: bounds of queues count only that.
     #[must_use]
-    pub fn finish(self) -> Rows {
-        Rows { packed: self.packed.into(), keys_only: self.keys_only, count: self.count }
+    pub fn finish(mut self) -> Rows {
+        if self.packed.capacity() > 2 * self.packed.len() {
+            self.packed.shrink_to_fit();
+        }
+        Rows { packed: Bytes::from(self.packed).slice(LEAD_BYTES..), keys_only: self.keys_only, count: self.count }
     }
 }
 
@@ -172,6 +185,26 @@ impl RowsBuilder {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn room_suffices_for_a_full_page_and_a_short_page_gives_it_back() {
+        let (value, most) = ([7; 2048], 1 << 20);
+        let reserved = || {
+            let mut rows = RowsBuilder::new(false);
+            (0..32).for_each(|_| rows.push(b"key", Version(1), LogTime(1), None, &value));
+            rows.reserve(1_000, most);
+            rows
+        };
+        let mut full = reserved();
+        let room = full.packed.capacity();
+        while !full.has(1_000, most) {
+            full.push(b"key", Version(1), LogTime(1), None, &value);
+        }
+        assert_eq!(full.packed.capacity(), room);
+        let short = reserved().finish().take_packed();
+        let (bytes, held) = (short.len(), short.try_into_mut().expect("the only handle").capacity());
+        assert!(held <= 2 * bytes, "{held} for {bytes}");
+    }
 
     proptest! {
         #[test]

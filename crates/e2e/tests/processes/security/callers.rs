@@ -131,6 +131,23 @@ fn canaries_are_found_nowhere() {
 }
 
 #[test]
+fn large_pages_come_whole_through_tls() {
+    let (mut cluster, _security) = Cluster::prepare_secure(1);
+    cluster.start_all();
+    let data = gateway(&mut cluster).http;
+    let values: Vec<String> = ('a'..='h').map(|letter| letter.to_string().repeat(100_000)).collect();
+    for (index, value) in values.iter().enumerate() {
+        put_patiently(data, &format!("large/{index}"), value.as_bytes());
+    }
+    let asked: Vec<_> = (0..8).map(|_| Request::new("GET", "/v1/kv?prefix=large/").send(data).expect("sent")).collect();
+    for sent in asked {
+        let page = sent.reply().expect("a page").json();
+        let listed = page["keys"].as_array().expect("keys").iter().map(|row| row["value"].as_str());
+        assert!(listed.eq(values.iter().map(|value| Some(value.as_str()))));
+    }
+}
+
+#[test]
 fn a_token_that_is_taken_out_is_cut_off_with_its_streams() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     let without = security.read("auth.toml");
