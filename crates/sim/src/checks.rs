@@ -273,7 +273,7 @@ impl World {
             let Some(fresh) = word.fresh().filter(|fresh| process.ages.get(group) != Some(fresh)) else { continue };
             process.ages.insert(*group, fresh);
             if let Some(machine) = process.stage.machine(*group) {
-                self.observer.fresh(*group, machine.state().applied, target.clock.showed(fresh))?;
+                self.observer.fresh(*group, machine.state().applied, target.clock.vouched(fresh))?;
             }
         }
         Ok(())

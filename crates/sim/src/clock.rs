@@ -82,6 +82,14 @@ impl Clock {
         line.when(instant.0)
     }
 
+    /// The true time that a replica's freshness stands for. A leader's stamps of one moment are a nanosecond apart, so they run ahead of its
+    /// clock; one that is held in that very moment shows them only when it goes on.
+    #[must_use]
+    pub fn vouched(&self, fresh: Instant) -> Time {
+        const MOST_AHEAD_NANOS: u64 = 1_000;
+        self.showed(Instant(fresh.0.saturating_sub(MOST_AHEAD_NANOS)))
+    }
+
     /// From `now` on the boot clock runs at another rate. It does not jump.
     pub fn set_rate(&mut self, now: Time, rate_ppm: i64) {
         self.change(now, now.max(self.line.since), rate_ppm);

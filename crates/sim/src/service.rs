@@ -284,7 +284,7 @@ impl World {
             }
             Stage::Current(served, glance, fresh) => {
                 if let (Some(fresh), Some(machine)) = (fresh, process.stage.machine(group)) {
-                    self.observer.fresh(group, machine.state().applied, target.clock.showed(fresh))?;
+                    self.observer.fresh(group, machine.state().applied, target.clock.vouched(fresh))?;
                 }
                 // By now the word lets nobody through who looked in the wrong place.
                 let moved = process.stage.served(group).as_ref() != Some(&served.tablets);
