@@ -203,8 +203,7 @@ fn run_security(options: &SecurityOptions) -> Result<(), Box<dyn Error>> {
         options.rounds, options.duration
     );
     let mut text = machine::Facts::gather(command, load, None, folder.path())?.markdown();
-    let measured =
-        security::measure(&programs, options.before.as_deref(), folder.path(), options.rounds, options.duration);
+    let measured = security::measure(&programs, &options.before, folder.path(), options.rounds, options.duration);
     text += &measured.map_err(|error| -> Box<dyn Error> { error })?;
     if let Some(path) = &options.write {
         machine::rewrite(path, security::PART, &text)?;

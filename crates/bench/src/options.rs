@@ -77,9 +77,9 @@ pub struct SecurityOptions {
     /// How long each run is measured.
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     pub duration: Duration,
-    /// A folder with the programs of an earlier commit, which are measured beside these.
+    /// A folder with the programs of an earlier commit, and named after it, which are measured beside these; may be repeated.
     #[arg(long)]
-    pub before: Option<PathBuf>,
+    pub before: Vec<PathBuf>,
     /// Put the tables into their part of this Markdown file.
     #[arg(long)]
     pub write: Option<PathBuf>,

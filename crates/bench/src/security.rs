@@ -5,7 +5,7 @@ mod files;
 mod requests;
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::cluster::{Cluster, Extras, Programs};
@@ -25,10 +25,10 @@ const CALLERS: &str = "auth.mode=on";
 const PEER_TLS: &str = "tls.peers=require";
 const HTTP_TLS: &str = "tls.http=allow";
 
-/// Measures all of it. `before` has the programs of an earlier commit.
+/// Measures all of it. Each of `before` has the programs of an earlier commit, whose name it bears.
 pub fn measure(
     programs: &Programs,
-    before: Option<&Path>,
+    before: &[PathBuf],
     folder: &Path,
     rounds: usize,
     duration: Duration,
@@ -41,21 +41,27 @@ pub fn measure(
         };
         Ok(Cluster::start_with(&extras, programs, &folder.join(name))?.0)
     };
-    let earlier =
-        before.map(|scatter| start("before", &Programs { scatter: scatter.to_owned(), ..programs.clone() }, &[]));
+    let mut earlier = Vec::new();
+    for (nth, scatter) in before.iter().enumerate() {
+        let name = format!("commit {}", scatter.file_name().unwrap_or_default().display());
+        let programs = Programs { scatter: scatter.clone(), ..programs.clone() };
+        earlier.push((name, start(&format!("before-{nth}"), &programs, &[])?));
+    }
+    let again = start("again", programs, &[])?;
     let (off, callers) = (start("off", programs, &[])?, start("callers", programs, &[CALLERS])?);
     let (peers, http) = (start("peers", programs, &[PEER_TLS])?, start("http", programs, &[HTTP_TLS])?);
-    let (earlier, with) = (earlier.transpose()?, |token: &str| Proof { tls: None, token: Some(token.to_owned()) });
+    let with = |token: &str| Proof { tls: None, token: Some(token.to_owned()) };
     let mut cases = vec![
         ("modes off", &off, Proof::default()),
+        ("modes off, a second cluster", &again, Proof::default()),
         ("a token", &callers, with(&files.token)),
         ("a JWT", &callers, with(&files.jwt)),
         ("TLS between programs", &peers, Proof::default()),
         ("TLS for HTTP", &http, Proof { tls: Some(files.tls.clone()), token: None }),
     ];
-    cases.extend(earlier.iter().map(|cluster| ("the programs of `--before`", cluster, Proof::default())));
+    cases.splice(1..1, earlier.iter().map(|(name, cluster)| (name.as_str(), cluster, Proof::default())));
     let mut text = requests::measure(&cases, rounds, duration)?;
-    drop((earlier, off, peers, http));
+    drop((earlier, off, again, peers, http));
     text += &crowds::greed(&callers, &files, rounds, duration)?;
     drop(callers);
     let mut connections = Vec::new();

@@ -1,4 +1,4 @@
-//! The servers' processor time for a request, case beside case in alternating rounds.
+//! The servers' processor time for a request, case beside case in alternating slices of time.
 
 use std::time::{Duration, Instant};
 
@@ -10,24 +10,27 @@ use crate::socket::Proof;
 use crate::{interrupt, process};
 
 const CONNECTIONS: usize = 64;
-const WARM_UP: Duration = Duration::from_millis(200);
+/// A machine's speed changes from second to second, so the cases take turns in slices of so long.
+const SLICE: Duration = Duration::from_millis(125);
+const WARM_UP: Duration = Duration::from_millis(30);
 
 /// Each column's name, share of PUTs, and whether it goes through the gateway.
 const COLUMNS: [(&str, u8, bool); 4] =
     [("GET, leader", 0, false), ("PUT, leader", 100, false), ("GET, gateway", 0, true), ("PUT, gateway", 100, true)];
 
-/// The first case is the one that all others are held against, round by round.
+/// The first case is the one that all others are held against, slice by slice.
 pub(super) fn measure(cases: &[(&str, &Cluster, Proof)], rounds: usize, duration: Duration) -> Result<String, Failure> {
     for (_, cluster, proof) in cases {
         load::start(plan(gateway(cluster), proof, CONNECTIONS, 100, Length::EachOnce))?.finish()?;
     }
     let mut costs = vec![[const { Vec::new() }; COLUMNS.len()]; cases.len()];
-    for round in 0..rounds {
-        eprintln!("[{}/{rounds}] requests", round + 1);
-        for (column, (_, put_percent, through_gateway)) in COLUMNS.into_iter().enumerate() {
+    let slices = rounds * duration.div_duration_f64(SLICE).ceil() as usize;
+    for (column, (name, put_percent, through_gateway)) in COLUMNS.into_iter().enumerate() {
+        eprintln!("requests: {name}");
+        for slice in 0..slices {
             // No case always follows the same one.
-            for case in (0..cases.len()).map(|nth| if round % 2 == 0 { nth } else { cases.len() - 1 - nth }) {
-                costs[case][column].push(cost(cases[case].1, &cases[case].2, put_percent, through_gateway, duration)?);
+            for case in (0..cases.len()).map(|nth| if slice % 2 == 0 { nth } else { cases.len() - 1 - nth }) {
+                costs[case][column].push(cost(cases[case].1, &cases[case].2, put_percent, through_gateway, SLICE)?);
             }
         }
     }
