@@ -17,7 +17,7 @@ use crate::{interrupt, probe, process};
 
 const IDLE: usize = 10_000;
 const STRANGERS: usize = 200;
-const GAPS: usize = 3;
+const GAPS: usize = 5;
 
 /// Connections are opened so many at a time, with a pause in which they give their buffers back, as in the life of a server.
 const WAVE: usize = 1000;

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use rand::seq::SliceRandom as _;
+
 use super::{gateway, median, plan};
 use crate::cluster::Cluster;
 use crate::load::{self, Length};
@@ -13,6 +15,8 @@ const CONNECTIONS: usize = 64;
 /// A machine's speed changes from second to second, so the cases take turns in slices of so long.
 const SLICE: Duration = Duration::from_millis(125);
 const WARM_UP: Duration = Duration::from_millis(30);
+/// Long enough for all handshakes.
+const TLS_WARM_UP: Duration = Duration::from_millis(250);
 
 /// Each column's name, share of PUTs, and whether it goes through the gateway.
 const COLUMNS: [(&str, u8, bool); 4] =
@@ -27,9 +31,11 @@ pub(super) fn measure(cases: &[(&str, &Cluster, Proof)], rounds: usize, duration
     let slices = rounds * duration.div_duration_f64(SLICE).ceil() as usize;
     for (column, (name, put_percent, through_gateway)) in COLUMNS.into_iter().enumerate() {
         eprintln!("requests: {name}");
-        for slice in 0..slices {
+        for _ in 0..slices {
             // No case always follows the same one.
-            for case in (0..cases.len()).map(|nth| if slice % 2 == 0 { nth } else { cases.len() - 1 - nth }) {
+            let mut order = Vec::from_iter(0..cases.len());
+            order.shuffle(&mut rand::rng());
+            for case in order {
                 costs[case][column].push(cost(cases[case].1, &cases[case].2, put_percent, through_gateway, SLICE)?);
             }
         }
@@ -58,8 +64,8 @@ fn cost(
     duration: Duration,
 ) -> Result<f64, Failure> {
     let endpoints = if through_gateway { gateway(cluster) } else { vec![cluster.nodes[cluster.leader()?].endpoint] };
-    let running =
-        load::start(plan(endpoints, proof, CONNECTIONS, put_percent, Length::Timed { warm_up: WARM_UP, duration }))?;
+    let warm_up = if proof.tls.is_some() { TLS_WARM_UP } else { WARM_UP };
+    let running = load::start(plan(endpoints, proof, CONNECTIONS, put_percent, Length::Timed { warm_up, duration }))?;
     let (window, pids) = (running.window(), cluster.pids(through_gateway));
     let used_at = |moment: Instant| -> Result<Duration, Failure> {
         interrupt::sleep(moment.saturating_duration_since(Instant::now()))?;
