@@ -303,7 +303,7 @@ impl Visit {
             (Credential::Unasked, _) => true,
             (Credential::Names(_), Credentials::None) => last.is_current(),
             (Credential::Header(known), Credentials::One(header)) => {
-                let is_equal = aws_lc_rs::constant_time::verify_slices_are_equal(known, header).is_ok();
+                let is_equal = constant_time_eq::constant_time_eq(known, header);
                 is_equal && last.0.who.fault.is_none() && last.is_current()
             }
             _ => false,

@@ -327,18 +327,15 @@ async fn has_more(io: &mut Watched) -> bool {
 async fn turn<H: Handler>(io: Watched, handler: Arc<H>) -> (Turn, Watched) {
     let (watch, shared) = (Arc::clone(&io.watch), Arc::clone(&io.shared));
     watch.park.store(false, Ordering::Relaxed);
-    let service = service_fn({
-        let (watch, shared, door) = (Arc::clone(&watch), Arc::clone(&shared), Arc::clone(&io.door));
-        move |request| {
-            let door = Arc::clone(&door);
-            let (handler, watch, shared) = (Arc::clone(&handler), Arc::clone(&watch), Arc::clone(&shared));
-            async move {
-                let current = trace::Current::of(&request);
-                let mut answer = pin!(answer(&*handler, request, &door, &watch, &shared));
-                let mut response = poll_fn(|cx| current.poll(|| answer.as_mut().poll(cx))).await;
-                current.end(&mut response);
-                Ok::<_, Infallible>(response)
-            }
+    // One count of references for each request, and none that other connections touch.
+    let own = Arc::new((handler, Arc::clone(&io.door), Arc::clone(&watch), Arc::clone(&shared)));
+    let service = service_fn(move |request| {
+        let own = Arc::clone(&own);
+        async move {
+            let (handler, door, watch, shared) = &*own;
+            let current = trace::Current::of(&request);
+            let answer = pin!(answer(&**handler, request, door, watch, shared));
+            Ok::<_, Infallible>(current.around(answer).await)
         }
     });
     let mut connection = http1::Builder::new()

@@ -35,11 +35,13 @@ pub(super) fn check_browser<B>(request: &Request<B>, hosts: &[String], has_proof
 
 /// A page's own GET over plain HTTP has neither `Origin` nor `Sec-Fetch-Site`. Tools that call themselves Mozilla name no language.
 fn is_browser(headers: &HeaderMap) -> bool {
-    const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
     let is_mozilla = || headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
-    headers.contains_key(header::ORIGIN)
-        || headers.contains_key(SEC_FETCH_SITE)
-        || headers.contains_key(header::ACCEPT_LANGUAGE) && is_mozilla()
+    // One look at each name costs less than three searches.
+    headers.keys().any(|name| match name.as_str() {
+        "origin" | "sec-fetch-site" => true,
+        "accept-language" => is_mozilla(),
+        _ => false,
+    })
 }
 
 /// Whether a browser sends a request for another site's page. Where the page was not fetched safely, it does not say how the sites

@@ -19,8 +19,8 @@ pub(crate) use spans::{Counts, counts, finish, start};
 use crate::http::Body;
 use http::header::{HeaderName, HeaderValue};
 use http::{Request, Response};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
 
 /// The header that carries a request's id, both ways.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -31,7 +31,7 @@ tokio::task_local! {
 }
 
 /// A request while it is answered.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Current {
     id: HeaderValue,
     followed: Option<Arc<Followed>>,
@@ -45,13 +45,18 @@ impl Current {
         Self { id, followed: followed.map(Arc::new) }
     }
 
-    /// Polls what answers the request, so that all that is said meanwhile can name it. The future stays where it is: it is large.
-    pub(crate) fn poll<T>(&self, answer: impl FnOnce() -> Poll<T>) -> Poll<T> {
-        CURRENT.sync_scope(self.clone(), answer)
+    /// Awaits the request's answer, so that all that is said meanwhile can name it. The future stays where it is: it is large.
+    pub(crate) async fn around(self, answer: Pin<&mut impl Future<Output = Response<Body>>>) -> Response<Body> {
+        let mut scope = pin!(CURRENT.scope(self, answer));
+        let mut response = scope.as_mut().await;
+        if let Some(current) = scope.take_value() {
+            current.end(&mut response);
+        }
+        response
     }
 
     /// The request is answered: the reply names it too.
-    pub(crate) fn end(self, response: &mut Response<Body>) {
+    fn end(self, response: &mut Response<Body>) {
         response.headers_mut().insert(REQUEST_ID, self.id);
         if let Some(followed) = self.followed {
             followed.end(response);
