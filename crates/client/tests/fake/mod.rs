@@ -578,14 +578,14 @@ fn identity(cluster_name: String, node: NodeId, peer_address: String) -> Identit
 pub(crate) struct Inside {
     cluster: Arc<Cluster>,
     identity: Identity,
-    writes: Mutex<usize>,
+    writes: Arc<Mutex<usize>>,
 }
 
 impl Inside {
     /// One whose address leads nowhere.
     pub(crate) fn new(cluster: &Arc<Cluster>, id: u64, address: &str) -> Self {
         let identity = identity(String::new(), NodeId(id), address.to_owned());
-        Self { cluster: Arc::clone(cluster), identity, writes: Mutex::new(0) }
+        Self { cluster: Arc::clone(cluster), identity, writes: Arc::default() }
     }
 
     /// How many writes it was asked for.
