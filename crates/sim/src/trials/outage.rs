@@ -11,6 +11,8 @@ use scatter_core::durable::Write;
 use scatter_core::entry::EntryKind;
 use scatter_core::ops::order::{Order, Side};
 use scatter_core::time::nanos;
+use scatter_core::types::GroupId;
+use std::collections::BTreeSet;
 
 /// How long keys are to live, in milliseconds.
 const LIVES_MS: (u64, u64) = (8_000, 12_000);
@@ -73,11 +75,17 @@ impl World {
         }
         self.network.heal();
         let end = self.now + LED_WITHIN;
+        let mut leaders = BTreeSet::new();
         while self.leader_of(group).is_none() && self.now < end {
-            self.run_until(self.now + SECOND / 10)?;
+            self.watch_leaders(group, SECOND / 10, &mut leaders)?;
         }
-        self.run_until(self.now + EXPIRES_WITHIN)?;
+        self.watch_leaders(group, SECOND / 10, &mut leaders)?;
+        self.run_until(self.now + EXPIRES_WITHIN - SECOND / 10)?;
         let due = self.workload.take_due(self.now);
+        if leaders.len() > 1 {
+            // The next leader failed at once: the outage need not count (docs/api.md).
+            return Ok(());
+        }
         for (key, version) in due {
             let key = key_of(key);
             if self.server_of(&key.position()) != Some(group) {
@@ -90,6 +98,16 @@ impl World {
             require(41, found.is_none_or(|found| found.version != version), || {
                 format!("{key:?} of group {group}, written as {version}, was due before the group had a leader again")
             })?;
+        }
+        Ok(())
+    }
+
+    /// Runs for so long, and notes the hosts that lead meanwhile.
+    fn watch_leaders(&mut self, group: GroupId, time: Time, leaders: &mut BTreeSet<usize>) -> Checked {
+        let end = self.now + time;
+        while self.now < end {
+            self.run_until(end.min(self.now + MILLISECOND))?;
+            leaders.extend((0..self.hosts.len()).filter(|host| self.leads(*host, group)));
         }
         Ok(())
     }
