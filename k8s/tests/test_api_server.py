@@ -195,12 +195,15 @@ class Running:
         return self.host.work(self.there.name, starts)
 
     def finish(self) -> list[tuple[str, str]]:
-        """Waits until every pod is ready as it is to be. Returns what became of pods meanwhile."""
+        """Waits until every pod is ready as it is to be, and no other is left. Returns what became of pods."""
         done = []
 
         def finished() -> bool:
             done.extend(self.work())
-            return all(is_done(item) for kind in ("statefulsets", "deployments") for item in self.there.get(kind, APPS))
+            owners = [item for kind in ("statefulsets", "deployments") for item in self.there.get(kind, APPS)]
+            # No status counts pods that are ending, nor those whose owner is gone.
+            wanted = sum(item["spec"]["replicas"] for item in owners)
+            return all(map(is_done, owners)) and len(self.there.pods()) == wanted
 
         until("end of the rollout", finished)
         return done
