@@ -19,6 +19,7 @@ use scatter_tls::{Port, Stream};
 use std::convert::Infallible;
 use std::future::{Future as _, poll_fn};
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -26,6 +27,9 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
+
+/// Most bytes of a reply whose parts are joined: the system takes one piece for less than it takes several.
+const JOINED_BYTES: usize = 2048;
 
 /// What a connection is doing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -224,6 +228,12 @@ impl AsyncWrite for Watched {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if slices.iter().map(|slice| slice.len()).sum::<usize>() <= JOINED_BYTES {
+            let mut joined = [MaybeUninit::uninit(); JOINED_BYTES];
+            let mut joined = ReadBuf::uninit(&mut joined);
+            slices.iter().for_each(|slice| joined.put_slice(slice));
+            return self.poll_write(cx, joined.filled());
+        }
         let this = self.get_mut();
         let result = Pin::new(&mut this.stream).poll_write_vectored(cx, slices);
         this.wrote(result)
