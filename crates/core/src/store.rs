@@ -35,6 +35,18 @@ pub enum Visit {
     Stop,
 }
 
+/// Bytes of a value that a [`Summary`] shows.
+pub const SUMMARY_BYTES: usize = 9;
+
+/// What a store may recall of a value without reading it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Summary {
+    /// How it begins.
+    pub head: [u8; SUMMARY_BYTES],
+    /// Its bytes in all.
+    pub length: usize,
+}
+
 /// Something to read from: the live store or a pinned view of it.
 pub trait Read {
     /// The value at `key`.
@@ -47,6 +59,12 @@ pub trait Read {
             visit(&value);
         }
         Ok(())
+    }
+
+    /// What is known at once of the value at `key`, to whoever writes it. `None` says nothing: there may be one all the same.
+    fn recall(&self, key: &[u8]) -> Option<Summary> {
+        let _ = key;
+        None
     }
 
     /// About how many bytes lie between the two keys, if the store can tell without looking at them.

@@ -7,7 +7,7 @@ use super::tablets::{LATEST_DEADLINE, TabletMap, shifted};
 use crate::command::{Condition, Found, Operation, Outcome, Write};
 use crate::planted::{self, Bug};
 use crate::ring::Key;
-use crate::store::{Batch, Read, Store, StoreError};
+use crate::store::{Batch, Read, Store, StoreError, Summary};
 use crate::time::LogTime;
 use crate::types::{TabletId, Version};
 use bytes::{BufMut, Bytes};
@@ -19,6 +19,9 @@ use xxhash_rust::xxh3::xxh3_64;
 const FORMAT: u8 = 1;
 /// Version byte of a value record that has a deadline between its modified time and its value.
 const FORMAT_WITH_DEADLINE: u8 = 2;
+
+/// Bytes of a record of [`FORMAT`] before its value.
+const HEAD_BYTES: usize = 17;
 
 /// How long keys may be on average before fewer of them are kept in memory.
 const RECENT_KEY_BYTES: usize = 64;
@@ -48,7 +51,7 @@ impl Head {
         let number = |at: usize| record.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
         let (version, modified) = (Version(number(1)?), LogTime(number(9)?));
         match *record.first()? {
-            FORMAT => Some((Self { version, modified, deadline: None }, 17)),
+            FORMAT => Some((Self { version, modified, deadline: None }, HEAD_BYTES)),
             FORMAT_WITH_DEADLINE => Some((Self { version, modified, deadline: Some(LogTime(number(17)?)) }, 25)),
             _ => None,
         }
@@ -76,6 +79,15 @@ pub(super) struct Current {
     pub(super) deadline: Option<LogTime>,
     /// Bytes of key and value together.
     pub(super) bytes: u64,
+}
+
+impl Current {
+    /// What the summary of its record tells of `key`: all, unless it has a deadline.
+    fn recalled(key: &Key, summary: Summary) -> Option<Self> {
+        let [FORMAT, version @ ..] = summary.head else { return None };
+        let bytes = entry_bytes(key, summary.length.checked_sub(HEAD_BYTES)?);
+        Some(Self { version: Version(u64::from_le_bytes(version)), deadline: None, bytes })
+    }
 }
 
 /// What the last writes made of their keys: what a batch needs to see of its own earlier commands, kept on for a while,
@@ -276,6 +288,10 @@ impl<S: Store> Applying<'_, S> {
         if let Some(current) = self.scratch.recent.get(key.bytes()) {
             return Ok(current);
         }
+        if let Some(current) = self.store.recall(&self.scratch.key).and_then(|summary| Current::recalled(key, summary))
+        {
+            return Ok(Some(current));
+        }
         let place = self.scratch.place;
         let mut found = Ok(None);
         self.store.inspect(&self.scratch.key, &mut |record| {
@@ -363,6 +379,16 @@ mod tests {
             for length in 0..at {
                 prop_assert_eq!(Head::parse(&record[..length]), None);
             }
+        }
+
+        #[test]
+        fn a_summary_tells_what_its_record_does_or_nothing(version: u64, deadline: Option<u64>, value: Vec<u8>) {
+            let head = Head { version: Version(version), modified: LogTime(7), deadline: deadline.map(LogTime) };
+            let (key, mut record) = (Key::new("key").unwrap(), Vec::new());
+            head.put_record(&value, &mut record);
+            let summary = Summary { head: *record.first_chunk().unwrap(), length: record.len() };
+            let whole = Current { version: head.version, deadline: None, bytes: entry_bytes(&key, value.len()) };
+            prop_assert_eq!(Current::recalled(&key, summary), deadline.is_none().then_some(whole));
         }
 
         #[test]
