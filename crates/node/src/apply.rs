@@ -45,9 +45,6 @@ const PIECE_ATTEMPTS: u32 = 10;
 /// How often it is looked whether the disk has room: much less can be written in that time than must be free.
 const SPACE_EVERY: Duration = Duration::from_millis(20);
 
-/// Bytes of decided entries, of groups that others lead, beyond which the store counts as one that lags.
-const MOST_UNAPPLIED_BYTES: usize = 128 << 20;
-
 /// Bytes of entries that go to the store in one batch, but for a larger entry.
 const RUN_BYTES: usize = 4 << 20;
 
@@ -96,24 +93,24 @@ impl ApplyHandle {
         let _ = self.jobs.send((Instant::now(), job));
     }
 
-    /// Whether so much waits that no more should come. One that `lagged` does until it has caught up with half of that.
+    /// Whether more than `most` bytes wait, so that no more should come. One that `lagged` does until it has caught up with half of that.
     #[must_use]
-    pub fn lags(&self, lagged: bool) -> bool {
-        is_too_much(&self.unapplied, lagged)
+    pub fn lags(&self, most: usize, lagged: bool) -> bool {
+        is_too_much(&self.unapplied, most, lagged)
     }
 
     /// The same of what waits for machines that stand still.
     #[must_use]
-    pub fn is_congested(&self, was: bool) -> bool {
-        is_too_much(&self.standing, was)
+    pub fn is_congested(&self, most: usize, was: bool) -> bool {
+        is_too_much(&self.standing, most, was)
     }
 }
 
-fn is_too_much(bytes: &AtomicUsize, was: bool) -> bool {
-    bytes.load(Ordering::Relaxed) > if was { MOST_UNAPPLIED_BYTES / 2 } else { MOST_UNAPPLIED_BYTES }
+fn is_too_much(bytes: &AtomicUsize, most: usize, was: bool) -> bool {
+    bytes.load(Ordering::Relaxed) > if was { most / 2 } else { most }
 }
 
-/// Bytes of entries, as they count towards [`MOST_UNAPPLIED_BYTES`]: a quarter of those that clients here waited for. These have only so many under
+/// Bytes of entries, as they count towards a [lag](ApplyHandle::lags): a quarter of those that clients here waited for. These have only so many under
 /// way, but may give up and come again.
 fn waiting_bytes(applies: &[Apply]) -> usize {
     let counted = |apply: &Apply| weight(&apply.entries) / if apply.waiting.is_empty() { 1 } else { 4 };
@@ -675,6 +672,7 @@ pub fn start_flusher(
         let mut last: Vec<(GroupId, Slot)> = Vec::new();
         loop {
             std::thread::park_timeout(interval);
+            store.fit_shape();
             let (answer, marks) = channel();
             apply.push(Job::Marks(answer));
             let Ok(marks) = marks.recv() else { return };

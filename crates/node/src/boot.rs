@@ -1,9 +1,10 @@
 //! From a data directory to a running node, and back to an empty one when the disk lies.
 
+use crate::memory::Shares;
 use crate::settings::NodeSettings;
 use crate::storage::log::{Log, LogError, LogReader, LogSettings, SegmentLog};
 use crate::storage::rocks::{self, RocksSettings, RocksStore};
-use crate::storage::{descriptors, file_system, machine};
+use crate::storage::{descriptors, file_system};
 use scatter_core::durable::{RecoveredReplica, Write};
 use scatter_core::group::{Limits, Machine, unused_spans};
 use scatter_core::node::{Machines, RecoverError};
@@ -138,9 +139,11 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
     let tell = |read, all| waits(&format!("the node reads its log back: {read} of {all} files are read"));
     let (mut log, mut recovered) = SegmentLog::recover_telling(&directory.join("log"), log_settings, tell)?;
     waits("the node opens its data store");
+    let shares = Shares::of(settings);
     let rocks = RocksSettings {
-        cache_bytes: cache_bytes(settings),
-        memtable_bytes: settings.storage.memtable_bytes,
+        cache_bytes: shares.cache,
+        index_bytes: shares.index,
+        memtables: shares.memtables,
         most_open_files: descriptors::table_files(settings.storage.maximum_open_files),
         background_jobs: settings.storage.background_jobs,
     };
@@ -155,7 +158,9 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
     let nonce = rand::random();
     let config = settings.core();
     let replicas = recovered.replicas.iter().map(|replica| replica.replica.group).collect();
-    let stage = Stage::open(store.clone(), Limits::default(), &replicas, nonce, config.snapshot_patience)?;
+    // The store recalls what was written, for all groups within one bound.
+    let limits = Limits { recent_keys: 0, ..Limits::default() };
+    let stage = Stage::open(store.clone(), limits, &replicas, nonce, config.snapshot_patience)?;
     // What was dropped before the last stop. No tablet is given out before this.
     store.give_back_later(unused_spans(&store)?);
     let boot = Boot {
@@ -176,26 +181,6 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
     let (mut node, mut effects) = Node::recover(config, boot, recovered, machines, crate::clock::now())?;
     note_boot(&mut log, &mut node, &mut effects)?;
     Ok(Booted { node, effects, log, reader, store, stage, nonce })
-}
-
-/// Bytes of the data store's cache: as set, or a part of the memory there is. Tells of it, and whether all that may be in memory fits in.
-fn cache_bytes(settings: &NodeSettings) -> usize {
-    let memory = machine::memory_bytes();
-    let cache_bytes = match settings.storage.cache_bytes {
-        0 => memory.map_or(RocksSettings::default().cache_bytes, machine::cache_bytes),
-        set => set,
-    };
-    tracing::info!(cache_bytes, memory_bytes = memory, "the data store's cache (`storage.cache_bytes`)");
-    let bounds = settings.memory_bounds(cache_bytes);
-    let all = bounds.iter().fold(0, |all: u64, (_, bytes)| all.saturating_add(*bytes));
-    if let Some(memory) = memory.filter(|memory| all > *memory) {
-        let bounds: Vec<String> = bounds.iter().map(|(setting, bytes)| format!("{setting} {bytes}")).collect();
-        tracing::warn!(
-            "what may be in memory ({all} bytes) is more than there is ({memory} bytes): {}; lower these, or raise the limit",
-            bounds.join(", ")
-        );
-    }
-    cache_bytes
 }
 
 /// How much of a replica's log the protocol does not need in memory: its machine has applied it, or that of another group that took

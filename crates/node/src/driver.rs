@@ -10,6 +10,7 @@
 //! through the inbox. Whatever is there when the loop turns ends in one flush of the core, so it shares entries, messages and
 //! the sync. The loop waits for nothing but its inbox, its timer and its sockets.
 
+mod behind;
 mod catching_up;
 mod ending;
 mod reads;
@@ -27,6 +28,7 @@ use crate::serving::{Leadership, Queues, Serving};
 use crate::storage::log::{LogReader, Space};
 use crate::storage::sync::{LogEvent, LogHandle, SubmitError};
 use crate::transport::Transport;
+use behind::Behind;
 use bytes::Bytes;
 use catching_up::CatchingUp;
 use ending::{HAND_OVER_PATIENCE, HandedOver, Stage};
@@ -82,6 +84,8 @@ pub struct Parts {
     pub inbox: Arc<Inbox>,
     /// What this node says of itself.
     pub identity: Identity,
+    /// Bytes that may wait until the log takes more, and twice as many for the store, before the disk counts as one that lags.
+    pub queue_bytes: usize,
     /// How its groups look after themselves.
     pub policies: PolicySettings,
     /// How it gossips.
@@ -103,9 +107,6 @@ pub enum Ended {
 
 const NO_HEIR: &str = "nobody else could lead the group";
 
-/// Bytes of writes that wait until the log takes more, beyond which its disk counts as one that lags.
-const MOST_BACKLOG_BYTES: usize = 64 << 20;
-
 /// Changes that wait for the log.
 struct Batch {
     bytes: usize,
@@ -124,7 +125,9 @@ pub struct Driver {
     /// Batches that the log's queue had no room for, in order.
     backlog: VecDeque<Batch>,
     backlog_bytes: usize,
+    queue_bytes: usize,
     apply: ApplyHandle,
+    behind: Behind,
     serving: Arc<Serving>,
     inbox: Arc<Inbox>,
     identity: Identity,
@@ -197,7 +200,9 @@ impl Driver {
             log_reader: parts.log_reader,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
+            queue_bytes: parts.queue_bytes,
             apply: parts.apply,
+            behind: Behind::default(),
             serving: parts.serving,
             inbox: parts.inbox,
             identity: parts.identity,
@@ -358,7 +363,8 @@ impl Driver {
         if self.effects.is_empty() {
             // A leader that steps down says nothing to anybody.
             self.attach_words();
-            return self.note_leadership();
+            self.note_leadership();
+            return self.hand_over_decided(Vec::new());
         }
         let effects = std::mem::take(&mut self.effects);
         if let Some((group, level)) = effects.too_new {
@@ -382,7 +388,7 @@ impl Driver {
         self.note_leadership();
         self.hand_over_decided(effects.applies);
         for order in effects.orders {
-            self.apply.push(Job::Order(order));
+            self.push_job(Job::Order(order));
         }
         for (request, reply) in effects.replies {
             self.reply(request, reply);
@@ -415,17 +421,37 @@ impl Driver {
 
     /// Hands decided entries to the apply thread: of all groups at once, since waking it costs more than most entries.
     fn hand_over_decided(&mut self, applies: Vec<Apply>) {
+        if applies.is_empty() && self.behind.deadline().is_none() {
+            return;
+        }
+        applies.iter().for_each(|apply| self.serving.counts.on_decided(apply));
+        let (own, serves) = (self.node.id(), self.stage == Stage::Serves);
+        let follows = |group| serves && self.leadership.get(&group).is_some_and(|known| known.leader != Some(own));
+        let applies = self.behind.pass(applies, follows, crate::clock::instant());
         if applies.is_empty() {
             return;
         }
         let mut waiters = Vec::new();
         for apply in &applies {
-            self.serving.counts.on_decided(apply);
             let requests = apply.waiting.iter().flat_map(|(_, requests)| requests);
             let waiting = requests.filter_map(|request| Some((*request, apply.group, self.waiter(*request)?)));
             waiters.extend(waiting);
         }
         self.apply.push(Job::Apply(applies, waiters));
+    }
+
+    /// Gives the apply thread a job that comes after all that is decided.
+    fn push_job(&mut self, job: Job) {
+        self.catch_up();
+        self.apply.push(job);
+    }
+
+    /// Gives the apply thread all that was held back.
+    fn catch_up(&mut self) {
+        let held = self.behind.take();
+        if !held.is_empty() {
+            self.apply.push(Job::Apply(held, Vec::new()));
+        }
     }
 
     fn waiter(&mut self, request: RequestId) -> Option<Waiter> {
@@ -488,15 +514,15 @@ impl Driver {
     /// New replicas' read words go to the apply thread before anything is applied.
     fn attach_words(&mut self) {
         self.changed = self.node.take_changed();
-        for group in &self.changed {
-            match self.node.read_word(*group) {
+        for group in self.changed.clone() {
+            match self.node.read_word(group) {
                 Some(word) => {
-                    if self.attached.insert(*group) {
-                        self.apply.push(Job::Attach(*group, word));
+                    if self.attached.insert(group) {
+                        self.push_job(Job::Attach(group, word));
                     }
                 }
                 None => {
-                    self.attached.remove(group);
+                    self.attached.remove(&group);
                 }
             }
         }
@@ -631,7 +657,7 @@ impl Driver {
                 self.gathered.push(Gathered { request, group, command, is_followed });
             }
             Event::Read { group, reader } => self.gather_reader(group, reader),
-            Event::Wait(job) => self.apply.push(Job::Wait(job)),
+            Event::Wait(job) => self.push_job(Job::Wait(job)),
             Event::ChangeMembers { group, add, remove, version, waiter } => {
                 let request = self.request(Pending::Order(waiter, group));
                 let add = add.into_iter().map(|member| (member.node, member.address)).collect();
@@ -737,13 +763,13 @@ impl Driver {
     /// Where the store is slower than the log, or the log's disk than the others', no more is taken of what clients write until that has caught up:
     /// the difference is in memory.
     fn heed_lag(&mut self) {
-        let lags = self.apply.lags(self.store_lags) || self.backlog_bytes > MOST_BACKLOG_BYTES;
+        let lags = self.apply.lags(2 * self.queue_bytes, self.store_lags) || self.backlog_bytes > self.queue_bytes;
         if lags != self.store_lags {
             tracing::warn!(lags, backlog = self.backlog_bytes, "the disk is far behind what is decided");
             self.store_lags = lags;
             self.step(Input::Room { room: self.room() });
         }
-        let congested = self.apply.is_congested(self.congested);
+        let congested = self.apply.is_congested(2 * self.queue_bytes, self.congested);
         if congested != self.congested {
             tracing::warn!(congested, "much is decided that waits for data of a neighbouring group");
             self.congested = congested;
@@ -772,6 +798,7 @@ pub async fn run(shared: Shared) -> Ended {
     let mut events = Vec::new();
     let mut view_at = tokio::time::Instant::now();
     let mut drained_by: Option<tokio::time::Instant> = None;
+    let mut timer = std::pin::pin!(tokio::time::sleep_until(view_at));
     loop {
         events = inbox.take(events);
         let wait = {
@@ -807,17 +834,21 @@ pub async fn run(shared: Shared) -> Ended {
                 view_at = tokio::time::Instant::now() + driver.view_every();
             }
             let gossip = driver.hearsay.as_ref().and_then(Hearsay::deadline);
-            let write = driver.write_deadline();
-            driver.armed = driver.node.deadline().into_iter().chain(gossip).chain(write).min();
+            let deadlines = [driver.node.deadline(), gossip, driver.write_deadline(), driver.behind.deadline()];
+            driver.armed = deadlines.into_iter().flatten().min();
             driver.armed.map_or(VIEW_EVERY, |at| at.since(crate::clock::instant()))
         };
         // Other threads may have filled the inbox again, and the sockets of this one want their turn.
         tokio::task::coop::consume_budget().await;
         let until = view_at.min(tokio::time::Instant::now() + wait);
+        // Setting a timer may take a system call. One that ends too soon costs a turn, and most deadlines are put off many times before that.
+        if timer.is_elapsed() || until < timer.deadline() {
+            timer.as_mut().reset(until);
+        }
         tokio::select! {
             () = inbox.filled() => {}
             () = rearm.notified() => {}
-            () = tokio::time::sleep_until(until) => {}
+            () = &mut timer => {}
         }
     }
 }

@@ -4,18 +4,22 @@
 //! * [`storage`]: the consensus log and the data store; [`apply`]: the thread that applies what is decided.
 //! * [`hearsay`]: what nodes tell each other by gossip; [`organiser`]: what groups do by themselves.
 //! * [`serving`]: what other threads see; [`service`]: requests of clients; [`backend`]: requests over HTTP.
-//! * [`reach`]: where others reach the node.
+//! * [`reach`]: where others reach the node; [`memory`]: how it shares out its memory; [`disk_reads`]: who waits for the disk.
 //! * [`metrics`], [`rates`]: what is counted, for people and dashboards; [`priority`]: which threads let others go first.
 
 pub mod apply;
 pub mod backend;
 pub mod boot;
 pub mod clock;
+mod courier;
+pub mod disk_reads;
 pub mod driver;
 pub mod events;
 pub mod follow;
 pub mod gate;
 pub mod hearsay;
+mod machine;
+pub mod memory;
 pub mod metrics;
 pub mod orders;
 pub mod organiser;

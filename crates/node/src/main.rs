@@ -1,5 +1,6 @@
 //! `scatter-node`: a storage node.
 
+mod allocator;
 mod front;
 
 use front::{Front, Waits};
@@ -11,6 +12,7 @@ use scatter_node::boot::{Booted, DRAIN_MARK, boot_telling};
 use scatter_node::driver::{Driver, Ended, Parts};
 use scatter_node::events::{Event, Inbox};
 use scatter_node::gate::Gate;
+use scatter_node::memory::Shares;
 use scatter_node::metrics::{LogTimes, NodeCounts};
 use scatter_node::reach::Known;
 use scatter_node::service::NodeService;
@@ -29,9 +31,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -80,6 +79,9 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
         async move { serve(listener, &settings, metrics, front, shutdown).await }
     });
 
+    let shares = Shares::of(&settings);
+    shares.tell(&settings);
+    allocator::keep_freed_for(shares.freed_kept_ms());
     let mut booted = {
         let (settings, waits) = (settings.clone(), waits.clone());
         let boot = move || {
@@ -107,7 +109,13 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     metrics::register(&registry, serving.clone(), inbox.clone())?;
     let times = LogTimes::register(&registry)?;
 
-    let config = TransportConfig { listen: sockets, dialler, guard: guard.clone(), ..TransportConfig::default() };
+    let config = TransportConfig {
+        listen: sockets,
+        dialler,
+        guard: guard.clone(),
+        max_client_request_bytes: shares.entries,
+        ..TransportConfig::default()
+    };
     let (ended, consensus, transport) = start_consensus(&settings, config, booted, &service, &inbox, times, &identity)?;
     let config = ClientConfig {
         cluster_name: settings.cluster.name.clone(),
@@ -123,7 +131,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     let api_metrics = ApiMetrics::register(&registry)?;
     let site = site(readiness(serving.clone())).with_routes(status::routes(serving, identity));
     let backend = NodeBackend::new(service, ClientBackend::new(client));
-    front.open(Api::new(backend, &settings.api, &settings.http, api_metrics, site));
+    front.open(Api::new(backend, &settings.api(), &settings.http, api_metrics, site));
     scatter_service::notify::ready();
     let outcome = finish(async { drop(http.await) }, ended, &inbox, &process.shutdown).await;
     // Beside the runtime, so that a disk that hangs does not hold up the end.
@@ -227,7 +235,9 @@ fn start_consensus(
     drops::start(store.clone(), settings.storage.drop_bytes_per_second)?;
     apply::start_flusher(store, apply.clone(), inbox.clone(), interval)?;
     let tell = inbox.clone();
-    let log = LogHandle::start(log, LogThreadSettings::default(), times, move |event| tell.push(Event::Log(event)))?;
+    let queue_bytes = Shares::of(settings).entries;
+    let log_thread = LogThreadSettings { most_bytes: queue_bytes, ..LogThreadSettings::default() };
+    let log = LogHandle::start(log, log_thread, times, move |event| tell.push(Event::Log(event)))?;
     let parts = Parts {
         node,
         effects,
@@ -237,6 +247,7 @@ fn start_consensus(
         serving,
         inbox: inbox.clone(),
         identity: identity.clone(),
+        queue_bytes,
         policies: settings.policies(),
         gossip: settings.gossip(),
         emptying: settings.node.data_dir.join(DRAIN_MARK).exists(),

@@ -7,6 +7,7 @@ mod drain_mark;
 mod pages;
 
 use crate::apply::{Asker, WaitJob};
+use crate::courier::Courier;
 use crate::events::{Event, Inbox, Reader, Waiter};
 use crate::follow::Follower;
 use crate::orders;
@@ -41,6 +42,8 @@ const MOST_LOOKS: usize = 2;
 pub struct NodeService {
     serving: Arc<Serving>,
     inbox: Arc<Inbox>,
+    /// Takes the reads and writes of this process's tasks to the inbox.
+    courier: Arc<Courier<Event>>,
     identity: Arc<Identity>,
     /// Is there while the node is to be emptied, so that it still is after a restart.
     drain_mark: Arc<DrainMark>,
@@ -112,7 +115,20 @@ impl NodeService {
     ) -> std::io::Result<Self> {
         let (identity, drain_mark) = (Arc::new(identity), Arc::new(DrainMark::new(drain_mark)));
         let (looks, waiters) = (Arc::new(Semaphore::new(MOST_LOOKS)), Arc::new(Semaphore::new(MAX_WAITERS)));
-        Ok(Self { serving, inbox, identity, drain_mark, looks, page_readers: Arc::new(PageReaders::start()?), waiters })
+        let courier = Courier::new({
+            let inbox = inbox.clone();
+            move |events| inbox.extend(events)
+        });
+        Ok(Self {
+            serving,
+            inbox,
+            courier,
+            identity,
+            drain_mark,
+            looks,
+            page_readers: Arc::new(PageReaders::start()?),
+            waiters,
+        })
     }
 
     /// The node's id.
@@ -136,7 +152,7 @@ impl NodeService {
             Err(Unread::NotInMemory) => {
                 let (service, served, key) = (self.clone(), served.clone(), key.clone());
                 let read = move || service.look(&served, &key, consistency, Depth::Disk);
-                match unhurried(read, within).await? {
+                match self.unhurried(read, within).await? {
                     Ok(here) => return Some(here),
                     Err(Unread::Barred) => {}
                     Err(Unread::Failed(_) | Unread::NotInMemory) => return None,
@@ -149,17 +165,32 @@ impl NodeService {
             return None;
         }
         let (reader, leave) = oneshot::channel();
-        self.inbox.push(Event::Read { group: served.group, reader: Reader::Beside(reader) });
+        self.courier.send(Event::Read { group: served.group, reader: Reader::Beside(reader) });
         // Others may wait for it to be passed on, which need not wait for the store.
         drop(tokio::time::timeout(within, leave).await.ok()?.ok()?);
         let found = match self.serving.read_confirmed(&served, key, Depth::Memory) {
             Err(Unread::NotInMemory) => {
                 let (serving, served, key) = (self.serving.clone(), served.clone(), key.clone());
-                unhurried(move || serving.read_confirmed(&served, &key, Depth::Disk), within).await?
+                self.unhurried(move || serving.read_confirmed(&served, &key, Depth::Disk), within).await?
             }
             found => found,
         };
         Some(Here::confirmed(served, found.ok()?))
+    }
+
+    /// Reads the disk, which may take as long as it likes. Nothing if that is too long.
+    async fn unhurried<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+        within: Duration,
+    ) -> Option<T> {
+        let (answer, answered) = oneshot::channel();
+        self.serving.disk_reads.read(move || {
+            if !answer.is_closed() {
+                drop(answer.send(read()));
+            }
+        });
+        tokio::time::timeout(within, answered).await.ok()?.ok()
     }
 
     /// A read beside the loop, as up to date as possible.
@@ -214,7 +245,7 @@ impl NodeService {
             }
             Err(Unread::NotInMemory) => {
                 let service = self.clone();
-                tokio::task::spawn_blocking(move || service.read(key, consistency, Depth::Disk, waiter));
+                self.serving.disk_reads.read(move || service.read(key, consistency, Depth::Disk, waiter));
             }
             Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
         }
@@ -250,7 +281,9 @@ impl NodeService {
         if let Some(key) = keys.first() {
             served.figures.on_write(key);
         }
-        self.inbox.push(Event::Propose { group: served.group, command: bytes, waiter });
+        let is_local = matches!(waiter, Waiter::Task(_));
+        let event = Event::Propose { group: served.group, command: bytes, waiter };
+        if is_local { self.courier.send(event) } else { self.inbox.push(event) }
     }
 
     /// A batch with keys that the group does not own, as far as its leader knows. That is final once a majority has confirmed that it still leads.
@@ -498,9 +531,4 @@ impl LocalNode for NodeService {
     fn serve(&self, body: ClientBody, _budget_ms: u32, reply: LocalReply) {
         self.take(body, Waiter::Task(reply));
     }
-}
-
-/// Reads the disk on a thread that nobody else waits for, since it may take as long as it likes. Nothing if that is too long.
-async fn unhurried<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static, within: Duration) -> Option<T> {
-    tokio::time::timeout(within, tokio::task::spawn_blocking(read)).await.ok()?.ok()
 }

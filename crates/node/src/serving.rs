@@ -3,6 +3,7 @@
 //! The apply thread publishes the table of groups whenever tablets, range or members change; the driver publishes who
 //! leads. Readers take whichever is current; the read word tells whether that was still true at the end of the read.
 
+use crate::disk_reads::DiskReads;
 use crate::metrics::{NodeCounts, ServedRead};
 use crate::organiser::Records;
 use crate::storage::rocks::{InMemory, RocksStore};
@@ -375,6 +376,8 @@ pub struct NodeView {
 pub struct Serving {
     /// The store.
     pub store: RocksStore,
+    /// Reads of it that memory does not answer.
+    pub disk_reads: DiskReads,
     /// Groups with replicas here.
     pub groups: ArcSwap<Table>,
     /// Who leads them.
@@ -401,6 +404,7 @@ impl Serving {
     pub fn new(store: RocksStore, counts: NodeCounts, min_size: usize, guard: Guard) -> Self {
         Self {
             store,
+            disk_reads: DiskReads::default(),
             groups: ArcSwap::default(),
             leadership: ArcSwap::default(),
             view: ArcSwap::default(),

@@ -1,7 +1,7 @@
 //! The node's settings. The sample file says what each key means.
 
+use crate::memory::{self, Shares};
 use crate::organiser::PolicySettings;
-use crate::storage::rocks::MOST_MEMTABLES;
 use crate::transport::TransportConfig;
 use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
@@ -42,6 +42,7 @@ pub struct NodeSettings {
 pub struct NodeSection {
     pub data_dir: PathBuf,
     pub zone: String,
+    pub memory_bytes: u64,
 }
 
 /// The `[peer]` section.
@@ -112,6 +113,7 @@ pub enum ReadModeSetting {
 #[allow(missing_docs, reason = "the sample explains each key")]
 pub struct StorageSection {
     pub cache_bytes: usize,
+    pub index_bytes: usize,
     pub memtable_bytes: usize,
     pub maximum_open_files: i32,
     pub background_jobs: i32,
@@ -185,9 +187,12 @@ impl Settings for NodeSettings {
     fn check(&self) -> Result<(), Unacceptable> {
         self.http.check()?;
         self.guarded().check()?;
-        self.api.check()?;
+        self.api().check()?;
         let consensus = &self.consensus;
         let within = Unacceptable::unless_within;
+        let share_or_within = |key, value, allowed| if value == 0 { Ok(()) } else { within(key, value, allowed) };
+        share_or_within("node.memory_bytes", self.node.memory_bytes, memory::LEAST_BYTES..=1 << 46)?;
+        within("storage.index_bytes", self.storage.index_bytes as u64, 0..=1 << 44)?;
         within("consensus.lease_ms", consensus.lease_ms, 20..=10_000)?;
         within("consensus.heartbeat_ms", consensus.heartbeat_ms, 1..=consensus.lease_ms / 2)?;
         within("consensus.election_min_ms", consensus.election_min_ms, consensus.lease_ms..=60_000)?;
@@ -198,12 +203,12 @@ impl Settings for NodeSettings {
         within("consensus.batch_linger_us", consensus.batch_linger_us, 0..=100_000)?;
         within("consensus.entry_bytes", consensus.entry_bytes as u64, 4096..=8 << 20)?;
         within("consensus.queue_commands", consensus.queue_commands as u64, 1..=1 << 20)?;
-        within("consensus.queue_bytes", consensus.queue_bytes as u64, 1 << 20..=1 << 34)?;
+        share_or_within("consensus.queue_bytes", consensus.queue_bytes as u64, 1 << 20..=1 << 34)?;
         within("consensus.look_around_ms", consensus.look_around_ms, 100..=3_600_000)?;
         within("gossip.max_groups", self.gossip.max_groups as u64, 1..=1 << 20)?;
         within("gossip.probe_period_ms", self.gossip.probe_period_ms, 100..=60_000)?;
         within("gossip.suspect_for_ms", self.gossip.suspect_for_ms, 100..=300_000)?;
-        within("storage.memtable_bytes", self.storage.memtable_bytes as u64, 64 << 10..=1 << 34)?;
+        share_or_within("storage.memtable_bytes", self.storage.memtable_bytes as u64, 64 << 10..=1 << 34)?;
         within("storage.segment_bytes", self.storage.segment_bytes, 1 << 20..=1 << 30)?;
         within("storage.flush_interval_ms", self.storage.flush_interval_ms, 100..=3_600_000)?;
         within("storage.drop_bytes_per_second", self.storage.drop_bytes_per_second, 1 << 20..=1 << 40)?;
@@ -281,18 +286,10 @@ impl NodeSettings {
         tables + TransportConfig::default().max_connections as u64 + FURTHER_FILES
     }
 
-    /// The bytes that each of the larger bounds lets into memory, by setting. Commands wait at each leader; those of one are counted.
+    /// The data API's settings, with its share of the memory.
     #[must_use]
-    pub(crate) fn memory_bounds(&self, cache_bytes: usize) -> [(&'static str, u64); 5] {
-        let memtables = self.storage.memtable_bytes.saturating_mul(MOST_MEMTABLES);
-        [
-            ("storage.cache_bytes", cache_bytes),
-            ("storage.memtable_bytes (three of them)", memtables),
-            ("consensus.queue_bytes", self.consensus.queue_bytes),
-            ("consensus.log_memory_bytes", self.consensus.log_memory_bytes),
-            ("api.maximum_buffered_bytes", self.api.maximum_buffered_bytes),
-        ]
-        .map(|(setting, bytes)| (setting, bytes as u64))
+    pub fn api(&self) -> ApiSettings {
+        ApiSettings { maximum_buffered_bytes: Shares::of(self).bodies, ..self.api.clone() }
     }
 
     /// The policies' settings.
@@ -370,7 +367,7 @@ impl NodeSettings {
             linger: Duration::from_micros(consensus.batch_linger_us),
             entry_bytes: consensus.entry_bytes,
             queue_commands: consensus.queue_commands,
-            queue_bytes: consensus.queue_bytes,
+            queue_bytes: Shares::of(self).commands,
             log_memory_bytes: consensus.log_memory_bytes,
             log_retain_slots: consensus.log_retain_slots,
             look_around: Duration::from_millis(consensus.look_around_ms),
@@ -445,8 +442,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_memtable_is_neither_none_nor_all_there_is() {
-        for (bytes, is_good) in [(0, false), (8, false), (64 << 10, true), (1 << 20, true), (usize::MAX, false)] {
+    fn a_memtable_is_neither_tiny_nor_all_there_is() {
+        for (bytes, is_good) in [(0, true), (8, false), (64 << 10, true), (1 << 20, true), (usize::MAX, false)] {
             let mut settings = sample();
             settings.storage.memtable_bytes = bytes;
             let wrong = settings.check().map_err(|wrong| wrong.key);
@@ -456,7 +453,8 @@ pub(crate) mod tests {
 
     #[test]
     fn the_sample_says_the_defaults_of_core_policies_and_gossip() {
-        let settings = sample();
+        let mut settings = sample();
+        settings.node.memory_bytes = 2 << 30;
         let (sample, default) = (settings.core(), Config::default());
         assert_eq!(format!("{sample:?}"), format!("{default:?}"));
         assert_eq!(format!("{:?}", settings.policies().policy), format!("{:?}", policy::Settings::default()));

@@ -7,7 +7,7 @@ use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::store::{Batch, Read, Store, StoreError};
 use scatter_core::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use scatter_node::storage::log::{Log, LogError, LogSettings, SegmentLog};
-use scatter_node::storage::rocks::{RocksSettings, RocksStore};
+use scatter_node::storage::rocks::{Memtables, RocksSettings, RocksStore};
 use std::fs::File;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -51,7 +51,8 @@ fn the_store_refuses_and_goes_on_when_there_are_files_again() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    let settings = RocksSettings { memtable_bytes: 1 << 20, cache_bytes: 1 << 20, ..RocksSettings::default() };
+    let settings =
+        RocksSettings { memtables: Memtables::Fixed(1 << 20), cache_bytes: 1 << 20, ..RocksSettings::default() };
     let store = RocksStore::open(directory.path(), &settings).unwrap();
     let write = |number: u64| {
         let mut batch = <RocksStore as Store>::Batch::default();

@@ -10,7 +10,7 @@ use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::store::{Batch, Read, Store, StoreError};
 use scatter_core::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use scatter_node::storage::log::{Log, LogError, LogSettings, SegmentLog, Space};
-use scatter_node::storage::rocks::{RocksSettings, RocksStore};
+use scatter_node::storage::rocks::{Memtables, RocksSettings, RocksStore};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -92,7 +92,8 @@ fn noise(seed: u64, length: usize) -> Vec<u8> {
 fn the_store_refuses_reads_on_and_recovers() {
     let Some(disk) = on_a_small_disk("the_store_refuses_reads_on_and_recovers") else { return };
     let ballast = ballast(&disk);
-    let settings = RocksSettings { memtable_bytes: 1 << 20, cache_bytes: 1 << 20, ..RocksSettings::default() };
+    let settings =
+        RocksSettings { memtables: Memtables::Fixed(1 << 20), cache_bytes: 1 << 20, ..RocksSettings::default() };
     let store = RocksStore::open(&disk.join("data"), &settings).unwrap();
     let write = |number: u64| {
         let mut batch = <RocksStore as Store>::Batch::default();

@@ -267,11 +267,11 @@ fn a_store_lags_when_it_is_far_behind_what_others_decide_and_until_it_has_caught
     };
     // Clients wait for what is led here, and most bring no more meanwhile.
     hand_over(100, vec![(Slot(1), vec![RequestId(1)])]);
-    assert!(!handle.lags(true));
+    assert!(!handle.lags(128 << 20, true));
     hand_over(100, Vec::new());
-    assert!(!handle.lags(false) && handle.lags(true), "it has yet to catch up, if it lagged");
+    assert!(!handle.lags(128 << 20, false) && handle.lags(128 << 20, true), "it has yet to catch up, if it lagged");
     hand_over(120, vec![(Slot(1), vec![RequestId(1)])]);
-    assert!(handle.lags(false), "they have given up and come again");
+    assert!(handle.lags(128 << 20, false), "they have given up and come again");
     let unapplied = handle.unapplied.clone();
     drop(handle);
     worker.run(&work);
@@ -296,10 +296,10 @@ fn a_machine_that_stands_still_congests_until_it_is_gone() {
     let behind = large(200).into_iter().map(|(_, entry)| entry);
     let entries = (first.0..).map(Slot).zip(std::iter::once(ahead.commit()).chain(behind)).collect();
     done(Job::Apply(vec![Apply { group: GAINER, entries, waiting: Vec::new() }], Vec::new()));
-    assert!(handle.is_congested(false), "what waits for the other group counts");
-    assert!(!handle.lags(true), "the other group has to go on");
+    assert!(handle.is_congested(128 << 20, false), "what waits for the other group counts");
+    assert!(!handle.lags(128 << 20, true), "the other group has to go on");
     done(Job::Order(MachineOrder::Destroy { replica: name(GAINER) }));
-    assert!(!handle.is_congested(true));
+    assert!(!handle.is_congested(128 << 20, true));
     drop(handle);
     thread.join().unwrap();
 }

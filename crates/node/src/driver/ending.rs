@@ -125,6 +125,7 @@ impl Driver {
     pub(super) fn settle(&mut self) {
         self.node.settle(crate::clock::now(), &mut self.effects);
         self.carry_out();
+        self.catch_up();
         self.submit();
     }
 }

@@ -93,8 +93,8 @@ fn read_for(serving: &Arc<Serving>, apply: &ApplyHandle, served: Arc<Served>, de
         Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
         Err(Unread::Barred) => apply.push(Job::Read(served.group, key, waiter)),
         Err(Unread::NotInMemory) => {
-            let (serving, apply) = (serving.clone(), apply.clone());
-            tokio::task::spawn_blocking(move || read_for(&serving, &apply, served, Depth::Disk, key, waiter));
+            let (shared, apply) = (serving.clone(), apply.clone());
+            serving.disk_reads.read(move || read_for(&shared, &apply, served, Depth::Disk, key, waiter));
         }
     }
 }

@@ -351,6 +351,15 @@ fn store() -> Vec<Reading<Look>> {
         }),
         counter("scatter_row_cache_hits_total", "Reads that a value kept whole answered.", |of| of.row_cache_hits),
         counter("scatter_row_cache_misses_total", "Reads that had to look into RocksDB.", |of| of.row_cache_misses),
+        gauge("scatter_key_index_bytes", "Bytes for versions and sizes of keys written since the start.", |of| {
+            of.index_bytes
+        }),
+        counter("scatter_key_index_hits_total", "Writes that found their key in the index.", |of| of.index_hits),
+        counter(
+            "scatter_key_index_misses_total",
+            "Writes that had to look into RocksDB, as those of new keys do.",
+            |of| of.index_misses,
+        ),
         counter("scatter_rocksdb_bloom_useful_total", "Reads of a table file that its Bloom filter saved.", |of| {
             of.bloom_useful
         }),

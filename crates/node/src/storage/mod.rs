@@ -5,6 +5,5 @@ pub mod descriptors;
 pub mod file_system;
 mod folders;
 pub mod log;
-pub(crate) mod machine;
 pub mod rocks;
 pub mod sync;

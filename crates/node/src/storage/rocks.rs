@@ -18,9 +18,11 @@ mod failed_reads;
 pub(crate) mod faults;
 mod format;
 mod gate;
+mod key_index;
 mod memory;
 mod opening;
 mod row_cache;
+mod shape;
 
 use background::Background;
 use browsing::RecentPages;
@@ -29,6 +31,7 @@ use drops::Waiting;
 use failed_reads::FailedReads;
 pub use format::{is_unknown, refuse_newer, too_new};
 use gate::{Gate, UNFLUSHED};
+use key_index::{Change, KeyIndex};
 pub use memory::InMemory;
 use opening::LEVELS;
 use parking_lot::Mutex;
@@ -40,10 +43,11 @@ use rocksdb::{
 };
 use row_cache::{RowCache, Written};
 use scatter_core::group::StoreSpan;
-use scatter_core::store::{Batch, Loading, Read, Store, StoreError, Visit};
-use std::ffi::CString;
+use scatter_core::store::{Batch, Loading, Read, Store, StoreError, Summary, Visit};
+pub(crate) use shape::LEAST_MEMTABLE_BYTES;
+pub use shape::Memtables;
+use shape::{Shape, Sizing};
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -54,11 +58,6 @@ const LOAD_FOLDER: &str = "loading";
 const LOADED: &str = "table";
 /// Memtables in memory, the one in use included, beyond which writes are held back.
 pub(crate) const MOST_MEMTABLES: usize = 3;
-/// What one compaction of the first levels writes before it removes what it read, in memtables: those of the first level, and the
-/// level below.
-const COMPACTED_MEMTABLES: usize = 8;
-/// Room on the disk beside what memtables need when they are flushed.
-const SPARE_BYTES: u64 = 4 << 20;
 /// Bytes of a table after which they are synced, so that no sync of the log queues behind a whole one.
 const SYNC_EVERY: usize = 1 << 20;
 /// Which part of the cache keeps whole values.
@@ -73,8 +72,10 @@ const FLUSH_PAUSE: Duration = Duration::from_secs(1);
 pub struct RocksSettings {
     /// The most bytes of decompressed blocks, indexes, filters and values that are read often kept in memory.
     pub cache_bytes: usize,
+    /// The most bytes of what is recalled of written values.
+    pub index_bytes: usize,
     /// Bytes of one memtable: what is written before it is flushed. Up to three fill while flushes lag behind.
-    pub memtable_bytes: usize,
+    pub memtables: Memtables,
     /// The most table files kept open.
     pub most_open_files: i32,
     /// Threads for flushes and compactions together.
@@ -83,7 +84,13 @@ pub struct RocksSettings {
 
 impl Default for RocksSettings {
     fn default() -> Self {
-        Self { cache_bytes: 128 << 20, memtable_bytes: 8 << 20, most_open_files: 512, background_jobs: 2 }
+        Self {
+            cache_bytes: 128 << 20,
+            index_bytes: 64 << 20,
+            memtables: Memtables::Fixed(LEAST_MEMTABLE_BYTES),
+            most_open_files: 512,
+            background_jobs: 2,
+        }
     }
 }
 
@@ -100,6 +107,11 @@ struct Inner {
     cache: Cache,
     recent_pages: RecentPages,
     rows: RowCache,
+    /// Held while a batch is written, so that store and index take batches in one order.
+    writing: Mutex<()>,
+    index: Mutex<KeyIndex>,
+    index_hits: AtomicU64,
+    index_misses: AtomicU64,
     write_options: WriteOptions,
     read_options: ReadOptions,
     memory_options: ReadOptions,
@@ -116,7 +128,7 @@ struct Inner {
     on_loaded: Mutex<Option<Box<dyn Fn() + Send>>>,
     /// Microseconds for which writes were held back.
     held_micros: AtomicU64,
-    memtable_bytes: usize,
+    sizing: Mutex<Sizing>,
     #[cfg(test)]
     faults: faults::Faults,
 }
@@ -126,7 +138,8 @@ impl RocksStore {
     pub fn open(path: &Path, settings: &RocksSettings) -> Result<Self, StoreError> {
         let row_bytes = settings.cache_bytes / ROWS_SHARE;
         let cache = Cache::new_hyper_clock_cache(settings.cache_bytes - row_bytes, 0);
-        let mut options = opening::options(settings, &cache);
+        let shape = settings.memtables.shape(shape::stored_bytes(path), disk_bytes(path).map(|(_, free)| free));
+        let mut options = opening::options(settings, &shape, &cache);
         let background = Background::listen(&mut options, path);
         let db = opening::open(&options, path)?;
         background.opened(&db);
@@ -138,6 +151,10 @@ impl RocksStore {
             cache,
             recent_pages: RecentPages::default(),
             rows: RowCache::new(row_bytes),
+            writing: Mutex::new(()),
+            index: Mutex::new(KeyIndex::new(settings.index_bytes)),
+            index_hits: AtomicU64::new(0),
+            index_misses: AtomicU64::new(0),
             write_options,
             read_options: ReadOptions::default(),
             memory_options: memory::options(),
@@ -149,11 +166,13 @@ impl RocksStore {
             loading: Mutex::new(()),
             on_loaded: Mutex::new(None),
             held_micros: AtomicU64::new(0),
-            memtable_bytes: settings.memtable_bytes,
+            sizing: Mutex::new(Sizing::new(settings.memtables, shape)),
             #[cfg(test)]
             faults: faults::Faults::default(),
         };
-        Ok(Self { inner: Arc::new(inner) })
+        let store = Self { inner: Arc::new(inner) };
+        store.weigh_first_level();
+        Ok(store)
     }
 
     /// Has `tell` called whenever a [`Store::load_beside`] has ended.
@@ -165,7 +184,7 @@ impl RocksStore {
     /// written, and what was removed be compacted away.
     #[must_use]
     pub fn needed_bytes(&self) -> u64 {
-        ((MOST_MEMTABLES + COMPACTED_MEMTABLES) * self.inner.memtable_bytes) as u64 + SPARE_BYTES
+        self.inner.sizing.lock().needed_bytes()
     }
 
     /// Notes that a record does not read back, which the store itself may not see: it is not to be opened again.
@@ -216,13 +235,7 @@ impl RocksStore {
     /// How large the disk is, and how much of it is free; `None` if the system does not say.
     #[must_use]
     pub fn disk_bytes(&self) -> Option<(u64, u64)> {
-        let path = CString::new(self.inner.db.path().as_os_str().as_bytes()).ok()?;
-        // SAFETY: all its fields are integers, for which zero is a value.
-        let mut figures: libc::statvfs = unsafe { std::mem::zeroed() };
-        // SAFETY: a terminated path and a struct of the right type, both of which live for the time of the call.
-        let result = unsafe { libc::statvfs(path.as_ptr(), &raw mut figures) };
-        let bytes = |blocks: u64| blocks.saturating_mul(figures.f_frsize);
-        (result == 0).then(|| (bytes(figures.f_blocks), bytes(figures.f_bavail)))
+        disk_bytes(self.inner.db.path())
     }
 
     /// What RocksDB counts about itself.
@@ -244,6 +257,9 @@ impl RocksStore {
             row_cache_bytes: self.inner.rows.bytes(),
             row_cache_hits: self.inner.rows.hits(),
             row_cache_misses: self.inner.rows.misses(),
+            index_bytes: self.inner.index.lock().bytes(),
+            index_hits: self.inner.index_hits.load(Ordering::Relaxed),
+            index_misses: self.inner.index_misses.load(Ordering::Relaxed),
             bloom_useful: ticker(Ticker::BloomFilterUseful),
             memtable_hits: ticker(Ticker::MemtableHit),
             memtable_misses: ticker(Ticker::MemtableMiss),
@@ -283,6 +299,10 @@ impl RocksStore {
 }
 
 impl Inner {
+    fn shape(&self) -> Shape {
+        self.sizing.lock().shape
+    }
+
     /// Makes durable what was written so far. One that failed is repeated by nobody else.
     fn flush(&self) -> Result<(), StoreError> {
         if let Some(error) = self.background.told().final_error {
@@ -372,6 +392,9 @@ pub struct RocksStatistics {
     pub row_cache_bytes: u64,
     pub row_cache_hits: u64,
     pub row_cache_misses: u64,
+    pub index_bytes: u64,
+    pub index_hits: u64,
+    pub index_misses: u64,
     pub bloom_useful: u64,
     pub memtable_hits: u64,
     pub memtable_misses: u64,
@@ -407,6 +430,13 @@ impl Read for RocksStore {
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
+    fn recall(&self, key: &[u8]) -> Option<Summary> {
+        let summary = self.inner.index.lock().get(key);
+        if summary.is_some() { &self.inner.index_hits } else { &self.inner.index_misses }
+            .fetch_add(1, Ordering::Relaxed);
+        summary
+    }
+
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
         self.call()?;
         self.inner.walk(self.inner.db.raw_iterator_opt(range(start, end)), visit)
@@ -419,11 +449,14 @@ impl Store for RocksStore {
 
     fn write(&self, batch: RocksBatch) -> Result<(), StoreError> {
         self.call()?;
-        let RocksBatch { changes, written, dropped } = batch;
+        let RocksBatch { changes, written, indexed, dropped } = batch;
         self.pass_gate(changes.size_in_bytes())?;
+        let alone = self.inner.writing.lock();
         let writing = self.inner.rows.begin(written);
-        self.inner.db.write_opt(changes, &self.inner.write_options).map_err(store_error)?;
-        drop(writing);
+        let result = self.inner.db.write_opt(changes, &self.inner.write_options);
+        self.inner.index.lock().note(indexed, result.is_ok());
+        drop((writing, alone));
+        result.map_err(store_error)?;
         self.give_back_later(dropped);
         Ok(())
     }
@@ -557,6 +590,7 @@ fn await_written(file: &std::fs::File, bytes: usize) {
 pub struct RocksBatch {
     changes: WriteBatch,
     written: Written,
+    indexed: Vec<Change>,
     /// What it drops for good.
     dropped: Vec<StoreSpan>,
 }
@@ -564,11 +598,13 @@ pub struct RocksBatch {
 impl Batch for RocksBatch {
     fn put(&mut self, key: &[u8], value: &[u8]) {
         self.changes.put(key, value);
+        self.indexed.push(Change::put(key, value));
         self.written.keys.push(row_cache::hash(key));
     }
 
     fn delete(&mut self, key: &[u8]) {
         self.changes.delete(key);
+        self.indexed.push(Change::delete(key));
         self.written.keys.push(row_cache::hash(key));
     }
 
@@ -577,6 +613,7 @@ impl Batch for RocksBatch {
         if start < end {
             self.changes.delete_range(start, end);
             self.written.ranges = true;
+            self.indexed.push(Change::delete_range(start, end));
         }
     }
 
@@ -621,6 +658,12 @@ impl Read for RocksView {
         options.fill_cache(false);
         self.inner.walk(self.snapshot.raw_iterator_opt(options), visit)
     }
+}
+
+fn disk_bytes(path: &Path) -> Option<(u64, u64)> {
+    let figures = rustix::fs::statvfs(path).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(figures.f_frsize);
+    Some((bytes(figures.f_blocks), bytes(figures.f_bavail)))
 }
 
 fn range(start: &[u8], end: &[u8]) -> ReadOptions {

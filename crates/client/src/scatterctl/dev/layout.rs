@@ -17,8 +17,8 @@ const MOST_FOUNDERS: u16 = 3;
 /// The file that says how many nodes founded the cluster: later ones join, however many are asked for.
 const FOUNDERS: &str = "founders";
 
-/// What each node caches.
-const CACHE_BYTES: &str = "134217728";
+/// The memory that each node shares out.
+const MEMORY_BYTES: &str = "1073741824";
 
 /// How many nodes there are, who founded the cluster, and where all listen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -105,9 +105,9 @@ impl Layout {
             ("http.listen", format!("127.0.0.1:{port}").into()),
             ("cluster.seeds", self.peers(self.founders)),
         ];
-        if std::env::var_os("SCATTER_STORAGE__CACHE_BYTES").is_none() {
-            // By itself each node would take its share of the machine's memory.
-            settings.push(("storage.cache_bytes", CACHE_BYTES.into()));
+        if std::env::var_os("SCATTER_NODE__MEMORY_BYTES").is_none() {
+            // By itself each node would count on all of the machine's memory.
+            settings.push(("node.memory_bytes", MEMORY_BYTES.into()));
         }
         if number <= self.founders {
             settings.push(("cluster.founders", self.peers(self.founders)));

@@ -61,6 +61,8 @@ pub(super) struct Told {
     pub(super) failed_flushes: u64,
     /// The last of them is to be repeated.
     pub(super) is_flush_due: bool,
+    /// No flush has written the manifest since.
+    pub(super) is_manifest_in_doubt: bool,
     /// Compactions that failed.
     pub(super) failed_compactions: u64,
     /// The last error of any of them.
@@ -95,7 +97,7 @@ impl Background {
                 Some(forget),
                 Some(ignore),
                 Some(on_flushed),
-                Some(ignore),
+                Some(on_compacting),
                 Some(ignore),
                 Some(ignore_part),
                 Some(ignore_part),
@@ -187,7 +189,7 @@ impl Background {
                 told.failed_compactions += 1;
             } else {
                 told.failed_flushes += 1;
-                told.is_flush_due = true;
+                (told.is_flush_due, told.is_manifest_in_doubt) = (true, true);
             }
             told.last_error = Some(error.clone());
             if fate == Fate::Final {
@@ -290,6 +292,12 @@ unsafe extern "C" fn on_flushed(state: *mut c_void, _: *mut ffi::rocksdb_t, info
     // SAFETY: both pointers are good for the time of the call.
     let (background, flushed) = unsafe { (background(state), ffi::rocksdb_flushjobinfo_largest_seqno(info)) };
     background.flushed(&background.told(), flushed);
+    background.tell(|told| told.is_manifest_in_doubt = told.is_flush_due);
+}
+
+/// Called on the thread that is about to compact. Requests go first: it has as long as the first level takes to fill.
+unsafe extern "C" fn on_compacting(_: *mut c_void, _: *mut ffi::rocksdb_t, _: *const ffi::rocksdb_compactionjobinfo_t) {
+    crate::priority::give_way();
 }
 
 unsafe extern "C" fn on_error(state: *mut c_void, reason: u32, status: *mut ffi::rocksdb_status_ptr_t) {

@@ -45,7 +45,7 @@ impl RocksStore {
         let inner = &self.inner;
         let mut gate = inner.gate.lock();
         gate.unseen_bytes += bytes;
-        if gate.unseen_bytes < inner.memtable_bytes / 8 && !inner.background.owes_flush() {
+        if (gate.unseen_bytes as u64) < inner.shape().memtable_bytes / 8 && !inner.background.owes_flush() {
             return Ok(());
         }
         let mut compacted_at = Instant::now();
@@ -87,7 +87,8 @@ impl Inner {
     /// What is so far behind that writes have to wait.
     fn lag(&self) -> Option<Lag> {
         // Without those that are flushed and still read.
-        let is_full = self.integer("rocksdb.cur-size-all-mem-tables") >= (MOST_MEMTABLES * self.memtable_bytes) as u64;
+        let is_full =
+            self.integer("rocksdb.cur-size-all-mem-tables") >= MOST_MEMTABLES as u64 * self.shape().memtable_bytes;
         let unflushed = self.integer(UNFLUSHED);
         // If the memtable in use is all there is, the next write has it flushed, and nothing else would.
         if is_full && unflushed > 0 || unflushed >= MOST_UNFLUSHED {

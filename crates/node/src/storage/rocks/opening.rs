@@ -1,5 +1,6 @@
 //! From a directory to an open database: its tuning, and what is wrong with a directory that is none.
 
+use super::shape::Shape;
 use super::{LOAD_FOLDER, LOADED, RocksSettings, damage, format, store_error};
 use crate::storage::folders;
 use rocksdb::statistics::StatsLevel;
@@ -14,6 +15,8 @@ const SLOW_FIRST_LEVEL_FILES: i32 = 20;
 /// records.
 const REMOVALS_WINDOW: usize = 512;
 const REMOVALS_SHARE: f64 = 0.5;
+/// The size of a memtable's filter beside its own: 16 bits for a record of 200 bytes.
+const MEMTABLE_FILTER_SHARE: f64 = 0.01;
 /// Out of reach of the limits at which writes are held back before they reach RocksDB.
 const NEVER: i32 = 1000;
 
@@ -44,7 +47,7 @@ fn put_back(path: &Path, error: &str) -> Option<PathBuf> {
 }
 
 /// The tuning: for two cores shared with everything else, one writer, point reads, small values, bounded memory.
-pub(super) fn options(settings: &RocksSettings, cache: &Cache) -> Options {
+pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_block_size(8 << 10);
@@ -58,7 +61,10 @@ pub(super) fn options(settings: &RocksSettings, cache: &Cache) -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
-    options.set_write_buffer_size(settings.memtable_bytes);
+    shape.set(&mut options);
+    // A read of a key that is not in a memtable does not search it.
+    options.set_memtable_whole_key_filtering(true);
+    options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
     options.set_max_write_buffer_number(NEVER);
     options.set_level_zero_slowdown_writes_trigger(SLOW_FIRST_LEVEL_FILES);
     options.set_level_zero_stop_writes_trigger(NEVER);
@@ -70,10 +76,6 @@ pub(super) fn options(settings: &RocksSettings, cache: &Cache) -> Options {
     options.set_max_background_jobs(settings.background_jobs);
     options.set_max_open_files(settings.most_open_files);
     options.set_level_compaction_dynamic_level_bytes(true);
-    options.set_target_file_size_base(settings.memtable_bytes as u64);
-    options.set_max_bytes_for_level_base(settings.memtable_bytes as u64 * 4);
-    // So that a full disk has room for it.
-    options.set_max_compaction_bytes(settings.memtable_bytes as u64 * 4);
     // What is young is read and rewritten soon; what is deep stays.
     let levels: [DBCompressionType; LEVELS] =
         std::array::from_fn(|level| if level == 0 { DBCompressionType::None } else { DBCompressionType::Lz4 });

@@ -14,12 +14,12 @@
 //!
 //! Keys share stripes and are known by their hash. That two have the same costs a search, never a wrong value: an entry holds its key.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use quick_cache::{DefaultHashBuilder, Weighter};
 use std::hash::BuildHasher;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 /// Keys are dealt to so many stripes.
 const STRIPES: u64 = 1 << 12;
@@ -38,11 +38,18 @@ pub(super) fn hash(key: &[u8]) -> u64 {
     HASHER.hash_one(key)
 }
 
-/// A value with its key behind it.
+/// A key with its value behind it. The count of references lies beside the key: finding an entry takes few trips to memory.
 #[derive(Clone)]
 struct Entry {
-    bytes: Bytes,
-    value_bytes: usize,
+    bytes: Arc<[u8]>,
+    key_bytes: usize,
+}
+
+/// Its value.
+impl AsRef<[u8]> for Entry {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes[self.key_bytes..]
+    }
 }
 
 #[derive(Clone)]
@@ -114,11 +121,10 @@ impl RowCache {
     /// What the store holds of `key`, or leave to keep it once it is found there.
     pub(super) fn get(&self, key: &[u8]) -> Result<Bytes, Ticket> {
         let hash = hash(key);
-        if let Some(Entry { mut bytes, value_bytes }) = self.entries.get(&hash)
-            && bytes[value_bytes..] == *key
+        if let Some(entry) = self.entries.get(&hash)
+            && entry.bytes[..entry.key_bytes] == *key
         {
-            bytes.truncate(value_bytes);
-            return Ok(bytes);
+            return Ok(Bytes::from_owner(entry));
         }
         let stripe = self.stripe(hash).lock();
         Err(Ticket { hash, changes: (stripe.writing == 0).then_some(stripe.changes) })
@@ -129,11 +135,8 @@ impl RowCache {
         if ticket.changes.is_none() || value.len() > MOST_VALUE_BYTES {
             return Bytes::copy_from_slice(value);
         }
-        let mut bytes = BytesMut::with_capacity(value.len() + key.len());
-        bytes.put_slice(value);
-        bytes.put_slice(key);
-        let entry = Entry { bytes: bytes.freeze(), value_bytes: value.len() };
-        let value = entry.bytes.slice(..entry.value_bytes);
+        let entry = Entry { bytes: [key, value].concat().into(), key_bytes: key.len() };
+        let value = Bytes::from_owner(entry.clone());
         // Held until it is in: a write that begins now has to find it.
         let stripe = self.stripe(ticket.hash).lock();
         if stripe.writing == 0 && Some(stripe.changes) == ticket.changes {
@@ -244,7 +247,7 @@ mod tests {
     #[test]
     fn another_key_of_the_same_hash_is_not_taken_for_it() {
         let cache = cache();
-        let entry = Entry { bytes: Bytes::from_static(b"1b"), value_bytes: 1 };
+        let entry = Entry { bytes: Arc::new(*b"b1"), key_bytes: 1 };
         cache.entries.insert(hash(b"a"), entry);
         assert!(!is_kept(&cache, b"a"));
     }

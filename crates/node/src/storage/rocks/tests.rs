@@ -2,7 +2,7 @@ use super::*;
 use std::os::unix::fs::FileExt;
 
 fn small() -> RocksSettings {
-    RocksSettings { cache_bytes: 1 << 20, memtable_bytes: 256 << 10, ..RocksSettings::default() }
+    RocksSettings { cache_bytes: 1 << 20, memtables: Memtables::Fixed(256 << 10), ..RocksSettings::default() }
 }
 
 fn open(path: &Path) -> RocksStore {
@@ -636,4 +636,47 @@ fn readers_in_memory_never_see_a_value_go_back_while_it_is_written() {
         (1..=WRITES).for_each(write);
     });
     assert!(store.statistics().row_cache_hits > 0);
+}
+
+#[test]
+fn what_was_written_is_recalled_until_it_goes() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path());
+    let recalled = |key: &str| store.recall(key.as_bytes()).map(|summary| (summary.head, summary.length));
+    put(&store, &[("a", "the first value"), ("b", "another value"), ("c", "yet another"), ("d", "the last of them")]);
+    put(&store, &[("a", "a later value of it"), ("b", "short")]);
+    store.faults().plan(&(0..1));
+    let mut refused = RocksBatch::default();
+    refused.put(b"a", b"never in the store");
+    assert!(store.write(refused).is_err());
+    let mut batch = RocksBatch::default();
+    batch.delete(b"c");
+    store.write(batch).unwrap();
+    assert_eq!(["a", "b", "c", "d"].map(recalled), [Some((*b"a later v", 19)), None, None, Some((*b"the last ", 16))]);
+    drop_all(&store, "b", "e");
+    assert_eq!(["a", "d"].map(recalled), [Some((*b"a later v", 19)), None]);
+}
+
+#[test]
+fn memtables_grow_while_the_store_is_open_but_not_after_a_failed_manifest() {
+    let directory = tempfile::tempdir().unwrap();
+    let store =
+        RocksStore::open(directory.path(), &RocksSettings { memtables: Memtables::UpTo(32 << 20), ..small() }).unwrap();
+    let least = store.needed_bytes();
+    store
+        .inner
+        .background
+        .load_failed("IO error: No space left on device: While appending to file: MANIFEST-000005".into());
+    store.fit_shape_to(1 << 30, 1 << 40);
+    assert_eq!(store.needed_bytes(), least);
+    put(&store, &[("a", "1")]);
+    store.flush().unwrap();
+    while store.needed_bytes() == least {
+        store.fit_shape_to(1 << 30, 1 << 40);
+        std::thread::yield_now();
+    }
+    let flushed = store.statistics().flushed_bytes;
+    fill(&store, "k", 20_000);
+    let statistics = store.statistics();
+    assert!(statistics.memtable_bytes > 20_000_000 && statistics.flushed_bytes == flushed, "{statistics:?}");
 }

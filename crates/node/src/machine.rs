@@ -2,17 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-/// Which part of the memory the data store's cache takes unless it is told otherwise.
-const CACHE_SHARE: u64 = 4;
-
 /// Bytes of memory that this process may have. `None` where the system does not say.
 pub(crate) fn memory_bytes() -> Option<u64> {
     memory_within(Path::new("/"))
-}
-
-/// Bytes for the data store's cache where no number is set.
-pub(crate) fn cache_bytes(memory: u64) -> usize {
-    usize::try_from(memory / CACHE_SHARE).unwrap_or(usize::MAX)
 }
 
 fn memory_within(root: &Path) -> Option<u64> {
@@ -88,6 +80,6 @@ mod tests {
 
     #[test]
     fn this_machine_has_some() {
-        assert!(memory_bytes().is_some_and(|bytes| cache_bytes(bytes) > 1 << 20));
+        assert!(memory_bytes().is_some_and(|bytes| bytes > 4 << 20));
     }
 }

@@ -1,0 +1,35 @@
+//! The program's allocator, which RocksDB uses too.
+
+use std::ffi::{c_int, c_long};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// `mi_option_purge_delay`, which the crate has no name for, and its default in milliseconds.
+const PURGE_DELAY: c_int = 15;
+const USUAL_DELAY: c_long = 1000;
+
+// SAFETY: as mimalloc.h declares them. They take numbers alone, and ignore options that do not exist.
+unsafe extern "C" {
+    safe fn mi_option_get(option: c_int) -> c_long;
+    safe fn mi_option_set(option: c_int, value: c_long);
+}
+
+/// Has freed memory go back to the system after so many milliseconds, unless `MIMALLOC_PURGE_DELAY` says otherwise.
+pub(crate) fn keep_freed_for(milliseconds: usize) {
+    if mi_option_get(PURGE_DELAY) == USUAL_DELAY {
+        mi_option_set(PURGE_DELAY, c_long::try_from(milliseconds).unwrap_or(USUAL_DELAY));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_option_is_where_it_was() {
+        assert_eq!(mi_option_get(PURGE_DELAY), USUAL_DELAY, "another mimalloc numbers its options otherwise");
+        keep_freed_for(32);
+        assert_eq!(mi_option_get(PURGE_DELAY), 32);
+    }
+}

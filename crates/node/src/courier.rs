@@ -1,0 +1,102 @@
+//! Hands things from tasks to another thread in batches.
+//!
+//! Waking a thread costs more than most requests. So the first thing that is sent waits until its runtime has run the tasks that are ready, and
+//! theirs go with it. No timer is involved: a task that is alone waits for one turn of the runtime.
+
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// After this long the next sender delivers by itself: the thread of the first is busy with something else.
+const OVERDUE: Duration = Duration::from_millis(1);
+
+/// Collects things, and delivers them in the order in which they were sent.
+pub(crate) struct Courier<T> {
+    /// At most one for each request under way, and since when the first waits.
+    collected: Mutex<(Vec<T>, Instant)>,
+    deliver: Box<dyn Fn(std::vec::Drain<'_, T>) + Send + Sync>,
+}
+
+impl<T: Send + 'static> Courier<T> {
+    /// `deliver` must not block, nor send.
+    pub(crate) fn new(deliver: impl Fn(std::vec::Drain<'_, T>) + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self { collected: Mutex::new((Vec::new(), Instant::now())), deliver: Box::new(deliver) })
+    }
+
+    /// To be called inside a runtime.
+    pub(crate) fn send(self: &Arc<Self>, thing: T) {
+        let mut collected = self.collected.lock();
+        let (things, since) = &mut *collected;
+        things.push(thing);
+        if things.len() > 1 {
+            if since.elapsed() > OVERDUE {
+                (self.deliver)(things.drain(..));
+            }
+            return;
+        }
+        *since = Instant::now();
+        drop(collected);
+        let trip = Trip(self.clone());
+        tokio::spawn(async move {
+            tokio::task::yield_now().await;
+            drop(trip);
+        });
+    }
+}
+
+/// Delivers when it ends, also with its runtime: tasks of others may have added to it.
+struct Trip<T>(Arc<Courier<T>>);
+
+impl<T> Drop for Trip<T> {
+    fn drop(&mut self) {
+        let (things, _) = &mut *self.0.collected.lock();
+        if !things.is_empty() {
+            (self.0.deliver)(things.drain(..));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+    fn courier() -> (Arc<Courier<u32>>, UnboundedReceiver<Vec<u32>>) {
+        let (tell, batches) = unbounded_channel();
+        (Courier::new(move |batch| drop(tell.send(batch.collect()))), batches)
+    }
+
+    #[tokio::test]
+    async fn tasks_that_are_ready_share_a_batch_and_one_alone_waits_for_nobody() {
+        let (courier, mut batches) = courier();
+        for number in 0..5 {
+            let courier = courier.clone();
+            tokio::spawn(async move {
+                courier.send(number);
+                // However slow this machine is, nothing is overdue.
+                courier.collected.lock().1 += Duration::from_secs(3600);
+            });
+        }
+        assert_eq!(batches.recv().await, Some(vec![0, 1, 2, 3, 4]));
+        courier.send(5);
+        assert_eq!(batches.recv().await, Some(vec![5]));
+    }
+
+    #[tokio::test]
+    async fn a_thread_that_is_busy_does_not_hold_up_those_who_come_later() {
+        let (courier, mut batches) = courier();
+        courier.send(1);
+        courier.collected.lock().1 -= 2 * OVERDUE;
+        courier.send(2);
+        assert_eq!(batches.try_recv(), Ok(vec![1, 2]));
+    }
+
+    #[test]
+    fn a_runtime_that_ends_leaves_nothing_behind() {
+        let (courier, mut batches) = courier();
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        runtime.block_on(async { courier.send(1) });
+        drop(runtime);
+        assert_eq!(batches.try_recv(), Ok(vec![1]));
+    }
+}

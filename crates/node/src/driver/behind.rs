@@ -1,0 +1,125 @@
+//! Followers apply a little behind, in larger batches.
+//!
+//! Nobody here waits for the commands of a group that another node leads. Applied together they cost one wake of the apply thread, and one
+//! batch with one applied mark for each group. Commands of different groups have nothing to do with each other. Everything else may, so all
+//! that is held goes before it.
+
+use scatter_core::effects::Apply;
+use scatter_core::entry::EntryKind;
+use scatter_core::time::Instant;
+use scatter_core::types::GroupId;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+
+/// The least time between two batches, and so the longest that an entry is held.
+const INTERVAL: Duration = Duration::from_millis(10);
+
+/// Bytes of entries beyond which none is held.
+const MOST_BYTES: usize = 256 << 10;
+
+/// Decided entries that the apply thread has not been given yet.
+#[derive(Debug, Default)]
+pub(super) struct Behind {
+    held: BTreeMap<GroupId, Apply>,
+    bytes: usize,
+    due: Instant,
+}
+
+impl Behind {
+    /// Takes what is decided; `follows` tells whether another node leads a group. Returns what is to be applied now, in order.
+    pub(super) fn pass(&mut self, applies: Vec<Apply>, follows: impl Fn(GroupId) -> bool, now: Instant) -> Vec<Apply> {
+        let mut passed = Vec::new();
+        for apply in applies {
+            let are_commands = apply.entries.iter().all(|(_, entry)| entry.kind == EntryKind::Commands);
+            if are_commands && apply.waiting.is_empty() && follows(apply.group) {
+                self.hold(apply);
+                continue;
+            }
+            if !are_commands || self.held.contains_key(&apply.group) {
+                passed.extend(self.take());
+            }
+            passed.push(apply);
+        }
+        if self.bytes > MOST_BYTES || self.deadline().is_some_and(|due| due <= now) {
+            self.due = now.after(INTERVAL);
+            passed.extend(self.take());
+        }
+        passed
+    }
+
+    fn hold(&mut self, apply: Apply) {
+        self.bytes += apply.entries.iter().map(|(_, entry)| entry.weight()).sum::<usize>();
+        match self.held.entry(apply.group) {
+            Entry::Occupied(held) => held.into_mut().entries.extend(apply.entries),
+            Entry::Vacant(place) => drop(place.insert(apply)),
+        }
+    }
+
+    /// All that is held.
+    pub(super) fn take(&mut self) -> Vec<Apply> {
+        self.bytes = 0;
+        std::mem::take(&mut self.held).into_values().collect()
+    }
+
+    /// When [`Self::pass`] lets go of what is held.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        (!self.held.is_empty()).then_some(self.due)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use scatter_core::entry::{Entry, EntryClock};
+    use scatter_core::types::{Slot, Version};
+
+    fn apply(group: u64, slot: u64, kind: EntryKind, bytes: usize) -> Apply {
+        let entry =
+            Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros: 0 }, body: vec![0; bytes].into() };
+        Apply { group: GroupId(group), entries: vec![(Slot(slot), entry)], waiting: Vec::new() }
+    }
+
+    fn slots(applies: &[Apply]) -> Vec<Vec<u64>> {
+        applies.iter().map(|apply| apply.entries.iter().map(|(slot, _)| slot.0).collect()).collect()
+    }
+
+    #[test]
+    fn commands_that_follow_each_other_closely_go_together() {
+        let (mut behind, start) = (Behind::default(), Instant(1_000_000_000));
+        let mut pass = |slot, bytes, now| {
+            let passed = behind.pass(vec![apply(1, slot, EntryKind::Commands, bytes)], |_| true, now);
+            (slots(&passed), behind.deadline())
+        };
+        let due = start.after(INTERVAL);
+        assert_eq!(pass(1, 1, start), (vec![vec![1]], None));
+        assert_eq!(pass(2, 1, start), (vec![], Some(due)));
+        assert_eq!(pass(3, 1, due), (vec![vec![2, 3]], None));
+        assert_eq!(pass(4, MOST_BYTES + 1, due), (vec![vec![4]], None));
+    }
+
+    proptest! {
+        /// Slots are numbered over all groups here, in the order in which they were decided.
+        #[test]
+        fn only_commands_of_different_groups_change_places(
+            steps in prop::collection::vec((0..3u64, prop::bool::weighted(0.8), prop::bool::weighted(0.7), 0..4u64), 0..40),
+        ) {
+            let (mut behind, mut now, mut order) = (Behind::default(), Instant(0), Vec::new());
+            for (slot, (group, is_commands, follows, millis)) in (0..).zip(&steps) {
+                now = now.after(Duration::from_millis(*millis));
+                let kind = if *is_commands { EntryKind::Commands } else { EntryKind::Split };
+                order.extend(slots(&behind.pass(vec![apply(*group, slot, kind, 1)], |_| *follows, now)).concat());
+                prop_assert!(*is_commands && *follows || order.contains(&slot), "somebody may wait for it");
+            }
+            order.extend(slots(&behind.pass(Vec::new(), |_| true, now.after(INTERVAL))).concat());
+            prop_assert_eq!(order.len(), steps.len());
+            for (index, first) in order.iter().enumerate() {
+                for second in order[index + 1..].iter().filter(|second| *second <= first) {
+                    let (one, other) = (steps[*first as usize], steps[*second as usize]);
+                    prop_assert!(one.0 != other.0 && one.1 && other.1, "{} went before {}", first, second);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! How a node shares out its memory. Each setting that is 0 stands for a part of the whole.
+
+use crate::machine;
+use crate::settings::NodeSettings;
+use crate::storage::rocks::{LEAST_MEMTABLE_BYTES, MOST_MEMTABLES, Memtables};
+use scatter_core::entry::MAX_ENTRY_BYTES;
+
+const MIB: usize = 1 << 20;
+
+/// The least that `node.memory_bytes` may be.
+pub(crate) const LEAST_BYTES: u64 = 256 << 20;
+
+/// What is taken for the whole where the system does not say.
+const ASSUMED_BYTES: u64 = 1 << 30;
+
+/// The most bytes of each of the larger things in memory. None is taken before it is used.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Shares {
+    /// The whole.
+    pub memory: usize,
+    /// `storage.cache_bytes`.
+    pub cache: usize,
+    /// `storage.index_bytes`.
+    pub index: usize,
+    /// `storage.memtable_bytes`.
+    pub memtables: Memtables,
+    /// `consensus.queue_bytes`.
+    pub commands: usize,
+    /// `api.maximum_buffered_bytes`.
+    pub bodies: usize,
+    /// Each of the two queues of entries before the log, and the requests of one gateway. The queue before the store takes twice as much.
+    pub entries: usize,
+}
+
+impl Shares {
+    /// The shares that follow from these settings on this machine.
+    #[must_use]
+    pub fn of(settings: &NodeSettings) -> Self {
+        let memory = Some(settings.node.memory_bytes).filter(|set| *set > 0).or_else(machine::memory_bytes);
+        let memory = usize::try_from(memory.unwrap_or(ASSUMED_BYTES)).unwrap_or(usize::MAX);
+        let or = |set: usize, share: usize| if set > 0 { set } else { share };
+        // Their bytes are copied several times on their way, and longer queues would only make requests wait longer.
+        // The largest value has room in each, and at a leader the largest
+        // command of any client.
+        let queue = (memory / 32).clamp(settings.api.maximum_value_bytes.min(32 * MIB) + MIB, 64 * MIB);
+        Self {
+            memory,
+            cache: or(settings.storage.cache_bytes, memory / 4),
+            index: or(settings.storage.index_bytes, memory / 8),
+            memtables: match settings.storage.memtable_bytes {
+                0 => Memtables::UpTo((memory / 32).clamp(LEAST_MEMTABLE_BYTES, 256 * MIB)),
+                set => Memtables::Fixed(set),
+            },
+            commands: or(settings.consensus.queue_bytes, queue.max(MAX_ENTRY_BYTES)),
+            bodies: or(settings.api.maximum_buffered_bytes, 2 * queue),
+            entries: queue,
+        }
+    }
+
+    /// How long freed memory may be kept for the next use. At a GiB a second, that is a sixteenth of the whole.
+    #[must_use]
+    pub fn freed_kept_ms(&self) -> usize {
+        (self.memory / (16 * MIB)).min(1000)
+    }
+
+    /// Logs them, and warns if they do not fit in. Commands wait at each leader; those of one are counted.
+    pub fn tell(&self, settings: &NodeSettings) {
+        let (Memtables::Fixed(memtable_bytes) | Memtables::UpTo(memtable_bytes)) = self.memtables;
+        tracing::info!(
+            memory_bytes = self.memory,
+            cache_bytes = self.cache,
+            index_bytes = self.index,
+            memtable_bytes,
+            queue_bytes = self.commands,
+            maximum_buffered_bytes = self.bodies,
+            "shares of the memory (`node.memory_bytes`)"
+        );
+        let bounds = [
+            ("storage.cache_bytes", self.cache),
+            ("storage.index_bytes", self.index),
+            ("storage.memtable_bytes (three of them)", memtable_bytes.saturating_mul(MOST_MEMTABLES)),
+            ("consensus.queue_bytes", self.commands),
+            ("consensus.log_memory_bytes", settings.consensus.log_memory_bytes),
+            ("api.maximum_buffered_bytes", self.bodies),
+            ("entries on their way to the disk", 4 * self.entries),
+        ];
+        let all = bounds.iter().fold(0, |all: u64, (_, bytes)| all.saturating_add(*bytes as u64));
+        let memory = machine::memory_bytes().unwrap_or(u64::MAX).min(self.memory as u64);
+        if all > memory {
+            let bounds = bounds.map(|(setting, bytes)| format!("{setting} {bytes}")).join(", ");
+            tracing::warn!(
+                "what may be in memory ({all} bytes) is more than there is ({memory} bytes): {bounds}; lower these, or raise the limit"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::tests::sample;
+
+    #[test]
+    fn shares_follow_the_whole_unless_they_are_set() {
+        let mut settings = sample();
+        settings.node.memory_bytes = 512 << 20;
+        let shares = Shares {
+            memory: 512 * MIB,
+            cache: 128 * MIB,
+            index: 64 * MIB,
+            memtables: Memtables::UpTo(16 * MIB),
+            commands: 16 * MIB,
+            bodies: 32 * MIB,
+            entries: 16 * MIB,
+        };
+        assert_eq!(Shares::of(&settings), shares);
+        (settings.storage.cache_bytes, settings.storage.index_bytes, settings.storage.memtable_bytes) = (1, 2, 3);
+        (settings.consensus.queue_bytes, settings.api.maximum_buffered_bytes) = (4, 5);
+        let set = Shares { cache: 1, index: 2, memtables: Memtables::Fixed(3), commands: 4, bodies: 5, ..shares };
+        assert_eq!(Shares::of(&settings), set);
+    }
+
+    #[test]
+    fn the_largest_value_has_room_in_little_memory() {
+        let mut settings = sample();
+        (settings.node.memory_bytes, settings.api.maximum_value_bytes) = (LEAST_BYTES / 4, 8 * MIB);
+        let shares = Shares::of(&settings);
+        assert!(shares.commands >= MAX_ENTRY_BYTES && shares.bodies > 8 * MIB && shares.entries > 8 * MIB);
+    }
+}

@@ -1,0 +1,212 @@
+//! Sizes of memtables, files and levels, which grow with what is stored.
+//!
+//! A small store is fastest with memtables that fit the processor's cache. A large one would write everything a dozen times over with them: the
+//! fewer levels lie between a memtable and the last one, the less is written. Larger memtables take more room on the disk while they are
+//! compacted, so they shrink again when that gets scarce.
+
+use super::{MOST_MEMTABLES, RocksStore};
+use rocksdb::Options;
+use std::path::Path;
+
+/// The size that memtables begin with.
+pub(crate) const LEAST_MEMTABLE_BYTES: usize = 8 << 20;
+/// A memtable is at most this part of what is stored.
+const STORED_SHARE: u64 = 16;
+/// And of what is free on the disk.
+const FREE_SHARE: u64 = 64;
+/// A file is this part of what is stored, so that few have to be open.
+const FILE_SHARE: u64 = 256;
+const MOST_FILE_BYTES: u64 = 64 << 20;
+/// Room on the disk beside what memtables and compactions need.
+const SPARE_BYTES: u64 = 4 << 20;
+
+/// How large memtables are.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Memtables {
+    /// Always so many bytes.
+    Fixed(usize),
+    /// By what is stored, up to so many bytes.
+    UpTo(usize),
+}
+
+/// The sizes in force.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Shape {
+    pub(super) memtable_bytes: u64,
+    file_bytes: u64,
+    /// How many memtables the first level takes, and the one below it.
+    first_level: u64,
+    /// How much larger each further level is.
+    fan_out: u64,
+}
+
+impl Memtables {
+    /// The shape for a store of so many bytes. Sizes are powers of two, so that it seldom changes.
+    pub(super) fn shape(self, stored: u64, free: Option<u64>) -> Shape {
+        let small = |bytes| Shape { memtable_bytes: bytes, file_bytes: bytes, first_level: 4, fan_out: 10 };
+        let most = match self {
+            Self::Fixed(bytes) => return small(bytes as u64),
+            Self::UpTo(most) => most as u64,
+        };
+        let least = LEAST_MEMTABLE_BYTES as u64;
+        let size = |bytes: u64| 1 << bytes.max(least).ilog2();
+        let memtable_bytes = size((stored / STORED_SHARE).min(free.unwrap_or(0) / FREE_SHARE).min(most));
+        let file_bytes = size((stored / FILE_SHARE).min(MOST_FILE_BYTES));
+        if memtable_bytes == least {
+            return Shape { file_bytes, ..small(least) };
+        }
+        Shape { memtable_bytes, file_bytes, first_level: 8, fan_out: 4 }
+    }
+}
+
+impl Shape {
+    /// Free bytes that let all memtables be flushed, and one compaction write what it has read: of the first level and the one below, or
+    /// of as many files.
+    fn needed_bytes(&self) -> u64 {
+        MOST_MEMTABLES as u64 * self.memtable_bytes + 2 * self.compaction_bytes() + SPARE_BYTES
+    }
+
+    /// For a store that is about to be opened.
+    pub(super) fn set(&self, options: &mut Options) {
+        options.set_write_buffer_size(self.memtable_bytes as usize);
+        options.set_target_file_size_base(self.file_bytes);
+        options.set_level_zero_file_num_compaction_trigger(self.first_level as i32);
+        options.set_max_bytes_for_level_base(self.first_level * self.memtable_bytes);
+        options.set_max_bytes_for_level_multiplier(self.fan_out as f64);
+        options.set_max_compaction_bytes(self.compaction_bytes());
+    }
+
+    /// The same for one that is open.
+    fn options(&self) -> [(&'static str, String); 6] {
+        [
+            ("write_buffer_size", self.memtable_bytes),
+            ("target_file_size_base", self.file_bytes),
+            ("level0_file_num_compaction_trigger", self.first_level),
+            ("max_bytes_for_level_base", self.first_level * self.memtable_bytes),
+            ("max_bytes_for_level_multiplier", self.fan_out),
+            ("max_compaction_bytes", self.compaction_bytes()),
+        ]
+        .map(|(name, value)| (name, value.to_string()))
+    }
+
+    /// The most that a compaction reads by choice, so that a full disk has room for it.
+    fn compaction_bytes(&self) -> u64 {
+        self.first_level * self.memtable_bytes.max(self.file_bytes)
+    }
+}
+
+/// A store's shape as time goes by.
+pub(super) struct Sizing {
+    memtables: Memtables,
+    pub(super) shape: Shape,
+    /// RocksDB has said that it took the shape. It may have, where it said otherwise.
+    is_taken: bool,
+    /// At the last look. The first level is compacted whole, and may have been written in a larger shape.
+    first_level_bytes: u64,
+}
+
+impl Sizing {
+    pub(super) const fn new(memtables: Memtables, shape: Shape) -> Self {
+        Self { memtables, shape, is_taken: true, first_level_bytes: 0 }
+    }
+
+    pub(super) fn needed_bytes(&self) -> u64 {
+        self.shape.needed_bytes().max(self.first_level_bytes + SPARE_BYTES)
+    }
+
+    /// The shape to tell RocksDB of, if any. One that nearly fits stays, and so does any on a disk that is short already.
+    fn next(&self, stored: u64, free: u64) -> Option<Shape> {
+        let least = self.memtables.shape(stored, Some(free / 2));
+        let most = self.memtables.shape(stored + stored / 2, Some(free));
+        let fits = (least.memtable_bytes..=most.memtable_bytes).contains(&self.shape.memtable_bytes)
+            && (least.file_bytes..=most.file_bytes).contains(&self.shape.file_bytes);
+        (free >= self.needed_bytes() && !(fits && self.is_taken)).then_some(least)
+    }
+}
+
+impl RocksStore {
+    /// Fits the sizes of memtables, files and levels to what is stored and free now. For one thread to call now and then.
+    pub fn fit_shape(&self) {
+        self.weigh_first_level();
+        self.fit_shape_to(self.integer("rocksdb.live-sst-files-size"), self.free_bytes().unwrap_or(0));
+    }
+
+    pub(super) fn fit_shape_to(&self, stored: u64, free: u64) {
+        // A change of options makes RocksDB forget which tables a manifest that it failed to write may name, and remove them.
+        let told = self.inner.background.told();
+        let is_well = !told.is_manifest_in_doubt && told.final_error.is_none();
+        let Some(shape) = self.inner.sizing.lock().next(stored, free).filter(|_| is_well) else { return };
+        let options = shape.options();
+        let taken = self.inner.db.set_options(&options.each_ref().map(|(name, value)| (*name, value.as_str())));
+        match &taken {
+            Ok(()) => tracing::info!(stored, memtable_bytes = shape.memtable_bytes, "the data store has other sizes"),
+            Err(error) => tracing::warn!(%error, "the data store's sizes could not be changed; trying again"),
+        }
+        let mut sizing = self.inner.sizing.lock();
+        (sizing.shape, sizing.is_taken) = (shape, taken.is_ok());
+    }
+
+    pub(super) fn weigh_first_level(&self) {
+        if matches!(self.inner.sizing.lock().memtables, Memtables::Fixed(_)) {
+            return;
+        }
+        if let Ok(files) = self.inner.db.live_files() {
+            let bytes = files.iter().filter(|file| file.level == 0).map(|file| file.size as u64).sum();
+            self.inner.sizing.lock().first_level_bytes = bytes;
+        }
+    }
+}
+
+/// Bytes of the tables in a store's folder, which need not be open.
+pub(super) fn stored_bytes(path: &Path) -> u64 {
+    let files = std::fs::read_dir(path).into_iter().flatten().flatten();
+    let tables = files.filter(|file| file.file_name().to_string_lossy().ends_with(".sst"));
+    tables.filter_map(|table| table.metadata().ok()).map(|table| table.len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    #[test]
+    fn memtables_grow_as_far_as_data_memory_and_disk_allow() {
+        let mib = |most, stored, free| Memtables::UpTo(most).shape(stored, free).memtable_bytes >> 20;
+        assert_eq!(mib(256 << 20, 0, Some(100 * GIB)), 8);
+        assert_eq!(mib(256 << 20, 3 * GIB, Some(100 * GIB)), 128);
+        assert_eq!(mib(40 << 20, 3 * GIB, Some(100 * GIB)), 32);
+        assert_eq!(mib(256 << 20, 3 * GIB, Some(GIB)), 16);
+        assert_eq!(mib(256 << 20, 3 * GIB, None), 8);
+        assert_eq!(Memtables::Fixed(1 << 20).shape(3 * GIB, Some(100 * GIB)).memtable_bytes, 1 << 20);
+    }
+
+    #[test]
+    fn a_shape_stays_while_it_nearly_fits_or_the_disk_is_short() {
+        let memtables = Memtables::UpTo(256 << 20);
+        let mut sizing = Sizing::new(memtables, memtables.shape(2 * GIB, Some(100 * GIB)));
+        let next = |sizing: &Sizing, stored, free| sizing.next(stored, free).map(|shape| shape.memtable_bytes >> 20);
+        assert_eq!(next(&sizing, 2 * GIB - 1, 100 * GIB), None);
+        assert_eq!(next(&sizing, 4 * GIB, 100 * GIB), Some(256));
+        assert_eq!(next(&sizing, GIB, 100 * GIB), Some(64));
+        assert_eq!(next(&sizing, 2 * GIB, 7 * GIB), Some(32));
+        assert_eq!(next(&sizing, 2 * GIB, GIB), None, "its large first level would fill the disk");
+        sizing.is_taken = false;
+        assert_eq!(next(&sizing, 2 * GIB, 100 * GIB), Some(128));
+        sizing.first_level_bytes = 5 * GIB;
+        assert!(sizing.needed_bytes() > 5 * GIB);
+    }
+
+    #[test]
+    fn a_disk_that_fills_is_never_short_for_the_sake_of_large_memtables() {
+        for stored in (20..44).map(|power| 1 << power) {
+            let shape = |free| Memtables::UpTo(usize::MAX).shape(stored, Some(free));
+            let least = shape(0).needed_bytes();
+            assert!(least <= 540 << 20);
+            for free in (20..44).map(|power| 1 << power).filter(|free| *free >= 4 * least) {
+                assert!(shape(free).needed_bytes() <= free / 2, "{stored} stored, {free} free");
+            }
+        }
+        assert_eq!(Memtables::UpTo(usize::MAX).shape(GIB, Some(0)).needed_bytes(), (11 * 8 + 4) << 20);
+    }
+}
