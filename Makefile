@@ -15,7 +15,7 @@ SEED ?=
 ARGS ?=
 MODEL ?=
 
-.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-scans bench-security bench-groups openapi scale churn clean browser images containers package package-test
+.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-full bench-scans bench-security bench-groups openapi scale churn clean browser images containers package package-test
 
 # verify's steps go one after the other: each uses every core.
 .NOTPARALLEL:
@@ -139,6 +139,10 @@ loom: deps ## Checks the read word under every interleaving of threads
 
 bench: deps ## Measures Scatter against etcd and rewrites docs/benchmarks.md
 	@exec scripts/bench.sh $(ARGS)
+
+bench-full: deps ## Measures stores of 10 million keys against etcd, then of larger values; rewrites its parts of docs/benchmarks.md
+	@scripts/bench.sh full $(ARGS)
+	@exec scripts/bench.sh full --keys 2500000 --value-bytes 1024 $(ARGS)
 
 bench-scans: deps ## Measures scans against etcd, and one of 10 million keys; rewrites its part of docs/benchmarks.md
 	@exec scripts/bench.sh scans $(ARGS)

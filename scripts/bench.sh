@@ -3,7 +3,7 @@
 #
 # Builds the release binaries, installs Debian's etcd-server if there is no etcd, and runs `scatter-bench compare`.
 # Arguments are handed on (`scripts/bench.sh --rounds 1 --connections 64,256`); a later one overrides these here.
-# `scripts/bench.sh scans` runs `scatter-bench scans` instead, and `scripts/bench.sh security` likewise.
+# `scripts/bench.sh scans` runs `scatter-bench scans` instead, and `security` and `full` likewise.
 #   ETCD   which etcd to measure (default: the one on the PATH)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -33,7 +33,7 @@ fi
 if [ "${1:-}" = security ]; then
     exec "${alone[@]}" "$binaries/scatter-bench" "$@" --made-by "scripts/bench.sh $*" --write docs/benchmarks.md
 fi
-if [ "${1:-}" = scans ]; then
+if [ "${1:-}" = scans ] || [ "${1:-}" = full ]; then
     exec "${alone[@]}" "$binaries/scatter-bench" "$@" --etcd "$etcd" --made-by "scripts/bench.sh $*" --write docs/benchmarks.md
 fi
 exec "${alone[@]}" "$binaries/scatter-bench" compare --etcd "$etcd" --gap-trials 5 \

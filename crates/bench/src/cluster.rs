@@ -193,7 +193,7 @@ impl Cluster {
     pub fn start(system: System, programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
         std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
         let mut cluster = match system {
-            System::Etcd => Self::start_etcd(programs, folder)?,
+            System::Etcd => Self::start_etcd(programs, folder, &[])?,
             System::Scatter => Self::start_scatter(programs, folder, &Extras::default())?.0,
             System::ScatterLease => {
                 let extras = Extras { settings: vec![LEASE_READS.to_owned()], ..Extras::default() };
@@ -213,18 +213,25 @@ impl Cluster {
         Ok((cluster, spare))
     }
 
-    fn start_etcd(programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
+    /// Starts an etcd that takes more than its 2 GiB, and keeps as few entries in memory as its later releases do.
+    pub fn start_large_etcd(programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
+        std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
+        let mut cluster =
+            Self::start_etcd(programs, folder, &["--quota-backend-bytes=68719476736", "--snapshot-count=10000"])?;
+        cluster.wait_ready()?;
+        Ok(cluster)
+    }
+
+    fn start_etcd(programs: &Programs, folder: &Path, more: &[&str]) -> Result<Self, ClusterError> {
         let ports = free_ports(NODES * 2)?;
         let (peers, clients) = ports.split_at(NODES);
         let mut nodes = Vec::new();
         for (index, &client) in clients.iter().enumerate() {
             let name = format!("etcd-{}", index + 1);
-            let launch = Launch {
-                arguments: etcd_arguments(index, peers, client, &folder.join(&name)),
-                program: programs.etcd.clone(),
-                log: folder.join(format!("{name}.log")),
-                name,
-            };
+            let mut arguments = etcd_arguments(index, peers, client, &folder.join(&name));
+            arguments.extend(more.iter().map(OsString::from));
+            let launch =
+                Launch { arguments, program: programs.etcd.clone(), log: folder.join(format!("{name}.log")), name };
             nodes.push(Member::start(launch, client)?);
         }
         Ok(Self { system: System::Etcd, nodes, gateway: None, admin: None })

@@ -17,13 +17,17 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
+use crate::batches::BATCH;
 use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared};
 use crate::measure::{Failure, Tally};
-use crate::scans;
 use crate::workload::{Chooser, Op, key_text};
+use crate::{interrupt, scans};
 
 /// How long a connection may take to come up.
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
+
+/// How often a batch is sent that meets an election.
+const FILL_ATTEMPTS: u32 = 10;
 
 /// `etcdserverpb.PutRequest`, without lease and flags.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -35,6 +39,24 @@ pub struct PutRequest {
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
 }
+
+/// `etcdserverpb.TxnRequest` without conditions.
+#[derive(Clone, PartialEq, prost::Message)]
+struct TxnRequest {
+    #[prost(message, repeated, tag = "2")]
+    success: Vec<RequestOp>,
+}
+
+/// `etcdserverpb.RequestOp`, of which only writes are used.
+#[derive(Clone, PartialEq, prost::Message)]
+struct RequestOp {
+    #[prost(message, optional, tag = "2")]
+    request_put: Option<PutRequest>,
+}
+
+/// `etcdserverpb.TxnResponse`, of which nothing is looked at.
+#[derive(Clone, PartialEq, prost::Message)]
+struct TxnResponse {}
 
 /// `etcdserverpb.ResponseHeader`, as far as it is looked at.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -160,13 +182,27 @@ pub fn status(endpoint: SocketAddr, limit: Duration) -> Result<StatusResponse, L
     })
 }
 
-/// Writes these keys; for use outside any runtime.
+/// Writes these keys in batches; for use outside any runtime.
 pub fn fill(endpoint: SocketAddr, pairs: impl Iterator<Item = (String, Bytes)>) -> Result<(), scans::Failure> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let client = Client::new(endpoint)?;
-        let put = async |(key, value): (String, Bytes)| client.clone().put(key.into(), value).await;
-        let puts = futures::stream::iter(pairs).map(&put).buffer_unordered(256);
-        Ok(puts.try_collect().await.map_err(|why| format!("etcd takes no key: {why:?}"))?)
+        let put =
+            |(key, value): (String, Bytes)| RequestOp { request_put: Some(PutRequest { key: key.into(), value }) };
+        let write = async |success: Vec<RequestOp>| -> Result<(), scans::Failure> {
+            let mut attempts = 1;
+            loop {
+                interrupt::check()?;
+                let request = TxnRequest { success: success.clone() };
+                match client.clone().call("/etcdserverpb.KV/Txn", request).await {
+                    Ok(TxnResponse {}) => return Ok(()),
+                    Err(why) if attempts == FILL_ATTEMPTS => return Err(format!("etcd takes no keys: {why}").into()),
+                    Err(_) => tokio::time::sleep(CONNECT_LIMIT).await,
+                }
+                attempts += 1;
+            }
+        };
+        let batches = futures::stream::iter(pairs.map(put)).chunks(BATCH as usize);
+        batches.map(&write).buffer_unordered(32).try_collect().await
     })
 }
 
@@ -220,7 +256,7 @@ pub fn run(
                 shared: Arc::clone(shared),
                 endpoint: number % endpoints.len(),
                 clients: sets[number / endpoints.len() % sets.len()].clone(),
-                chooser: Chooser::new(shared.plan.workload, number as u64),
+                chooser: Chooser::new(shared.plan.workload),
             };
             tasks.push(tokio::task::spawn_local(worker.work(Rc::clone(&tally))));
         }

@@ -125,7 +125,7 @@ impl<'a> Worker<'a> {
         number: usize,
         now: Instant,
     ) -> Self {
-        let mut chooser = Chooser::new(shared.plan.workload, number as u64);
+        let mut chooser = Chooser::new(shared.plan.workload);
         let endpoint = number % endpoints.len();
         let value = chooser.value();
         Self {
@@ -422,7 +422,7 @@ mod tests {
 
     #[test]
     fn a_template_is_one_well_formed_request() {
-        let mut chooser = Chooser::new(Workload { keys: 1, value_bytes: 3, put_percent: 100 }, 0);
+        let mut chooser = Chooser::new(Workload { keys: 1, value_bytes: 3, put_percent: 100 });
         let mut put = Template::new(Op::Put, "127.0.0.1:80".parse().unwrap(), &Proof::default(), b"abc");
         put.set(42, &mut chooser);
         let value = put.bytes.split_off(put.value_at);

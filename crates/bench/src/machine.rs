@@ -96,18 +96,23 @@ fn last_line(text: String) -> String {
     text.lines().next_back().unwrap_or_default().to_owned()
 }
 
+fn field(file: &str, name: &str) -> String {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    let line = text.lines().find(|line| line.starts_with(name)).and_then(|line| line.split_once(':'));
+    line.map_or_else(|| "unknown".to_owned(), |(_, value)| value.trim().to_owned())
+}
+
+/// The machine's memory; zero if it does not say.
+pub fn memory_bytes() -> u64 {
+    field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0) << 10
+}
+
 fn machine() -> String {
-    let field = |file: &str, name: &str| {
-        let text = std::fs::read_to_string(file).unwrap_or_default();
-        let line = text.lines().find(|line| line.starts_with(name)).and_then(|line| line.split_once(':'));
-        line.map_or_else(|| "unknown".to_owned(), |(_, value)| value.trim().to_owned())
-    };
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let kilobytes: f64 = field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or_default();
     format!(
         "{}, {cores} cores, {:.0} GiB, Linux {}",
         field("/proc/cpuinfo", "model name"),
-        kilobytes / f64::from(1 << 20),
+        memory_bytes() as f64 / f64::from(1 << 30),
         output_of("uname", &["-r"])
     )
 }

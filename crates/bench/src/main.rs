@@ -9,13 +9,17 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use scatter_bench::cluster::{Cluster, Programs, System};
-use scatter_bench::load::{Length, Running};
+use scatter_bench::load::{Length, Running, Target};
 use scatter_bench::measure::Summary;
 use scatter_bench::options::{
-    Command, CompareOptions, GapOptions, GroupsOptions, LoadOptions, Options, ScansOptions, SecurityOptions,
+    Command, CompareOptions, FullOptions, GapOptions, GroupsOptions, LoadOptions, Options, ScansOptions,
+    SecurityOptions,
 };
 use scatter_bench::report::Report;
-use scatter_bench::{compare, floor, gap, groups, interrupt, load, machine, options, process, report, scans, security};
+use scatter_bench::workload::key_text;
+use scatter_bench::{
+    batches, compare, floor, full, gap, groups, interrupt, load, machine, options, process, report, scans, security,
+};
 
 fn main() -> ExitCode {
     let outcome = match Options::parse().command {
@@ -24,6 +28,7 @@ fn main() -> ExitCode {
         Command::Gap(options) => run_gap(&options),
         Command::Groups(options) => run_groups(&options),
         Command::Scans(options) => run_scans(&options),
+        Command::Full(options) => run_full(&options),
         Command::Security(options) => run_security(&options),
         Command::Floor { listen } => floor::serve(listen).map_err(Into::into),
     };
@@ -39,6 +44,11 @@ fn main() -> ExitCode {
 fn run_load(options: &LoadOptions) -> Result<(), Box<dyn Error>> {
     interrupt::listen()?;
     let plan = options.plan()?;
+    if options.fill_first {
+        let Target::Http(nodes) = &plan.target else { return Err("--fill-first is for Scatter's nodes".into()) };
+        let pair = |number| (key_text(number), scans::Values::Binary.value(options.value_bytes));
+        batches::fill(nodes[0], options.keys, pair).map_err(|error| -> Box<dyn Error> { error })?;
+    }
     let timed = match plan.length {
         Length::Timed { duration, .. } => Some(duration),
         Length::EachOnce => None,
@@ -231,4 +241,19 @@ fn run_scans(options: &ScansOptions) -> Result<(), Box<dyn Error>> {
         machine::rewrite(path, scans::PART, &text)?;
     }
     Ok(std::io::stdout().lock().write_all(text.as_bytes())?)
+}
+
+fn run_full(options: &FullOptions) -> Result<(), Box<dyn Error>> {
+    interrupt::listen()?;
+    let programs = programs(&options.etcd, None)?;
+    let folder = work_folder(&programs, None)?;
+    let command = options.made_by.clone().unwrap_or_else(options::command_line);
+    let FullOptions { keys, value_bytes, rounds, duration, .. } = options;
+    let load = format!(
+        "closed loop, 64 connections to the leader, {keys} keys of {value_bytes} bytes, {rounds} rounds of {duration:?}."
+    );
+    let mut text = machine::Facts::gather(command, load, Some(&options.etcd), folder.path())?.markdown();
+    text += &full::measure(options, &programs, folder.path()).map_err(|error| -> Box<dyn Error> { error })?;
+    std::io::stdout().lock().write_all(text.as_bytes())?;
+    Ok(options.write.iter().try_for_each(|path| machine::rewrite(path, &full::part(options), &text))?)
 }

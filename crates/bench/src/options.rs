@@ -35,6 +35,8 @@ pub enum Command {
     Groups(GroupsOptions),
     /// Start etcd and Scatter and measure pages of keys; then one long scan beside single keys.
     Scans(ScansOptions),
+    /// Fill etcd and Scatter with more than their caches hold, and measure them in turn.
+    Full(FullOptions),
     /// Start Scatter with each part of its security, and measure what that costs.
     Security(SecurityOptions),
     /// Serve keys from memory over bare HTTP, as the floor that nothing can be under.
@@ -61,6 +63,39 @@ pub struct ScansOptions {
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
     /// Put the tables into their part of this Markdown file.
+    #[arg(long)]
+    pub write: Option<PathBuf>,
+    /// The command that the tables name as their maker [default: this one].
+    #[arg(long)]
+    pub made_by: Option<String>,
+}
+
+/// Full stores.
+#[derive(Args, Debug)]
+#[command(args_override_self = true)]
+pub struct FullOptions {
+    /// How many keys.
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_LIMIT))]
+    pub keys: u64,
+    /// How large each value is.
+    #[arg(long, default_value_t = 256)]
+    pub value_bytes: usize,
+    /// How often each case is measured.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
+    pub rounds: u64,
+    /// How long each run is measured.
+    #[arg(long, default_value = "10s", value_parser = parse_duration)]
+    pub duration: Duration,
+    /// How long Scatter is overwritten in the end.
+    #[arg(long, default_value = "5m", value_parser = parse_duration)]
+    pub steady: Duration,
+    /// The memory of each of Scatter's nodes [default: a sixth of the machine's].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(256..=1 << 24))]
+    pub memory_mib: Option<u64>,
+    /// etcd's server.
+    #[arg(long, default_value = "etcd")]
+    pub etcd: PathBuf,
+    /// Put the tables into the part of this Markdown file that is for their size of values.
     #[arg(long)]
     pub write: Option<PathBuf>,
     /// The command that the tables name as their maker [default: this one].
@@ -121,6 +156,9 @@ pub struct LoadOptions {
     /// Write every key once instead, as a preparation for reads.
     #[arg(long)]
     pub fill: bool,
+    /// Write them in batches before the run, through the peer port of a Scatter cluster that is named `bench`.
+    #[arg(long)]
+    pub fill_first: bool,
     /// How long to wait for an answer.
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     pub deadline: Duration,

@@ -146,6 +146,13 @@ pub fn cpu_time_of(pids: &[u32]) -> io::Result<Duration> {
     pids.iter().map(|&pid| cpu_time(pid)).sum()
 }
 
+/// Bytes that a process has had written to disks.
+pub fn written_bytes(pid: u32) -> io::Result<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
+    let bytes = text.lines().find_map(|line| line.strip_prefix("write_bytes:")?.trim().parse().ok());
+    bytes.ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
 /// Memory of a process, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Memory {

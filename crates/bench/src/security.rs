@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::cluster::{Cluster, Extras, Programs};
-use crate::load::{Length, Plan, Target};
+use crate::load::{self, Length, Plan, Target};
 use crate::scans::Failure;
 use crate::socket::Proof;
 use crate::workload::Workload;
@@ -41,27 +41,35 @@ pub fn measure(
         };
         Ok(Cluster::start_with(&extras, programs, &folder.join(name))?.0)
     };
-    let mut earlier = Vec::new();
-    for (nth, scatter) in before.iter().enumerate() {
-        let name = format!("commit {}", scatter.file_name().unwrap_or_default().display());
-        let programs = Programs { scatter: scatter.clone(), ..programs.clone() };
-        earlier.push((name, start(&format!("before-{nth}"), &programs, &[])?));
-    }
-    let again = start("again", programs, &[])?;
-    let (off, callers) = (start("off", programs, &[])?, start("callers", programs, &[CALLERS])?);
-    let (peers, http) = (start("peers", programs, &[PEER_TLS])?, start("http", programs, &[HTTP_TLS])?);
     let with = |token: &str| Proof { tls: None, token: Some(token.to_owned()) };
-    let mut cases = vec![
-        ("modes off", &off, Proof::default()),
-        ("modes off, a second cluster", &again, Proof::default()),
-        ("a token", &callers, with(&files.token)),
-        ("a JWT", &callers, with(&files.jwt)),
-        ("TLS between programs", &peers, Proof::default()),
-        ("TLS for HTTP", &http, Proof { tls: Some(files.tls.clone()), token: None }),
-    ];
-    cases.splice(1..1, earlier.iter().map(|(name, cluster)| (name.as_str(), cluster, Proof::default())));
-    let mut text = requests::measure(&cases, rounds, duration)?;
-    drop((earlier, off, again, peers, http));
+    let mut kinds: Vec<(Programs, &[&str])> =
+        [&[][..], &[], &[CALLERS], &[PEER_TLS], &[HTTP_TLS]].map(|modes| (programs.clone(), modes)).into();
+    let mut cases = Vec::from(
+        [
+            ("modes off", 0, Proof::default()),
+            ("modes off, a second cluster", 1, Proof::default()),
+            ("a token", 2, with(&files.token)),
+            ("a JWT", 2, with(&files.jwt)),
+            ("TLS between programs", 3, Proof::default()),
+            ("TLS for HTTP", 4, Proof { tls: Some(files.tls.clone()), token: None }),
+        ]
+        .map(|(name, cluster, proof)| (name.to_owned(), cluster, proof)),
+    );
+    for scatter in before {
+        cases.push((
+            format!("commit {}", scatter.file_name().unwrap_or_default().display()),
+            kinds.len(),
+            Proof::default(),
+        ));
+        kinds.push((Programs { scatter: scatter.clone(), ..programs.clone() }, &[]));
+    }
+    let start_all = |round| {
+        let kinds = kinds.iter().enumerate();
+        kinds.map(|(nth, (programs, modes))| start(&format!("{round}-{nth}"), programs, modes)).collect()
+    };
+    let mut text = requests::measure(&cases, start_all, rounds, duration)?;
+    let callers = start("callers", programs, &[CALLERS])?;
+    load::start(plan(gateway(&callers), &with(&files.token), 64, 100, Length::EachOnce))?.finish()?;
     text += &crowds::greed(&callers, &files, rounds, duration)?;
     drop(callers);
     let mut connections = Vec::new();

@@ -63,9 +63,9 @@ pub struct Chooser {
 }
 
 impl Chooser {
-    /// A source of its own for worker number `worker`.
-    pub fn new(workload: Workload, worker: u64) -> Self {
-        Self { rng: SmallRng::seed_from_u64(worker.wrapping_add(0x5ca7_7e12)), workload }
+    /// A source of its own: no run finds the keys of the one before in a cache.
+    pub fn new(workload: Workload) -> Self {
+        Self { rng: SmallRng::from_rng(&mut rand::rng()), workload }
     }
 
     /// The next operation and key; `None` when an [`Order::EachOnce`] is through.
@@ -91,11 +91,9 @@ impl Chooser {
         value
     }
 
-    /// Makes `value` differ from every earlier one, cheaply.
+    /// Makes `value` another, so that values do not compress together either.
     pub fn vary(&mut self, value: &mut [u8]) {
-        for (byte, fresh) in value.iter_mut().zip(self.rng.next_u64().to_le_bytes()) {
-            *byte = fresh;
-        }
+        self.rng.fill_bytes(value);
     }
 }
 
@@ -120,7 +118,7 @@ mod tests {
 
     #[test]
     fn the_mix_and_the_keys_are_those_asked_for() {
-        let mut chooser = Chooser::new(WORKLOAD, 1);
+        let mut chooser = Chooser::new(WORKLOAD);
         let mut seen = [false; 100];
         let mut puts = 0;
         for _ in 0..10_000 {
@@ -135,7 +133,7 @@ mod tests {
     #[test]
     fn each_once_gives_every_key_to_exactly_one_worker() {
         let order = Order::EachOnce(AtomicU64::new(0));
-        let mut workers = [Chooser::new(WORKLOAD, 1), Chooser::new(WORKLOAD, 2)];
+        let mut workers = [Chooser::new(WORKLOAD), Chooser::new(WORKLOAD)];
         let mut keys: Vec<u64> = Vec::new();
         while let Some((op, key)) = workers[keys.len() % 2].next(&order) {
             assert_eq!(op, Op::Put);
@@ -147,7 +145,7 @@ mod tests {
     #[test]
     fn chosen_keys_are_the_only_ones() {
         let order = Order::Among([7, 1_000].into());
-        let mut chooser = Chooser::new(WORKLOAD, 1);
+        let mut chooser = Chooser::new(WORKLOAD);
         let seen: std::collections::BTreeSet<u64> =
             (0..100).filter_map(|_| chooser.next(&order)).map(|(_, key)| key).collect();
         assert_eq!(seen.into_iter().collect::<Vec<_>>(), [7, 1_000]);
@@ -162,7 +160,7 @@ mod tests {
 
     #[test]
     fn workers_differ_and_values_vary() {
-        let (mut one, mut two) = (Chooser::new(WORKLOAD, 1), Chooser::new(WORKLOAD, 2));
+        let (mut one, mut two) = (Chooser::new(WORKLOAD), Chooser::new(WORKLOAD));
         let mut value = one.value();
         assert_eq!(value.len(), 256);
         assert_ne!(value, two.value());

@@ -202,7 +202,7 @@ fn node_ids(cluster: &Cluster) -> Result<Vec<String>, GroupsError> {
 }
 
 /// What a program's metrics say under a name with its labels.
-fn metric(endpoint: SocketAddr, name: &str) -> Result<f64, GroupsError> {
+pub(crate) fn metric(endpoint: SocketAddr, name: &str) -> Result<f64, GroupsError> {
     let (_, body) = probe::get(endpoint, "/metrics", ASK_LIMIT)?;
     let text = String::from_utf8_lossy(&body);
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok());
@@ -210,7 +210,7 @@ fn metric(endpoint: SocketAddr, name: &str) -> Result<f64, GroupsError> {
 }
 
 /// The bytes that a folder takes on its disk; files with several names count once.
-fn disk_bytes(folder: &Path) -> io::Result<u64> {
+pub(crate) fn disk_bytes(folder: &Path) -> io::Result<u64> {
     fn walk(folder: &Path, seen: &mut std::collections::BTreeMap<u64, u64>) -> io::Result<()> {
         use std::os::unix::fs::MetadataExt;
         for entry in std::fs::read_dir(folder)? {

@@ -22,21 +22,32 @@ const TLS_WARM_UP: Duration = Duration::from_millis(250);
 const COLUMNS: [(&str, u8, bool); 4] =
     [("GET, leader", 0, false), ("PUT, leader", 100, false), ("GET, gateway", 0, true), ("PUT, gateway", 100, true)];
 
-/// The first case is the one that all others are held against, slice by slice.
-pub(super) fn measure(cases: &[(&str, &Cluster, Proof)], rounds: usize, duration: Duration) -> Result<String, Failure> {
-    for (_, cluster, proof) in cases {
-        load::start(plan(gateway(cluster), proof, CONNECTIONS, 100, Length::EachOnce))?.finish()?;
-    }
+/// A name, a cluster by its number, and how requests prove who sends them.
+pub(super) type Case = (String, usize, Proof);
+
+/// The first case is the one that all others are held against, slice by slice. Each round has clusters of its own: two alike differ by some
+/// percent for as long as they live.
+pub(super) fn measure(
+    cases: &[Case],
+    start: impl Fn(usize) -> Result<Vec<Cluster>, Failure>,
+    rounds: usize,
+    duration: Duration,
+) -> Result<String, Failure> {
     let mut costs = vec![[const { Vec::new() }; COLUMNS.len()]; cases.len()];
-    let slices = rounds * duration.div_duration_f64(SLICE).ceil() as usize;
-    for (column, (name, put_percent, through_gateway)) in COLUMNS.into_iter().enumerate() {
-        eprintln!("requests: {name}");
-        for _ in 0..slices {
-            // No case always follows the same one.
-            let mut order = Vec::from_iter(0..cases.len());
-            order.shuffle(&mut rand::rng());
-            for case in order {
-                costs[case][column].push(cost(cases[case].1, &cases[case].2, put_percent, through_gateway, SLICE)?);
+    for round in 0..rounds {
+        eprintln!("requests: round {} of {rounds}", round + 1);
+        let clusters = start(round)?;
+        for (_, cluster, proof) in cases {
+            load::start(plan(gateway(&clusters[*cluster]), proof, CONNECTIONS, 100, Length::EachOnce))?.finish()?;
+        }
+        for (column, (_, put_percent, through_gateway)) in COLUMNS.into_iter().enumerate() {
+            for _ in 0..duration.div_duration_f64(SLICE).ceil() as usize {
+                // No case always follows the same one.
+                let mut order = Vec::from_iter(cases.iter().zip(&mut costs));
+                order.shuffle(&mut rand::rng());
+                for ((_, cluster, proof), costs) in order {
+                    costs[column].push(cost(&clusters[*cluster], proof, put_percent, through_gateway, SLICE)?);
+                }
             }
         }
     }

@@ -1,0 +1,37 @@
+//! Writes many keys through the client library, in batches: one by one 10 million would take long.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use scatter_client::{Client, ClientConfig, Key, Write, WriteOptions};
+
+use crate::scans::Failure;
+use crate::{cluster, interrupt, probe};
+
+/// Keys that are written by one command.
+pub const BATCH: u64 = 125;
+
+/// Writes the key and value that `pair` makes of each number below `keys`, to the cluster of this node.
+pub fn fill(node: SocketAddr, keys: u64, pair: impl Fn(u64) -> (String, Bytes)) -> Result<(), Failure> {
+    let status: serde_json::Value = serde_json::from_slice(&probe::get(node, "/v1/status", Duration::from_secs(5))?.1)?;
+    let seeds = vec![status["node"]["peer"].as_str().ok_or("a node does not tell its address")?.to_owned()];
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let (cluster_name, timeout) = (cluster::NAME.to_owned(), Duration::from_secs(60));
+        let client = Client::connect(ClientConfig { cluster_name, seeds, timeout, ..ClientConfig::default() }).await?;
+        let write = async |first: u64| -> Result<(), Failure> {
+            interrupt::check()?;
+            let put = |(key, value): (String, Bytes)| Ok(Write::Put { key: Key::new(key)?, value, ttl_ms: None });
+            let writes = (first..keys.min(first + BATCH)).map(&pair).map(put).collect::<Result<Vec<_>, Failure>>()?;
+            if client.batch(Vec::new(), writes.clone(), WriteOptions::default()).await.is_err() {
+                // A split has parted its keys.
+                for write in writes {
+                    client.batch(Vec::new(), vec![write], WriteOptions::default()).await?;
+                }
+            }
+            Ok(())
+        };
+        futures::stream::iter((0..keys).step_by(BATCH as usize)).map(&write).buffer_unordered(32).try_collect().await
+    })
+}

@@ -1,0 +1,108 @@
+//! Stores with more data than their caches hold: Scatter beside etcd with the same keys, and beside a fresh store of its own.
+//!
+//! All but the one under load are stopped (SIGSTOP): none catches up with its compactions in another's time.
+
+mod contender;
+mod tables;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::Rng as _;
+
+use crate::cluster::{Cluster, Extras, Programs};
+use crate::options::FullOptions;
+use crate::scans::Failure;
+use crate::workload::Op;
+use contender::{Contender, Run};
+
+/// Keys of the fresh store.
+const FRESH_KEYS: u64 = 10_000;
+/// Servers that share the machine's memory.
+const SERVERS: u64 = 6;
+/// How many keys are drawn by Zipf's law for a run to choose among: more than it asks for.
+const DRAWN: usize = 4_000_000;
+
+/// How keys are chosen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Choice {
+    Even,
+    Zipf,
+}
+
+/// Reads come first, while what was written is still in the system's page cache as far as it fits.
+const CASES: [(Op, Choice); 4] =
+    [(Op::Get, Choice::Even), (Op::Get, Choice::Zipf), (Op::Put, Choice::Zipf), (Op::Put, Choice::Even)];
+
+/// The runs of one case: Scatter's and etcd's, round by round.
+struct Compared {
+    op: Op,
+    choice: Choice,
+    runs: [Vec<Run>; 2],
+}
+
+/// The name of its part of the document.
+pub fn part(options: &FullOptions) -> String {
+    format!("full-{}", options.value_bytes)
+}
+
+/// Fills the stores and measures them in turn. Returns tables.
+pub fn measure(options: &FullOptions, programs: &Programs, folder: &Path) -> Result<String, Failure> {
+    let memory = options.memory_mib.map_or_else(|| crate::machine::memory_bytes() / SERVERS, |mib| mib << 20);
+    let extras = Extras { settings: vec![format!("node.memory_bytes={memory}")], ..Extras::default() };
+    let scatter = |name: &str, keys| -> Result<Contender, Failure> {
+        let (cluster, _) = Cluster::start_with(&extras, programs, &folder.join(name))?;
+        Contender::fill(cluster, folder.join(name), keys, options.value_bytes)
+    };
+    let peer = Cluster::start_large_etcd(programs, &folder.join("etcd"))?;
+    let mut peer = Contender::fill(peer, folder.join("etcd"), options.keys, options.value_bytes)?;
+    let mut fresh = scatter("fresh", FRESH_KEYS)?;
+    let mut full = scatter("full", options.keys)?;
+    let (mut compared, mut fresh_runs) = (Vec::new(), Vec::new());
+    for (op, choice) in CASES {
+        let among = (choice == Choice::Zipf).then(|| zipf(options.keys, DRAWN));
+        let mut runs = [Vec::new(), Vec::new()];
+        for round in 0..options.rounds {
+            for turn in if round % 2 == 0 { [0, 1] } else { [1, 0] } {
+                let contender = if turn == 0 { &mut full } else { &mut peer };
+                runs[turn].push(contender.run(op, among.clone(), options.duration)?);
+            }
+            if (op, choice) == (Op::Put, Choice::Even) {
+                fresh_runs.push(fresh.run(op, None, options.duration)?);
+            }
+        }
+        compared.push(Compared { op, choice, runs });
+    }
+    let steady = full.run(Op::Put, None, options.steady.max(Duration::from_secs(1)))?;
+    let mut text = format!("- Memory: `node.memory_bytes` is {} MiB.\n", memory >> 20);
+    text += &tables::bars(&compared, &fresh_runs, &steady, full.pair_bytes())?;
+    text += &tables::cases(&compared, &fresh_runs)?;
+    text += &tables::steady(&steady, full.pair_bytes())?;
+    Ok(text + &tables::costs(&[&full, &peer])?)
+}
+
+/// Numbers below `keys`, of which the k-th comes about as often as 1/k.
+fn zipf(keys: u64, count: usize) -> Arc<[u64]> {
+    let draw = |_| ((keys + 1) as f64).powf(rand::rng().random()) as u64;
+    // Popular keys are no neighbours, which would share blocks in etcd. The factor is a prime above the most keys.
+    (0..count).map(draw).map(|rank| rank * 2_147_483_647 % keys).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn by_zipfs_law_the_square_root_of_the_keys_takes_half_of_the_requests() {
+        let mut counts = BTreeMap::new();
+        for key in zipf(10_000, 200_000).iter() {
+            *counts.entry(*key).or_insert(0) += 1;
+        }
+        assert!(counts.len() > 9_000 && counts.keys().all(|key| *key < 10_000));
+        let mut counts: Vec<u32> = counts.into_values().collect();
+        counts.sort_unstable();
+        assert!((97_000..103_000).contains(&counts.iter().rev().take(100).sum::<u32>()));
+    }
+}

@@ -1,0 +1,140 @@
+//! One filled system, which runs only while it is measured.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::cluster::{Cluster, NODES, System};
+use crate::load::{self, Length, Plan, Target};
+use crate::measure::Latency;
+use crate::process::Signal;
+use crate::scans::{Failure, Values};
+use crate::workload::{Op, Workload, key_text};
+use crate::{batches, etcd, groups, interrupt, process};
+
+const CONNECTIONS: usize = 64;
+/// After a stop, members may elect anew.
+const ELECTION: Duration = Duration::from_millis(500);
+const WARM_UP: Duration = Duration::from_secs(1);
+/// The metrics that count what the data store writes.
+const STORE_WRITES: [&str; 2] = ["scatter_rocksdb_flush_bytes_total", "scatter_rocksdb_compaction_written_bytes_total"];
+
+/// What the nodes have used, all together.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Used {
+    pub(super) cpu_seconds: f64,
+    /// Bytes that went to the disk.
+    pub(super) written: f64,
+    /// Those of Scatter's data store among them.
+    pub(super) stored: f64,
+}
+
+impl Used {
+    fn since(self, before: Self) -> Self {
+        Self {
+            cpu_seconds: self.cpu_seconds - before.cpu_seconds,
+            written: self.written - before.written,
+            stored: self.stored - before.stored,
+        }
+    }
+}
+
+/// One run of load.
+pub(super) struct Run {
+    pub(super) latency: Latency,
+    pub(super) failures: u64,
+    /// Operations in each whole second.
+    pub(super) seconds: Vec<u64>,
+    pub(super) used: Used,
+    /// Groups at its end.
+    pub(super) groups: f64,
+}
+
+pub(super) struct Contender {
+    pub(super) cluster: Cluster,
+    pub(super) folder: PathBuf,
+    pub(super) workload: Workload,
+    /// How long it took to fill, and what else.
+    pub(super) filled: (Duration, Used),
+}
+
+impl Contender {
+    /// Writes every key once.
+    pub(super) fn fill(mut cluster: Cluster, folder: PathBuf, keys: u64, value_bytes: usize) -> Result<Self, Failure> {
+        eprintln!("writing {keys} keys to {}", cluster.system);
+        cluster.gateway = None;
+        let workload = Workload { keys, value_bytes, put_percent: 100 };
+        let mut this = Self { cluster, folder, workload, filled: Default::default() };
+        let (leader, before, begun) = (this.leader()?, this.used()?, Instant::now());
+        let pair = |number| (key_text(number), Values::Binary.value(value_bytes));
+        if this.cluster.system == System::Etcd {
+            etcd::fill(leader, (0..keys).map(pair))?;
+        } else {
+            batches::fill(leader, keys, pair)?;
+        }
+        this.filled = (begun.elapsed(), this.used()?.since(before));
+        eprintln!("that took {:.0} s", this.filled.0.as_secs_f64());
+        this.signal(Signal::Stop)?;
+        Ok(this)
+    }
+
+    /// Bytes of one key and its value, on all nodes together.
+    pub(super) fn pair_bytes(&self) -> f64 {
+        (NODES * (key_text(0).len() + self.workload.value_bytes)) as f64
+    }
+
+    /// Lets it run, loads its leader, and stops it again.
+    pub(super) fn run(&mut self, op: Op, among: Option<Arc<[u64]>>, duration: Duration) -> Result<Run, Failure> {
+        self.signal(Signal::Continue)?;
+        interrupt::sleep(ELECTION)?;
+        self.cluster.wait_ready()?;
+        let (endpoints, is_etcd) = (vec![self.leader()?], self.cluster.system == System::Etcd);
+        let running = load::start(Plan {
+            target: if is_etcd { Target::Etcd { endpoints, channels: 1 } } else { Target::Http(endpoints) },
+            connections: CONNECTIONS,
+            threads: 1,
+            workload: Workload { put_percent: if op == Op::Put { 100 } else { 0 }, ..self.workload },
+            length: Length::Timed { warm_up: WARM_UP, duration },
+            deadline: Duration::from_secs(5),
+            moments: false,
+            among,
+        })?;
+        let window = running.window();
+        interrupt::sleep_until(window.from)?;
+        let (mut marks, before) = (vec![running.progress()], self.used()?);
+        for second in 1..=duration.as_secs() {
+            interrupt::sleep_until(window.from + Duration::from_secs(second))?;
+            marks.push(running.progress());
+        }
+        interrupt::sleep_until(window.until)?;
+        let used = self.used()?.since(before);
+        let summary = running.finish()?.summary(duration);
+        let groups = if is_etcd { 1.0 } else { groups::metric(self.cluster.nodes[0].endpoint, "scatter_replicas")? };
+        self.signal(Signal::Stop)?;
+        let latency = summary.of(op).cloned().ok_or_else(|| format!("no {op} succeeded: {:?}", summary.errors))?;
+        eprintln!("{}, {} keys, {op}: {:.0}/s", self.cluster.system, self.workload.keys, latency.operations_per_second);
+        let seconds = marks.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        Ok(Run { latency, failures: summary.failures(), seconds, used, groups })
+    }
+
+    fn leader(&self) -> Result<SocketAddr, Failure> {
+        Ok(self.cluster.nodes[self.cluster.leader()?].endpoint)
+    }
+
+    fn signal(&self, signal: Signal) -> std::io::Result<()> {
+        self.cluster.nodes.iter().try_for_each(|node| node.server.signal(signal))
+    }
+
+    fn used(&self) -> Result<Used, Failure> {
+        let pids = self.cluster.pids(false);
+        let mut used = Used { cpu_seconds: process::cpu_time_of(&pids)?.as_secs_f64(), ..Used::default() };
+        for node in &self.cluster.nodes {
+            used.written += process::written_bytes(node.server.pid())? as f64;
+            for name in STORE_WRITES.into_iter().filter(|_| self.cluster.system != System::Etcd) {
+                used.stored += groups::metric(node.endpoint, name)?;
+            }
+        }
+        Ok(used)
+    }
+}

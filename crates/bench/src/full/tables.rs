@@ -1,0 +1,132 @@
+//! What was measured of full stores, as Markdown.
+
+use std::fmt::Write as _;
+
+use super::contender::{Contender, Run};
+use super::{Choice, Compared};
+use crate::report::spread;
+use crate::scans::Failure;
+use crate::workload::Op;
+use crate::{groups, process};
+
+/// Into how many stretches the steady run is parted.
+const STRETCHES: usize = 12;
+
+impl Compared {
+    fn name(&self) -> String {
+        format!("{}, {}", self.op, if self.choice == Choice::Even { "evenly" } else { "Zipf" })
+    }
+
+    /// The median of the rounds' ratios to etcd.
+    fn ratio(&self, figure: fn(&Run) -> f64) -> Result<f64, Failure> {
+        let [own, peer] = &self.runs;
+        Ok(spread(own.iter().zip(peer).map(|(own, peer)| figure(own) / figure(peer))).ok_or("no round")?.median)
+    }
+}
+
+/// Microseconds of processor time for an operation, over all runs: compactions come in bursts.
+fn cpu(runs: &[Run]) -> f64 {
+    let operations: u64 = runs.iter().map(|run| run.latency.operations).sum();
+    runs.iter().map(|run| run.used.cpu_seconds).sum::<f64>() * 1e6 / operations as f64
+}
+
+/// The slowest second beside the mean.
+fn slowest(run: &Run) -> f64 {
+    run.seconds.iter().min().map_or(f64::NAN, |least| *least as f64 / run.latency.operations_per_second)
+}
+
+/// Bytes that went to the disk for each of users' data: in all, and those of the data store.
+fn amplification(run: &Run, pair_bytes: f64) -> (f64, f64) {
+    let bytes = run.latency.operations as f64 * pair_bytes;
+    (run.used.written / bytes, run.used.stored / bytes)
+}
+
+pub(super) fn bars(compared: &[Compared], fresh: &[Run], steady: &Run, pair_bytes: f64) -> Result<String, Failure> {
+    let mut text = "\n| what | bar | measured | met |\n| --- | --- | --- | --- |\n".to_owned();
+    let mut row = |what: &str, is_least: bool, bar: f64, found: f64| {
+        let (sign, is_met) = if is_least { ('≥', found >= bar) } else { ('≤', found <= bar) };
+        writeln!(
+            text,
+            "| {what} | {sign} {} | {found:.2} | {} |",
+            (bar * 100.0).round() / 100.0,
+            if is_met { "yes" } else { "**no**" }
+        )
+    };
+    for case in compared {
+        let (name, bar) = (case.name(), if case.op == Op::Put { 3.0 } else { 4.0 });
+        row(&format!("{name}: ops/s, ratio to etcd"), true, bar, case.ratio(|run| run.latency.operations_per_second)?)?;
+        row(&format!("{name}: p99, ratio to etcd"), false, 0.6, case.ratio(|run| run.latency.p99_us)?)?;
+        if (case.op, case.choice) == (Op::Put, Choice::Even) {
+            row(&format!("{name}: CPU, ratio to a fresh store"), false, 1.3, cpu(&case.runs[0]) / cpu(fresh))?;
+        }
+    }
+    row("steady overwriting: bytes to disk for each of users' data", false, 5.0, amplification(steady, pair_bytes).0)?;
+    row("steady overwriting: the slowest second, ratio to the mean", true, 1.0 / 3.0, slowest(steady))?;
+    Ok(text)
+}
+
+pub(super) fn cases(compared: &[Compared], fresh: &[Run]) -> Result<String, Failure> {
+    let mut text =
+        "\n| case | system | ops/s (min – max) | slowest second | p50 ms | p99 ms | server CPU µs/op | failures |\n"
+            .to_owned();
+    text += "| --- | --- | --- | --- | --- | --- | --- | --- |\n";
+    let both = compared
+        .iter()
+        .flat_map(|case| [(case.name(), "scatter", &case.runs[0][..]), (case.name(), "etcd", &case.runs[1])]);
+    for (name, system, runs) in both.chain([("PUT, evenly".to_owned(), "scatter, fresh", fresh)]) {
+        let of = |figure: fn(&Run) -> f64| spread(runs.iter().map(figure)).ok_or("no round");
+        let rate = of(|run| run.latency.operations_per_second)?;
+        let (p50, p99) = (of(|run| run.latency.p50_us)?.median / 1e3, of(|run| run.latency.p99_us)?.median / 1e3);
+        let least = runs.iter().flat_map(|run| &run.seconds).min().map_or_else(String::new, u64::to_string);
+        let failures: u64 = runs.iter().map(|run| run.failures).sum();
+        writeln!(
+            text,
+            "| {name} | {system} | {:.0} ({:.0} – {:.0}) | {least} | {p50:.2} | {p99:.2} | {:.1} | {failures} |",
+            rate.median,
+            rate.min,
+            rate.max,
+            cpu(runs)
+        )?;
+    }
+    Ok(text)
+}
+
+pub(super) fn steady(run: &Run, pair_bytes: f64) -> Result<String, Failure> {
+    let stretch = run.seconds.len().div_ceil(STRETCHES).max(1);
+    let means =
+        run.seconds.chunks(stretch).map(|seconds| (seconds.iter().sum::<u64>() / seconds.len() as u64).to_string());
+    let (all, store) = amplification(run, pair_bytes);
+    Ok(format!(
+        "\nSteady overwriting, {} s: {:.0} PUT/s, p99 {:.2} ms, {:.1} µs of CPU each, {} failures; groups at the end: {}. PUT/s in stretches of {stretch} s: {}.\n\
+         For each byte of users' data a node writes {all:.2}: {store:.2} for the data store, {:.2} for the log.\n",
+        run.seconds.len(),
+        run.latency.operations_per_second,
+        run.latency.p99_us / 1e3,
+        cpu(std::slice::from_ref(run)),
+        run.failures,
+        run.groups,
+        means.collect::<Vec<_>>().join(", "),
+        all - store,
+    ))
+}
+
+pub(super) fn costs(contenders: &[&Contender]) -> Result<String, Failure> {
+    let mut text = "\n| system | filled in s | CPU µs/key | bytes written per byte | most resident MiB of a node | MiB on a node's disk at the end |\n".to_owned();
+    text += "| --- | --- | --- | --- | --- | --- |\n";
+    for contender in contenders {
+        let ((took, used), keys) = (contender.filled, contender.workload.keys as f64);
+        let pids = contender.cluster.pids(false);
+        let peaks = pids.iter().map(|pid| Ok(process::memory(*pid)?.peak)).collect::<Result<Vec<_>, Failure>>()?;
+        writeln!(
+            text,
+            "| {} | {:.0} | {:.1} | {:.2} | {} | {} |",
+            contender.cluster.system,
+            took.as_secs_f64(),
+            used.cpu_seconds * 1e6 / keys,
+            used.written / keys / contender.pair_bytes(),
+            peaks.iter().max().unwrap_or(&0) >> 20,
+            (groups::disk_bytes(&contender.folder)? / pids.len() as u64) >> 20,
+        )?;
+    }
+    Ok(text)
+}
