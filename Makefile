@@ -141,7 +141,7 @@ bench: deps ## Measures Scatter against etcd and rewrites docs/benchmarks.md
 	@exec scripts/bench.sh $(ARGS)
 
 bench-full: deps ## Measures stores of 10 million keys against etcd, then of larger values; rewrites its parts of docs/benchmarks.md
-	@scripts/bench.sh full $(ARGS)
+	@scripts/bench.sh full --apart $(ARGS)
 	@exec scripts/bench.sh full --keys 2500000 --value-bytes 1024 $(ARGS)
 
 bench-scans: deps ## Measures scans against etcd, and one of 10 million keys; rewrites its part of docs/benchmarks.md

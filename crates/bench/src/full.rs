@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rand::Rng as _;
 
-use crate::cluster::{Cluster, Extras, Programs};
+use crate::cluster::{Cluster, Extras, NODES, Programs, System};
 use crate::options::FullOptions;
 use crate::scans::Failure;
 use crate::workload::Op;
@@ -19,8 +19,8 @@ use contender::{Contender, Run};
 
 /// Keys of the fresh store.
 const FRESH_KEYS: u64 = 10_000;
-/// Servers that share the machine's memory.
-const SERVERS: u64 = 6;
+/// Reads that fill the caches before anything is measured.
+const WARMING: Duration = Duration::from_secs(20);
 /// How many keys are drawn by Zipf's law for a run to choose among: more than it asks for.
 const DRAWN: usize = 4_000_000;
 
@@ -49,7 +49,8 @@ pub fn part(options: &FullOptions) -> String {
 
 /// Fills the stores and measures them in turn. Returns tables.
 pub fn measure(options: &FullOptions, programs: &Programs, folder: &Path) -> Result<String, Failure> {
-    let memory = options.memory_mib.map_or_else(|| crate::machine::memory_bytes() / SERVERS, |mib| mib << 20);
+    let servers = if options.apart { NODES } else { 2 * NODES } as u64;
+    let memory = options.memory_mib.map_or_else(|| crate::machine::memory_bytes() / servers, |mib| mib << 20);
     let extras = Extras { settings: vec![format!("node.memory_bytes={memory}")], ..Extras::default() };
     let scatter = |name: &str, keys| -> Result<Contender, Failure> {
         let (cluster, _) = Cluster::start_with(&extras, programs, &folder.join(name))?;
@@ -58,28 +59,53 @@ pub fn measure(options: &FullOptions, programs: &Programs, folder: &Path) -> Res
     let peer = Cluster::start_large_etcd(programs, &folder.join("etcd"))?;
     let mut peer = Contender::fill(peer, folder.join("etcd"), options.keys, options.value_bytes)?;
     let mut fresh = scatter("fresh", FRESH_KEYS)?;
-    let mut full = scatter("full", options.keys)?;
-    let (mut compared, mut fresh_runs) = (Vec::new(), Vec::new());
-    for (op, choice) in CASES {
-        let among = (choice == Choice::Zipf).then(|| zipf(options.keys, DRAWN));
-        let mut runs = [Vec::new(), Vec::new()];
-        for round in 0..options.rounds {
-            for turn in if round % 2 == 0 { [0, 1] } else { [1, 0] } {
-                let contender = if turn == 0 { &mut full } else { &mut peer };
-                runs[turn].push(contender.run(op, among.clone(), options.duration)?);
-            }
-            if (op, choice) == (Op::Put, Choice::Even) {
-                fresh_runs.push(fresh.run(op, None, options.duration)?);
-            }
-        }
-        compared.push(Compared { op, choice, runs });
+    let mut text = format!("- Memory: `node.memory_bytes` is {} MiB.\n", memory >> 20);
+    let mut compared = CASES.map(|(op, choice)| Compared { op, choice, runs: Default::default() });
+    let (mut full, fresh_runs, peer_costs);
+    if options.apart {
+        let beside_peer = take_turns(options, &mut [&mut peer], &mut fresh, &mut compared)?;
+        peer_costs = tables::costs(&peer)?;
+        drop(peer);
+        full = scatter("full", options.keys)?;
+        fresh_runs = take_turns(options, &mut [&mut full], &mut fresh, &mut compared)?;
+        text += &tables::drift(&beside_peer, &fresh_runs)?;
+    } else {
+        full = scatter("full", options.keys)?;
+        fresh_runs = take_turns(options, &mut [&mut full, &mut peer], &mut fresh, &mut compared)?;
+        peer_costs = tables::costs(&peer)?;
     }
     let steady = full.run(Op::Put, None, options.steady.max(Duration::from_secs(1)))?;
-    let mut text = format!("- Memory: `node.memory_bytes` is {} MiB.\n", memory >> 20);
     text += &tables::bars(&compared, &fresh_runs, &steady, full.pair_bytes())?;
     text += &tables::cases(&compared, &fresh_runs)?;
     text += &tables::steady(&steady, full.pair_bytes())?;
-    Ok(text + &tables::costs(&[&full, &peer])?)
+    Ok(text + tables::COSTS + &tables::costs(&full)? + &peer_costs)
+}
+
+/// Adds the runs of these contenders to each case. Returns those of the fresh store.
+fn take_turns(
+    options: &FullOptions,
+    contenders: &mut [&mut Contender],
+    fresh: &mut Contender,
+    compared: &mut [Compared],
+) -> Result<Vec<Run>, Failure> {
+    for contender in &mut *contenders {
+        contender.run(Op::Get, None, WARMING)?;
+    }
+    let mut fresh_runs = Vec::new();
+    for case in compared {
+        let among = (case.choice == Choice::Zipf).then(|| zipf(options.keys, DRAWN));
+        for _ in 0..options.rounds {
+            for contender in &mut *contenders {
+                let runs = &mut case.runs[usize::from(contender.cluster.system == System::Etcd)];
+                runs.push(contender.run(case.op, among.clone(), options.duration)?);
+            }
+            contenders.reverse();
+            if (case.op, case.choice) == (Op::Put, Choice::Even) {
+                fresh_runs.push(fresh.run(case.op, None, options.duration)?);
+            }
+        }
+    }
+    Ok(fresh_runs)
 }
 
 /// Numbers below `keys`, of which the k-th comes about as often as 1/k.

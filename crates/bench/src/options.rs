@@ -89,7 +89,10 @@ pub struct FullOptions {
     /// How long Scatter is overwritten in the end.
     #[arg(long, default_value = "5m", value_parser = parse_duration)]
     pub steady: Duration,
-    /// The memory of each of Scatter's nodes [default: a sixth of the machine's].
+    /// Measure one system after the other, where the machine's memory does not hold both.
+    #[arg(long)]
+    pub apart: bool,
+    /// The memory of each of Scatter's nodes [default: an equal share of the machine's for each server].
     #[arg(long, value_parser = clap::value_parser!(u64).range(256..=1 << 24))]
     pub memory_mib: Option<u64>,
     /// etcd's server.

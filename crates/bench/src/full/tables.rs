@@ -110,23 +110,31 @@ pub(super) fn steady(run: &Run, pair_bytes: f64) -> Result<String, Failure> {
     ))
 }
 
-pub(super) fn costs(contenders: &[&Contender]) -> Result<String, Failure> {
-    let mut text = "\n| system | filled in s | CPU µs/key | bytes written per byte | most resident MiB of a node | MiB on a node's disk at the end |\n".to_owned();
-    text += "| --- | --- | --- | --- | --- | --- |\n";
-    for contender in contenders {
-        let ((took, used), keys) = (contender.filled, contender.workload.keys as f64);
-        let pids = contender.cluster.pids(false);
-        let peaks = pids.iter().map(|pid| Ok(process::memory(*pid)?.peak)).collect::<Result<Vec<_>, Failure>>()?;
-        writeln!(
-            text,
-            "| {} | {:.0} | {:.1} | {:.2} | {} | {} |",
-            contender.cluster.system,
-            took.as_secs_f64(),
-            used.cpu_seconds * 1e6 / keys,
-            used.written / keys / contender.pair_bytes(),
-            peaks.iter().max().unwrap_or(&0) >> 20,
-            (groups::disk_bytes(&contender.folder)? / pids.len() as u64) >> 20,
-        )?;
-    }
-    Ok(text)
+/// How much the machine's speed has changed between two systems' times.
+pub(super) fn drift(beside_peer: &[Run], beside_own: &[Run]) -> Result<String, Failure> {
+    let rate = |runs: &[Run]| spread(runs.iter().map(|run| run.latency.operations_per_second)).ok_or("no round");
+    Ok(format!(
+        "- One system after the other: the fresh store made {:.0} PUT/s in etcd's time, {:.0} in Scatter's.\n",
+        rate(beside_peer)?.median,
+        rate(beside_own)?.median
+    ))
+}
+
+/// The head of the table whose rows [`costs`] makes.
+pub(super) const COSTS: &str = "\n| system | filled in s | CPU µs/key | bytes written per byte | most resident MiB of a node | MiB on a node's disk at the end |\n\
+    | --- | --- | --- | --- | --- | --- |\n";
+
+pub(super) fn costs(contender: &Contender) -> Result<String, Failure> {
+    let ((took, used), keys) = (contender.filled, contender.workload.keys as f64);
+    let pids = contender.cluster.pids(false);
+    let peaks = pids.iter().map(|pid| Ok(process::memory(*pid)?.peak)).collect::<Result<Vec<_>, Failure>>()?;
+    Ok(format!(
+        "| {} | {:.0} | {:.1} | {:.2} | {} | {} |\n",
+        contender.cluster.system,
+        took.as_secs_f64(),
+        used.cpu_seconds * 1e6 / keys,
+        used.written / keys / contender.pair_bytes(),
+        peaks.iter().max().unwrap_or(&0) >> 20,
+        (groups::disk_bytes(&contender.folder)? / pids.len() as u64) >> 20,
+    ))
 }
