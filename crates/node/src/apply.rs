@@ -677,6 +677,7 @@ pub fn start_flusher(
             apply.push(Job::Marks(answer));
             let Ok(marks) = marks.recv() else { return };
             let flushed = if marks == last { Ok(()) } else { store.flush() };
+            store.heed_removals();
             if let Some(error) = store.final_error() {
                 // Somebody who only read may have met what ends it.
                 return inbox.push(Event::Fatal(no_more_writes(&error)));

@@ -21,6 +21,7 @@ mod gate;
 mod key_index;
 mod memory;
 mod opening;
+mod removals;
 mod row_cache;
 mod shape;
 

@@ -262,7 +262,7 @@ pub(super) fn request_flush(db: &DB) -> Result<(), StoreError> {
 }
 
 /// The text that RocksDB gave away, if it did.
-fn take_text(text: *mut c_char) -> Option<String> {
+pub(super) fn take_text(text: *mut c_char) -> Option<String> {
     if text.is_null() {
         return None;
     }

@@ -9,12 +9,6 @@ use scatter_core::store::StoreError;
 use std::path::{Path, PathBuf};
 
 pub(super) const LEVELS: usize = 7;
-/// Files of the first level beyond which writes are slowed by RocksDB.
-const SLOW_FIRST_LEVEL_FILES: i32 = 20;
-/// A table file is compacted at once if, of so many records in a row, half are removals, or so large a share of all its
-/// records.
-const REMOVALS_WINDOW: usize = 512;
-const REMOVALS_SHARE: f64 = 0.5;
 /// The size of a memtable's filter beside its own: 16 bits for a record of 200 bytes.
 const MEMTABLE_FILTER_SHARE: f64 = 0.01;
 /// Out of reach of the limits at which writes are held back before they reach RocksDB.
@@ -66,7 +60,6 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
     options.set_max_write_buffer_number(NEVER);
-    options.set_level_zero_slowdown_writes_trigger(SLOW_FIRST_LEVEL_FILES);
     options.set_level_zero_stop_writes_trigger(NEVER);
     options.set_soft_pending_compaction_bytes_limit(0);
     options.set_hard_pending_compaction_bytes_limit(0);
@@ -80,8 +73,6 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     let levels: [DBCompressionType; LEVELS] =
         std::array::from_fn(|level| if level == 0 { DBCompressionType::None } else { DBCompressionType::Lz4 });
     options.set_compression_per_level(&levels);
-    // What holds many removals is compacted soon: users who remove want their room back.
-    options.add_compact_on_deletion_collector_factory(REMOVALS_WINDOW, REMOVALS_WINDOW / 2, REMOVALS_SHARE);
     // Table files are handed to the disk as they grow, so that no sync of the log queues behind a whole one.
     options.set_bytes_per_sync(1 << 20);
     options.set_skip_stats_update_on_db_open(true);

@@ -17,6 +17,8 @@ const FREE_SHARE: u64 = 64;
 /// A file is this part of what is stored, so that few have to be open.
 const FILE_SHARE: u64 = 256;
 const MOST_FILE_BYTES: u64 = 64 << 20;
+/// With so many files more in the first level than it takes, RocksDB slows writes.
+const LAGGING_FILES: u64 = 16;
 /// Room on the disk beside what memtables and compactions need.
 const SPARE_BYTES: u64 = 4 << 20;
 
@@ -36,6 +38,8 @@ pub(super) struct Shape {
     file_bytes: u64,
     /// How many memtables the first level takes, and the one below it.
     first_level: u64,
+    /// How many files the first level takes, if they are smaller: the store is flushed by the clock too.
+    first_files: u64,
     /// How much larger each further level is.
     fan_out: u64,
 }
@@ -43,7 +47,8 @@ pub(super) struct Shape {
 impl Memtables {
     /// The shape for a store of so many bytes. Sizes are powers of two, so that it seldom changes.
     pub(super) fn shape(self, stored: u64, free: Option<u64>) -> Shape {
-        let small = |bytes| Shape { memtable_bytes: bytes, file_bytes: bytes, first_level: 4, fan_out: 10 };
+        let small =
+            |bytes| Shape { memtable_bytes: bytes, file_bytes: bytes, first_level: 4, first_files: 4, fan_out: 10 };
         let most = match self {
             Self::Fixed(bytes) => return small(bytes as u64),
             Self::UpTo(most) => most as u64,
@@ -55,7 +60,7 @@ impl Memtables {
         if memtable_bytes == least {
             return Shape { file_bytes, ..small(least) };
         }
-        Shape { memtable_bytes, file_bytes, first_level: 8, fan_out: 4 }
+        Shape { memtable_bytes, file_bytes, first_level: 8, first_files: 16, fan_out: 4 }
     }
 }
 
@@ -70,18 +75,20 @@ impl Shape {
     pub(super) fn set(&self, options: &mut Options) {
         options.set_write_buffer_size(self.memtable_bytes as usize);
         options.set_target_file_size_base(self.file_bytes);
-        options.set_level_zero_file_num_compaction_trigger(self.first_level as i32);
+        options.set_level_zero_file_num_compaction_trigger(self.first_files as i32);
+        options.set_level_zero_slowdown_writes_trigger((self.first_files + LAGGING_FILES) as i32);
         options.set_max_bytes_for_level_base(self.first_level * self.memtable_bytes);
         options.set_max_bytes_for_level_multiplier(self.fan_out as f64);
         options.set_max_compaction_bytes(self.compaction_bytes());
     }
 
     /// The same for one that is open.
-    fn options(&self) -> [(&'static str, String); 6] {
+    fn options(&self) -> [(&'static str, String); 7] {
         [
             ("write_buffer_size", self.memtable_bytes),
             ("target_file_size_base", self.file_bytes),
-            ("level0_file_num_compaction_trigger", self.first_level),
+            ("level0_file_num_compaction_trigger", self.first_files),
+            ("level0_slowdown_writes_trigger", self.first_files + LAGGING_FILES),
             ("max_bytes_for_level_base", self.first_level * self.memtable_bytes),
             ("max_bytes_for_level_multiplier", self.fan_out),
             ("max_compaction_bytes", self.compaction_bytes()),

@@ -680,3 +680,30 @@ fn memtables_grow_while_the_store_is_open_but_not_after_a_failed_manifest() {
     let statistics = store.statistics();
     assert!(statistics.memtable_bytes > 20_000_000 && statistics.flushed_bytes == flushed, "{statistics:?}");
 }
+
+#[test]
+fn a_few_removals_have_nothing_written_again_and_many_give_their_room_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path());
+    fill(&store, "k", 8000);
+    compacted(&store);
+    quiet(&store);
+    let remove = |numbers: std::ops::Range<u64>| {
+        let mut batch = RocksBatch::default();
+        numbers.for_each(|number| batch.delete(format!("k{number:06}").as_bytes()));
+        store.write(batch).unwrap();
+        store.flush().unwrap();
+    };
+    let before = store.statistics();
+    remove(0..600);
+    store.heed_removals();
+    quiet(&store);
+    assert_eq!(store.statistics().compaction_written_bytes, before.compaction_written_bytes);
+    remove(600..8000);
+    let patience = Instant::now() + Duration::from_secs(120);
+    while store.statistics().file_bytes > before.file_bytes / 2 {
+        assert!(Instant::now() < patience, "{:?}", store.statistics());
+        store.heed_removals();
+        quiet(&store);
+    }
+}
