@@ -20,6 +20,8 @@
 //! What a failed write says is exact: [`WriteError::NotApplied`] means that every attempt was definitely refused,
 //! [`WriteError::Unknown`] that one may have been applied, or may still be.
 //!
+//! The library brings rustls with its `aws_lc_rs` feature. A program that has rustls with `ring` as well has to choose its default provider itself.
+//!
 //! How it works: [`cache`] holds what is believed about the ring; a request (`drive`) goes to the group's leader, and when
 //! no answer comes in time others are asked who leads (`search`) while the attempt stays open; where the cache knows no owner, a
 //! `walk` along the ring finds it; [`attempts`] decides what

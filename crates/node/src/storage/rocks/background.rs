@@ -63,6 +63,8 @@ pub(super) struct Told {
     pub(super) is_flush_due: bool,
     /// No flush has written the manifest since.
     pub(super) is_manifest_in_doubt: bool,
+    /// How many had failed when the last flush began.
+    failed_before_flush: u64,
     /// Compactions that failed.
     pub(super) failed_compactions: u64,
     /// The last error of any of them.
@@ -95,7 +97,7 @@ impl Background {
             let listener = ffi::rocksdb_eventlistener_create(
                 state,
                 Some(forget),
-                Some(ignore),
+                Some(on_flushing),
                 Some(on_flushed),
                 Some(on_compacting),
                 Some(ignore),
@@ -288,11 +290,16 @@ unsafe extern "C" fn forget(state: *mut c_void) {
     drop(unsafe { Arc::from_raw(state.cast::<Background>()) });
 }
 
+unsafe extern "C" fn on_flushing(state: *mut c_void, _: *mut ffi::rocksdb_t, _: *const ffi::rocksdb_flushjobinfo_t) {
+    // SAFETY: the pointer is good for the time of the call.
+    unsafe { background(state) }.tell(|told| told.failed_before_flush = told.failed_flushes);
+}
+
 unsafe extern "C" fn on_flushed(state: *mut c_void, _: *mut ffi::rocksdb_t, info: *const ffi::rocksdb_flushjobinfo_t) {
     // SAFETY: both pointers are good for the time of the call.
     let (background, flushed) = unsafe { (background(state), ffi::rocksdb_flushjobinfo_largest_seqno(info)) };
     background.flushed(&background.told(), flushed);
-    background.tell(|told| told.is_manifest_in_doubt = told.is_flush_due);
+    background.tell(|told| told.is_manifest_in_doubt = told.failed_flushes > told.failed_before_flush);
 }
 
 /// Called on the thread that is about to compact. Requests go first: it has as long as the first level takes to fill.

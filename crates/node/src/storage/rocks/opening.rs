@@ -75,7 +75,6 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options.set_compression_per_level(&levels);
     // Table files are handed to the disk as they grow, so that no sync of the log queues behind a whole one.
     options.set_bytes_per_sync(1 << 20);
-    options.set_skip_stats_update_on_db_open(true);
     options.set_log_level(LogLevel::Warn);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(4 << 20);

@@ -5,22 +5,32 @@
 
 use super::RocksStore;
 use super::background::take_text;
+use super::opening::LEVELS;
 use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, LiveFile};
 use std::ptr::{null, null_mut};
 
 /// Levels are compacted once one record in so many is a removal.
-const REMOVED_SHARE: u64 = 8;
-/// Taken for the size of a record in files that RocksDB has not looked into yet.
-const USUAL_RECORD_BYTES: u64 = 256;
+const REMOVED_SHARE: f64 = 8.0;
 
+/// RocksDB counts the records of at most twenty files at a time, the upper levels first. Those stand for the others: of their level, or else of
+/// the deepest level that is known.
 fn is_much_removed(files: &[LiveFile]) -> bool {
-    let records = |file: &LiveFile| match file.num_entries {
-        0 => file.size as u64 / USUAL_RECORD_BYTES,
-        known => known,
-    };
-    let removed: u64 = files.iter().map(|file| file.num_deletions).sum();
-    removed * REMOVED_SHARE > files.iter().map(records).sum()
+    let (mut records, mut removed, mut records_per_byte) = (0.0, 0.0, 0.0);
+    for level in 0..LEVELS as i32 {
+        let files = files.iter().filter(|file| file.level == level);
+        let known = files.clone().filter(|file| file.num_entries > 0);
+        let bytes = files.map(|file| file.size as f64).sum::<f64>();
+        let known_bytes = known.clone().map(|file| file.size as f64).sum::<f64>();
+        if known_bytes > 0.0 {
+            let per_byte = |count: fn(&LiveFile) -> u64| known.clone().map(count).sum::<u64>() as f64 / known_bytes;
+            let removed_per_byte = per_byte(|file| file.num_deletions);
+            records_per_byte = per_byte(|file| file.num_entries) - removed_per_byte;
+            removed += removed_per_byte * bytes;
+        }
+        records += records_per_byte * bytes;
+    }
+    removed * REMOVED_SHARE > records + removed
 }
 
 impl RocksStore {

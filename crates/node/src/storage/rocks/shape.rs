@@ -118,16 +118,24 @@ impl Sizing {
     }
 
     pub(super) fn needed_bytes(&self) -> u64 {
-        self.shape.needed_bytes().max(self.first_level_bytes + SPARE_BYTES)
+        self.shape.needed_bytes().max(self.needed_on_the_way_to(&self.shape))
     }
 
-    /// The shape to tell RocksDB of, if any. One that nearly fits stays, and so does any on a disk that is short already.
+    /// Room for the memtables and the first level as they are, and for what lies below in that shape.
+    fn needed_on_the_way_to(&self, shape: &Shape) -> u64 {
+        MOST_MEMTABLES as u64 * self.shape.memtable_bytes
+            + self.first_level_bytes
+            + shape.compaction_bytes()
+            + SPARE_BYTES
+    }
+
+    /// The shape to tell RocksDB of, if any. One that nearly fits stays, and so does any on a disk without room for the change.
     fn next(&self, stored: u64, free: u64) -> Option<Shape> {
         let least = self.memtables.shape(stored, Some(free / 2));
         let most = self.memtables.shape(stored + stored / 2, Some(free));
         let fits = (least.memtable_bytes..=most.memtable_bytes).contains(&self.shape.memtable_bytes)
             && (least.file_bytes..=most.file_bytes).contains(&self.shape.file_bytes);
-        (free >= self.needed_bytes() && !(fits && self.is_taken)).then_some(least)
+        (free >= self.needed_on_the_way_to(&least) && !(fits && self.is_taken)).then_some(least)
     }
 }
 
@@ -197,6 +205,8 @@ mod tests {
         assert_eq!(next(&sizing, 4 * GIB, 100 * GIB), Some(256));
         assert_eq!(next(&sizing, GIB, 100 * GIB), Some(64));
         assert_eq!(next(&sizing, 2 * GIB, 7 * GIB), Some(32));
+        assert_eq!(next(&sizing, 0, GIB), Some(8), "to remove keys is a way out");
+        sizing.first_level_bytes = GIB;
         assert_eq!(next(&sizing, 2 * GIB, GIB), None, "its large first level would fill the disk");
         sizing.is_taken = false;
         assert_eq!(next(&sizing, 2 * GIB, 100 * GIB), Some(128));

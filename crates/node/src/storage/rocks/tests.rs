@@ -675,6 +675,9 @@ fn memtables_grow_while_the_store_is_open_but_not_after_a_failed_manifest() {
         store.fit_shape_to(1 << 30, 1 << 40);
         std::thread::yield_now();
     }
+    // The memtable in use keeps its size.
+    put(&store, &[("a", "2")]);
+    store.flush().unwrap();
     let flushed = store.statistics().flushed_bytes;
     fill(&store, "k", 20_000);
     let statistics = store.statistics();
@@ -684,7 +687,9 @@ fn memtables_grow_while_the_store_is_open_but_not_after_a_failed_manifest() {
 #[test]
 fn a_few_removals_have_nothing_written_again_and_many_give_their_room_back() {
     let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
+    // So large that RocksDB sees no reason of its own to compact.
+    let settings = RocksSettings { memtables: Memtables::Fixed(16 << 20), ..small() };
+    let store = RocksStore::open(directory.path(), &settings).unwrap();
     fill(&store, "k", 8000);
     compacted(&store);
     quiet(&store);
@@ -700,6 +705,8 @@ fn a_few_removals_have_nothing_written_again_and_many_give_their_room_back() {
     quiet(&store);
     assert_eq!(store.statistics().compaction_written_bytes, before.compaction_written_bytes);
     remove(600..8000);
+    drop(store);
+    let store = RocksStore::open(directory.path(), &settings).unwrap();
     let patience = Instant::now() + Duration::from_secs(120);
     while store.statistics().file_bytes > before.file_bytes / 2 {
         assert!(Instant::now() < patience, "{:?}", store.statistics());
