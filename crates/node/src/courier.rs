@@ -10,11 +10,13 @@ use std::time::{Duration, Instant};
 /// After this long the next sender delivers by itself: the thread of the first is busy with something else.
 const OVERDUE: Duration = Duration::from_millis(1);
 
+type Deliver<T> = Box<dyn Fn(std::vec::Drain<'_, T>) + Send + Sync>;
+
 /// Collects things, and delivers them in the order in which they were sent.
 pub(crate) struct Courier<T> {
     /// At most one for each request under way, and since when the first waits.
     collected: Mutex<(Vec<T>, Instant)>,
-    deliver: Box<dyn Fn(std::vec::Drain<'_, T>) + Send + Sync>,
+    deliver: Deliver<T>,
 }
 
 impl<T: Send + 'static> Courier<T> {
