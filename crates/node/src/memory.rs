@@ -40,8 +40,7 @@ impl Shares {
         let memory = usize::try_from(memory.unwrap_or(ASSUMED_BYTES)).unwrap_or(usize::MAX);
         let or = |set: usize, share: usize| if set > 0 { set } else { share };
         // Their bytes are copied several times on their way, and longer queues would only make requests wait longer.
-        // The largest value has room in each, and at a leader the largest
-        // command of any client.
+        // The largest value has room in each, and at a leader the largest command of any client.
         let queue = (memory / 32).clamp(settings.api.maximum_value_bytes.min(32 * MIB) + MIB, 64 * MIB);
         Self {
             memory,
