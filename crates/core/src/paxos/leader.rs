@@ -13,59 +13,37 @@
 //! Everything a step brought in is proposed at its end, so batches grow by themselves with load. The decided mark rides
 //! on the next message. Every message asks for a lease; see [`crate::paxos::lease`].
 
+mod log_time;
+mod peer;
+mod reads;
+mod streaming;
+mod tally;
+
+pub(crate) use peer::Peer;
+pub(crate) use streaming::Accepted;
+
 use crate::config::ReadMode;
-use crate::durable::{BOOT_BITS, FIRST_BOOT_BITS};
-use crate::effects::{MachineOrder, Refused, Reply};
-use crate::entry::{Entry, EntryClock, EntryKind, MAX_ENTRY_BYTES, Room};
-use crate::group::GroupState;
-use crate::message::Message;
+use crate::effects::{Refused, Reply};
+use crate::entry::{Entry, EntryKind, MAX_ENTRY_BYTES, Room};
 use crate::ops::coordinator::Operations;
 use crate::paxos::counting::Count;
 use crate::paxos::hand_over::HandingOver;
 use crate::paxos::membership::{Change, Structural};
-use crate::paxos::progress::Progress;
 use crate::paxos::round::{Due, Rounds};
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
-use crate::time::{Instant, LogTime};
-use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, RequestId, Slot, Version};
+use crate::time::Instant;
+use crate::types::{Ballot, NodeId, ReplicaName, RequestId, Slot};
 use bytes::{BufMut, Bytes, BytesMut};
+use reads::PendingRead;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-
-/// The last moment a stamp may name: the end of the year 9999. A clock beyond it is not believed.
-const LATEST_STAMP: u64 = 253_402_300_799_000_000;
-
-/// Log time is slewed toward the wall clock by at most one part in this many.
-const SLEW: u64 = 20;
-
-/// The same while keys have a time to live, which may be off by so much.
-const SLEW_WITH_DEADLINES: u64 = 2_000;
-
-/// The most time that an entry tells of while others before it are undecided. It may be left over behind another leader's entry that tells of the same
-/// time, which then counts twice.
-const MOST_ADVANCE_BEHIND: Duration = Duration::from_secs(2);
 
 /// From how many commands in the last entry on the next ones wait for company: below it, waiting costs more than it saves.
 const LINGER_FROM: usize = 8;
 
 /// From how many other replicas of the node on entries are expected to have company on their way.
 const SHARED_FROM: usize = 7;
-
-/// Microseconds for which a key outlives its deadline: of one that came from another group it may be told too early by as much.
-const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TAKEOVER_MICROS.unsigned_abs();
-
-/// How often a quiet group makes an entry for the sake of log time, which else falls behind with each member that is started anew.
-const IDLE_CLOCK_ENTRY_EVERY: Duration = Duration::from_secs(3600);
-
-/// The same if it has deadlines.
-const CLOCK_ENTRY_EVERY: Duration = Duration::from_secs(60);
-
-/// How long what a member's disk had no room for is neither read from this one's nor sent again.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
-
-/// How often entries that the disk should have are read in vain before a member is sent a snapshot instead.
-const MOST_UNREAD: u32 = 5;
 
 /// What an entry may hold beside a command.
 const ENTRY_MARGIN: usize = 64 << 10;
@@ -75,177 +53,6 @@ const MOST_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
 
 /// Bytes in front of each command of an entry, and in front of all.
 const COMMAND_OVERHEAD: usize = 4;
-
-/// Phase 2b, unpacked.
-pub(crate) struct Accepted {
-    pub(crate) ballot: Ballot,
-    pub(crate) stamp: Instant,
-    pub(crate) lease_nanos: u64,
-    pub(crate) through: Slot,
-    pub(crate) want: Option<Slot>,
-    pub(crate) applied: Slot,
-    pub(crate) level: FeatureLevel,
-    pub(crate) ask: u64,
-    pub(crate) room: Room,
-}
-
-/// What the leader knows of another member.
-#[derive(Clone, Debug)]
-pub(crate) struct Peer {
-    pub(crate) name: ReplicaName,
-    /// The next slot to send.
-    pub(crate) next: Slot,
-    /// Acknowledged: on its disk.
-    pub(crate) through: Slot,
-    pub(crate) applied: Slot,
-    /// The newest stamp it echoed, and until when (by the leader's clock) it promises nobody else.
-    pub(crate) stamp: Instant,
-    pub(crate) granted_until: Instant,
-    /// Until when beats say what the group's own heartbeat would ([`crate::cover`]).
-    pub(crate) spared_until: Instant,
-    pub(crate) answered_at: Instant,
-    /// When it last told of a further entry of this leader's on its disk.
-    pub(super) wrote_at: Option<Instant>,
-    /// When it last told of having applied a further entry of this leader's.
-    pub(super) applied_at: Option<Instant>,
-    pub(crate) level: FeatureLevel,
-    /// How much room its disk has, as it said last.
-    pub(crate) room: Room,
-    /// The boot of its process, as its asks tell.
-    process: u64,
-    /// What it asked, the last stamp before that, and which of its asks was answered last.
-    pub(crate) ask: u64,
-    pub(crate) asked_at: Instant,
-    pub(crate) vouched: u64,
-    /// Sent and not acknowledged: last slot and bytes of each message.
-    in_flight: VecDeque<(Slot, usize)>,
-    in_flight_bytes: usize,
-    /// Gaps reported with an older stamp were mended by the last rewind.
-    rewound: Instant,
-    /// Old entries are being read from disk for it.
-    reading: bool,
-    /// How often in a row they could not be.
-    unread: u32,
-    /// Its disk had no room for what was read or pressed: not before then is either tried again.
-    pub(super) again_at: Instant,
-    /// The first slot that it was pressed to take and did not.
-    pressed: Slot,
-    /// The last that it refused so, and since when.
-    refused: (Slot, Instant),
-    /// How long it took for its newest answer.
-    pub(super) trip: Duration,
-    /// Whether it comes nearer.
-    pub(super) progress: Progress,
-}
-
-impl Peer {
-    pub(crate) fn new(name: ReplicaName, next: Slot, now: Instant) -> Self {
-        Self {
-            name,
-            next,
-            through: Slot(0),
-            applied: Slot(0),
-            stamp: Instant(0),
-            granted_until: Instant(0),
-            spared_until: Instant(0),
-            answered_at: now,
-            wrote_at: None,
-            applied_at: None,
-            level: FeatureLevel(0),
-            room: Room::Enough,
-            process: 0,
-            ask: 0,
-            asked_at: Instant(0),
-            vouched: 0,
-            in_flight: VecDeque::new(),
-            in_flight_bytes: 0,
-            rewound: Instant(0),
-            reading: false,
-            unread: 0,
-            again_at: Instant(0),
-            pressed: Slot(0),
-            refused: (Slot(0), now),
-            trip: Duration::ZERO,
-            progress: Progress::new(now),
-        }
-    }
-
-    /// Whether it has said anything to this leader yet.
-    pub(crate) fn has_answered(&self) -> bool {
-        self.level > FeatureLevel(0)
-    }
-
-    /// The boot of the process that gave out a number.
-    fn boot_of(&self, number: u64) -> u64 {
-        number >> if self.level <= FeatureLevel::FIRST { FIRST_BOOT_BITS } else { BOOT_BITS }
-    }
-
-    /// Whether the process that gave out a number is the one that told how far it is.
-    pub(crate) fn gave(&self, number: u64) -> bool {
-        self.process == self.boot_of(number) || planted::on(Bug::FreshBeforeReplay)
-    }
-
-    /// Whether it has said anything a moment ago.
-    pub(super) fn has_answered_lately(&self, cx: &Context<'_>) -> bool {
-        cx.now.instant.since(self.answered_at) <= cx.config.election_min
-    }
-
-    /// It asks to be vouched for. Without a lease the ask that waits is answered first: until a round has shown that this leader still
-    /// leads, there may always be a newer one.
-    fn asked(&mut self, ask: u64, last_stamp: Instant, cx: &Context<'_>) {
-        let waits = self.ask != self.vouched && cx.config.read_mode == ReadMode::Quorum;
-        if self.ask != ask && !waits {
-            (self.ask, self.asked_at) = (ask, last_stamp);
-        }
-    }
-
-    /// Whether its disk takes the entry at a slot, all up to `press` being taken out of the reserve.
-    fn takes(&self, slot: Slot, entry: &Entry, press: Slot) -> bool {
-        slot <= press || self.room.admits(entry)
-    }
-
-    /// Since when it refuses what it is pressed to take, if it does.
-    pub(super) fn refuses_since(&self) -> Option<Instant> {
-        let (slot, since) = self.refused;
-        (slot > self.through).then_some(since)
-    }
-
-    fn sent(&mut self, last: Slot, bytes: usize) {
-        self.next = last.next();
-        self.in_flight.push_back((last, bytes));
-        self.in_flight_bytes += bytes;
-    }
-
-    fn acknowledged(&mut self, through: Slot) {
-        self.through = self.through.max(through);
-        self.next = self.next.max(self.through.next());
-        while let Some((last, bytes)) = self.in_flight.front().copied() {
-            if last > self.through {
-                break;
-            }
-            self.in_flight.pop_front();
-            self.in_flight_bytes -= bytes;
-        }
-    }
-
-    fn rewind(&mut self, to: Slot, stamp: Instant) {
-        self.next = to.max(self.through.next());
-        self.rewound = stamp;
-        self.in_flight.clear();
-        self.in_flight_bytes = 0;
-    }
-}
-
-/// A linearizable read that waits for a heartbeat round, the barrier or the machine.
-#[derive(Clone, Copy, Debug)]
-struct PendingRead {
-    request: RequestId,
-    /// A majority must echo a stamp later than this, or the lease hold.
-    after: Instant,
-    /// And this slot be applied.
-    index: Slot,
-    confirmed: bool,
-}
 
 /// Leading in one ballot.
 #[derive(Debug)]
@@ -370,44 +177,6 @@ impl Leader {
         applied < self.barrier || reads || orders || self.log_time_base.is_none()
     }
 
-    /// Microseconds that the next entry adds to log time, and what log time will then be.
-    fn advance(&self, cx: &Context<'_>) -> (u64, Option<LogTime>) {
-        let Some(clocked_at) = self.clocked_at else { return (0, None) };
-        let elapsed = crate::time::nanos(cx.now.instant.since(clocked_at)) / 1_000;
-        let Some(base) = self.log_time_base else { return (elapsed, None) };
-        let plain = base.saturating_add(self.advanced_micros).saturating_add(elapsed);
-        let wall = cx.now.wall.0.min(LATEST_STAMP);
-        let slew = elapsed / if self.expires { SLEW_WITH_DEADLINES } else { SLEW };
-        let advance = if planted::on(Bug::LogTimeJumps) {
-            elapsed + wall.saturating_sub(plain)
-        } else if wall > plain {
-            elapsed + slew.min(wall - plain)
-        } else {
-            elapsed - slew.min(plain - wall)
-        };
-        (advance, Some(LogTime(base.saturating_add(self.advanced_micros).saturating_add(advance))))
-    }
-
-    /// Whether the next entry would tell of more than [`MOST_ADVANCE_BEHIND`].
-    fn owes_much_time(&self, cx: &Context<'_>) -> bool {
-        self.clocked_at.is_some_and(|at| cx.now.instant.since(at) > MOST_ADVANCE_BEHIND)
-            && !planted::on(Bug::TimeToldBehind)
-    }
-
-    fn clock(&mut self, slot: Slot, behind_undecided: bool, cx: &Context<'_>) -> EntryClock {
-        let mut advance_micros = 0;
-        if behind_undecided && self.owes_much_time(cx) {
-            // A barrier cannot wait for what it adopts. The next entry does, and tells of the time.
-            self.propose_own(EntryKind::Noop, Bytes::new());
-        } else {
-            (advance_micros, _) = self.advance(cx);
-            self.clocked_at = Some(cx.now.instant);
-        }
-        self.advanced_micros = self.advanced_micros.saturating_add(advance_micros);
-        self.advances.push_back((slot, self.advanced_micros));
-        EntryClock { stamp: Version(cx.now.wall.0.min(LATEST_STAMP)), advance_micros }
-    }
-
     fn next_stamp(&mut self, now: Instant) -> Instant {
         self.last_stamp = now.max(Instant(self.last_stamp.0 + 1));
         self.last_stamp
@@ -475,12 +244,6 @@ impl Replica {
             }
         }
         self.try_decide(cx);
-    }
-
-    /// The log time that an entry made now would have, if this replica leads and knows it.
-    pub(crate) fn log_time_now(&self, cx: &Context<'_>) -> Option<LogTime> {
-        let Role::Leader(leader) = &self.role else { return None };
-        leader.advance(cx).1
     }
 
     /// No longer leads: nobody may read here, and those who wait are told what is known.
@@ -564,96 +327,6 @@ impl Replica {
         }
     }
 
-    /// A linearizable read that the read word did not let through.
-    pub(crate) fn on_read(&mut self, request: RequestId, cx: &mut Context<'_>) {
-        let (decided, serves) = (self.decided, self.recovery.is_none());
-        let Some(leader) = self.role.leader_mut().filter(|_| serves) else {
-            let refused = self.refused_not_leader();
-            cx.reply(request, Reply::Refused(refused));
-            return;
-        };
-        if leader.reads.len() >= cx.config.queue_reads {
-            cx.reply(request, Reply::Refused(Refused::Overloaded));
-            return;
-        }
-        let index = if planted::on(Bug::NoBarrier) { decided } else { decided.max(leader.barrier) };
-        let read =
-            PendingRead { request, after: leader.last_stamp, index, confirmed: planted::on(Bug::ReadWithoutRound) };
-        leader.reads.push_back(read);
-        leader.rounds.wanted_by_reads = true;
-    }
-
-    /// Lets reads go that a majority has confirmed and the machine has reached.
-    fn release_reads(&mut self, cx: &mut Context<'_>) {
-        if !matches!(&self.role, Role::Leader(leader) if !leader.reads.is_empty()) {
-            return;
-        }
-        let leased = cx.now.instant < self.lease_deadline(cx);
-        let round = self.confirmed_stamp();
-        let (applied, group) = (self.applied, self.name.group);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let barrier = leader.barrier;
-        let mut kept = VecDeque::new();
-        for mut read in std::mem::take(&mut leader.reads) {
-            // An adopted configuration postpones the barrier; the read waits for whatever it turns out to be.
-            if read.index == Slot(u64::MAX) {
-                read.index = barrier;
-            }
-            read.confirmed |= leased || round > read.after;
-            if read.confirmed && applied >= read.index {
-                cx.effects.replies.push((read.request, Reply::ReadNow { group }));
-            } else {
-                kept.push_back(read);
-            }
-        }
-        leader.rounds.wanted_by_reads |= kept.iter().any(|read| !read.confirmed && read.after == leader.last_stamp);
-        leader.reads = kept;
-    }
-
-    pub(crate) fn on_accepted(&mut self, from: ReplicaName, accepted: Accepted, cx: &mut Context<'_>) {
-        let decided = self.decided;
-        let Role::Leader(leader) = &mut self.role else { return };
-        if leader.ballot != accepted.ballot || accepted.stamp > leader.last_stamp {
-            return;
-        }
-        let Some(peer) = leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return };
-        // After a silence nobody can tell when it wrote what it tells of.
-        let was_heard = cx.now.instant.since(peer.answered_at) <= cx.config.election_max * 4;
-        peer.level = accepted.level;
-        peer.room = accepted.room;
-        let process = peer.boot_of(accepted.ask);
-        // A process that started anew may have yet to apply what its former self had.
-        let since = if peer.process == process { peer.applied } else { Slot(0) };
-        let is_idle = accepted.applied >= decided.min(accepted.through) && planted::on(Bug::IdleStoreCounts);
-        if was_heard && accepted.applied > since && accepted.applied >= leader.barrier || is_idle {
-            peer.applied_at = Some(cx.now.instant);
-        }
-        (peer.process, peer.applied) = (process, since.max(accepted.applied));
-        leader.granted(from.node, accepted.stamp, accepted.lease_nanos, cx);
-        let last_stamp = leader.last_stamp;
-        let Some(peer) = leader.peers.get_mut(&from.node) else { return };
-        peer.asked(accepted.ask, last_stamp, cx);
-        if was_heard && accepted.through > peer.through && accepted.through >= leader.barrier {
-            peer.wrote_at = Some(cx.now.instant);
-        }
-        peer.acknowledged(accepted.through);
-        peer.progress.on_gap(decided.0.saturating_sub(peer.through.0), cx.now.instant);
-        if let Some(want) = accepted.want
-            && accepted.stamp > peer.rewound
-        {
-            if want == peer.pressed {
-                // Its node has taken as much as it may, perhaps of other groups.
-                peer.pressed = Slot(0);
-                peer.again_at = cx.now.instant.after(TRY_AGAIN);
-                if peer.refused.0 != want {
-                    peer.refused = (want, cx.now.instant);
-                }
-            }
-            peer.rewind(want, leader.last_stamp);
-        }
-        self.try_decide(cx);
-    }
-
     /// The leader's own disk has moved on.
     pub(crate) fn leader_after_sync(&mut self, cx: &mut Context<'_>) {
         if matches!(self.role, Role::Leader(_)) {
@@ -684,86 +357,6 @@ impl Replica {
         if matches!(&self.role, Role::Leader(leader) if leader.structural.is_some()) {
             self.try_decide(cx);
         }
-    }
-
-    /// Counts acknowledgements.
-    pub(crate) fn try_decide(&mut self, cx: &mut Context<'_>) {
-        let Some(configuration) = &self.configuration else { return };
-        let Role::Leader(leader) = &self.role else { return };
-        let tally = self.tally(configuration);
-        let decided = match &leader.structural {
-            Some(structural) if structural.members && !planted::on(Bug::OldMajorityDecidesConfiguration) => {
-                let before = Slot(structural.slot.0 - 1);
-                let next = self.proposed_configuration(structural.slot);
-                let held = |set| self.assembled_tally(set, cx) >= structural.slot;
-                // Only who has applied all before it knows of what the members must have assembled.
-                let knows = self.applied >= before || planted::on(Bug::UnassembledCounts);
-                let both = knows && held(configuration) && next.as_ref().is_some_and(held);
-                if both { structural.slot } else { tally.min(before) }
-            }
-            _ => tally,
-        };
-        let decided = decided.min(self.cursor.through);
-        if decided > self.decided {
-            self.advance_decided(decided, cx);
-            self.after_structural(cx);
-        }
-    }
-
-    /// Whether every majority that has to decide a slot has it on disk. For a set of members only those count that have assembled.
-    pub(super) fn is_accepted(&self, slot: Slot, cx: &Context<'_>) -> bool {
-        let next = self.proposed_configuration(slot);
-        let assembles = next.is_some() && !planted::on(Bug::UnassembledKeepsLeader);
-        let tally = |set| if assembles { self.assembled_tally(set, cx) } else { self.tally(set) };
-        self.configuration.iter().chain(&next).all(|set| tally(set) >= slot)
-    }
-
-    /// The last slot that a majority of `configuration` has on disk, with everything before it.
-    fn tally(&self, configuration: &crate::group::Configuration) -> Slot {
-        self.tally_of(configuration, Slot(0), self.applied)
-    }
-
-    /// The same, of those that hold all the positions the group has: what decides who may leave.
-    fn assembled_tally(&self, configuration: &crate::group::Configuration, cx: &Context<'_>) -> Slot {
-        self.tally_of(configuration, self.to_assemble(), self.assembled_through(cx))
-    }
-
-    /// The slot that a member must have applied to hold all the positions of the group.
-    pub(super) fn to_assemble(&self) -> Slot {
-        let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
-        if planted::on(Bug::UnassembledCounts) { Slot(0) } else { reshaped }
-    }
-
-    /// The last slot that a majority of `configuration` has on disk, of members that have applied `needed`.
-    fn tally_of(&self, configuration: &crate::group::Configuration, needed: Slot, own_applied: Slot) -> Slot {
-        let Role::Leader(leader) = &self.role else { return Slot(0) };
-        let held_by = |member: &crate::group::Member| {
-            if member.node == self.name.node {
-                let own =
-                    if planted::on(Bug::OwnVoteBeforeSync) { Some(self.cursor.through) } else { self.cursor.durable };
-                let counts = member.incarnation == self.name.incarnation && own_applied >= needed;
-                return if counts { own.unwrap_or_default() } else { Slot(0) };
-            }
-            let peer = leader.peers.get(&member.node).filter(|peer| peer.name.incarnation == member.incarnation);
-            peer.filter(|peer| peer.applied >= needed).map_or(Slot(0), |peer| peer.through)
-        };
-        let survivors = self.recovery.as_ref().map(|recovery| {
-            let voter = |node: NodeId| configuration.voters().find(|member| member.node == node);
-            let held = recovery.quorum(self.name.node).map(|node| voter(node).map_or(Slot(0), held_by));
-            (held.min().unwrap_or_default(), recovery.stands_for(configuration))
-        });
-        if let Some((held, true)) = survivors {
-            return held;
-        }
-        let counts = |member: &&crate::group::Member| {
-            member.role == crate::group::Role::Voter || planted::on(Bug::LearnerVoteCounts)
-        };
-        let mut through: Vec<Slot> = configuration.members.iter().filter(counts).map(held_by).collect();
-        through.sort_unstable_by(|a, b| b.cmp(a));
-        let needed =
-            configuration.majority() - usize::from(planted::on(Bug::SmallerQuorum) && configuration.majority() > 1);
-        let majority = through.get(needed - 1).copied().unwrap_or_default();
-        survivors.map_or(majority, |(held, _)| majority.max(held))
     }
 
     /// The end of a burst at the leader.
@@ -874,113 +467,6 @@ impl Replica {
         }
     }
 
-    /// Sends a member what it lacks, or a heartbeat if one is due: for a round that somebody waits for, or else unless a cover
-    /// spares it.
-    fn stream_to(&mut self, node: NodeId, beat: bool, round: bool, cx: &mut Context<'_>) {
-        let (last, truncated) = (self.cursor.through, self.log.truncated());
-        let press = self.press_for(node, cx);
-        let mut sent = false;
-        loop {
-            let Role::Leader(leader) = &mut self.role else { return };
-            let Some(peer) = leader.peers.get_mut(&node) else { return };
-            if peer.next > last || peer.in_flight_bytes >= cx.config.peer_window_bytes {
-                break;
-            }
-            let (name, first) = (peer.name, peer.next);
-            let mut entries = self.log.run(first, last, cx.config.message_bytes);
-            if entries.is_empty() {
-                // What has no room would be read again and again.
-                let reads = !peer.reading && (peer.room == Room::Enough || cx.now.instant >= peer.again_at);
-                if first <= truncated && beat {
-                    self.send(name, Message::Truncated { through: truncated }, cx);
-                } else if first > truncated && reads {
-                    peer.reading = true;
-                    self.read_log(name, first, cx);
-                }
-                break;
-            }
-            let takes = |(slot, entry): &(u64, &Entry)| peer.takes(Slot(*slot), entry, press);
-            entries.truncate((first.0..).zip(&entries).take_while(takes).count());
-            if entries.is_empty() {
-                break;
-            }
-            let weight = entries.iter().map(Entry::weight).sum();
-            peer.sent(Slot(first.0 + entries.len() as u64 - 1), weight);
-            self.send_accept(name, first, entries, cx);
-            sent = true;
-        }
-        let Role::Leader(leader) = &self.role else { return };
-        // Entries are answered once they are on disk, and readers need not wait for that.
-        let read_for = round && !leader.reads.is_empty();
-        if beat && !sent || read_for {
-            let Some(peer) = leader.peers.get(&node) else { return };
-            if !round && self.decided == last && peer.is_spared(self.decided, cx.now.instant) {
-                return;
-            }
-            let (name, first) = (peer.name, peer.next);
-            self.send_accept(name, first, Vec::new(), cx);
-        }
-    }
-
-    pub(crate) fn send_accept(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
-        let press = self.press_for(to.node, cx);
-        self.send_pressing(to, first, entries, press, cx);
-    }
-
-    /// The same, with the slot up to which a full disk is to take entries out of its reserve.
-    fn send_pressing(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, press: Slot, cx: &mut Context<'_>) {
-        let decided = self.decided;
-        let vouches = self.vouch_for(to.node, cx);
-        let Role::Leader(leader) = &mut self.role else { return };
-        if press >= first
-            && !entries.is_empty()
-            && let Some(peer) = leader.peers.get_mut(&to.node)
-            && (peer.pressed <= peer.through || first < peer.pressed)
-        {
-            peer.pressed = first;
-        }
-        let leased = cx.config.read_mode == ReadMode::Lease && leader.leases;
-        let lease_nanos = if leased { crate::time::nanos(cx.config.lease) } else { 0 };
-        let (ballot, stamp) = (leader.ballot, leader.next_stamp(cx.now.instant));
-        let accept = Message::Accept { ballot, stamp, lease_nanos, first, entries, decided, vouches, press };
-        self.send(to, accept, cx);
-    }
-
-    /// Old entries came back from the disk for a member that lags.
-    pub(crate) fn on_log_read(&mut self, to: ReplicaName, first: Slot, mut entries: Vec<Entry>, cx: &mut Context<'_>) {
-        let decided = self.decided;
-        let press = self.press_with(to.node, first, &entries, cx);
-        let Role::Leader(leader) = &mut self.role else {
-            // It was read to help a candidate or follower that asked to catch up.
-            if !entries.is_empty() {
-                self.send(to, Message::Decided { first, entries, decided }, cx);
-            }
-            return;
-        };
-        let Some(peer) = leader.peers.get_mut(&to.node).filter(|peer| peer.name == to) else { return };
-        peer.reading = false;
-        // What its own log cannot give a member has from a snapshot.
-        let readable = first > self.decided_on_disk || !entries.is_empty();
-        peer.unread = if readable { 0 } else { peer.unread + 1 };
-        if peer.unread >= MOST_UNREAD {
-            peer.unread = 0;
-            self.send(to, Message::Truncated { through: first }, cx);
-            return;
-        }
-        let takes = |(slot, entry): &(u64, &Entry)| peer.takes(Slot(*slot), entry, press);
-        let count = (first.0..).zip(&entries).take_while(takes).count();
-        if count == 0 {
-            peer.again_at = cx.now.instant.after(TRY_AGAIN);
-        }
-        entries.truncate(count);
-        if entries.is_empty() || peer.next != first {
-            return;
-        }
-        let weight = entries.iter().map(Entry::weight).sum();
-        peer.sent(Slot(first.0 + entries.len() as u64 - 1), weight);
-        self.send_pressing(to, first, entries, press, cx);
-    }
-
     pub(crate) fn tick_leader(&mut self, cx: &mut Context<'_>) {
         if !self.hears_majority(self.leader_patience(cx), cx) {
             self.step_down(None, cx);
@@ -998,54 +484,6 @@ impl Replica {
         }
         self.order_expired(cx);
         self.keep_time(cx);
-    }
-
-    /// Time that passes without an entry only the members remember, and lose when they are started anew. So a group makes an entry now and then that
-    /// tells of nothing else: often if it has deadlines.
-    fn keep_time(&mut self, cx: &Context<'_>) {
-        let expires = self.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
-        let Role::Leader(leader) = &mut self.role else { return };
-        let every = if expires { CLOCK_ENTRY_EVERY } else { IDLE_CLOCK_ENTRY_EVERY };
-        let late = leader.clocked_at.is_some_and(|at| cx.now.instant.since(at) >= every);
-        // Many idle groups would use up the reserve of a full log.
-        let has_room = || leader.peers.values().map(|peer| peer.room).fold(cx.room, Room::min) > Room::Reserve;
-        if late && (expires || has_room()) && leader.queue.is_empty() && leader.own.is_empty() {
-            leader.propose_own(EntryKind::Noop, Bytes::new());
-        }
-    }
-
-    /// Has the machine list what is due, unless something that was is still on its way.
-    fn order_expired(&mut self, cx: &mut Context<'_>) {
-        let under_way = self.under_way(EntryKind::Expire)
-            || planted::on(Bug::ExpiryAwaitsRest) && self.applied < self.cursor.through;
-        let sealed = |state: &GroupState| state.pending.as_ref().is_some_and(|pending| pending.sealed().is_some());
-        let report = self.report.as_ref().filter(|report| !planted::on(Bug::SealStopsExpiry) || !sealed(&report.state));
-        let next_expiry = report.and_then(|report| report.next_expiry);
-        let group = self.name.group;
-        let Role::Leader(leader) = &mut self.role else { return };
-        if let (Some(next), (_, Some(now))) = (next_expiry, leader.advance(cx))
-            && let due = LogTime(now.0.saturating_sub(EXPIRY_GRACE_MICROS))
-            && next <= due
-            && !under_way
-            && !leader.expiry_asked
-        {
-            leader.expiry_asked = true;
-            cx.effects.orders.push(MachineOrder::Expired { group, due });
-        }
-    }
-
-    /// The machine lists what has expired.
-    pub(crate) fn on_expired(&mut self, body: Bytes, next_expiry: Option<LogTime>) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.expiry_asked = false;
-        if let Some(report) = &mut self.report {
-            // What was found spares further orders, though nothing be applied.
-            report.next_expiry = next_expiry;
-        }
-        // An encoded empty list is its length alone.
-        if body.len() > COMMAND_OVERHEAD {
-            leader.propose_own(EntryKind::Expire, body);
-        }
     }
 
     /// Whether a majority has answered lately; a leader cut off from it gives up, so that its clients look elsewhere.

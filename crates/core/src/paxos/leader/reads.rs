@@ -1,0 +1,67 @@
+//! Linearizable reads that wait at the leader until a majority has confirmed it.
+
+use crate::effects::{Refused, Reply};
+use crate::planted::{self, Bug};
+use crate::replica::{Context, Replica, Role};
+use crate::time::Instant;
+use crate::types::{RequestId, Slot};
+use std::collections::VecDeque;
+
+/// A linearizable read that waits for a heartbeat round, the barrier or the machine.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PendingRead {
+    pub(super) request: RequestId,
+    /// A majority must echo a stamp later than this, or the lease hold.
+    after: Instant,
+    /// And this slot be applied.
+    pub(super) index: Slot,
+    confirmed: bool,
+}
+
+impl Replica {
+    /// A linearizable read that the read word did not let through.
+    pub(crate) fn on_read(&mut self, request: RequestId, cx: &mut Context<'_>) {
+        let (decided, serves) = (self.decided, self.recovery.is_none());
+        let Some(leader) = self.role.leader_mut().filter(|_| serves) else {
+            let refused = self.refused_not_leader();
+            cx.reply(request, Reply::Refused(refused));
+            return;
+        };
+        if leader.reads.len() >= cx.config.queue_reads {
+            cx.reply(request, Reply::Refused(Refused::Overloaded));
+            return;
+        }
+        let index = if planted::on(Bug::NoBarrier) { decided } else { decided.max(leader.barrier) };
+        let read =
+            PendingRead { request, after: leader.last_stamp, index, confirmed: planted::on(Bug::ReadWithoutRound) };
+        leader.reads.push_back(read);
+        leader.rounds.wanted_by_reads = true;
+    }
+
+    /// Lets reads go that a majority has confirmed and the machine has reached.
+    pub(super) fn release_reads(&mut self, cx: &mut Context<'_>) {
+        if !matches!(&self.role, Role::Leader(leader) if !leader.reads.is_empty()) {
+            return;
+        }
+        let leased = cx.now.instant < self.lease_deadline(cx);
+        let round = self.confirmed_stamp();
+        let (applied, group) = (self.applied, self.name.group);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let barrier = leader.barrier;
+        let mut kept = VecDeque::new();
+        for mut read in std::mem::take(&mut leader.reads) {
+            // An adopted configuration postpones the barrier; the read waits for whatever it turns out to be.
+            if read.index == Slot(u64::MAX) {
+                read.index = barrier;
+            }
+            read.confirmed |= leased || round > read.after;
+            if read.confirmed && applied >= read.index {
+                cx.effects.replies.push((read.request, Reply::ReadNow { group }));
+            } else {
+                kept.push_back(read);
+            }
+        }
+        leader.rounds.wanted_by_reads |= kept.iter().any(|read| !read.confirmed && read.after == leader.last_stamp);
+        leader.reads = kept;
+    }
+}

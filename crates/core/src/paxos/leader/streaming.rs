@@ -1,0 +1,182 @@
+//! Entries on their way to each member, and its answers.
+
+use crate::config::ReadMode;
+use crate::entry::{Entry, Room};
+use crate::message::Message;
+use crate::planted::{self, Bug};
+use crate::replica::{Context, Replica, Role};
+use crate::time::Instant;
+use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, Slot};
+use std::time::Duration;
+
+/// How long what a member's disk had no room for is neither read from this one's nor sent again.
+const TRY_AGAIN: Duration = Duration::from_secs(1);
+
+/// How often entries that the disk should have are read in vain before a member is sent a snapshot instead.
+const MOST_UNREAD: u32 = 5;
+
+/// Phase 2b, unpacked.
+pub(crate) struct Accepted {
+    pub(crate) ballot: Ballot,
+    pub(crate) stamp: Instant,
+    pub(crate) lease_nanos: u64,
+    pub(crate) through: Slot,
+    pub(crate) want: Option<Slot>,
+    pub(crate) applied: Slot,
+    pub(crate) level: FeatureLevel,
+    pub(crate) ask: u64,
+    pub(crate) room: Room,
+}
+
+impl Replica {
+    /// Sends a member what it lacks, or a heartbeat if one is due: for a round that somebody waits for, or else unless a cover
+    /// spares it.
+    pub(super) fn stream_to(&mut self, node: NodeId, beat: bool, round: bool, cx: &mut Context<'_>) {
+        let (last, truncated) = (self.cursor.through, self.log.truncated());
+        let press = self.press_for(node, cx);
+        let mut sent = false;
+        loop {
+            let Role::Leader(leader) = &mut self.role else { return };
+            let Some(peer) = leader.peers.get_mut(&node) else { return };
+            if peer.next > last || peer.in_flight_bytes >= cx.config.peer_window_bytes {
+                break;
+            }
+            let (name, first) = (peer.name, peer.next);
+            let mut entries = self.log.run(first, last, cx.config.message_bytes);
+            if entries.is_empty() {
+                // What has no room would be read again and again.
+                let reads = !peer.reading && (peer.room == Room::Enough || cx.now.instant >= peer.again_at);
+                if first <= truncated && beat {
+                    self.send(name, Message::Truncated { through: truncated }, cx);
+                } else if first > truncated && reads {
+                    peer.reading = true;
+                    self.read_log(name, first, cx);
+                }
+                break;
+            }
+            let takes = |(slot, entry): &(u64, &Entry)| peer.takes(Slot(*slot), entry, press);
+            entries.truncate((first.0..).zip(&entries).take_while(takes).count());
+            if entries.is_empty() {
+                break;
+            }
+            let weight = entries.iter().map(Entry::weight).sum();
+            peer.sent(Slot(first.0 + entries.len() as u64 - 1), weight);
+            self.send_accept(name, first, entries, cx);
+            sent = true;
+        }
+        let Role::Leader(leader) = &self.role else { return };
+        // Entries are answered once they are on disk, and readers need not wait for that.
+        let read_for = round && !leader.reads.is_empty();
+        if beat && !sent || read_for {
+            let Some(peer) = leader.peers.get(&node) else { return };
+            if !round && self.decided == last && peer.is_spared(self.decided, cx.now.instant) {
+                return;
+            }
+            let (name, first) = (peer.name, peer.next);
+            self.send_accept(name, first, Vec::new(), cx);
+        }
+    }
+
+    pub(crate) fn send_accept(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
+        let press = self.press_for(to.node, cx);
+        self.send_pressing(to, first, entries, press, cx);
+    }
+
+    /// The same, with the slot up to which a full disk is to take entries out of its reserve.
+    fn send_pressing(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, press: Slot, cx: &mut Context<'_>) {
+        let decided = self.decided;
+        let vouches = self.vouch_for(to.node, cx);
+        let Role::Leader(leader) = &mut self.role else { return };
+        if press >= first
+            && !entries.is_empty()
+            && let Some(peer) = leader.peers.get_mut(&to.node)
+            && (peer.pressed <= peer.through || first < peer.pressed)
+        {
+            peer.pressed = first;
+        }
+        let leased = cx.config.read_mode == ReadMode::Lease && leader.leases;
+        let lease_nanos = if leased { crate::time::nanos(cx.config.lease) } else { 0 };
+        let (ballot, stamp) = (leader.ballot, leader.next_stamp(cx.now.instant));
+        let accept = Message::Accept { ballot, stamp, lease_nanos, first, entries, decided, vouches, press };
+        self.send(to, accept, cx);
+    }
+
+    /// Old entries came back from the disk for a member that lags.
+    pub(crate) fn on_log_read(&mut self, to: ReplicaName, first: Slot, mut entries: Vec<Entry>, cx: &mut Context<'_>) {
+        let decided = self.decided;
+        let press = self.press_with(to.node, first, &entries, cx);
+        let Role::Leader(leader) = &mut self.role else {
+            // It was read to help a candidate or follower that asked to catch up.
+            if !entries.is_empty() {
+                self.send(to, Message::Decided { first, entries, decided }, cx);
+            }
+            return;
+        };
+        let Some(peer) = leader.peers.get_mut(&to.node).filter(|peer| peer.name == to) else { return };
+        peer.reading = false;
+        // What its own log cannot give a member has from a snapshot.
+        let readable = first > self.decided_on_disk || !entries.is_empty();
+        peer.unread = if readable { 0 } else { peer.unread + 1 };
+        if peer.unread >= MOST_UNREAD {
+            peer.unread = 0;
+            self.send(to, Message::Truncated { through: first }, cx);
+            return;
+        }
+        let takes = |(slot, entry): &(u64, &Entry)| peer.takes(Slot(*slot), entry, press);
+        let count = (first.0..).zip(&entries).take_while(takes).count();
+        if count == 0 {
+            peer.again_at = cx.now.instant.after(TRY_AGAIN);
+        }
+        entries.truncate(count);
+        if entries.is_empty() || peer.next != first {
+            return;
+        }
+        let weight = entries.iter().map(Entry::weight).sum();
+        peer.sent(Slot(first.0 + entries.len() as u64 - 1), weight);
+        self.send_pressing(to, first, entries, press, cx);
+    }
+
+    pub(crate) fn on_accepted(&mut self, from: ReplicaName, accepted: Accepted, cx: &mut Context<'_>) {
+        let decided = self.decided;
+        let Role::Leader(leader) = &mut self.role else { return };
+        if leader.ballot != accepted.ballot || accepted.stamp > leader.last_stamp {
+            return;
+        }
+        let Some(peer) = leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return };
+        // After a silence nobody can tell when it wrote what it tells of.
+        let was_heard = cx.now.instant.since(peer.answered_at) <= cx.config.election_max * 4;
+        peer.level = accepted.level;
+        peer.room = accepted.room;
+        let process = peer.boot_of(accepted.ask);
+        // A process that started anew may have yet to apply what its former self had.
+        let since = if peer.process == process { peer.applied } else { Slot(0) };
+        let is_idle = accepted.applied >= decided.min(accepted.through) && planted::on(Bug::IdleStoreCounts);
+        if was_heard && accepted.applied > since && accepted.applied >= leader.barrier || is_idle {
+            peer.applied_at = Some(cx.now.instant);
+        }
+        (peer.process, peer.applied) = (process, since.max(accepted.applied));
+        leader.granted(from.node, accepted.stamp, accepted.lease_nanos, cx);
+        let last_stamp = leader.last_stamp;
+        let Some(peer) = leader.peers.get_mut(&from.node) else { return };
+        peer.asked(accepted.ask, last_stamp, cx);
+        if was_heard && accepted.through > peer.through && accepted.through >= leader.barrier {
+            peer.wrote_at = Some(cx.now.instant);
+        }
+        peer.acknowledged(accepted.through);
+        peer.progress.on_gap(decided.0.saturating_sub(peer.through.0), cx.now.instant);
+        if let Some(want) = accepted.want
+            && accepted.stamp > peer.rewound
+        {
+            if want == peer.pressed {
+                // Its node has taken as much as it may, perhaps of other groups.
+                peer.pressed = Slot(0);
+                peer.again_at = cx.now.instant.after(TRY_AGAIN);
+                if peer.refused.0 != want {
+                    peer.refused = (want, cx.now.instant);
+                }
+            }
+            peer.rewind(want, leader.last_stamp);
+        }
+        self.try_decide(cx);
+    }
+}
