@@ -137,6 +137,8 @@ bugs! {
     LowerSequenceApplied => "lower-sequence-applied",
     /// An expiry entry is not checked against the key's version.
     ExpiryUnchecked => "expiry-unchecked",
+    /// A value with a deadline is recalled as if it had none.
+    RecalledWithoutDeadline => "recalled-without-deadline",
     /// A candidate that lags proposes without catching up first.
     CandidateSkipsCatchUp => "candidate-skips-catch-up",
     /// An acceptor that knows a later configuration promises all the same.

@@ -84,7 +84,10 @@ pub(super) struct Current {
 impl Current {
     /// What the summary of its record tells of `key`: all, unless it has a deadline.
     fn recalled(key: &Key, summary: Summary) -> Option<Self> {
-        let [FORMAT, version @ ..] = summary.head else { return None };
+        let [format, version @ ..] = summary.head;
+        if format != FORMAT && !planted::on(Bug::RecalledWithoutDeadline) {
+            return None;
+        }
         let bytes = entry_bytes(key, summary.length.checked_sub(HEAD_BYTES)?);
         Some(Self { version: Version(u64::from_le_bytes(version)), deadline: None, bytes })
     }

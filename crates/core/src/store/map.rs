@@ -4,7 +4,7 @@
 //! writer. The store remembers how to undo every batch since the last flush: [`MapStore::crash`] keeps a prefix of them,
 //! as a real store does when its process dies.
 
-use super::{Batch, Read, Store, StoreError, Visit};
+use super::{Batch, Read, Store, StoreError, Summary, Visit};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -330,6 +330,14 @@ impl Read for MapStore {
         let shared = lock(&self.shared);
         shared.check_read()?;
         Ok(shared.get(key, shared.written))
+    }
+
+    /// An index knows of some values only: this one does after every other batch.
+    fn recall(&self, key: &[u8]) -> Option<Summary> {
+        let shared = lock(&self.shared);
+        shared.check_read().ok()?;
+        let value = shared.get(key, shared.written).filter(|_| shared.written.is_multiple_of(2))?;
+        Some(Summary { head: *value.first_chunk()?, length: value.len() })
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
