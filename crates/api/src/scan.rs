@@ -1,7 +1,9 @@
-//! `GET /v1/kv?…`: one page of keys as a JSON document, or page after page as JSON lines.
+//! `GET /v1/kv?…`: one page of keys as a JSON document or as Protocol Buffers, or page after page as JSON lines.
 
+mod form;
+mod json;
+mod protobuf;
 mod question;
-mod rows;
 
 use crate::backend::{Backend, Failure, Reason, ScanReply, ScanRequest};
 use crate::reply::{self, Asked};
@@ -20,8 +22,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The media type of JSON lines.
-pub(crate) const LINES: &str = "application/x-ndjson";
+pub(crate) use form::Form;
+pub(crate) use protobuf::SCHEMA;
 
 /// Bytes of rows that are made into lines at a time.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -56,30 +58,20 @@ impl<B: Backend> Scans<B> {
         let scanning = Scanning { backend: self.backend.clone(), caller, question, timeout, _place: place };
         let ScanReply { rows, rest, group, epoch, staleness } = scanning.page(&scanning.question.rest).await?;
         let consistency = scanning.question.consistency;
-        let (media_type, body) = if wants_lines(headers) {
-            (LINES, scanning.lines(rows, rest))
-        } else {
-            let text = rows::document(&rows, rest.map(|rest| scanning.question.cursor(&rest)).as_deref());
-            ("application/json", Body::from(Bytes::from_owner(Document { text, _scanning: scanning })))
+        let form = Form::accepted(headers);
+        let body = match form {
+            Form::Json => scanning.document(&rows, rest, json::document),
+            Form::Protobuf => scanning.document(&rows, rest, protobuf::page),
+            Form::Lines => scanning.lines(rows, rest),
         };
         let mut response = Response::new(body);
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(form.media_type()));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         reply::read_origin(headers, consistency, group, epoch, staleness);
         Ok(response)
     }
-}
-
-/// Whether `Accept` names JSON lines, and does not rule them out.
-fn wants_lines(headers: &HeaderMap) -> bool {
-    let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    accepted.flat_map(|value| value.split(',')).any(|range| {
-        let mut parts = range.split(';').map(str::trim);
-        let is_zero = |part: &str| part.strip_prefix("q=").is_some_and(|weight| weight.parse() == Ok(0.0));
-        parts.next().is_some_and(|name| name.eq_ignore_ascii_case(LINES)) && !parts.any(is_zero)
-    })
 }
 
 /// One scan under way.
@@ -93,15 +85,15 @@ struct Scanning<B> {
     _place: OwnedSemaphorePermit,
 }
 
-/// A page as JSON, which keeps its place until it is sent.
+/// A page as it is sent, which keeps its place until then.
 struct Document<B> {
-    text: Vec<u8>,
+    bytes: Vec<u8>,
     _scanning: Scanning<B>,
 }
 
 impl<B> AsRef<[u8]> for Document<B> {
     fn as_ref(&self) -> &[u8] {
-        &self.text
+        &self.bytes
     }
 }
 
@@ -124,6 +116,12 @@ impl<B: Backend> Scanning<B> {
         })
     }
 
+    /// One page, as `write` has it.
+    fn document(self, rows: &Rows, rest: Option<Scan>, write: fn(&Rows, Option<&str>) -> Vec<u8>) -> Body {
+        let bytes = write(rows, rest.map(|rest| self.question.cursor(&rest)).as_deref());
+        Body::from(Bytes::from_owner(Document { bytes, _scanning: self }))
+    }
+
     /// A line for each key. The next page is read only when the client has taken this one; with a `limit` there is none, but a last line
     /// with the cursor. A page that fails ends the stream with its problem.
     fn lines(self, rows: Rows, rest: Option<Scan>) -> Body {
@@ -143,7 +141,7 @@ impl<B: Backend> Scanning<B> {
                 last.push(b'\n');
                 return Some((Ok::<_, Infallible>(last), (scanning, rows, rest)));
             }
-            let chunk = rows::lines(&rows.split_first(CHUNK_BYTES));
+            let chunk = json::lines(&rows.split_first(CHUNK_BYTES));
             Some((Ok(chunk), (scanning, rows, rest)))
         });
         Body::stream(axum::body::Body::from_stream(chunks))

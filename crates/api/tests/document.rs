@@ -231,6 +231,9 @@ async fn scans(checked: &mut Checked) {
     assert_eq!((all.len(), &all[1_499]["key"]), (1_500, &"s/1499".into()));
     let limited = lines(checked.send("GET /v1/kv?prefix=s/&limit=1000", LINES, "").await.body());
     assert_eq!((&limited[..1_000], &limited[1_000]["cursor"]), (&all[..1_000], &page["cursor"]));
+    let packed = checked.send("GET /v1/kv?prefix=s/", &[("accept", "application/x-protobuf")], "").await;
+    assert_eq!(packed.headers()["content-type"], "application/x-protobuf");
+    assert!(packed.body().ends_with(page["cursor"].as_str().expect("a cursor").as_bytes()));
     // The second page fails.
     checked.memory.plan(Planned::Outcome(Outcome::Unknown));
     checked.memory.plan(Planned::Failure(Failure::refused(Reason::Unavailable, "a test")));

@@ -127,13 +127,14 @@ fn target() -> impl Strategy<Value = String> {
 }
 
 fn header() -> impl Strategy<Value = Option<(&'static str, &'static str)>> {
-    const ALL: [(&str, &str); 6] = [
+    const ALL: [(&str, &str); 7] = [
         ("if-match", "*"),
         ("if-match", "\"2\", \"4\", \"8\""),
         ("if-none-match", "*"),
         ("if-none-match", "\"2\""),
         ("idempotency-key", "1"),
         ("accept", "application/x-ndjson"),
+        ("accept", "application/x-protobuf"),
     ];
     proptest::option::of(select(&ALL[..]))
 }

@@ -101,13 +101,6 @@ pub struct RangeResponse {
     pub kvs: Vec<KeyValue>,
 }
 
-/// The same for a client that passes over the keys.
-#[derive(Clone, PartialEq, prost::Message)]
-struct RangeCount {
-    #[prost(int64, tag = "4")]
-    count: i64,
-}
-
 /// `etcdserverpb.StatusRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StatusRequest {}
@@ -221,17 +214,9 @@ impl Ranges {
 
     /// The length of each value from `start` on and below `end`.
     pub fn read(&mut self, start: &str, end: &str) -> Result<Vec<usize>, scans::Failure> {
-        Ok(self.ask::<RangeResponse>(start, end)?.kvs.iter().map(|found| found.value.len()).collect())
-    }
-
-    /// Receives the same, and only tells how many keys there are.
-    pub fn count(&mut self, start: &str, end: &str) -> Result<usize, scans::Failure> {
-        Ok(self.ask::<RangeCount>(start, end)?.count.try_into()?)
-    }
-
-    fn ask<T: prost::Message + Default + 'static>(&mut self, start: &str, end: &str) -> Result<T, scans::Failure> {
         let request = RangeRequest { key: start.to_owned().into(), range_end: end.to_owned().into() };
-        Ok(self.runtime.block_on(self.client.call("/etcdserverpb.KV/Range", request))?)
+        let answer: RangeResponse = self.runtime.block_on(self.client.call("/etcdserverpb.KV/Range", request))?;
+        Ok(answer.kvs.iter().map(|found| found.value.len()).collect())
     }
 }
 

@@ -139,20 +139,14 @@ fn run_compare(options: &CompareOptions) -> Result<(), Box<dyn Error>> {
     let settings = options.settings()?;
     let programs = programs(&options.etcd, options.binaries.as_deref())?;
     let folder = work_folder(&programs, options.work.as_deref())?;
-    let command = options.made_by.clone().unwrap_or_else(options::command_line);
+    let command = options.tables.maker();
     let facts = machine::Facts::gather(command, options::describe(&settings), Some(&options.etcd), folder.path())?;
     let findings = compare::compare(&settings, &programs, folder.path())?;
     let report = Report { facts, runs: findings.runs, memory: findings.memory, gaps: findings.gaps };
     if let Some(path) = &options.json {
         serde_json::to_writer_pretty(File::create(path)?, &report)?;
     }
-    let text = report.markdown();
-    if let Some(path) = &options.write {
-        machine::rewrite(path, machine::COMPARISON, &text)?;
-        eprintln!("wrote {}", path.display());
-    }
-    std::io::stdout().lock().write_all(text.as_bytes())?;
-    Ok(())
+    options.tables.publish(machine::COMPARISON, &report.markdown())
 }
 
 fn run_gap(options: &GapOptions) -> Result<(), Box<dyn Error>> {
@@ -180,7 +174,7 @@ fn run_groups(options: &GroupsOptions) -> Result<(), Box<dyn Error>> {
     let settings = options.settings()?;
     let programs = programs(Path::new("etcd"), options.binaries.as_deref())?;
     let folder = work_folder(&programs, options.work.as_deref())?;
-    let command = options.made_by.clone().unwrap_or_else(options::command_line);
+    let command = options.tables.maker();
     let connections: Vec<String> = settings.connections.iter().map(usize::to_string).collect();
     let load = format!(
         "three nodes and a gateway; {} connections for the cost of an operation, 8 writers around a split or a merge, 4 around a \
@@ -193,21 +187,14 @@ fn run_groups(options: &GroupsOptions) -> Result<(), Box<dyn Error>> {
     if let Some(path) = &options.json {
         serde_json::to_writer_pretty(File::create(path)?, &report)?;
     }
-    for (part, text) in report.parts() {
-        if let Some(path) = &options.write {
-            machine::rewrite(path, part, &text)?;
-            eprintln!("wrote the part {part} of {}", path.display());
-        }
-        std::io::stdout().lock().write_all(text.as_bytes())?;
-    }
-    Ok(())
+    report.parts().iter().try_for_each(|(part, text)| options.tables.publish(part, text))
 }
 
 fn run_security(options: &SecurityOptions) -> Result<(), Box<dyn Error>> {
     interrupt::listen()?;
     let programs = programs("etcd".as_ref(), None)?;
     let folder = work_folder(&programs, None)?;
-    let command = options.made_by.clone().unwrap_or_else(options::command_line);
+    let command = options.tables.maker();
     let load = format!(
         "closed loop, 64 connections, values of 256 bytes, {} rounds of {:?}.",
         options.rounds, options.duration
@@ -215,17 +202,14 @@ fn run_security(options: &SecurityOptions) -> Result<(), Box<dyn Error>> {
     let mut text = machine::Facts::gather(command, load, None, folder.path())?.markdown();
     let measured = security::measure(&programs, &options.before, folder.path(), options.rounds, options.duration);
     text += &measured.map_err(|error| -> Box<dyn Error> { error })?;
-    if let Some(path) = &options.write {
-        machine::rewrite(path, security::PART, &text)?;
-    }
-    Ok(std::io::stdout().lock().write_all(text.as_bytes())?)
+    options.tables.publish(security::PART, &text)
 }
 
 fn run_scans(options: &ScansOptions) -> Result<(), Box<dyn Error>> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, None)?;
     let folder = work_folder(&programs, None)?;
-    let command = options.made_by.clone().unwrap_or_else(options::command_line);
+    let command = options.tables.maker();
     let load = format!("closed loop, {} rounds of {:?} for the pages.", options.rounds, options.duration);
     let mut text = machine::Facts::gather(command, load, Some(&options.etcd), folder.path())?.markdown();
     let unshared = |error: scans::Failure| -> Box<dyn Error> { error };
@@ -237,23 +221,19 @@ fn run_scans(options: &ScansOptions) -> Result<(), Box<dyn Error>> {
         text += "\n### One long scan\n\n";
         text += &scans::long::measure(&programs, folder.path(), options.keys).map_err(unshared)?;
     }
-    if let Some(path) = &options.write {
-        machine::rewrite(path, scans::PART, &text)?;
-    }
-    Ok(std::io::stdout().lock().write_all(text.as_bytes())?)
+    options.tables.publish(scans::PART, &text)
 }
 
 fn run_full(options: &FullOptions) -> Result<(), Box<dyn Error>> {
     interrupt::listen()?;
     let programs = programs(&options.etcd, None)?;
     let folder = work_folder(&programs, None)?;
-    let command = options.made_by.clone().unwrap_or_else(options::command_line);
+    let command = options.tables.maker();
     let FullOptions { keys, value_bytes, rounds, duration, .. } = options;
     let load = format!(
         "closed loop, 64 connections to the leader, {keys} keys of {value_bytes} bytes, {rounds} rounds of {duration:?}."
     );
     let mut text = machine::Facts::gather(command, load, Some(&options.etcd), folder.path())?.markdown();
     text += &full::measure(options, &programs, folder.path()).map_err(|error| -> Box<dyn Error> { error })?;
-    std::io::stdout().lock().write_all(text.as_bytes())?;
-    Ok(options.write.iter().try_for_each(|path| machine::rewrite(path, &full::part(options), &text))?)
+    options.tables.publish(&full::part(options), &text)
 }

@@ -47,6 +47,30 @@ pub enum Command {
     },
 }
 
+/// Where tables go beside the standard output.
+#[derive(Args, Debug)]
+pub struct TableOptions {
+    /// Put the tables into their part of this Markdown file.
+    #[arg(long)]
+    write: Option<PathBuf>,
+    /// The command that the tables name as their maker [default: this one].
+    #[arg(long)]
+    made_by: Option<String>,
+}
+
+impl TableOptions {
+    /// The command that they name.
+    pub fn maker(&self) -> String {
+        self.made_by.clone().unwrap_or_else(command_line)
+    }
+
+    /// Prints them, and puts them into this part of the file.
+    pub fn publish(&self, part: &str, text: &str) -> Result<(), Box<dyn std::error::Error>> {
+        std::io::Write::write_all(&mut std::io::stdout().lock(), text.as_bytes())?;
+        Ok(self.write.iter().try_for_each(|path| crate::machine::rewrite(path, part, text))?)
+    }
+}
+
 /// Scans.
 #[derive(Args, Debug)]
 pub struct ScansOptions {
@@ -62,12 +86,9 @@ pub struct ScansOptions {
     /// etcd's server.
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
-    /// Put the tables into their part of this Markdown file.
-    #[arg(long)]
-    pub write: Option<PathBuf>,
-    /// The command that the tables name as their maker [default: this one].
-    #[arg(long)]
-    pub made_by: Option<String>,
+    /// Where the tables go.
+    #[command(flatten)]
+    pub tables: TableOptions,
 }
 
 /// Full stores.
@@ -98,12 +119,9 @@ pub struct FullOptions {
     /// etcd's server.
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
-    /// Put the tables into the part of this Markdown file that is for their size of values.
-    #[arg(long)]
-    pub write: Option<PathBuf>,
-    /// The command that the tables name as their maker [default: this one].
-    #[arg(long)]
-    pub made_by: Option<String>,
+    /// Where the tables go.
+    #[command(flatten)]
+    pub tables: TableOptions,
 }
 
 /// The options of `security`.
@@ -118,12 +136,9 @@ pub struct SecurityOptions {
     /// A folder with the programs of an earlier commit, and named after it, which are measured beside these; may be repeated.
     #[arg(long)]
     pub before: Vec<PathBuf>,
-    /// Put the tables into their part of this Markdown file.
-    #[arg(long)]
-    pub write: Option<PathBuf>,
-    /// The command that the tables name as their maker [default: this one].
-    #[arg(long)]
-    pub made_by: Option<String>,
+    /// Where the tables go.
+    #[command(flatten)]
+    pub tables: TableOptions,
 }
 
 /// A single run.
@@ -216,12 +231,9 @@ pub struct CompareOptions {
     /// Write everything as JSON to this file.
     #[arg(long)]
     pub json: Option<PathBuf>,
-    /// Put the tables into the generated part of this Markdown file.
-    #[arg(long)]
-    pub write: Option<PathBuf>,
-    /// The command that the tables name as their maker [default: this one].
-    #[arg(long)]
-    pub made_by: Option<String>,
+    /// Where the tables go.
+    #[command(flatten)]
+    pub tables: TableOptions,
     /// etcd's server.
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
@@ -270,12 +282,9 @@ pub struct GroupsOptions {
     /// Write everything as JSON to this file.
     #[arg(long)]
     pub json: Option<PathBuf>,
-    /// Put the tables into their part of this Markdown file.
-    #[arg(long)]
-    pub write: Option<PathBuf>,
-    /// The command that the tables name as their maker [default: this one].
-    #[arg(long)]
-    pub made_by: Option<String>,
+    /// Where the tables go.
+    #[command(flatten)]
+    pub tables: TableOptions,
     /// The folder with Scatter's binaries [default: that of this program].
     #[arg(long)]
     pub binaries: Option<PathBuf>,
@@ -413,7 +422,7 @@ pub fn describe(settings: &Settings) -> String {
 }
 
 /// The command line as it was typed, but for the folder of the program.
-pub fn command_line() -> String {
+fn command_line() -> String {
     let arguments = std::env::args().skip(1);
     std::iter::once("scatter-bench".to_owned()).chain(arguments).collect::<Vec<_>>().join(" ")
 }

@@ -1,7 +1,7 @@
 //! The part of the document about scans.
 
 use super::{Reply, consistency_parameters, later, problem, replies, request_timeout};
-use crate::scan::LINES;
+use crate::scan::{Form, SCHEMA};
 use scatter_core::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS};
 use serde_json::{Value, json};
 
@@ -49,9 +49,11 @@ pub fn scan_path() -> Value {
     ]);
     let lines = "A Row on each line. Without limit all pages follow one another, and one that fails ends the stream with \
         its Problem. With limit it is one page, and a last line {\"cursor\"} if more follow.";
+    let messages = format!("A Page of these messages:\n\n```proto\n{SCHEMA}```");
     responses["200"]["content"] = json!({
-        "application/json": { "schema": { "$ref": "#/components/schemas/Page" } },
-        LINES: { "schema": { "type": "string", "description": lines } },
+        Form::Json.media_type(): { "schema": { "$ref": "#/components/schemas/Page" } },
+        Form::Lines.media_type(): { "schema": { "type": "string", "description": lines } },
+        Form::Protobuf.media_type(): { "schema": { "type": "string", "format": "binary", "description": messages } },
     });
     let description = format!(
         "A page ends at its limit, at {MAX_PAGE_BYTES} bytes of keys and values, after {MAX_PAGE_RECORDS} records were \

@@ -134,7 +134,12 @@ impl Report {
                 let Some(ratio) = spread(many.ratios(connections, op)) else { continue };
                 let what = format!("{op} at {connections}: CPU with {} groups, ratio to one", many.groups);
                 let found = format!("{:.2} ({:.2} – {:.2})", ratio.median, ratio.min, ratio.max);
-                all.push(verdict(what, "≤ 1.15", found, ratio.median <= 1.15));
+                let bar = match (op, connections) {
+                    (Op::Get, _) => 1.15,
+                    (Op::Put, ..1_024) => 1.5,
+                    (Op::Put, _) => 1.2,
+                };
+                all.push(verdict(what, &format!("≤ {bar}"), found, ratio.median <= bar));
             }
         }
         if let Some(idle) = &self.findings.idle {

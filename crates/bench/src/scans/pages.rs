@@ -6,6 +6,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bytes::{Bytes, BytesMut};
+use prost::Message as _;
 use serde::Deserialize;
 
 use super::{Failure, Values, fill};
@@ -26,31 +28,34 @@ const CONNECTIONS: usize = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Way {
     Etcd,
-    Leader,
-    Gateway,
+    Leader(Form),
+    Gateway(Form),
 }
 
-/// How much work the clients do.
+/// The form of Scatter's answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Reader {
-    /// Receives the whole answer, and looks only at the number of keys.
-    Counts,
-    /// Takes it apart, and checks the length of every value.
-    Parses,
+enum Form {
+    Protobuf,
+    Json,
 }
 
 /// Each with its name and its bar.
-const WAYS: [(Way, &str, f64); 3] =
-    [(Way::Etcd, "etcd, leader", 0.0), (Way::Leader, "scatter, leader", 4.0), (Way::Gateway, "scatter, gateway", 3.0)];
+const WAYS: [(Way, &str, f64); 5] = [
+    (Way::Etcd, "etcd, leader | protobuf", 0.0),
+    (Way::Leader(Form::Protobuf), "scatter, leader | protobuf", 4.0),
+    (Way::Gateway(Form::Protobuf), "scatter, gateway | protobuf", 3.0),
+    (Way::Leader(Form::Json), "scatter, leader | JSON", 4.0),
+    (Way::Gateway(Form::Json), "scatter, gateway | JSON", 3.0),
+];
 
 /// Measures both systems with clients that share the servers' processors, then with clients that have their own. Returns tables.
 pub fn measure(programs: &Programs, folder: &Path, rounds: usize, duration: Duration) -> Result<String, Failure> {
     let all = Processors::own()?;
-    let shared = Seating { servers: all.clone(), clients: all.clone(), readers: &[Reader::Parses, Reader::Counts] };
+    let shared = Seating { servers: all.clone(), clients: all.clone() };
     let mut text = "Clients and servers on the same processors:\n\n".to_owned();
     text += &table(programs, &folder.join("shared"), &shared, rounds, duration)?;
     if let Some((servers, clients)) = all.halves() {
-        let apart = Seating { servers, clients, readers: &[Reader::Parses] };
+        let apart = Seating { servers, clients };
         text += "\nThe servers on one half of the processors, the clients on the other:\n\n";
         text += &table(programs, &folder.join("apart"), &apart, rounds, duration)?;
     }
@@ -62,7 +67,6 @@ pub fn measure(programs: &Programs, folder: &Path, rounds: usize, duration: Dura
 struct Seating {
     servers: Processors,
     clients: Processors,
-    readers: &'static [Reader],
 }
 
 /// Starts both systems, which size their threads by the processors that they find, and measures them in turn.
@@ -78,7 +82,7 @@ fn table(
     let scatter = Cluster::start(System::Scatter, programs, &folder.join("scatter"))?;
     seating.clients.enter()?;
     let mut table =
-        "| values | client | asked | million keys/s | server CPU, µs per key | ratio to etcd (min – max) | bar | met |\n"
+        "| values | asked | answer | million keys/s | server CPU, µs per key | ratio to etcd (min – max) | bar | met |\n"
             .to_owned();
     table += "| --- | --- | --- | --- | --- | --- | --- | --- |\n";
     for values in [Values::Text, Values::Binary] {
@@ -88,9 +92,7 @@ fn table(
             peer.nodes[peer.leader()?].endpoint,
             (0..KEYS).map(|number| (values.key(number), values.value(VALUE_BYTES))),
         )?;
-        for reader in seating.readers {
-            table += &compare((&peer, &scatter), (values, *reader), rounds, duration)?;
-        }
+        table += &compare((&peer, &scatter), values, rounds, duration)?;
     }
     Ok(table)
 }
@@ -98,21 +100,21 @@ fn table(
 /// Measures all ways in turn. Returns a row of the table for each.
 fn compare(
     (peer, scatter): (&Cluster, &Cluster),
-    (values, reader): (Values, Reader),
+    values: Values,
     rounds: usize,
     duration: Duration,
 ) -> Result<String, Failure> {
-    let (mut table, client) = (String::new(), format!("{reader:?}").to_lowercase());
+    let mut table = String::new();
     let mut found = [const { Vec::new() }; WAYS.len()];
     for index in (0..rounds).flat_map(|round| (0..WAYS.len()).map(move |turn| (round + turn) % WAYS.len())) {
         let way = WAYS[index].0;
         let cluster = if way == Way::Etcd { peer } else { scatter };
-        let gateway = cluster.gateway.as_ref().filter(|_| way == Way::Gateway);
+        let gateway = cluster.gateway.as_ref().filter(|_| matches!(way, Way::Gateway(_)));
         let endpoint = gateway.unwrap_or(&cluster.nodes[cluster.leader()?]).endpoint;
         let pids = cluster.pids(gateway.is_some());
-        read_for(way, endpoint, (values, reader), duration / 5)?;
+        read_for(way, endpoint, values, duration / 5)?;
         let (before, begun) = (process::cpu_time_of(&pids)?, Instant::now());
-        let keys = read_for(way, endpoint, (values, reader), duration)? as f64;
+        let keys = read_for(way, endpoint, values, duration)? as f64;
         let (rate, used) = (keys / begun.elapsed().as_secs_f64(), process::cpu_time_of(&pids)? - before);
         eprintln!("{}, {}: {rate:.0} keys/s", values.name(), WAYS[index].1);
         found[index].push((rate, used.as_secs_f64() * 1e6 / keys));
@@ -123,52 +125,39 @@ fn compare(
         let ratio = spread(runs.iter().zip(&found[0]).map(|(run, etcd)| run.0 / etcd.0)).ok_or("no round")?;
         let verdict = match way {
             Way::Etcd => "| | ".to_owned(),
-            Way::Leader | Way::Gateway => {
+            Way::Leader(_) | Way::Gateway(_) => {
                 let met = if ratio.median >= bar { "yes" } else { "**no**" };
                 format!("{:.2} ({:.2} – {:.2}) | ≥ {bar} | {met} ", ratio.median, ratio.min, ratio.max)
             }
         };
-        writeln!(table, "| {} | {client} | {name} | {:.2} | {cpu:.2} | {verdict}|", values.name(), rate / 1e6)?;
+        writeln!(table, "| {} | {name} | {:.2} | {cpu:.2} | {verdict}|", values.name(), rate / 1e6)?;
     }
     Ok(table)
 }
 
 /// Reads pages for so long on every connection. How many keys that were; a wrong answer is an error.
-fn read_for(
-    way: Way,
-    endpoint: SocketAddr,
-    (values, reader): (Values, Reader),
-    duration: Duration,
-) -> Result<u64, Failure> {
+fn read_for(way: Way, endpoint: SocketAddr, values: Values, duration: Duration) -> Result<u64, Failure> {
     let until = Instant::now() + duration;
     let work = || -> Result<u64, Failure> {
-        // Whether the page is as it should be.
-        type Pager = Box<dyn FnMut(&str, &str) -> Result<bool, Failure>>;
+        // Gives the length of each value.
+        type Pager = Box<dyn FnMut(&str, &str) -> Result<Vec<usize>, Failure>>;
         let expected = [VALUE_BYTES; PAGE as usize];
-        let mut page: Pager = if way == Way::Etcd {
-            let mut ranges = etcd::Ranges::new(endpoint)?;
-            Box::new(move |start, end| match reader {
-                Reader::Counts => Ok(ranges.count(start, end)? == expected.len()),
-                Reader::Parses => Ok(ranges.read(start, end)? == expected),
-            })
-        } else {
-            let (mut stream, mut buffer) = (TcpStream::connect(endpoint)?, vec![0; 2 << 20]);
-            stream.set_nodelay(true)?;
-            Box::new(move |start, end| {
-                let body = scan(&mut stream, &mut buffer, start, end)?;
-                // No key or value of these has a brace.
-                let is_whole = || {
-                    body.len() > expected.len() * VALUE_BYTES
-                        && memchr::memchr_iter(b'{', body).count() == expected.len() + 1
-                };
-                Ok(if reader == Reader::Counts { is_whole() } else { lengths(body)? == expected })
-            })
+        let mut page: Pager = match way {
+            Way::Etcd => {
+                let mut ranges = etcd::Ranges::new(endpoint)?;
+                Box::new(move |start, end| ranges.read(start, end))
+            }
+            Way::Leader(form) | Way::Gateway(form) => {
+                let (mut stream, mut buffer) = (TcpStream::connect(endpoint)?, Bytes::from(vec![0; 2 << 20]));
+                stream.set_nodelay(true)?;
+                Box::new(move |start, end| form.lengths(scan(&mut stream, &mut buffer, form, start, end)?))
+            }
         };
         let mut keys = 0;
         while Instant::now() < until {
             interrupt::check()?;
             let first = rand::random_range(0..=KEYS - PAGE);
-            if !page(&values.key(first), &values.key(first + PAGE))? {
+            if page(&values.key(first), &values.key(first + PAGE))? != expected {
                 return Err(format!("{way:?} gives other keys than were written").into());
             }
             keys += PAGE;
@@ -182,43 +171,67 @@ fn read_for(
 }
 
 #[derive(Deserialize)]
-struct Page<'a> {
+struct JsonPage<'a> {
     #[serde(borrow)]
-    keys: Vec<Row<'a>>,
+    keys: Vec<JsonRow<'a>>,
 }
 
 #[derive(Deserialize)]
-struct Row<'a> {
+struct JsonRow<'a> {
     value: Option<&'a str>,
     value_base64: Option<&'a str>,
 }
 
-/// Asks for one page, and gives the answer's body.
-fn scan<'a>(stream: &mut TcpStream, buffer: &'a mut [u8], start: &str, end: &str) -> Result<&'a [u8], Failure> {
-    stream.write_all(
-        format!("GET /v1/kv?start={start}&end={end}&limit={PAGE} HTTP/1.1\r\nhost: bench\r\n\r\n").as_bytes(),
-    )?;
-    let mut filled = 0;
+/// `scatter.v1.Page`, as far as etcd's answer is looked at.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Page {
+    #[prost(message, repeated, tag = "1")]
+    keys: Vec<Row>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Row {
+    #[prost(bytes = "bytes", tag = "6")]
+    value: Bytes,
+}
+
+impl Form {
+    const fn media_type(self) -> &'static str {
+        match self {
+            Self::Protobuf => "application/x-protobuf",
+            Self::Json => "application/json",
+        }
+    }
+
+    /// The length of each value of a page.
+    fn lengths(self, body: Bytes) -> Result<Vec<usize>, Failure> {
+        if self == Self::Protobuf {
+            return Ok(Page::decode(body)?.keys.iter().map(|row| row.value.len()).collect());
+        }
+        let page: JsonPage<'_> = serde_json::from_str(std::str::from_utf8(&body)?)?;
+        let length = |row: &JsonRow<'_>| {
+            row.value.map(str::len).or(row.value_base64.map(|text| text.trim_end_matches('=').len() * 3 / 4))
+        };
+        Ok(page.keys.iter().filter_map(length).collect())
+    }
+}
+
+/// Asks for one page, and gives the answer's body. `buffer` gets its memory back once that is dropped.
+fn scan(stream: &mut TcpStream, buffer: &mut Bytes, form: Form, start: &str, end: &str) -> Result<Bytes, Failure> {
+    let (query, accept) = (format!("start={start}&end={end}&limit={PAGE}"), form.media_type());
+    stream.write_all(format!("GET /v1/kv?{query} HTTP/1.1\r\nhost: bench\r\naccept: {accept}\r\n\r\n").as_bytes())?;
+    let (mut room, mut filled) = (BytesMut::from(std::mem::take(buffer)), 0);
     let head = loop {
-        match stream.read(&mut buffer[filled..])? {
+        match stream.read(&mut room[filled..])? {
             0 => return Err("the connection ends inside an answer".into()),
             read => filled += read,
         }
-        if let Some(head) = parse_head(&buffer[..filled])? {
+        if let Some(head) = parse_head(&room[..filled])? {
             break head;
         }
     };
-    let whole =
-        buffer.get_mut(..head.head_bytes + usize::try_from(head.body_bytes)?).ok_or("the answer is too large")?;
-    stream.read_exact(whole.get_mut(filled..).ok_or("bytes after the answer")?)?;
-    Ok(&whole[head.head_bytes..])
-}
-
-/// The length of each value of a page.
-fn lengths(body: &[u8]) -> Result<Vec<usize>, Failure> {
-    let page: Page<'_> = serde_json::from_str(std::str::from_utf8(body)?)?;
-    let length = |row: &Row<'_>| {
-        row.value.map(str::len).or(row.value_base64.map(|text| text.trim_end_matches('=').len() * 3 / 4))
-    };
-    Ok(page.keys.iter().filter_map(length).collect())
+    let whole = head.head_bytes + usize::try_from(head.body_bytes)?;
+    stream.read_exact(room.get_mut(filled..whole).ok_or("the answer is too large, or bytes come after it")?)?;
+    *buffer = room.freeze();
+    Ok(buffer.slice(head.head_bytes..whole))
 }

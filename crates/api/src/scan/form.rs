@@ -1,0 +1,58 @@
+//! The forms that an answer to a scan can have, and the one that `Accept` asks for.
+
+use http::header::{self, HeaderMap};
+
+/// How rows are written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Form {
+    /// One page as a JSON document.
+    Json,
+    /// One page as Protocol Buffers.
+    Protobuf,
+    /// Page after page as JSON lines.
+    Lines,
+}
+
+impl Form {
+    pub(crate) const fn media_type(self) -> &'static str {
+        match self {
+            Self::Json => "application/json",
+            Self::Protobuf => "application/x-protobuf",
+            Self::Lines => "application/x-ndjson",
+        }
+    }
+
+    /// The form that is named with the greatest weight. JSON gives way to one of the same weight, and stands in for all that are unknown.
+    pub(super) fn accepted(headers: &HeaderMap) -> Self {
+        let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+        let named = values.flat_map(|value| value.split(',')).filter_map(|range| {
+            let mut parts = range.split(';').map(str::trim);
+            let name = parts.next()?;
+            let mut forms = [Self::Json, Self::Protobuf, Self::Lines].into_iter();
+            let form = forms.find(|form| name.eq_ignore_ascii_case(form.media_type()))?;
+            let weight = parts.find_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok()).unwrap_or(1.0);
+            (weight > 0.0).then_some(((weight * 1_000.0) as u16, form))
+        });
+        named.max_by_key(|(weight, form)| (*weight, *form as u8)).map_or(Self::Json, |(_, form)| form)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_heaviest_form_is_taken_and_json_where_none_is_named() {
+        for (accept, form) in [
+            ("*/*", Form::Json),
+            ("text/plain, application/x-ndjson;q=0.9", Form::Lines),
+            ("application/x-ndjson; q=0.0", Form::Json),
+            ("Application/X-Protobuf, application/json", Form::Protobuf),
+            ("application/json, application/x-protobuf;q=0.5", Form::Json),
+            ("application/x-ndjson;q=0.1, application/x-protobuf;q=NaN", Form::Lines),
+        ] {
+            let headers = HeaderMap::from_iter([(header::ACCEPT, accept.parse().expect("a value"))]);
+            assert_eq!(Form::accepted(&headers), form, "{accept}");
+        }
+    }
+}
