@@ -442,12 +442,12 @@ impl Driver {
 
     /// Gives the apply thread a job that comes after all that is decided.
     fn push_job(&mut self, job: Job) {
-        self.catch_up();
+        self.release_behind();
         self.apply.push(job);
     }
 
     /// Gives the apply thread all that was held back.
-    fn catch_up(&mut self) {
+    fn release_behind(&mut self) {
         let held = self.behind.take();
         if !held.is_empty() {
             self.apply.push(Job::Apply(held, Vec::new()));

@@ -125,7 +125,7 @@ impl Driver {
     pub(super) fn settle(&mut self) {
         self.node.settle(crate::clock::now(), &mut self.effects);
         self.carry_out();
-        self.catch_up();
+        self.release_behind();
         self.submit();
     }
 }
