@@ -268,6 +268,10 @@ impl Worker {
                 Job::Loaded => self.store_deferred(),
                 Job::Marks(answer) => drop(answer.send(self.stage.marks())),
             }
+            // Jobs that write nothing may follow each other without a pause.
+            if is_short && self.space_at <= Instant::now() {
+                self.tell_space();
+            }
             // A snapshot or the end of a replica ends a standstill, too.
             self.standing.store(self.stage.standing_bytes(), Ordering::Relaxed);
         }

@@ -341,3 +341,15 @@ fn marks_are_told_again_though_nothing_was_applied() {
     let is_told = |event: &&Event| matches!(event, Event::Input(Input::Flushed { group: GAINER, .. }));
     assert_eq!(inbox.take(Vec::new()).iter().filter(is_told).count(), 2);
 }
+
+#[test]
+fn room_is_noticed_though_jobs_that_write_nothing_never_pause() {
+    let Scene { mut worker, _directory } = Scene::new();
+    (worker.told_room, worker.space_at) = (Room::Removals, Instant::now());
+    let (inbox, (jobs, work)) = (worker.inbox.clone(), std::sync::mpsc::channel());
+    inbox.take(Vec::new());
+    jobs.send((Instant::now(), Job::Wait(Box::new(WaitJob::Deposed(GAINER))))).unwrap();
+    drop(jobs);
+    worker.run(&work);
+    assert!(inbox.take(Vec::new()).iter().any(|event| matches!(event, Event::StoreRoom(Room::Enough))));
+}

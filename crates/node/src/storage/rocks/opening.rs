@@ -66,7 +66,12 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     // One thread applies: the lock-free insert would cost it and help nobody.
     options.set_allow_concurrent_memtable_write(false);
     options.set_enable_write_thread_adaptive_yield(false);
-    options.set_max_background_jobs(settings.background_jobs);
+    // One flush at a time: once the error of one is taken back, RocksDB would remove the table of another beside it, and count it as stored.
+    #[expect(deprecated, reason = "nothing else bounds flushes alone")]
+    {
+        options.set_max_background_flushes(1);
+        options.set_max_background_compactions(settings.background_jobs.saturating_sub(1).max(1));
+    }
     options.set_max_open_files(settings.most_open_files);
     options.set_level_compaction_dynamic_level_bytes(true);
     // What is young is read and rewritten soon; what is deep stays.

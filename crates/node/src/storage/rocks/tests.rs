@@ -714,3 +714,15 @@ fn a_few_removals_have_nothing_written_again_and_many_give_their_room_back() {
         quiet(&store);
     }
 }
+
+#[test]
+fn one_memtable_is_flushed_at_a_time_however_many_threads_there_are() {
+    let directory = tempfile::tempdir().unwrap();
+    let _store = RocksStore::open(directory.path(), &RocksSettings { background_jobs: 16, ..small() }).unwrap();
+    let mut paths = std::fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
+    let in_force = paths.find(|path| path.to_string_lossy().contains("OPTIONS-")).unwrap();
+    let in_force = std::fs::read_to_string(in_force).unwrap();
+    for line in ["max_background_flushes=1\n", "max_background_compactions=15\n"] {
+        assert!(in_force.contains(line), "{line}");
+    }
+}
