@@ -217,7 +217,12 @@ fn entity_tag(version: Version) -> HeaderValue {
 }
 
 pub(crate) fn whole_seconds(time: LogTime) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_secs((time.0 / 1_000_000).min(LAST_HTTP_DATE))
+    SystemTime::UNIX_EPOCH + Duration::from_secs(seconds(time))
+}
+
+/// The same as a number.
+pub(crate) fn seconds(time: LogTime) -> u64 {
+    (time.0 / 1_000_000).min(LAST_HTTP_DATE)
 }
 
 /// When a value was written, as clients are told.

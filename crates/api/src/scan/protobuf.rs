@@ -1,9 +1,7 @@
 //! Rows as Protocol Buffers, by `page.proto`. Generated messages would own their keys and values; these are copied once.
 
-use crate::reply::whole_seconds;
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use crate::reply::seconds;
 use scatter_core::scan::{Row, Rows};
-use std::time::UNIX_EPOCH;
 
 /// The messages, for those who make a client.
 pub(crate) const SCHEMA: &str = include_str!("../../page.proto");
@@ -11,51 +9,82 @@ pub(crate) const SCHEMA: &str = include_str!("../../page.proto");
 /// The most bytes that a row has more than packed.
 const TAGS_BYTES: usize = 16;
 
+/// The kinds of fields, as the lowest bits of a tag tell them.
+const VARINT: u8 = 0;
+const FIXED_64: u8 = 1;
+const WITH_LENGTH: u8 = 2;
+
 /// A `Page`.
 pub(super) fn page(rows: &Rows, cursor: Option<&str>) -> Vec<u8> {
     let mut out = Vec::with_capacity(rows.bytes() + (rows.len() + 1) * TAGS_BYTES + cursor.map_or(0, str::len));
     rows.iter().for_each(|row| put_row(&row, &mut out));
     if let Some(cursor) = cursor {
-        put_bytes(2, cursor.as_bytes(), &mut out);
+        out.extend_from_slice(Numbers::new().length(2, cursor.len()).bytes());
+        out.extend_from_slice(cursor.as_bytes());
     }
     out
 }
 
 fn put_row(row: &Row<'_>, out: &mut Vec<u8>) {
-    let modified = whole_seconds(row.modified).duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let numbers = [(3, Some(modified)), (4, Some(row.bytes.into())), (5, row.ttl_ms)];
-    // Each tag takes one byte.
-    let of_number = |number: u64| 1 + encoded_len_varint(number);
-    let of_bytes = |bytes: &[u8]| of_number(bytes.len() as u64) + bytes.len();
-    let length = of_bytes(row.key)
-        + (1 + size_of::<u64>())
-        + numbers.iter().map(|(_, number)| number.map_or(0, of_number)).sum::<usize>()
-        + row.value.map_or(0, of_bytes);
-    put_length(1, length, out);
-    put_bytes(1, row.key, out);
-    encode_key(2, WireType::SixtyFourBit, out);
-    out.extend_from_slice(&row.version.0.to_le_bytes());
-    for (field, number) in numbers {
-        if let Some(number) = number {
-            encode_key(field, WireType::Varint, out);
-            encode_varint(number, out);
-        }
+    let (mut before_key, mut behind_key) = (Numbers::new(), Numbers::new());
+    before_key.length(1, row.key.len());
+    behind_key.fixed(2, row.version.0).varint(3, seconds(row.modified)).varint(4, row.bytes.into());
+    if let Some(ttl_ms) = row.ttl_ms {
+        behind_key.varint(5, ttl_ms);
     }
     if let Some(value) = row.value {
-        put_bytes(6, value, out);
+        behind_key.length(6, value.len());
     }
+    let parts = [before_key.bytes(), row.key, behind_key.bytes(), row.value.unwrap_or_default()];
+    out.extend_from_slice(Numbers::new().length(1, parts.iter().map(|part| part.len()).sum()).bytes());
+    parts.iter().for_each(|part| out.extend_from_slice(part));
 }
 
-#[inline]
-fn put_length(field: u32, length: usize, out: &mut Vec<u8>) {
-    encode_key(field, WireType::LengthDelimited, out);
-    encode_varint(length as u64, out);
+/// Up to five tags with their numbers.
+struct Numbers {
+    room: [u8; 5 * 11],
+    used: usize,
 }
 
-#[inline]
-fn put_bytes(field: u32, bytes: &[u8], out: &mut Vec<u8>) {
-    put_length(field, bytes.len(), out);
-    out.extend_from_slice(bytes);
+impl Numbers {
+    const fn new() -> Self {
+        Self { room: [0; _], used: 0 }
+    }
+
+    fn bytes(&self) -> &[u8] {
+        &self.room[..self.used]
+    }
+
+    #[inline]
+    fn put(&mut self, bytes: &[u8]) -> &mut Self {
+        self.room[self.used..][..bytes.len()].copy_from_slice(bytes);
+        self.used += bytes.len();
+        self
+    }
+
+    #[inline]
+    fn number(&mut self, mut number: u64) -> &mut Self {
+        while number >= 0x80 {
+            self.put(&[number as u8 | 0x80]);
+            number >>= 7;
+        }
+        self.put(&[number as u8])
+    }
+
+    #[inline]
+    fn varint(&mut self, field: u8, number: u64) -> &mut Self {
+        self.put(&[field << 3 | VARINT]).number(number)
+    }
+
+    #[inline]
+    fn fixed(&mut self, field: u8, number: u64) -> &mut Self {
+        self.put(&[field << 3 | FIXED_64]).put(&number.to_le_bytes())
+    }
+
+    #[inline]
+    fn length(&mut self, field: u8, length: usize) -> &mut Self {
+        self.put(&[field << 3 | WITH_LENGTH]).number(length as u64)
+    }
 }
 
 #[cfg(test)]
