@@ -142,7 +142,7 @@ impl Client {
     }
 
     /// Does all `writes` in order if every condition holds, else nothing. All keys must belong to one group, which keys of
-    /// one partition mostly do. Of `options` only the limit and the idempotency key count.
+    /// one partition mostly do. Of `options` only the limit counts, and the idempotency key, which is for batches about a single key.
     pub async fn batch(
         &self,
         conditions: Vec<(Key, Condition)>,

@@ -172,6 +172,20 @@ pub struct Command {
 
 codec_struct!(Command { lane, idempotency, operation });
 
+impl Command {
+    /// Whether it writes something that expires: a key with a time to live, or the record of an idempotency key.
+    pub(crate) fn sets_deadline(&self) -> bool {
+        self.idempotency.is_some()
+            || match &self.operation {
+                Operation::Put { ttl_ms, .. } => ttl_ms.is_some(),
+                Operation::Delete { .. } => false,
+                Operation::Batch { writes, .. } => {
+                    writes.iter().any(|write| matches!(write, Write::Put { ttl_ms: Some(_), .. }))
+                }
+            }
+    }
+}
+
 /// What became of one command. Recorded in the lane, so that a repeat hears the same.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {

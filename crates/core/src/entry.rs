@@ -164,6 +164,27 @@ impl Entry {
     pub fn weight(&self) -> usize {
         self.body.len() + 32
     }
+
+    /// Whether something may be due by log time once it is applied, that was not before.
+    pub(crate) fn may_set_deadline(&self) -> bool {
+        let sets = |command: Bytes| Command::from_all(command).is_ok_and(|command| command.sets_deadline());
+        match self.kind {
+            EntryKind::Commands => Vec::from_all(self.body.clone()).is_ok_and(|all| all.into_iter().any(sets)),
+            EntryKind::Decide => true,
+            EntryKind::Noop
+            | EntryKind::Configuration
+            | EntryKind::Expire
+            | EntryKind::FeatureLevel
+            | EntryKind::Links
+            | EntryKind::Split
+            | EntryKind::Begin
+            | EntryKind::Prepare
+            | EntryKind::Resolve
+            | EntryKind::Settle
+            | EntryKind::Correct
+            | EntryKind::Recover => false,
+        }
+    }
 }
 
 impl Encode for Entry {

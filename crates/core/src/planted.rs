@@ -137,6 +137,8 @@ bugs! {
     LowerSequenceApplied => "lower-sequence-applied",
     /// An expiry entry is not checked against the key's version.
     ExpiryUnchecked => "expiry-unchecked",
+    /// Time that a restarted leader has lost is counted by a member that missed its entries, behind them.
+    DroppedTimeCounted => "dropped-time-counted",
     /// A value with a deadline is recalled as if it had none.
     RecalledWithoutDeadline => "recalled-without-deadline",
     /// A candidate that lags proposes without catching up first.
@@ -275,6 +277,8 @@ bugs! {
     ForgottenUnreplayed => "forgotten-unreplayed",
     /// Entries come to what they did before they were corrected ([`crate::types::FeatureLevel::CORRECTED`]).
     AppliedAsBefore => "applied-as-before",
+    /// The commit of a boundary's move carries all lanes of the loser, which may fit no reserve.
+    CommitWithAllLanes => "commit-with-all-lanes",
     /// Nothing of a group expires while a part of it is sealed.
     SealStopsExpiry => "seal-stops-expiry",
     /// A boundary begins to move although a member of the gainer does not answer: the loser is held until it does.

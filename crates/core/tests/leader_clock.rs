@@ -360,3 +360,69 @@ fn time_without_a_leader_counts_once_though_two_leaders_tell_of_it() {
     cluster.run(10_000);
     assert!(!is_there(&mut cluster, first, group, "k"));
 }
+
+/// The leader starts anew, and so loses the time since the last entry, which a member that misses all this still knows.
+#[test]
+fn time_that_a_restart_has_lost_does_not_count_for_keys_written_since() {
+    let (mut cluster, first, group) = founded(ReadMode::Quorum);
+    let lost =
+        |from, to, kind: Option<&str>| Rule { from, to, group: None, kind: kind.map(str::to_owned), fate: Fate::Lost };
+    let [second, absent]: [char; 2] =
+        "ABC".chars().filter(|node| *node != first).collect::<Vec<_>>().try_into().unwrap();
+    cluster.run(600_000);
+    cluster.network.rules = vec![lost(absent, '*', None), lost('*', absent, None)];
+    for node in [first, second] {
+        cluster.flush(node);
+        cluster.crash(node);
+        cluster.start(node);
+    }
+    cluster.run(2_000);
+    let leader = cluster.leader_of(group).unwrap();
+    put_for(&mut cluster, leader, group, "k", 30_000);
+    cluster.run(200);
+    cluster.crash(leader);
+    cluster.network.rules = [first, second].map(|node| lost(node, '*', Some("PreVote"))).into();
+    cluster.run(25_000);
+    assert_eq!(cluster.leader_of(group), Some(absent));
+    assert!(is_there(&mut cluster, absent, group, "k"), "26 of its 30 s have passed");
+    cluster.run(10_000);
+    assert!(!is_there(&mut cluster, absent, group, "k"));
+}
+
+/// A leader's barrier tells of an outage, and is replaced by a set of members that an earlier leader had proposed. Its write stays.
+#[test]
+fn time_that_a_replaced_barrier_told_of_does_not_count_for_keys_written_since() {
+    let (mut cluster, first, group) = founded(ReadMode::Quorum);
+    let lost =
+        |from, to, kind: Option<&str>| Rule { from, to, group: None, kind: kind.map(str::to_owned), fate: Fate::Lost };
+    let without = |node, more: &[Rule]| [&[lost(node, '*', None), lost('*', node, None)], more].concat();
+    let [second, third]: [char; 2] =
+        "ABC".chars().filter(|node| *node != first).collect::<Vec<_>>().try_into().unwrap();
+    cluster.add(
+        'D',
+        harness::address('D'),
+        "",
+        "ABC",
+        Config { feature_level: FeatureLevel::CORRECTED, ..harness::config('D') },
+    );
+    cluster.start('D');
+    cluster.run(1_000);
+    cluster.network.rules = vec![lost('*', '*', None)];
+    cluster.change_in(first, group, "D", "");
+    cluster.run(60_000);
+    let elect = |cluster: &mut Cluster, node| {
+        let is_elected = (0..3_000).any(|_| {
+            cluster.run(1);
+            cluster.leader_of(group) == Some(node)
+        });
+        assert!(is_elected, "{node}");
+    };
+    cluster.network.rules = without(first, &[lost(third, '*', Some("PreVote")), lost(second, '*', Some("Accept"))]);
+    elect(&mut cluster, second);
+    put_for(&mut cluster, second, group, "k", 30_000);
+    cluster.network.rules = without(second, &[lost(third, '*', Some("PreVote")), lost(third, '*', Some("Accepted"))]);
+    elect(&mut cluster, first);
+    cluster.network.rules = without(third, &[lost(second, '*', Some("PreVote"))]);
+    cluster.run(5_000);
+    assert!(is_there(&mut cluster, first, group, "k"), "7 of its 30 s have passed");
+}

@@ -346,6 +346,7 @@ impl World {
         self.check_proposals(host, &accepts)?;
         self.check_behind(host, &accepts)?;
         self.check_advances(host, &accepts)?;
+        self.check_commits(&accepts)?;
         for order in orders {
             self.check_created(host, &order)?;
             self.queue_work(host, Work::Order(order));

@@ -81,6 +81,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         }
         Bug::OutageNotCounted
         | Bug::TimeToldBehind
+        | Bug::DroppedTimeCounted
         | Bug::ClockOfSeal
         | Bug::KnownLaneTrusted
         | Bug::CoverSparesTooLong => Some(Profile::Partitions),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use scatter_core::store::map::{MapBatch, MapStore, MapView};
-use scatter_core::store::{Read, Store, StoreError, Visit};
+use scatter_core::store::{Read, Store, StoreError, Summary, Visit};
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -71,6 +71,11 @@ impl Read for HostStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.admit()?;
         self.store.get(key)
+    }
+
+    /// Nothing while calls are to be refused: the read that follows may be one of them.
+    fn recall(&self, key: &[u8]) -> Option<Summary> {
+        self.store.recall(key).filter(|_| self.trouble().bad == 0)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {

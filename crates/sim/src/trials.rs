@@ -82,6 +82,8 @@ pub enum Trial {
     Uncounted,
     /// Nobody hears anybody for long, in the middle of a takeover.
     LongSeal,
+    /// A member misses that the others start anew after a long rest, and a key that is written then for a while.
+    DroppedTime,
     /// A cover ends and no other is agreed, where heartbeats are rare.
     Uncovered,
     /// Both sides of a takeover are lost, and the gainer is recovered long before the loser.
@@ -218,6 +220,9 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
     let further: &[Trial] = match plan.profile {
         Profile::Membership => &[Trial::Grandchild, Trial::StaleBegin, Trial::MergedGainer],
         Profile::HandOver => &[Trial::ManyChildren],
+        Profile::Partitions if plan.policies.is_none() => {
+            return trial.or_else(|| random.permille(500).then_some(Trial::DroppedTime));
+        }
         _ => return trial,
     };
     let trial = trial.or_else(|| random.permille(500).then(|| *random.pick(further)));
@@ -274,6 +279,7 @@ impl World {
             Some(Trial::TooLarge) => self.remove_behind_too_much(),
             Some(Trial::Uncounted) => self.move_uncounted(),
             Some(Trial::LongSeal) => self.stay_sealed(),
+            Some(Trial::DroppedTime) => self.with_trio(Self::miss_a_restart),
             Some(Trial::Uncovered) => self.lose_covers(),
             Some(Trial::HalfRecovered) => self.recover_gainer_first(),
             Some(Trial::LateTwin) => self.repeat_after_takeover(),

@@ -193,7 +193,10 @@ impl World {
         let nemesis = Nemesis::new(&plan, random.fork());
         // So little that snapshots are loaded in several pieces.
         let holding = Holding { most: 2 << 10, least: 256 };
-        let limits = Limits { max_lanes: plan.lanes_kept, lane_log_slack: 32, holding, ..Limits::default() };
+        // With room for all keys no write would ask the store.
+        let recent_keys = if plan.seed.is_multiple_of(2) { 2 } else { Limits::default().recent_keys };
+        let limits =
+            Limits { max_lanes: plan.lanes_kept, lane_log_slack: 32, holding, recent_keys, ..Limits::default() };
         let mut world = Self {
             now: 0,
             queue: BinaryHeap::new(),

@@ -430,6 +430,27 @@ pub(super) fn append(lane: &Lane, out: &mut BytesMut) {
     put_set(lane, out);
 }
 
+/// The newest of [all lanes](Lanes::encode_all) that fit so many bytes, and the highest stamp of the others.
+pub(crate) fn newest_lanes(all: &Bytes, most_bytes: usize) -> Result<(Bytes, Option<Version>), DecodeError> {
+    if all.len() <= most_bytes {
+        return Ok((all.clone(), None));
+    }
+    let (mut rest, mut lanes) = (all.clone(), Vec::new());
+    while rest.has_remaining() {
+        let from = all.len() - rest.len();
+        lanes.push((Lane::decode(&mut rest)?.stamp, from..all.len() - rest.len()));
+    }
+    lanes.sort_by_key(|(stamp, _)| std::cmp::Reverse(*stamp));
+    let mut kept = BytesMut::new();
+    for (stamp, span) in lanes {
+        if kept.len() + span.len() > most_bytes {
+            return Ok((kept.freeze(), Some(stamp)));
+        }
+        kept.put_slice(&all[span]);
+    }
+    Ok((kept.freeze(), None))
+}
+
 /// Applies one record; tells how many changes it holds.
 fn replay(lanes: &mut BTreeMap<LaneKey, Lane>, mut record: Bytes) -> Result<usize, DecodeError> {
     match u8::decode(&mut record)? {
@@ -503,7 +524,20 @@ mod tests {
         assert_eq!(forgotten, Some(Version(1000)), "a late repeat of the eighth does not pass for new");
     }
 
-    /// A loser's lanes travel in one entry, and nobody else bounds what they take there.
+    #[test]
+    fn the_newest_lanes_are_kept_and_the_others_forgotten() {
+        let (mut theirs, mut own, limits) = (Lanes::new(), Lanes::new(), limits(9, 0));
+        for (session, stamp) in [(2, 10), (4, 11), (1, 12), (3, 13)] {
+            theirs.record(&attempt(session, 1), Version(stamp), &Outcome::NotFound, &limits);
+        }
+        let all = theirs.encode_all();
+        assert_eq!(newest_lanes(&all, all.len()), Ok((all.clone(), None)));
+        let (kept, forgotten) = newest_lanes(&all, all.len() / 2 + 1).unwrap();
+        own.gain(kept, true, &limits).unwrap();
+        assert_eq!((order(&own), forgotten), (order(&theirs)[2..].to_vec(), Some(Version(11))));
+    }
+
+    /// A loser's lanes travel in one vote, and at the first feature level in one entry.
     #[test]
     fn as_many_lanes_as_there_may_be_fit_an_entry() {
         let limits = Limits::default();

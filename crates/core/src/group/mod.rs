@@ -20,6 +20,7 @@ pub mod tablets;
 
 pub use count::{Correction, Counting};
 pub use kv::{read, read_served};
+pub(crate) use lanes::newest_lanes;
 pub use machine::{Applied, Limits, Machine};
 pub(crate) use machine::{forget_merged, merged_replicas, was_merged};
 pub use middle::middle;

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The receiver pulls; the sender keeps nothing but the pinned view. Cursors name positions, not tablets, and what a
-//! snapshot holds is decided by (group, applied slot) alone. Indexes do not travel: the receiver builds its own.
+//! snapshot holds is decided by its group, its slot, and whether a sealed part was taken. Indexes do not travel: the receiver builds its own.
 //! Times travel in the group's clock, whatever the clocks were that wrote them ([`super::tablets`]).
 //!
 //! Values come in order and nobody else writes in the fresh tablet. So a store need not sort them, nor merge them with what
@@ -50,7 +50,7 @@ const LANES: u8 = 1;
 const VALUES: u8 = 2;
 const IDEMPOTENCY: u8 = 3;
 
-/// Which snapshot. All replicas of a group at one slot would send the same.
+/// Which snapshot. It does not tell whether a sealed part is left out, so a fetch must not go on with another pin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotId {
     /// The group.

@@ -9,14 +9,17 @@ use super::{Decide, Obligation, OperationId, Pending, Prepare, Surrender, Takeov
 use crate::codec::Encode;
 use crate::effects::Outgoing;
 use crate::entry::EntryKind;
-use crate::group::{Configuration, GroupState, Link, Member};
+use crate::group::{Configuration, GroupState, Link, Member, newest_lanes};
 use crate::message::PeerMessage;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
-use crate::types::{GroupId, NodeId, Slot};
+use crate::types::{FeatureLevel, GroupId, NodeId, Slot};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The most bytes of lanes in a commit. Full disks take it out of their log's reserve, which all groups share.
+const MOST_COMMITTED_LANES: usize = 512 << 10;
 
 /// Of how many other groups a leader remembers that their members have changed.
 const MAX_MOVED: usize = 16;
@@ -48,8 +51,8 @@ pub(crate) struct Operations {
     pub(crate) voting: Option<(OperationId, NodeId)>,
     /// The Resolve made here, and who waits for the acknowledgement.
     pub(crate) resolving: Option<(OperationId, NodeId)>,
-    /// Operations nobody here knows of that somebody asked about, and the last stamp before the first time.
-    asked: BTreeMap<OperationId, Instant>,
+    /// Operations nobody here knows of that somebody asked about, with the last stamp and the decided mark before the first time.
+    asked: BTreeMap<OperationId, (Instant, Slot)>,
     /// When unanswered messages are repeated.
     again_at: Instant,
     /// Something is outstanding.
@@ -241,7 +244,7 @@ impl Replica {
         let vote = leader.operations.vote.clone().filter(|(of, _)| *of == operation).map(|(_, vote)| vote);
         let commit = match vote {
             Some(Vote::Yes { surrender }) if self.may_assemble(operation, takeover.loser, &surrender, cx) => {
-                Some(surrender)
+                fit_for_entry(surrender, state, cx.config.entry_bytes)
             }
             Some(Vote::Yes { .. }) | None => {
                 if waited > cx.config.seal_patience {
@@ -402,26 +405,32 @@ impl Replica {
     /// Whether this leader has applied all that was decided before it was first asked about an operation: by its lease, or, without
     /// one, because a majority has answered what it sent since. Whoever asks, asks again.
     pub(super) fn knows_what_was_decided(&mut self, operation: OperationId, cx: &Context<'_>) -> bool {
-        if self.applied < self.decided {
-            return false;
-        }
-        if cx.now.instant < self.lease_deadline(cx) {
-            return true;
-        }
-        let round = self.confirmed_stamp();
+        let is_leased = cx.now.instant < self.lease_deadline(cx);
+        let (round, decided, applied) = (self.confirmed_stamp(), self.decided, self.applied);
         let Role::Leader(leader) = &mut self.role else { return false };
         let asked = &mut leader.operations.asked;
-        if asked.get(&operation).is_some_and(|after| round > *after) {
-            asked.remove(&operation);
-            return true;
-        }
-        if asked.len() < MOST_ASKED || asked.contains_key(&operation) {
-            asked.entry(operation).or_insert(leader.last_stamp);
-        } else {
+        if asked.len() >= MOST_ASKED && !asked.contains_key(&operation) {
             // Whoever asked about these has gone, or asks again.
             asked.clear();
         }
-        leader.rounds.wanted = true;
+        let (after, decided) = *asked.entry(operation).or_insert((leader.last_stamp, decided));
+        let is_confirmed = is_leased || round > after;
+        if is_confirmed && applied >= decided {
+            asked.remove(&operation);
+            return true;
+        }
+        leader.rounds.wanted |= !is_confirmed;
         false
     }
+}
+
+/// Leaves the oldest lanes out, as a group forgets them. `None` if they do not read.
+pub(super) fn fit_for_entry(mut surrender: Surrender, gainer: &GroupState, entry_bytes: usize) -> Option<Surrender> {
+    // At the first level an earlier state of a lane that the gainer knows would be trusted.
+    let level = gainer.feature_level.max(surrender.feature_level);
+    if level >= FeatureLevel::CORRECTED && !planted::on(Bug::CommitWithAllLanes) {
+        let (lanes, forgotten) = newest_lanes(&surrender.lanes, entry_bytes.min(MOST_COMMITTED_LANES)).ok()?;
+        (surrender.lanes, surrender.forgotten) = (lanes, surrender.forgotten.max(forgotten.unwrap_or_default()));
+    }
+    Some(surrender)
 }

@@ -793,3 +793,17 @@ fn what_moves_keeps_its_times_where_the_clocks_are_far_apart() {
     assert_eq!(moved(FeatureLevel::CORRECTED, 900_000), 1_000_000, "no key goes early");
     assert_eq!(moved(FeatureLevel::FIRST, 2_000), 2_000);
 }
+
+#[test]
+fn lanes_that_a_commit_leaves_out_count_as_forgotten() {
+    let [mut gainer, mut loser] = ring(&[10, 20]).try_into().unwrap();
+    let (_, surrender) = lock(&mut gainer, &mut loser, range(20, 30));
+    let lane = |stamp: u64| {
+        let key = (crate::types::SessionId(stamp.into()), 0_u32);
+        [key.to_bytes(), 1_u64.to_bytes(), Version(stamp).to_bytes(), crate::command::Outcome::NotFound.to_bytes()]
+            .concat()
+    };
+    let surrender = Surrender { lanes: [lane(150), lane(160)].concat().into(), ..surrender };
+    let fitted = coordinator::fit_for_entry(surrender, &gainer, lane(160).len()).expect("lanes");
+    assert_eq!((fitted.lanes, fitted.forgotten), (lane(160).into(), Version(150)));
+}

@@ -576,7 +576,12 @@ impl Replica {
             // It had something else there, and may have had that for less long.
             return cx.now.instant;
         }
-        let told = entries[had..].iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));
+        let lacked = &entries[had..];
+        if lacked.iter().any(Entry::may_set_deadline) && !planted::on(Bug::DroppedTimeCounted) {
+            // It may be younger than entries tell: time is lost with a restart, and with a barrier that is replaced.
+            return cx.now.instant;
+        }
+        let told = lacked.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));
         self.entered_at.after(Duration::from_micros(told)).min(cx.now.instant)
     }
 

@@ -418,7 +418,7 @@ impl Replica {
             // Whoever promises another leader tells of all that is undecided in one message, which must fit a frame.
             let undecided = self.log.bytes_above(self.decided);
             let next = match leader.own.front() {
-                Some((EntryKind::Expire, body)) => body.len(),
+                Some((EntryKind::Expire | EntryKind::Decide, body)) => body.len(),
                 Some(_) => 0,
                 None => leader.next_batch_bytes(cx.config.entry_bytes),
             };

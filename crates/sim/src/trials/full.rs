@@ -5,8 +5,11 @@ use crate::invariants::{Checked, require};
 use crate::plan::SECOND;
 use crate::run::{describe, progress};
 use crate::world::World;
-use scatter_core::entry::Room;
-use scatter_core::types::GroupId;
+use scatter_core::codec::Decode as _;
+use scatter_core::durable::Write;
+use scatter_core::entry::{EntryKind, Room};
+use scatter_core::ops::Decide;
+use scatter_core::types::{FeatureLevel, GroupId};
 
 /// A reserve holds one such value, and not two.
 const FITS_ONCE: usize = 600 << 10;
@@ -18,6 +21,20 @@ const FITS_NEVER: usize = 2 << 20;
 const REMOVED_WITHIN: Time = 60 * SECOND;
 
 impl World {
+    /// I73: full disks take a commit whatever its size, so its lanes are bounded.
+    pub(crate) fn check_commits(&self, writes: &[Write]) -> Checked {
+        for write in writes {
+            let Write::Accept { group, entries, .. } = write else { continue };
+            let decisions = entries.iter().filter(|entry| entry.kind == EntryKind::Decide);
+            for commit in decisions.filter_map(|entry| Decide::from_all(entry.body.clone()).ok()?.commit) {
+                let bytes = commit.lanes.len();
+                let fits = bytes <= self.plan.config.entry_bytes || commit.feature_level < FeatureLevel::CORRECTED;
+                require(73, fits, || format!("a commit of group {group} has {bytes} bytes of lanes"))?;
+            }
+        }
+        Ok(())
+    }
+
     /// I53: a change of members that needs a full disk is decided, or leaves its group as able as it was.
     pub(super) fn share_a_reserve(&mut self) -> Checked {
         let Some((parent, keys)) = self.probed_group::<2>()? else { return Ok(()) };

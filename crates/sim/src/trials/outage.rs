@@ -1,7 +1,9 @@
 //! Nobody hears anybody, for longer than some keys are to live. What the last leader had left undecided is decided by the next one.
 
+use super::trio::Trio;
 use crate::driver::status_of;
 use crate::history::Time;
+use crate::host::Host;
 use crate::invariants::{Checked, require};
 use crate::network::Cut;
 use crate::plan::{MILLISECOND, SECOND};
@@ -73,6 +75,8 @@ impl World {
             self.workload.rests_until = self.now + 2 * SECOND;
             self.run_until(self.now + SECOND)?;
         }
+        let last_slot = |host: &Host| host.disk.log.replicas.get(&group)?.entries.keys().next_back().copied();
+        let last_slots = Vec::from_iter(self.hosts.iter().map(last_slot));
         self.network.heal();
         let end = self.now + LED_WITHIN;
         let mut leaders = BTreeSet::new();
@@ -82,8 +86,8 @@ impl World {
         self.watch_leaders(group, SECOND / 10, &mut leaders)?;
         self.run_until(self.now + EXPIRES_WITHIN - SECOND / 10)?;
         let due = self.workload.take_due(self.now);
-        if leaders.len() > 1 {
-            // The next leader failed at once: the outage need not count (docs/api.md).
+        if leaders.len() > 1 || leaders.iter().any(|host| last_slots.iter().any(|last| *last > last_slots[*host])) {
+            // The next leader failed at once, or lacked entries: the outage need not count (docs/api.md).
             return Ok(());
         }
         for (key, version) in due {
@@ -138,6 +142,28 @@ impl World {
         require(41, self.is_there(&short) != Some(true), || format!("{short:?} was due while it was sealed"))?;
         let is_early = self.now < kept_until && self.is_there(&long) == Some(false);
         require(41, !is_early, || format!("{long:?} has gone before its time"))
+    }
+
+    /// I41: time that a leader lost with its restart does not count for what it wrote afterwards.
+    pub(super) fn miss_a_restart(&mut self, trio: &Trio) -> Checked {
+        let (&Trio { group, hosts: [first, second, absent], .. }, key) = (trio, &trio.keys[0]);
+        self.quietly_for(OUTAGE)?;
+        self.sever(&[absent], &[first, second]);
+        for host in [first, second] {
+            self.crash(host);
+            self.start(host)?;
+        }
+        self.step_to(|world| world.is_there(key).is_some())?;
+        let Some(leader) = self.leader_of(group) else { return Ok(()) };
+        let kept_until = self.now + OUTAGE / 2;
+        self.put(key, 1, Some(OUTAGE * 3 / 4))?;
+        self.quietly_for(SECOND / 2)?;
+        self.network.heal();
+        self.crash(leader);
+        self.step_to(|world| world.leader_of(group).is_some())?;
+        self.quietly_for(EXPIRES_WITHIN)?;
+        let is_early = self.now < kept_until && self.is_there(key) == Some(false);
+        require(41, !is_early, || format!("{key:?} has gone before its time"))
     }
 
     fn cut_all(&mut self) {
