@@ -136,10 +136,19 @@ impl World {
         }
         self.cut_all();
         self.quietly_for(OUTAGE)?;
+        let has_decision = |host: &Host| {
+            let last = host.disk.log.replicas.get(&gainer).and_then(|log| log.entries.values().next_back());
+            last.is_some_and(|(_, entry)| entry.kind == EntryKind::Decide)
+        };
+        let decided = Vec::from_iter(self.hosts.iter().map(has_decision));
         self.network.heal();
         self.quietly_until(LED_WITHIN, |world| world.is_settled() && world.is_there(&short).is_some())?;
         self.quietly_for(EXPIRES_WITHIN)?;
-        require(41, self.is_there(&short) != Some(true), || format!("{short:?} was due while it was sealed"))?;
+        // A leader that lacked the decision cannot tell when that was made (docs/protocol/paxos.md).
+        let lacked = decided.contains(&true) && self.leader_of(gainer).is_some_and(|host| !decided[host]);
+        require(41, lacked || self.is_there(&short) != Some(true), || {
+            format!("{short:?} was due while it was sealed")
+        })?;
         let is_early = self.now < kept_until && self.is_there(&long) == Some(false);
         require(41, !is_early, || format!("{long:?} has gone before its time"))
     }
