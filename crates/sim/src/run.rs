@@ -146,7 +146,7 @@ pub(crate) fn progress(world: &mut World) -> Checked {
         }
         // Some pause for so long that chance alone would keep them from a small group.
         world.workload.hurries = world.now + PROGRESS_BOUND / 2 > end;
-        if world.plan.policies.is_none() {
+        if world.plan.policies.is_none() || world.policies_rest {
             world.repair()?;
         }
     }
