@@ -139,7 +139,7 @@ impl Report {
                     (Op::Put, ..1_024) => 1.5,
                     (Op::Put, _) => 1.2,
                 };
-                all.push(verdict(what, &format!("≤ {bar}"), found, ratio.median <= bar));
+                all.push(verdict(what, format!("≤ {bar}"), found, ratio.median <= bar));
             }
         }
         if let Some(idle) = &self.findings.idle {
