@@ -33,7 +33,6 @@ pub(super) fn measure(
     rounds: usize,
     duration: Duration,
 ) -> Result<String, Failure> {
-    let slices = duration.div_duration_f64(SLICE).ceil() as usize;
     let mut costs = vec![[const { Vec::new() }; COLUMNS.len()]; cases.len()];
     for round in 0..rounds {
         eprintln!("requests: round {} of {rounds}", round + 1);
@@ -42,7 +41,7 @@ pub(super) fn measure(
             load::start(plan(gateway(&clusters[*cluster]), proof, CONNECTIONS, 100, Length::EachOnce))?.finish()?;
         }
         for (column, (_, put_percent, through_gateway)) in COLUMNS.into_iter().enumerate() {
-            for _ in 0..slices {
+            for _ in 0..duration.div_duration_f64(SLICE).ceil() as usize {
                 // No case always follows the same one.
                 let mut order = Vec::from_iter(cases.iter().zip(&mut costs));
                 order.shuffle(&mut rand::rng());
@@ -59,23 +58,13 @@ pub(super) fn measure(
     );
     for (nth, ((name, ..), own)) in cases.iter().zip(&costs).enumerate() {
         let cells = own.iter().zip(&costs[0]).map(|(own, first)| {
-            let more = Vec::from_iter(own.iter().zip(first).map(|(own, first)| (own / first - 1.0) * 100.0));
-            let (more, error) =
-                mean_and_error(&Vec::from_iter(more.chunks(slices).map(|round| median(round.to_vec()))));
-            let more = if nth == 0 { String::new() } else { format!(" ({more:+.1} ± {error:.1} %)") };
+            let more = median(own.iter().zip(first).map(|(own, first)| (own / first - 1.0) * 100.0).collect());
+            let more = if nth == 0 { String::new() } else { format!(" ({more:+.1} %)") };
             format!("{:.1}{more}", median(own.clone()))
         });
         text += &format!("| {name} | {} |\n", cells.collect::<Vec<_>>().join(" | "));
     }
     Ok(text)
-}
-
-/// The mean, and twice its standard error.
-fn mean_and_error(values: &[f64]) -> (f64, f64) {
-    let count = values.len() as f64;
-    let mean = values.iter().sum::<f64>() / count;
-    let variance = values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / (count - 1.0);
-    (mean, 2.0 * (variance / count).sqrt())
 }
 
 fn cost(
@@ -99,12 +88,4 @@ fn cost(
         return Err(format!("requests failed: {:?}", summary.errors).into());
     }
     Ok((after - before).as_secs_f64() * 1e6 / summary.operations() as f64)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_error_is_twice_that_of_the_mean() {
-        assert_eq!(super::mean_and_error(&[1.0, 5.0]), (3.0, 4.0));
-    }
 }
