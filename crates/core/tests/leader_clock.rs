@@ -31,6 +31,11 @@ fn founded(read_mode: ReadMode) -> (Cluster, char, GroupId) {
     (cluster, leader, group)
 }
 
+/// Messages of this kind, or all, do not arrive.
+fn lost(from: char, to: char, kind: Option<&str>) -> Rule {
+    Rule { from, to, group: None, kind: kind.map(str::to_owned), fate: Fate::Lost }
+}
+
 fn key(name: &str) -> Key {
     Key::new(name.as_bytes().to_vec()).unwrap()
 }
@@ -337,8 +342,6 @@ fn time_without_a_leader_counts_though_the_former_leader_alone_had_the_last_entr
 #[test]
 fn time_without_a_leader_counts_once_though_two_leaders_tell_of_it() {
     let (mut cluster, first, group) = founded(ReadMode::Lease);
-    let lost =
-        |from, to, kind: Option<&str>| Rule { from, to, group: None, kind: kind.map(str::to_owned), fate: Fate::Lost };
     put_for(&mut cluster, first, group, "k", 100_000);
     cluster.network.rules = vec![lost('*', '*', None)];
     cluster.put(first, "open", "x");
@@ -365,8 +368,6 @@ fn time_without_a_leader_counts_once_though_two_leaders_tell_of_it() {
 #[test]
 fn time_that_a_restart_has_lost_does_not_count_for_keys_written_since() {
     let (mut cluster, first, group) = founded(ReadMode::Quorum);
-    let lost =
-        |from, to, kind: Option<&str>| Rule { from, to, group: None, kind: kind.map(str::to_owned), fate: Fate::Lost };
     let [second, absent]: [char; 2] =
         "ABC".chars().filter(|node| *node != first).collect::<Vec<_>>().try_into().unwrap();
     cluster.run(600_000);
@@ -393,8 +394,6 @@ fn time_that_a_restart_has_lost_does_not_count_for_keys_written_since() {
 #[test]
 fn time_that_a_replaced_barrier_told_of_does_not_count_for_keys_written_since() {
     let (mut cluster, first, group) = founded(ReadMode::Quorum);
-    let lost =
-        |from, to, kind: Option<&str>| Rule { from, to, group: None, kind: kind.map(str::to_owned), fate: Fate::Lost };
     let without = |node, more: &[Rule]| [&[lost(node, '*', None), lost('*', node, None)], more].concat();
     let [second, third]: [char; 2] =
         "ABC".chars().filter(|node| *node != first).collect::<Vec<_>>().try_into().unwrap();
