@@ -166,7 +166,8 @@ impl Entry {
     }
 
     /// Whether something may be due by log time once it is applied, that was not before.
-    pub(crate) fn may_set_deadline(&self) -> bool {
+    #[must_use]
+    pub fn may_set_deadline(&self) -> bool {
         let sets = |command: Bytes| Command::from_all(command).is_ok_and(|command| command.sets_deadline());
         match self.kind {
             EntryKind::Commands => Vec::from_all(self.body.clone()).is_ok_and(|all| all.into_iter().any(sets)),

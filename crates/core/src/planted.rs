@@ -432,6 +432,14 @@ bugs! {
     SuccessorUntold => "successor-untold",
     /// An order that removed the leader waits for ever until a majority has applied it.
     RetiredAwaitsForEver => "retired-awaits-for-ever",
+    /// Present members that have assembled count for a set, whether or not they can write.
+    PresentSetUnasked => "present-set-unasked",
+    /// A leader whose own disk is full begins to move a boundary.
+    FullLeaderShifts => "full-leader-shifts",
+    /// A loser acknowledges an outcome only at a moment when it has applied all that is decided.
+    BusyLoserSilent => "busy-loser-silent",
+    /// Lanes that a commit leaves out do not count as forgotten.
+    LeftOutUnforgotten => "left-out-unforgotten",
 }
 
 #[cfg(feature = "planted")]

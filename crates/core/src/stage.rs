@@ -95,6 +95,8 @@ struct Queue {
     /// Bytes of the entries.
     bytes: usize,
     waiting: BTreeMap<Slot, Vec<RequestId>>,
+    /// The last slot whose requests were noted: work that is handed in again has none answered twice.
+    noted: Slot,
     /// The slot before which it stands still, and which the node was told of.
     stalled: Option<Slot>,
 }
@@ -286,8 +288,13 @@ impl<S: Store> Stage<S> {
             queue.bytes += entry.weight();
             queue.entries.push_back((*slot, entry.clone()));
         }
-        let waiting = apply.waiting.iter().filter(|(slot, _)| *slot > applied);
-        queue.waiting.extend(waiting.cloned());
+        // Also those of slots that a snapshot has brought meanwhile are answered.
+        for (slot, requests) in &apply.waiting {
+            if *slot > queue.noted {
+                queue.noted = *slot;
+                queue.waiting.insert(*slot, requests.clone());
+            }
+        }
     }
 
     /// Gives away what was done; after an error it is kept for the next attempt.

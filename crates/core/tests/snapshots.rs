@@ -7,19 +7,19 @@ use proptest::prelude::*;
 use scatter_core::Input;
 use scatter_core::codec::{DecodeError, Encode};
 use scatter_core::command::{Command, Condition, Idempotency, LaneUse, Operation, Outcome};
-use scatter_core::effects::MachineOrder;
+use scatter_core::effects::{Apply, MachineOrder};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{
     Chunk, Configuration, Expiry, GroupState, Holding, Limits, Machine, Member, Role, SnapshotError, SnapshotSink,
     highest_tablet, read, unused_spans,
 };
 use scatter_core::ring::Key;
-use scatter_core::stage::Stage;
+use scatter_core::stage::{Answered, Stage};
 use scatter_core::store::map::{Fault, MapBatch, MapStore, MapView};
 use scatter_core::store::{Batch, Loading, Read, Store, StoreError, Visit};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{
-    ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, SessionId, TabletId, Version,
+    ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, SessionId, TabletId, Version,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -336,6 +336,18 @@ fn taking_in() -> (Machine<MapStore>, SlowStore, Stage<SlowStore>, Vec<MachineOr
     (machine, store, stage, orders)
 }
 
+fn take_in(stage: &mut Stage<SlowStore>, store: &SlowStore, orders: &[MachineOrder]) {
+    for order in orders {
+        store.has_ended.store(true, Ordering::Release);
+        while stage.order(order, Instant(0)).unwrap().inputs.is_empty() {
+            store.has_ended.store(true, Ordering::Release);
+            if !stage.store_deferred().unwrap().inputs.is_empty() {
+                break;
+            }
+        }
+    }
+}
+
 #[test]
 fn a_snapshot_that_does_not_fit_is_given_up_and_cleared_away() {
     let (machine, store, mut stage, orders) = taking_in();
@@ -355,17 +367,20 @@ fn a_snapshot_that_does_not_fit_is_given_up_and_cleared_away() {
     assert!(done.inputs.iter().all(refused) && done.inputs.len() == 1, "{:?}", done.inputs);
     assert_eq!(SnapshotSink::<SlowStore>::list(&store).unwrap(), []);
     // It comes again, whole.
-    for order in &orders {
-        store.has_ended.store(true, Ordering::Release);
-        while stage.order(order, Instant(0)).unwrap().inputs.is_empty() {
-            store.has_ended.store(true, Ordering::Release);
-            if !stage.store_deferred().unwrap().inputs.is_empty() {
-                break;
-            }
-        }
-    }
+    take_in(&mut stage, &store, &orders);
     let here = stage.machine(GroupId(1)).unwrap();
     assert_eq!(here.full_fingerprint().unwrap(), machine.full_fingerprint().unwrap());
+}
+
+#[test]
+fn a_request_whose_entry_a_snapshot_has_overtaken_is_answered_once() {
+    let (machine, store, mut stage, orders) = taking_in();
+    take_in(&mut stage, &store, &orders);
+    let (group, slot, request) = (GroupId(1), machine.state().applied, RequestId(9));
+    let entries = vec![(slot, Entry::noop(EntryClock::default()))];
+    let apply = Apply { group, entries, waiting: vec![(slot, vec![request])] };
+    assert_eq!(stage.apply(&apply).unwrap().outcomes, [Answered { request, group, slot, outcome: None }]);
+    assert_eq!(stage.apply(&apply).unwrap().outcomes, []);
 }
 
 #[test]

@@ -53,6 +53,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::ShortKeepsNothing
         | Bug::ReserveEstimated
         | Bug::FullestNotCounted
+        | Bug::FullLeaderShifts
         | Bug::HalvedAsHuge => Some(Profile::Disks),
         Bug::ReverseAsksCursorsOwner
         | Bug::ArcListedWhole
@@ -84,6 +85,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::DroppedTimeCounted
         | Bug::ClockOfSeal
         | Bug::KnownLaneTrusted
+        | Bug::LeftOutUnforgotten
         | Bug::CoverSparesTooLong => Some(Profile::Partitions),
         Bug::HandOverToldEarly
         | Bug::HungMemberCounts
@@ -106,6 +108,8 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::UnassembledKeepsLeader
         | Bug::OutdatedLeaderFollowed
         | Bug::UnassembledSetDecides
+        | Bug::PresentSetUnasked
+        | Bug::BusyLoserSilent
         | Bug::IdleLaggardAwaited
         | Bug::FruitlessLeads
         | Bug::SplitJudgedByLink

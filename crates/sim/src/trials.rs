@@ -164,6 +164,14 @@ pub enum Trial {
     UnfedCandidate,
     /// A group splits again and again, while its leader alone applies that.
     ManyChildren,
+    /// Members are to change, while one has not applied a split and another answers but cannot write.
+    WeakOldSet,
+    /// A boundary is to move while the gainer's leader has a full disk.
+    FullGainer,
+    /// A loser is to acknowledge an outcome, and its store is always an entry behind.
+    BusyLoser,
+    /// A boundary's commit cannot carry all lanes, and a write of the oldest comes once more.
+    LeftOutLane,
     /// Scans come to their end, and several wait for a lock while its leader is lost.
     Queue,
 }
@@ -219,9 +227,13 @@ fn draw_staged(plan: &Plan) -> Option<Trial> {
     let trial = random.permille(500).then(|| *random.pick(trials));
     let further: &[Trial] = match plan.profile {
         Profile::Membership => &[Trial::Grandchild, Trial::StaleBegin, Trial::MergedGainer],
-        Profile::HandOver => &[Trial::ManyChildren],
+        Profile::HandOver => &[Trial::ManyChildren, Trial::WeakOldSet, Trial::BusyLoser],
         Profile::Partitions if plan.policies.is_none() => {
-            return trial.or_else(|| random.permille(500).then_some(Trial::DroppedTime));
+            let further = [Trial::DroppedTime, Trial::LeftOutLane];
+            return trial.or_else(|| random.permille(500).then(|| *random.pick(&further)));
+        }
+        Profile::Disks if plan.policies.is_none() => {
+            return trial.or_else(|| random.permille(200).then_some(Trial::FullGainer));
         }
         _ => return trial,
     };
@@ -319,6 +331,10 @@ impl World {
             Some(Trial::HungWithoutHeir) => self.with_trio(Self::hang_without_an_heir),
             Some(Trial::EndlessQueue) => self.with_short_logs(Self::queue_without_end),
             Some(Trial::ManyChildren) => self.with_trio(Self::split_again_and_again),
+            Some(Trial::WeakOldSet) => self.with_trio(Self::change_beside_two_weak),
+            Some(Trial::FullGainer) => self.with_trio(Self::shift_to_a_full_leader),
+            Some(Trial::BusyLoser) => self.with_trio(Self::keep_a_loser_busy),
+            Some(Trial::LeftOutLane) => self.with_trio(Self::repeat_after_a_full_commit),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),
         }

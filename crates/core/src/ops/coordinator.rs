@@ -405,6 +405,9 @@ impl Replica {
     /// Whether this leader has applied all that was decided before it was first asked about an operation: by its lease, or, without
     /// one, because a majority has answered what it sent since. Whoever asks, asks again.
     pub(super) fn knows_what_was_decided(&mut self, operation: OperationId, cx: &Context<'_>) -> bool {
+        if planted::on(Bug::BusyLoserSilent) && self.applied < self.decided {
+            return false;
+        }
         let is_leased = cx.now.instant < self.lease_deadline(cx);
         let (round, decided, applied) = (self.confirmed_stamp(), self.decided, self.applied);
         let Role::Leader(leader) = &mut self.role else { return false };
@@ -430,6 +433,7 @@ pub(super) fn fit_for_entry(mut surrender: Surrender, gainer: &GroupState, entry
     let level = gainer.feature_level.max(surrender.feature_level);
     if level >= FeatureLevel::CORRECTED && !planted::on(Bug::CommitWithAllLanes) {
         let (lanes, forgotten) = newest_lanes(&surrender.lanes, entry_bytes.min(MOST_COMMITTED_LANES)).ok()?;
+        let forgotten = forgotten.filter(|_| !planted::on(Bug::LeftOutUnforgotten));
         (surrender.lanes, surrender.forgotten) = (lanes, surrender.forgotten.max(forgotten.unwrap_or_default()));
     }
     Some(surrender)

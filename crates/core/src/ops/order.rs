@@ -367,7 +367,7 @@ impl Replica {
             (silent || lags) && !planted::on(Bug::MovesWhileSilent)
         };
         let lags = self.assembled_through(cx) < reshaped
-            || cx.room < Room::Enough
+            || cx.room < Room::Enough && !planted::on(Bug::FullLeaderShifts)
             || matches!(&self.role, Role::Leader(leader) if leader.peers.values().any(falls_behind));
         if boundary.is_some() && lags {
             return self.pause_order("a member of this group does not answer, lags behind or has a full disk", cx);

@@ -493,6 +493,8 @@ impl Replica {
             self.advance_decided(decided, cx);
             self.resume_stream(cx);
         }
+        // A leader's first entry may be part of the snapshot, and nothing be written after it.
+        self.leader_after_apply(cx);
         // What a leader adopted may have been decided by a former one, and be part of the snapshot.
         self.after_structural(cx);
         self.restart_candidacy(version, cx);

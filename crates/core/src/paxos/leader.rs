@@ -98,6 +98,8 @@ pub(crate) struct Leader {
     expiry_asked: bool,
     pub(crate) count: Count,
     pub(crate) change: Option<Change>,
+    /// A newcomer whose addition was lost and that is about to be ruled out, and when it asked.
+    pub(super) never_added: Option<(ReplicaName, Instant)>,
     pub(crate) hand_over: Option<HandingOver>,
     /// When its own machine last applied something.
     pub(super) applied_at: Option<Instant>,
@@ -148,6 +150,7 @@ impl Leader {
             expiry_asked: false,
             count: Count::Idle,
             change: None,
+            never_added: None,
             hand_over: None,
             applied_at: None,
             stalled_since: None,
@@ -362,6 +365,7 @@ impl Replica {
     /// The end of a burst at the leader.
     pub(crate) fn flush_leader(&mut self, cx: &mut Context<'_>) {
         self.advance_change(cx);
+        self.advance_ruling_out(cx);
         self.advance_operations(cx);
         self.look_around(cx);
         self.advance_recovery(cx);

@@ -35,6 +35,7 @@ use crate::time::Instant;
 use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, NodeId, ReplicaName, RequestId, Slot};
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The structural entry a leader waits for.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +69,7 @@ pub(crate) struct Change {
     no_room: Option<NodeId>,
     /// The next set waits for all before it to be decided.
     waits: bool,
-    /// Members with full disks that the final set cannot do without. They are pressed to take what they lack.
+    /// Members with full disks that the present or the final set cannot do without. They are pressed to take what they lack.
     needed: Vec<NodeId>,
     stage: ChangeStage,
 }
@@ -99,15 +100,24 @@ impl Change {
         self.waits
     }
 
-    /// Whether the final set waits for this member to take what it lacks out of its reserve.
+    /// Whether the next set waits for this member to take what it lacks out of its reserve.
     pub(super) fn presses(&self, node: NodeId) -> bool {
-        self.stage == ChangeStage::Learning && self.needed.contains(&node)
+        matches!(self.stage, ChangeStage::Inviting | ChangeStage::Learning) && self.needed.contains(&node)
     }
 
     /// Lets writes go on, and presses nobody: the next set is not about to be proposed.
     fn stand_back(&mut self) {
         self.waits = false;
         self.needed.clear();
+    }
+
+    /// Whether it is time for another empty entry, which shows in a quiet group whose disks still write.
+    fn probes(&mut self, has_probe: bool, cx: &Context<'_>) -> bool {
+        let is_due = !has_probe && self.probed.is_none_or(|at| cx.now.instant.since(at) > cx.lately() / 2);
+        if is_due {
+            self.probed = Some(cx.now.instant);
+        }
+        is_due
     }
 
     /// Whether the next set must wait. Behind something undecided it could be left over: a later leader fills the slots before it with other
@@ -172,6 +182,17 @@ impl Change {
         if let Some(moved) = behind.map(|peer| peer.progress.excused_at()).min() {
             self.deadline = self.deadline.max(moved.after(cx.config.change_patience)).min(self.limit);
         }
+    }
+}
+
+impl Context<'_> {
+    /// For how long an entry that a member wrote or applied shows that it still can.
+    fn lately(&self) -> Duration {
+        self.config.election_max * 4
+    }
+
+    pub(super) fn is_recent(&self, at: Option<Instant>) -> bool {
+        at.is_some_and(|at| self.now.instant.since(at) <= self.lately())
     }
 }
 
@@ -339,19 +360,6 @@ impl Replica {
         late || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
     }
 
-    /// Whether a majority of the present members answers and has assembled, as it must to decide any set. Nothing is written behind one that is proposed.
-    /// Members that lag for want of room catch up only when a change presses them to.
-    fn can_decide_a_set(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let reshaped = self.to_assemble();
-        let will = |peer: &Peer| peer.applied >= reshaped || peer.room < Room::Enough && peer.through < self.decided;
-        let counts = |node| match leader.peers.get(&node) {
-            Some(peer) => will(peer) && peer.has_answered_lately(cx),
-            None => node == self.name.node && self.assembled_through(cx) >= reshaped,
-        };
-        majority(configuration, counts) || planted::on(Bug::UnassembledSetDecides)
-    }
-
     /// The last takeover of a part of a neighbour that this one has yet to hear of.
     fn untold(&self) -> Option<Slot> {
         let owed = self.report.as_ref()?.state.outbox.iter().filter_map(|owed| match owed {
@@ -365,15 +373,20 @@ impl Replica {
 
     /// Takes the next step of a change of members.
     pub(crate) fn advance_change(&mut self, cx: &mut Context<'_>) {
+        if !matches!(&self.role, Role::Leader(leader) if leader.change.is_some()) {
+            return;
+        }
         let Some(configuration) = self.configuration.clone() else { return };
         let (barred, assembled) = (self.applied, self.assembled_through(cx));
         let own = self.name.node;
         // Members do not change under a lock, nor behind an entry that may lock.
-        let locked = matches!(&self.role, Role::Leader(leader) if leader.change.is_some()) && self.is_locked();
+        let locked = self.is_locked();
         let untold = self.untold();
         let reachable = self.stays_reachable(&configuration, cx);
-        let (decided, undecided) = (self.decided, self.decided < self.cursor.through);
+        let (decided, undecided) = (self.decided, self.is_unsettled(&configuration, cx));
         let can_decide = self.can_decide_a_set(&configuration, cx);
+        let full_laggards = if can_decide { Vec::new() } else { self.full_laggards(&configuration) };
+        let has_probe = matches!(&self.role, Role::Leader(leader) if leader.has_own(EntryKind::Noop));
         // Else it is this leader that was silent, or stood still.
         let hears = self.hears_majority(cx.config.election_min, cx);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -436,7 +449,7 @@ impl Replica {
                 None if leaves_untold => {
                     "a neighbour that this group has taken over from has yet to hear of it, and waits for members that are silent: remove those first".to_owned()
                 }
-                None if hears && !can_decide => "too few members that answer have applied the group's last split or takeover".to_owned(),
+                None if hears && !can_decide => "too few members that answer and write have applied the group's last split or takeover".to_owned(),
                 None if waits => "what was written before could not be decided".to_owned(),
                 None => "newcomers did not catch up, or no majority of the new set answers".to_owned(),
             };
@@ -446,6 +459,12 @@ impl Replica {
         if locked || !can_decide {
             // What lifts it has to be decided first, and so does what clients write meanwhile.
             change.stand_back();
+            if !locked {
+                change.needed = full_laggards;
+                if hears && !undecided && change.probes(has_probe, cx) {
+                    leader.propose_own(EntryKind::Noop, Bytes::new());
+                }
+            }
             return;
         }
         if let Some(node) = change.no_room {
@@ -512,7 +531,7 @@ impl Replica {
     /// Proposes the final set once the members that are to decide it have shown that they can: it can be neither taken back nor replaced.
     fn switch_when_ready(&mut self, near: Slot, configuration: &Configuration, cx: &mut Context<'_>) {
         let level = self.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
-        let (own, decided, undecided) = (self.name.node, self.decided, self.decided < self.cursor.through);
+        let (own, decided, undecided) = (self.name.node, self.decided, self.is_unsettled(configuration, cx));
         let now = cx.now.instant;
         let reshaped = if planted::on(Bug::SetNeedsUnassembled) { Slot(0) } else { self.to_assemble() };
         let hung_counts = planted::on(Bug::HungMemberCounts);
@@ -546,10 +565,9 @@ impl Replica {
             return change.stand_back();
         }
         // A member whose log or store hangs goes on answering, and in a quiet group lacks nothing.
-        let (probed, lately) = (change.probed, cx.config.election_max * 4);
-        let is_recent = |at: Option<Instant>| at.is_some_and(|at| now.since(at) <= lately);
-        let writes = |peer: &Peer| is_recent(peer.wrote_at) || hung_counts;
-        let applies = |at| is_recent(at) || planted::on(Bug::HungStoreCounts) || hung_counts;
+        let probed = change.probed;
+        let writes = |peer: &Peer| cx.is_recent(peer.wrote_at) || hung_counts;
+        let applies = |at| cx.is_recent(at) || planted::on(Bug::HungStoreCounts) || hung_counts;
         let works = |peer: &Peer| has_assembled(peer) && writes(peer) && applies(peer.applied_at);
         let own_applies = applies(leader.applied_at) || planted::on(Bug::HungLeaderCounts);
         // All groups of a node share its reserve: only a full member's answer tells that it had room for what it lacked.
@@ -565,8 +583,7 @@ impl Replica {
         };
         if !is_carried(own_assembled && own_applies, &will_hold) {
             change.waits = false;
-            if !has_probe && probed.is_none_or(|at| now.since(at) > lately / 2) {
-                change.probed = Some(now);
+            if change.probes(has_probe, cx) {
                 leader.propose_own(EntryKind::Noop, Bytes::new());
             }
         } else if !change.waits && now.since(asked) > cx.config.election_min {
@@ -579,16 +596,39 @@ impl Replica {
 
     /// A replica was invited by a leader whose change of members never came about. It cannot tell that from one that is still to come, and would
     /// stay for ever; a later version of the same set, without it, tells.
-    pub(super) fn rule_out(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
-        let Some(configuration) = self.configuration.clone() else { return };
-        let rests = self.decided == self.cursor.through && !self.is_locked() && self.recovery.is_none();
-        let Role::Leader(leader) = &self.role else { return };
+    pub(super) fn on_never_added(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
+        let must_show = self.rule_out(from, cx);
+        if let Some(leader) = self.role.leader_mut().filter(|leader| must_show && leader.room == Room::Enough) {
+            leader.never_added = Some((from, cx.now.instant));
+            leader.propose_own(EntryKind::Noop, Bytes::new());
+        }
+    }
+
+    /// Goes on with that once the members have written an empty entry.
+    pub(crate) fn advance_ruling_out(&mut self, cx: &mut Context<'_>) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.never_added.take_if(|(_, asked)| !cx.is_recent(Some(*asked)));
+        if let Some((from, _)) = leader.never_added {
+            self.rule_out(from, cx);
+        }
+    }
+
+    /// Whether the set is left unproposed only because the members have yet to show that they can decide it.
+    fn rule_out(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
+        let Some(configuration) = self.configuration.clone() else { return false };
+        let rests = !self.is_unsettled(&configuration, cx) && !self.is_locked() && self.recovery.is_none();
+        let Role::Leader(leader) = &self.role else { return false };
         let busy = leader.change.is_some() || leader.hand_over.is_some() || leader.operations.order.is_some();
         let settled = leader.structural.is_none() && self.applied >= leader.barrier && !busy;
         let invited = from.incarnation.0 > configuration.version.0 && configuration.member(from.node).is_none();
-        if invited && rests && settled && self.can_decide_a_set(&configuration, cx) {
+        if !(invited && rests && settled) {
+            return false;
+        }
+        let can_decide = self.can_decide_a_set(&configuration, cx);
+        if can_decide {
             self.propose_configuration(&with_voters(&configuration, &[], &[]), cx);
         }
+        !can_decide
     }
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod leader;
 pub(crate) mod lease;
 pub mod log;
 pub(crate) mod membership;
+mod present_set;
 pub(crate) mod progress;
 pub(crate) mod retirement;
 pub(crate) mod room;

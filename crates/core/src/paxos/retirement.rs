@@ -85,7 +85,7 @@ impl Replica {
     }
 
     pub(crate) fn on_ask_membership(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
-        self.rule_out(from, cx);
+        self.on_never_added(from, cx);
         self.learn_of_asker(from, version, cx);
         let Some(report) = &self.report else { return };
         let configuration = report.state.configuration.clone();

@@ -1,5 +1,7 @@
 //! Disks stay full, and values are so large that the reserves of their logs matter.
 
+use super::probes::STEP;
+use super::trio::Trio;
 use crate::history::Time;
 use crate::invariants::{Checked, require};
 use crate::plan::SECOND;
@@ -9,13 +11,14 @@ use scatter_core::codec::Decode as _;
 use scatter_core::durable::Write;
 use scatter_core::entry::{EntryKind, Room};
 use scatter_core::ops::Decide;
+use scatter_core::ops::order::{Order, Side};
 use scatter_core::types::{FeatureLevel, GroupId};
 
 /// A reserve holds one such value, and not two.
 const FITS_ONCE: usize = 600 << 10;
 
 /// No reserve holds this one.
-const FITS_NEVER: usize = 2 << 20;
+pub(super) const FITS_NEVER: usize = 2 << 20;
 
 /// How long a removal may take: a change of members is given up first, or one leader after the other gives way.
 const REMOVED_WITHIN: Time = 60 * SECOND;
@@ -81,6 +84,19 @@ impl World {
         })?;
         followers.into_iter().try_for_each(|host| self.leave_room(host, Room::Enough))?;
         progress(self)
+    }
+
+    /// I42: no group is held for a gainer whose leader had no room before.
+    pub(super) fn shift_to_a_full_leader(&mut self, trio: &Trio) -> Checked {
+        let (gainer, keys) = (trio.group, &trio.keys);
+        let Some(loser) = self.split_at(gainer, &keys[1])? else { return Ok(()) };
+        let Some(full) = self.leader_of(gainer) else { return Ok(()) };
+        self.leave_room(full, Room::Reserve)?;
+        self.order_reshape(gainer, Order::TakeOver { from: Side::Successor, boundary: Some(keys[2].position()) })?;
+        let has_moved = |world: &Self| world.server_of(&keys[1].position()) == Some(gainer);
+        let has_begun = self.quietly_until(STEP, |world| world.is_sealed(loser) || has_moved(world))?;
+        require(42, !has_begun, || format!("group {loser} is sealed for group {gainer}, whose leader has no room"))?;
+        self.leave_room(full, Room::Enough)
     }
 
     /// A full member may be elected, and refuses everything. In a node it is the shell that hands over then.

@@ -1,6 +1,7 @@
 //! Members answer as ever, while their logs or their machines stand still.
 
 use super::LEADERLESS;
+use super::full::FITS_NEVER;
 use super::trio::Trio;
 use crate::history::Time;
 use crate::host::Asked;
@@ -9,6 +10,7 @@ use crate::network::Cut;
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
+use scatter_core::entry::Room;
 use scatter_core::input::Input;
 use scatter_core::ops::MAX_CHILDREN;
 use scatter_core::ops::order::{Order, Side};
@@ -25,9 +27,7 @@ impl World {
         let hung = trio.hosts[self.random.index(2)];
         self.quietly_for(SECOND)?;
         self.hosts[hung].disk_hangs_until = self.now + HANGS;
-        // Nobody can tell of a disk that wrote a moment ago. How long that is goes by the leader's own settings.
-        let election = self.hosts.iter().map(|host| host.config.election_max).max().unwrap_or_default();
-        self.quietly_for(5 * nanos(election))?;
+        self.quietly_for(self.five_elections())?;
         self.change_resting_on(trio, hung)
     }
 
@@ -56,6 +56,35 @@ impl World {
         }
         self.crash(hung);
         Ok(())
+    }
+
+    /// I59: nor one that the present members cannot decide, for one has not applied a split and another cannot write.
+    pub(super) fn change_beside_two_weak(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, hung, third], ref keys } = *trio;
+        let Some(&newcomer) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        self.hang_store(hung);
+        let weak = *self.random.pick(&[leader, third, third]);
+        if self.split_off(group, &keys[1])?.is_some() {
+            if weak == third && self.random.permille(500) {
+                self.leave_room(weak, Room::Reserve)?;
+                self.propose_put(&keys[0], FITS_NEVER, None)?;
+            } else {
+                self.hosts[weak].disk_hangs_until = self.now + HANGS;
+            }
+            self.quietly_for(self.five_elections())?;
+            self.replace(group, &[newcomer], &[])?;
+            let goes_on = self.remove(&keys[0], 2 * LEADERLESS)?;
+            require(59, goes_on, || format!("group {group} waits for host {hung} or {weak}\n{}", describe(self)))?;
+            self.leave_room(weak, Room::Enough)?;
+        }
+        self.crash(hung);
+        self.crash(weak);
+        Ok(())
+    }
+
+    /// Nobody can tell of a disk that wrote a moment ago. How long that is goes by the leader's own settings.
+    fn five_elections(&self) -> Time {
+        5 * nanos(self.hosts.iter().map(|host| host.config.election_max).max().unwrap_or_default())
     }
 
     /// I59: nor one that needs a member that has applied nothing for long, whether or not there was anything to apply.

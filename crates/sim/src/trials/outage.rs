@@ -10,10 +10,10 @@ use crate::plan::{MILLISECOND, SECOND};
 use crate::workload::key_of;
 use crate::world::World;
 use scatter_core::durable::Write;
-use scatter_core::entry::EntryKind;
+use scatter_core::entry::{Entry, EntryKind};
 use scatter_core::ops::order::{Order, Side};
 use scatter_core::time::nanos;
-use scatter_core::types::GroupId;
+use scatter_core::types::{Ballot, GroupId, Slot};
 use std::collections::BTreeSet;
 
 /// How long keys are to live, in milliseconds.
@@ -75,8 +75,7 @@ impl World {
             self.workload.rests_until = self.now + 2 * SECOND;
             self.run_until(self.now + SECOND)?;
         }
-        let last_slot = |host: &Host| host.disk.log.replicas.get(&group)?.entries.keys().next_back().copied();
-        let last_slots = Vec::from_iter(self.hosts.iter().map(last_slot));
+        let is_excused = Vec::from_iter((0..hosts).map(|host| self.cannot_tell_time(host, group)));
         self.network.heal();
         let end = self.now + LED_WITHIN;
         let mut leaders = BTreeSet::new();
@@ -86,8 +85,8 @@ impl World {
         self.watch_leaders(group, SECOND / 10, &mut leaders)?;
         self.run_until(self.now + EXPIRES_WITHIN - SECOND / 10)?;
         let due = self.workload.take_due(self.now);
-        if leaders.len() > 1 || leaders.iter().any(|host| last_slots.iter().any(|last| *last > last_slots[*host])) {
-            // The next leader failed at once, or lacked entries: the outage need not count (docs/api.md).
+        if leaders.len() > 1 || leaders.iter().any(|host| is_excused[*host]) {
+            // The next leader failed at once, or cannot tell how old a deadline is: the outage need not count (docs/api.md).
             return Ok(());
         }
         for (key, version) in due {
@@ -104,6 +103,20 @@ impl World {
             })?;
         }
         Ok(())
+    }
+
+    /// Whether a host lacks entries that may set a deadline, has others in their place, or needs a snapshot.
+    fn cannot_tell_time(&self, host: usize, group: GroupId) -> bool {
+        let Some(own) = self.hosts[host].disk.log.replicas.get(&group) else { return true };
+        let last = own.entries.keys().next_back().copied().unwrap_or(own.truncated);
+        let mut logs = self.hosts.iter().filter_map(|other| other.disk.log.replicas.get(&group));
+        logs.any(|log| {
+            let matters = |(slot, (_, entry)): (&Slot, &(Ballot, Entry))| match own.entries.get(slot) {
+                Some((_, held)) => held != entry,
+                None => *slot > last && entry.may_set_deadline(),
+            };
+            log.truncated > last || log.entries.iter().any(matters)
+        })
     }
 
     /// Runs for so long, and notes the hosts that lead meanwhile.

@@ -3,13 +3,19 @@
 use super::LEADERLESS;
 use super::probes::STEP;
 use super::trio::Trio;
-use crate::invariants::{Checked, require, voters};
+use crate::history::Time;
+use crate::host::Work;
+use crate::invariants::{Broken, Checked, require, voters};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
 use scatter_core::ops::order::{Order, Side};
+use scatter_core::ring::Key;
 use scatter_core::time::nanos;
 use scatter_core::types::{GroupId, NodeId};
+
+/// How often a busy group is written to.
+const BUSY_EVERY: Time = 50 * MILLISECOND;
 
 impl World {
     /// I47: whoever has what was taken over stays while it lives, and only then. `away` is the host that lacks it.
@@ -44,8 +50,58 @@ impl World {
         let Some(gainer) = self.split_at(loser, &keys[2])? else { return Ok(()) };
         // On a ring of two the loser would stay a neighbour, on the other side.
         let Some(_) = self.split_at(gainer, &keys[3])? else { return Ok(()) };
-        let Some(leader) = self.leader_of(gainer) else { return Ok(()) };
-        let boundary = keys[1].position();
+        let is_staged = self.shift_unacknowledged((gainer, loser), &keys[1])?
+            && self.split_off(loser, &keys[0])?.is_some()
+            && self.replace(loser, &[between], hosts)?
+            && self.quietly_for(self.flush_span() + 5 * SECOND).map(|()| true)?
+            && self.replace(loser, &[last], &[between])?
+            && self.owes_word(gainer);
+        if !is_staged {
+            return Ok(());
+        }
+        self.send_away(between);
+        self.nemesis.unanswered = None;
+        let is_settled = self.quietly_until(LEADERLESS, |world| !world.owes_word(gainer))?;
+        require(34, is_settled, || format!("group {gainer} does not find its loser {loser}\n{}", describe(self)))
+    }
+
+    /// I34: an outcome is settled though the loser's store is never level with what is decided.
+    pub(super) fn keep_a_loser_busy(&mut self, trio: &Trio) -> Checked {
+        let (loser, keys) = (trio.group, &trio.keys);
+        let Some(gainer) = self.split_at(loser, &keys[2])? else { return Ok(()) };
+        if !self.shift_unacknowledged((gainer, loser), &keys[1])? {
+            return Ok(());
+        }
+        let Some(host) = self.leader_of(loser) else { return Ok(()) };
+        let (behind, end) = (self.now + SECOND, self.now + LEADERLESS);
+        while self.owes_word(gainer) {
+            require(34, self.now < end, || format!("group {loser} is too busy to acknowledge\n{}", describe(self)))?;
+            self.work_but_for_one_entry(host, loser)?;
+            self.propose_put(&keys[0], 1, None)?;
+            self.quietly_for(BUSY_EVERY)?;
+            self.nemesis.unanswered = self.nemesis.unanswered.filter(|_| self.now < behind);
+        }
+        Ok(())
+    }
+
+    /// Lets a host's store work until only the last decided entries of a group are left, and holds it until the next call.
+    fn work_but_for_one_entry(&mut self, host: usize, group: GroupId) -> Checked {
+        let is_applied = |work: &&Work| matches!(work, Work::Apply(apply) if apply.group == group);
+        while let Some(process) = &mut self.hosts[host].process {
+            if process.work.iter().filter(is_applied).count() <= 1 {
+                process.work_stalled_until = self.now + 2 * BUSY_EVERY;
+                break;
+            }
+            process.work_stalled_until = self.now;
+            self.work(host)?;
+        }
+        Ok(())
+    }
+
+    /// A gainer takes over from its predecessor, whose acknowledgements are lost from then on. Whether the loser has heard the outcome.
+    fn shift_unacknowledged(&mut self, (gainer, loser): (GroupId, GroupId), from: &Key) -> Result<bool, Broken> {
+        let Some(leader) = self.leader_of(gainer) else { return Ok(false) };
+        let boundary = from.position();
         self.nemesis.unanswered = Some(gainer);
         self.order_reshape(gainer, Order::TakeOver { from: Side::Predecessor, boundary: Some(boundary.clone()) })?;
         let end = self.now + STEP;
@@ -56,20 +112,11 @@ impl World {
         self.crash(leader);
         self.quietly_for(3 * SECOND)?;
         self.start(leader)?;
-        let owes = |world: &Self| world.observer.newest(gainer).is_some_and(|state| !state.outbox.is_empty());
-        let is_staged = self.step_to(|world| world.is_free(loser))?
-            && self.split_off(loser, &keys[0])?.is_some()
-            && self.replace(loser, &[between], hosts)?
-            && self.quietly_for(self.flush_span() + 5 * SECOND).map(|()| true)?
-            && self.replace(loser, &[last], &[between])?
-            && owes(self);
-        if !is_staged {
-            return Ok(());
-        }
-        self.send_away(between);
-        self.nemesis.unanswered = None;
-        let is_settled = self.quietly_until(LEADERLESS, |world| !owes(world))?;
-        require(34, is_settled, || format!("group {gainer} does not find its loser {loser}\n{}", describe(self)))
+        self.step_to(|world| world.is_free(loser))
+    }
+
+    fn owes_word(&self, gainer: GroupId) -> bool {
+        self.observer.newest(gainer).is_some_and(|state| !state.outbox.is_empty())
     }
 
     /// The dead can tell nobody.

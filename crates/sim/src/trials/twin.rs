@@ -1,5 +1,6 @@
-//! Two writes of one lane go to two groups, which become one.
+//! A write comes once more after a takeover, to a group that does not know its lane as it was.
 
+use super::trio::Trio;
 use crate::invariants::{Broken, Checked};
 use crate::plan::SECOND;
 use crate::world::World;
@@ -11,6 +12,9 @@ use scatter_core::types::SessionId;
 
 /// With more lanes it would take too long until one is forgotten.
 pub(super) const MOST_LANES: usize = 16;
+
+/// No lane takes fewer bytes.
+const LEAST_LANE_BYTES: usize = 32;
 
 impl World {
     /// I10: the second is not applied again, though its group has forgotten the lane and gains it back as it was after the first.
@@ -29,6 +33,22 @@ impl World {
         self.order_reshape(gainer, Order::TakeOver { from: Side::Successor, boundary: None })?;
         self.come_to_rest()?;
         self.put_in_lane(&stays, second)
+    }
+
+    /// I10: a write is not applied again, though the commit that moved its key had no room for its lane.
+    pub(super) fn repeat_after_a_full_commit(&mut self, trio: &Trio) -> Checked {
+        let Trio { group: gainer, keys: [_, ref moves, ref stays, _], .. } = *trio;
+        if self.split_at(gainer, moves)?.is_none() {
+            return Ok(());
+        }
+        let session = SessionId(u128::from(self.random.next()));
+        let oldest = self.use_lane(moves, session, 0, 1)?;
+        for lane in (1..).take(self.plan.config.entry_bytes / LEAST_LANE_BYTES + 1) {
+            self.use_lane(moves, session, lane, 1)?;
+        }
+        self.order_reshape(gainer, Order::TakeOver { from: Side::Successor, boundary: Some(stays.position()) })?;
+        self.come_to_rest()?;
+        self.put_in_lane(moves, oldest)
     }
 
     /// Writes with a stamp that the key's group accepts.
