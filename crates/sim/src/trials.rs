@@ -194,6 +194,9 @@ pub(crate) fn draw(plan: &mut Plan) {
     if plan.trial == Some(Trial::Laggard) {
         plan.config.log_retain_slots = random.spread(1, 16);
     }
+    if plan.trial == Some(Trial::LeftOutLane) {
+        plan.config.entry_bytes = plan.config.entry_bytes.min(twin::MOST_ENTRY_BYTES);
+    }
 }
 
 fn draw_other(plan: &Plan) -> Option<Trial> {

@@ -13,6 +13,9 @@ use scatter_core::types::SessionId;
 /// With more lanes it would take too long until one is forgotten.
 pub(super) const MOST_LANES: usize = 16;
 
+/// With larger entries it would take too long until lanes fill one.
+pub(super) const MOST_ENTRY_BYTES: usize = 2_000;
+
 /// No lane takes fewer bytes.
 const LEAST_LANE_BYTES: usize = 32;
 
