@@ -78,6 +78,7 @@ pub fn measure(options: &FullOptions, programs: &Programs, folder: &Path) -> Res
     text += &tables::bars(&compared, &fresh_runs, &steady, full.pair_bytes())?;
     text += &tables::cases(&compared, &fresh_runs)?;
     text += &tables::steady(&steady, full.pair_bytes())?;
+    text += &tables::threads(&compared, &fresh_runs, &steady)?;
     Ok(text + tables::COSTS + &tables::costs(&full)? + &peer_costs)
 }
 

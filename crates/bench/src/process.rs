@@ -146,6 +146,16 @@ pub fn cpu_time_of(pids: &[u32]) -> io::Result<Duration> {
     pids.iter().map(|&pid| cpu_time(pid)).sum()
 }
 
+/// Processor time of a process's living threads of one name.
+pub fn thread_time(pid: u32, name: &str) -> io::Result<Duration> {
+    let time = |thread: PathBuf| {
+        let read = |file| std::fs::read_to_string(thread.join(file)).ok();
+        read("comm").filter(|found| found.trim_end() == name)?;
+        read("schedstat")?.split(' ').next()?.parse().ok().map(Duration::from_nanos)
+    };
+    Ok(std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(|thread| time(thread.path())).sum())
+}
+
 /// Bytes that a process has had written to disks.
 pub fn written_bytes(pid: u32) -> io::Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
@@ -198,6 +208,17 @@ mod tests {
             std::hint::spin_loop();
         }
         assert!(cpu_time(pid).unwrap() >= before);
+    }
+
+    #[test]
+    fn threads_are_told_apart_by_their_names() {
+        let time = |name| thread_time(std::process::id(), name).unwrap();
+        let spinning = std::thread::Builder::new().name("spinning".to_owned());
+        let spins = move || {
+            let has_run = (0..1_000_000).any(|_| !time("spinning").is_zero());
+            (has_run, time("spin"))
+        };
+        assert_eq!(spinning.spawn(spins).unwrap().join().unwrap(), (true, Duration::ZERO));
     }
 
     #[test]

@@ -20,10 +20,21 @@ const WARM_UP: Duration = Duration::from_secs(1);
 /// The metrics that count what the data store writes.
 const STORE_WRITES: [&str; 2] = ["scatter_rocksdb_flush_bytes_total", "scatter_rocksdb_compaction_written_bytes_total"];
 
+/// Threads of a node whose time is told apart, with their work.
+pub(super) const THREADS: [(&str, &str); 5] = [
+    ("consensus", "consensus"),
+    ("log", "log"),
+    ("apply", "apply"),
+    ("rocksdb:high", "flushes"),
+    ("rocksdb:low", "compactions"),
+];
+
 /// What the nodes have used, all together.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Used {
     pub(super) cpu_seconds: f64,
+    /// The part of each of [`THREADS`].
+    pub(super) thread_seconds: [f64; THREADS.len()],
     /// Bytes that went to the disk.
     pub(super) written: f64,
     /// Those of Scatter's data store among them.
@@ -34,6 +45,7 @@ impl Used {
     fn since(self, before: Self) -> Self {
         Self {
             cpu_seconds: self.cpu_seconds - before.cpu_seconds,
+            thread_seconds: std::array::from_fn(|nth| self.thread_seconds[nth] - before.thread_seconds[nth]),
             written: self.written - before.written,
             stored: self.stored - before.stored,
         }
@@ -131,6 +143,9 @@ impl Contender {
         let mut used = Used { cpu_seconds: process::cpu_time_of(&pids)?.as_secs_f64(), ..Used::default() };
         for node in &self.cluster.nodes {
             used.written += process::written_bytes(node.server.pid())? as f64;
+            for ((name, _), seconds) in THREADS.iter().zip(&mut used.thread_seconds) {
+                *seconds += process::thread_time(node.server.pid(), name)?.as_secs_f64();
+            }
             for name in STORE_WRITES.into_iter().filter(|_| self.cluster.system != System::Etcd) {
                 used.stored += groups::metric(node.endpoint, name)?;
             }

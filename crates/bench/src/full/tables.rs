@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::contender::{Contender, Run};
+use super::contender::{Contender, Run, THREADS};
 use super::{Choice, Compared};
 use crate::report::spread;
 use crate::scans::Failure;
@@ -24,10 +24,14 @@ impl Compared {
     }
 }
 
-/// Microseconds of processor time for an operation, over all runs: compactions come in bursts.
-fn cpu(runs: &[Run]) -> f64 {
+/// Microseconds for an operation, over all runs: compactions come in bursts.
+fn micros(runs: &[Run], seconds: impl Fn(&Run) -> f64) -> f64 {
     let operations: u64 = runs.iter().map(|run| run.latency.operations).sum();
-    runs.iter().map(|run| run.used.cpu_seconds).sum::<f64>() * 1e6 / operations as f64
+    runs.iter().map(seconds).sum::<f64>() * 1e6 / operations as f64
+}
+
+fn cpu(runs: &[Run]) -> f64 {
+    micros(runs, |run| run.used.cpu_seconds)
 }
 
 /// The slowest second beside the mean.
@@ -108,6 +112,21 @@ pub(super) fn steady(run: &Run, pair_bytes: f64) -> Result<String, Failure> {
         means.collect::<Vec<_>>().join(", "),
         all - store,
     ))
+}
+
+/// The processor time of a PUT, by the threads that took it.
+pub(super) fn threads(compared: &[Compared], fresh: &[Run], steady: &Run) -> Result<String, Failure> {
+    let works = THREADS.map(|(_, work)| work).join(" | ");
+    let mut text = format!("\n| µs of three nodes | {works} | HTTP and the rest |\n");
+    writeln!(text, "| --- |{}", " ---: |".repeat(THREADS.len() + 1))?;
+    let full = compared.iter().filter(|case| case.op == Op::Put).map(|case| (case.name(), &case.runs[0][..]));
+    let others = [("PUT, steady", std::slice::from_ref(steady)), ("PUT, fresh store", fresh)];
+    for (name, runs) in full.chain(others.map(|(name, runs)| (name.to_owned(), runs))) {
+        let parts: [f64; THREADS.len()] = std::array::from_fn(|nth| micros(runs, |run| run.used.thread_seconds[nth]));
+        let rest = cpu(runs) - parts.iter().sum::<f64>();
+        writeln!(text, "| {name} | {} | {rest:.1} |", parts.map(|part| format!("{part:.1}")).join(" | "))?;
+    }
+    Ok(text)
 }
 
 /// How much the machine's speed has changed between two systems' times.
