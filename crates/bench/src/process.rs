@@ -146,11 +146,11 @@ pub fn cpu_time_of(pids: &[u32]) -> io::Result<Duration> {
     pids.iter().map(|&pid| cpu_time(pid)).sum()
 }
 
-/// Processor time of a process's living threads of one name.
-pub fn thread_time(pid: u32, name: &str) -> io::Result<Duration> {
+/// Processor time of a process's living threads, chosen by their names.
+pub fn thread_time(pid: u32, counts: impl Fn(&str) -> bool) -> io::Result<Duration> {
     let time = |thread: PathBuf| {
         let read = |file| std::fs::read_to_string(thread.join(file)).ok();
-        read("comm").filter(|found| found.trim_end() == name)?;
+        read("comm").filter(|name| counts(name.trim_end()))?;
         read("schedstat")?.split(' ').next()?.parse().ok().map(Duration::from_nanos)
     };
     Ok(std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(|thread| time(thread.path())).sum())
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn threads_are_told_apart_by_their_names() {
-        let time = |name| thread_time(std::process::id(), name).unwrap();
+        let time = |wanted: &str| thread_time(std::process::id(), |name| name == wanted).unwrap();
         let spinning = std::thread::Builder::new().name("spinning".to_owned());
         let spins = move || {
             let has_run = (0..1_000_000).any(|_| !time("spinning").is_zero());

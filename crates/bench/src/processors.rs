@@ -30,6 +30,11 @@ impl Processors {
         (!first.is_empty()).then(|| (Self(first.to_vec()), Self(second.to_vec())))
     }
 
+    /// Each by itself.
+    pub fn each(&self) -> impl Iterator<Item = Self> + '_ {
+        self.0.iter().map(|number| Self(vec![*number]))
+    }
+
     /// Confines the calling thread to these.
     pub fn enter(&self) -> io::Result<()> {
         // SAFETY: as in `own`, from whose set the numbers are.

@@ -14,6 +14,7 @@ use crate::scans::Failure;
 use crate::socket::Proof;
 use crate::workload::Workload;
 use files::Files;
+use requests::Case;
 
 /// The name of its part of the document.
 pub const PART: &str = "security";
@@ -34,52 +35,43 @@ pub fn measure(
     duration: Duration,
 ) -> Result<String, Failure> {
     let files = Files::create(&folder.join("security"))?;
-    let start = |name: &str, programs: &Programs, modes: &[&str]| -> Result<Cluster, Failure> {
-        let extras = Extras {
-            everywhere: if modes.is_empty() { Vec::new() } else { files.settings(modes) },
-            ..Extras::default()
-        };
-        Ok(Cluster::start_with(&extras, programs, &folder.join(name))?.0)
+    let extras = |modes: &[&str]| Extras {
+        everywhere: if modes.is_empty() { Vec::new() } else { files.settings(modes) },
+        ..Extras::default()
+    };
+    let start = |name: &str, modes: &[&str]| -> Result<Cluster, Failure> {
+        Ok(Cluster::start_with(&extras(modes), programs, &folder.join(name))?.0)
     };
     let with = |token: &str| Proof { tls: None, token: Some(token.to_owned()) };
-    let mut kinds: Vec<(Programs, &[&str])> =
-        [&[][..], &[], &[CALLERS], &[PEER_TLS], &[HTTP_TLS]].map(|modes| (programs.clone(), modes)).into();
-    let mut cases = Vec::from(
-        [
-            ("modes off", 0, Proof::default()),
-            ("modes off, a second cluster", 1, Proof::default()),
-            ("a token", 2, with(&files.token)),
-            ("a JWT", 2, with(&files.jwt)),
-            ("TLS between programs", 3, Proof::default()),
-            ("TLS for HTTP", 4, Proof { tls: Some(files.tls.clone()), token: None }),
-        ]
-        .map(|(name, cluster, proof)| (name.to_owned(), cluster, proof)),
-    );
-    for scatter in before {
-        cases.push((
-            format!("commit {}", scatter.file_name().unwrap_or_default().display()),
-            kinds.len(),
-            Proof::default(),
-        ));
-        kinds.push((Programs { scatter: scatter.clone(), ..programs.clone() }, &[]));
-    }
-    let start_all = |round| {
-        let kinds = kinds.iter().enumerate();
-        kinds.map(|(nth, (programs, modes))| start(&format!("{round}-{nth}"), programs, modes)).collect()
+    let case = |name: &str, modes: &[&str], proof| Case {
+        name: name.to_owned(),
+        programs: programs.clone(),
+        extras: extras(modes),
+        proof,
     };
-    let mut text = requests::measure(&cases, start_all, rounds, duration)?;
-    let callers = start("callers", programs, &[CALLERS])?;
+    let mut cases = vec![
+        case("modes off, a second cluster", &[], Proof::default()),
+        case("a token", &[CALLERS], with(&files.token)),
+        case("a JWT", &[CALLERS], with(&files.jwt)),
+        case("TLS between programs", &[PEER_TLS], Proof::default()),
+        case("TLS for HTTP", &[HTTP_TLS], Proof { tls: Some(files.tls.clone()), token: None }),
+    ];
+    cases.extend(before.iter().map(|scatter| Case {
+        programs: Programs { scatter: scatter.clone(), ..programs.clone() },
+        ..case(&format!("commit {}", scatter.file_name().unwrap_or_default().display()), &[], Proof::default())
+    }));
+    let mut text = requests::measure(&case("modes off", &[], Proof::default()), &cases, folder, rounds, duration)?;
+    let callers = start("callers", &[CALLERS])?;
     load::start(plan(gateway(&callers), &with(&files.token), 64, 100, Length::EachOnce))?.finish()?;
     text += &crowds::greed(&callers, &files, rounds, duration)?;
     drop(callers);
     let mut connections = Vec::new();
     for (name, tls) in [("plain", None), ("TLS", Some(files.tls.clone()))] {
-        connections
-            .push((name, crowds::connections(&start(name, programs, &[HTTP_TLS])?, &Proof { tls, token: None })?));
+        connections.push((name, crowds::connections(&start(name, &[HTTP_TLS])?, &Proof { tls, token: None })?));
     }
     text += "\n| a connection to a gateway | CPU with one request, µs | memory of 10,000 idle ones, MiB |\n| --- | ---: | ---: |\n";
     text.extend(connections.iter().map(|(name, (cpu, memory))| format!("| {name} | {cpu:.0} | {memory:.0} |\n")));
-    Ok(text + &crowds::strangers(&mut start("strangers", programs, &[PEER_TLS])?, &files)?)
+    Ok(text + &crowds::strangers(&mut start("strangers", &[PEER_TLS])?, &files)?)
 }
 
 fn plan(endpoints: Vec<SocketAddr>, proof: &Proof, connections: usize, put_percent: u8, length: Length) -> Plan {

@@ -144,7 +144,7 @@ impl Contender {
         for node in &self.cluster.nodes {
             used.written += process::written_bytes(node.server.pid())? as f64;
             for ((name, _), seconds) in THREADS.iter().zip(&mut used.thread_seconds) {
-                *seconds += process::thread_time(node.server.pid(), name)?.as_secs_f64();
+                *seconds += process::thread_time(node.server.pid(), |found| found == *name)?.as_secs_f64();
             }
             for name in STORE_WRITES.into_iter().filter(|_| self.cluster.system != System::Etcd) {
                 used.stored += groups::metric(node.endpoint, name)?;

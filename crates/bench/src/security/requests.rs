@@ -1,66 +1,91 @@
-//! The servers' processor time for a request, each case beside the first.
+//! The servers' processor time for a request, each case beside a cluster with all modes off.
 //!
-//! A machine's speed changes from one moment to the next by more than the cases differ. So two clusters are under load at once, on the same processors.
+//! A machine's speed changes from one moment to the next by more than the cases differ, and so does the cost of waking a thread on another processor.
+//! So two new clusters are under load at once, on one processor.
 
-use std::sync::Barrier;
+use std::path::Path;
+use std::sync::{Barrier, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use rand::seq::SliceRandom as _;
-
 use super::{gateway, median, plan};
-use crate::cluster::Cluster;
-use crate::load::{self, Length};
+use crate::cluster::{Cluster, Extras, Programs};
+use crate::load::{self, Length, Plan};
+use crate::processors::Processors;
 use crate::scans::Failure;
 use crate::socket::Proof;
 use crate::{interrupt, process};
 
 const CONNECTIONS: usize = 64;
-const WARM_UP: Duration = Duration::from_millis(80);
-/// Long enough for all handshakes.
-const TLS_WARM_UP: Duration = Duration::from_millis(250);
+/// Few, for each pair of clusters is filled anew.
+const KEYS: u64 = 2_000;
+/// Long enough for all handshakes, and for reading the keys into the cache.
+const WARM_UP: Duration = Duration::from_millis(400);
+/// How many pairs are measured at a time, if there are processors for them: they share the disk.
+const MOST_PAIRS: usize = 2;
 
 /// Each column's name, share of PUTs, and whether it goes through the gateway.
 const COLUMNS: [(&str, u8, bool); 4] =
     [("GET, leader", 0, false), ("PUT, leader", 100, false), ("GET, gateway", 0, true), ("PUT, gateway", 100, true)];
 
-/// A name, a cluster by its number, and how requests prove who sends them.
-pub(super) type Case = (String, usize, Proof);
+/// A kind of cluster, and how requests to it prove who sends them.
+pub(super) struct Case {
+    pub(super) name: String,
+    pub(super) programs: Programs,
+    pub(super) extras: Extras,
+    pub(super) proof: Proof,
+}
 
-/// The first case is the one that all others are held against. Each round has clusters of its own: two alike differ by some
-/// percent for as long as they live.
+/// Microseconds for a request of two clusters, for each column.
+type Costs = [[f64; 2]; COLUMNS.len()];
+
+/// Holds each of `cases` against `plain`, once in each round.
 pub(super) fn measure(
+    plain: &Case,
     cases: &[Case],
-    start: impl Fn(usize) -> Result<Vec<Cluster>, Failure>,
+    folder: &Path,
     rounds: usize,
     duration: Duration,
 ) -> Result<String, Failure> {
-    let Some((first, others)) = cases.split_first() else { return Ok(String::new()) };
-    let mut pairs = vec![[const { Vec::new() }; COLUMNS.len()]; others.len()];
-    for round in 0..rounds {
-        eprintln!("requests: round {} of {rounds}", round + 1);
-        let clusters = start(round)?;
-        for (_, cluster, proof) in cases {
-            load::start(plan(gateway(&clusters[*cluster]), proof, CONNECTIONS, 100, Length::EachOnce))?.finish()?;
+    let turns = Mutex::new((0..rounds).flat_map(|round| (0..cases.len()).map(move |case| (round, case))));
+    let work = |processor: Processors| -> Result<Vec<(usize, Costs)>, Failure> {
+        processor.enter()?;
+        let mut found = Vec::new();
+        loop {
+            // Clusters start one after the other, so that they choose different ports.
+            let mut turns = turns.lock().unwrap_or_else(PoisonError::into_inner);
+            let Some((round, case)) = turns.next() else { return Ok(found) };
+            let folder = folder.join(format!("{round}-{case}"));
+            // Neither is always the first.
+            let mut both = [plain, &cases[case]];
+            both.rotate_left(round % 2);
+            let start =
+                |nth: usize| Cluster::start_with(&both[nth].extras, &both[nth].programs, &folder.join(nth.to_string()));
+            let clusters = [start(0)?.0, start(1)?.0];
+            drop(turns);
+            let mut costs = compare([(&clusters[0], &both[0].proof), (&clusters[1], &both[1].proof)], duration)?;
+            costs.iter_mut().for_each(|pair| pair.rotate_left(round % 2));
+            eprintln!("round {}, {}: {:?}", round + 1, cases[case].name, costs.map(|pair| difference(&[pair])));
+            found.push((case, costs));
+            drop(clusters);
+            std::fs::remove_dir_all(folder)?;
         }
-        for (column, (_, put_percent, through_gateway)) in COLUMNS.into_iter().enumerate() {
-            // No case always follows the same one.
-            let mut order = Vec::from_iter(others.iter().zip(&mut pairs));
-            order.shuffle(&mut rand::rng());
-            for (case, pairs) in order {
-                let both = [first, case].map(|(_, cluster, proof)| (&clusters[*cluster], proof));
-                pairs[column].push(costs(both, put_percent, through_gateway, duration)?);
-            }
-        }
-    }
+    };
+    let found = at_once(Processors::own()?.each().take(MOST_PAIRS), work)?.concat();
+    Ok(table(plain, cases, &found))
+}
+
+fn table(plain: &Case, cases: &[Case], found: &[(usize, Costs)]) -> String {
     let row = |name: &str, cells: [String; COLUMNS.len()]| format!("| {name} | {} |\n", cells.join(" | "));
     let mut text = format!("\n{}", row("server CPU for a request", COLUMNS.map(|(name, ..)| name.to_owned())));
     text += &row("---", COLUMNS.map(|_| "---:".to_owned()));
-    let of_first = |column: usize| pairs.iter().flat_map(|pairs| &pairs[column]).map(|[first, _]| *first).collect();
-    text += &row(&first.0, std::array::from_fn(|column| format!("{:.1} µs", median(of_first(column)))));
-    for ((name, ..), pairs) in others.iter().zip(&pairs) {
-        text += &row(name, pairs.each_ref().map(|pairs| difference(pairs)));
+    let of_plain = |column: usize| found.iter().map(|(_, costs)| costs[column][0]).collect();
+    text += &row(&plain.name, std::array::from_fn(|column| format!("{:.1} µs", median(of_plain(column)))));
+    for (nth, case) in cases.iter().enumerate() {
+        let own = || found.iter().filter(|(case, _)| *case == nth);
+        let cell = |column: usize| difference(&Vec::from_iter(own().map(|(_, costs)| costs[column])));
+        text += &row(&case.name, std::array::from_fn(cell));
     }
-    Ok(text)
+    text
 }
 
 /// By how much the second of each pair is larger: the geometric mean, and twice its standard error.
@@ -76,39 +101,59 @@ fn difference(pairs: &[[f64; 2]]) -> String {
     format!("{more:+.1} ± {:.1} %", 200.0 * (variance / count).sqrt())
 }
 
-/// Microseconds for a request of each of two clusters, which are under load at once.
-fn costs(
-    both: [(&Cluster, &Proof); 2],
-    put_percent: u8,
-    through_gateway: bool,
-    duration: Duration,
-) -> Result<[f64; 2], Failure> {
-    let warm_up = if both.iter().any(|(_, proof)| proof.tls.is_some()) { TLS_WARM_UP } else { WARM_UP };
-    let begin = Barrier::new(both.len());
-    let cost = |(cluster, proof): (&Cluster, &Proof)| -> Result<f64, Failure> {
-        let leader = cluster.leader();
-        begin.wait();
-        let endpoints = if through_gateway { gateway(cluster) } else { vec![cluster.nodes[leader?].endpoint] };
-        let running =
-            load::start(plan(endpoints, proof, CONNECTIONS, put_percent, Length::Timed { warm_up, duration }))?;
-        let (window, pids) = (running.window(), cluster.pids(through_gateway));
-        let used_at = |moment: Instant| -> Result<Duration, Failure> {
-            interrupt::sleep_until(moment)?;
-            Ok(process::cpu_time_of(&pids)?)
-        };
-        let (before, after) = (used_at(window.from)?, used_at(window.until)?);
-        let summary = running.finish()?.summary(duration);
-        if summary.failures() > 0 || summary.operations() == 0 {
-            return Err(format!("requests failed: {:?}", summary.errors).into());
-        }
-        Ok((after - before).as_secs_f64() * 1e6 / summary.operations() as f64)
+fn compare(both: [(&Cluster, &Proof); 2], duration: Duration) -> Result<Costs, Failure> {
+    at_once(both, |(cluster, proof)| {
+        Ok(load::start(few_keys(plan(gateway(cluster), proof, CONNECTIONS, 100, Length::EachOnce)))?.finish()?)
+    })?;
+    let mut costs = Costs::default();
+    for ((_, put_percent, through_gateway), costs) in COLUMNS.into_iter().zip(&mut costs) {
+        let begin = Barrier::new(both.len());
+        costs.copy_from_slice(&at_once(both, |(cluster, proof)| {
+            let leader = cluster.leader();
+            begin.wait();
+            let endpoints = if through_gateway { gateway(cluster) } else { vec![cluster.nodes[leader?].endpoint] };
+            let length = Length::Timed { warm_up: WARM_UP, duration };
+            cost(few_keys(plan(endpoints, proof, CONNECTIONS, put_percent, length)), &cluster.pids(through_gateway))
+        })?);
+    }
+    Ok(costs)
+}
+
+fn few_keys(mut plan: Plan) -> Plan {
+    plan.workload.keys = KEYS;
+    plan
+}
+
+/// Flushes and compactions are left out: they come in bursts, and are the same in all cases.
+fn cost(plan: Plan, pids: &[u32]) -> Result<f64, Failure> {
+    let running = load::start(plan)?;
+    let used_at = |moment: Instant| -> Result<(Duration, u64), Failure> {
+        interrupt::sleep_until(moment)?;
+        let (all, requests) = (process::cpu_time_of(pids)?, running.progress());
+        let background = pids.iter().map(|pid| process::thread_time(*pid, |name| name.starts_with("rocksdb")));
+        Ok((all.saturating_sub(background.sum::<Result<_, _>>()?), requests))
     };
-    let [first, second] = std::thread::scope(|scope| {
-        let cost = &cost;
-        let threads = both.map(|one| scope.spawn(move || cost(one).map_err(|error| error.to_string())));
-        threads.map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    });
-    Ok([first?, second?])
+    let window = running.window();
+    let (before, after) = (used_at(window.from)?, used_at(window.until)?);
+    let summary = running.finish()?.summary(window.until - window.from);
+    if summary.failures() > 0 || after.1 == before.1 {
+        return Err(format!("requests failed: {:?}", summary.errors).into());
+    }
+    Ok(after.0.saturating_sub(before.0).as_secs_f64() * 1e6 / (after.1 - before.1) as f64)
+}
+
+/// Does the work for each of `all` on a thread of its own.
+fn at_once<T: Send, R: Send>(
+    all: impl IntoIterator<Item = T>,
+    work: impl Fn(T) -> Result<R, Failure> + Sync,
+) -> Result<Vec<R>, Failure> {
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(all.into_iter().map(|one| scope.spawn(|| work(one))));
+        threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
 }
 
 #[cfg(test)]
