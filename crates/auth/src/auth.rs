@@ -11,10 +11,12 @@ use crate::role::Role;
 use crate::settings::{AuthSettings, Mode};
 use crate::token;
 use arc_swap::ArcSwap;
+use constant_time_eq::constant_time_eq;
+use parking_lot::Mutex;
 use scatter_tls::{FileError, Peer};
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 
 /// The most bytes of an `Authorization` header.
@@ -31,6 +33,8 @@ struct Inner {
     generation: AtomicU64,
     changes: watch::Sender<()>,
     verifier: Verifier,
+    /// The header of the last caller that came with one.
+    last_header: Mutex<Option<Weak<[u8]>>>,
     ledger: Ledger,
     audit: Audit,
     refusals: [AtomicU64; RefusalKind::ALL.len()],
@@ -61,7 +65,7 @@ pub(crate) enum Credential {
     /// It needs none: the mode is off, or it came plain to the peer port.
     Unasked,
     /// An `Authorization` header. It goes before a certificate, which may be a proxy's.
-    Header(Box<[u8]>),
+    Header(Arc<[u8]>),
     SeveralHeaders,
     /// The names in a certificate that came to the HTTP port; none without one.
     Names(Vec<String>),
@@ -89,6 +93,7 @@ impl Auth {
             generation: 0.into(),
             changes: watch::Sender::default(),
             verifier: Verifier::new(),
+            last_header: Mutex::default(),
             ledger: Ledger::new(settings.maximum_in_flight),
             audit,
             refusals: Default::default(),
@@ -250,6 +255,16 @@ impl Auth {
         Caller(Arc::new(Identified { auth: self.clone(), credential, from, generation, who, account, is_held_to_it }))
     }
 
+    /// A client's connections share one copy of its header: each request is compared with it, and one copy stays in the processor's cache.
+    fn keep(&self, header: &[u8]) -> Arc<[u8]> {
+        let header = &header[..header.len().min(MOST_HEADER_BYTES + 1)];
+        let mut last = self.0.last_header.lock();
+        let same = last.as_ref().and_then(Weak::upgrade).filter(|last| constant_time_eq(last, header));
+        let kept = same.unwrap_or_else(|| header.into());
+        *last = Some(Arc::downgrade(&kept));
+        kept
+    }
+
     fn by_header(&self, header: &[u8], from: Option<IpAddr>, in_force: &InForce) -> Result<Who, Refusal> {
         let policy = &in_force.policy;
         let token = bearer(header)
@@ -303,7 +318,7 @@ impl Visit {
             (Credential::Unasked, _) => true,
             (Credential::Names(_), Credentials::None) => last.is_current(),
             (Credential::Header(known), Credentials::One(header)) => {
-                let is_equal = constant_time_eq::constant_time_eq(known, header);
+                let is_equal = constant_time_eq(known, header);
                 is_equal && last.0.who.fault.is_none() && last.is_current()
             }
             _ => false,
@@ -314,7 +329,7 @@ impl Visit {
         let credential = match credentials {
             _ if self.auth.mode() == Mode::Off => Credential::Unasked,
             Credentials::None => Credential::Names(self.names.clone()),
-            Credentials::One(header) => Credential::Header(header[..header.len().min(MOST_HEADER_BYTES + 1)].into()),
+            Credentials::One(header) => Credential::Header(self.auth.keep(header)),
             Credentials::Several => Credential::SeveralHeaders,
         };
         self.last.insert(self.auth.caller(credential, self.from)).clone()

@@ -53,6 +53,7 @@ pub fn measure(
         case("modes off, a second cluster", &[], Proof::default()),
         case("a token", &[CALLERS], with(&files.token)),
         case("a JWT", &[CALLERS], with(&files.jwt)),
+        case("modes off, the same JWT sent", &[], with(&files.jwt)),
         case("TLS between programs", &[PEER_TLS], Proof::default()),
         case("TLS for HTTP", &[HTTP_TLS], Proof { tls: Some(files.tls.clone()), token: None }),
     ];

@@ -203,6 +203,21 @@ async fn a_request_longer_than_the_idle_limit_is_not_idle() {
 }
 
 #[tokio::test]
+async fn a_request_ends_when_its_client_goes() {
+    let server = start(|_| {}).await;
+    for head in
+        ["GET /wait HTTP/1.1\r\nhost: t\r\n\r\n", "PUT /wait HTTP/1.1\r\nhost: t\r\ncontent-length: 2\r\n\r\nab"]
+    {
+        let mut stream = server.connect().await;
+        exchange(&mut stream, LIVE, "ok\n").await;
+        stream.write_all(head.as_bytes()).await.expect("sent");
+        server.test.entered.acquire().await.expect("open").forget();
+        stream.shutdown().await.expect("closed");
+        assert_eq!(rest(&mut stream).await, "");
+    }
+}
+
+#[tokio::test]
 async fn a_reply_that_nobody_takes_ends_the_connection() {
     let server = start(|settings| settings.write_idle_ms = 200).await;
     let mut stream = server.connect().await;

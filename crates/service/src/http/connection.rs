@@ -168,6 +168,12 @@ impl Watched {
         self.note(result)
     }
 
+    /// Whether the client of a plain connection has closed its side; else the task is woken when it does. hyper can see to that itself, and does with
+    /// TLS, but takes a new read buffer for it with every request.
+    fn has_left(&self, cx: &mut Context<'_>) -> bool {
+        matches!(self.stream.socket().poll_peek(cx, &mut ReadBuf::new(&mut [0])), Poll::Ready(Ok(0) | Err(_)))
+    }
+
     fn charge(&mut self) {
         let moved = std::mem::take(&mut self.moved);
         if let Some(meter) = &*self.watch.meter.lock() {
@@ -243,11 +249,14 @@ impl AsyncWrite for Watched {
         self.stream.is_write_vectored()
     }
 
-    /// Called by hyper when it has written all it has.
+    /// Called by hyper when it has written all it has, also while it waits for an answer.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.stream.is_tls() {
             let flushed = Pin::new(&mut self.stream).poll_flush(cx);
             ready!(self.note(flushed))?;
+        } else if self.watch.phase().0 == Phase::Busy && self.has_left(cx) {
+            self.ended = true;
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         if self.watch.phase().0 == Phase::Answered {
             let ends = self.watch.unread.load(Ordering::Relaxed);
@@ -350,7 +359,7 @@ async fn turn<H: Handler>(io: Watched, handler: Arc<H>) -> (Turn, Watched) {
     });
     let mut connection = http1::Builder::new()
         .max_buf_size(shared.settings.maximum_head_bytes)
-        .half_close(false)
+        .half_close(!io.stream.is_tls())
         .serve_connection(TokioIo::new(io), service);
     let turn = poll_fn(|cx| {
         watch.waker.get_or_init(|| cx.waker().clone());
