@@ -7,7 +7,7 @@ use http::{Response, StatusCode};
 use scatter_core::command::{Found, Outcome};
 use scatter_core::time::LogTime;
 use scatter_core::types::{GroupId, Version};
-use scatter_service::http::Body;
+use scatter_service::http::{Body, short_value};
 use scatter_service::{Kind, Problem, WriteOutcome};
 use std::cell::RefCell;
 use std::io::Write as _;
@@ -245,7 +245,7 @@ fn text(arguments: std::fmt::Arguments<'_>) -> HeaderValue {
     // Digits, letters and quotes that fit are always good in a header.
     let _ = rest.write_fmt(arguments);
     let length = TEXT_BYTES - rest.len();
-    HeaderValue::from_bytes(&buffer[..length]).unwrap_or(HeaderValue::from_static(""))
+    short_value(&buffer[..length])
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use scatter_core::command::{Condition, Idempotency, MAX_IDEMPOTENCY_KEY_BYTES};
 use scatter_core::ring::Key;
 use scatter_core::types::Version;
 use scatter_service::{Kind, Problem};
+use smallvec::SmallVec;
 use std::time::Duration;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -39,7 +40,8 @@ pub(crate) fn key(raw: &str) -> Result<Key, Problem> {
 fn decode(raw: &str) -> Option<Bytes> {
     let raw = raw.as_bytes();
     if !raw.contains(&b'%') {
-        return Some(Bytes::copy_from_slice(raw));
+        // One allocation holds a short key and the count of its clones.
+        return Some(Bytes::from_owner(SmallVec::<[u8; 64]>::from_slice(raw)));
     }
     let mut bytes = Vec::with_capacity(raw.len());
     let mut rest = raw.iter();

@@ -26,6 +26,9 @@ const CALLERS: &str = "auth.mode=on";
 const PEER_TLS: &str = "tls.peers=require";
 const HTTP_TLS: &str = "tls.http=allow";
 
+/// Of two clusters that are compared, a flush by the clock would come to one in the measured time, and to the other after it.
+const NO_FLUSH: &str = "storage.flush_interval_ms=600000";
+
 /// Measures all of it. Each of `before` has the programs of an earlier commit, whose name it bears.
 pub fn measure(
     programs: &Programs,
@@ -46,7 +49,7 @@ pub fn measure(
     let case = |name: &str, modes: &[&str], proof| Case {
         name: name.to_owned(),
         programs: programs.clone(),
-        extras: extras(modes),
+        extras: Extras { settings: vec![NO_FLUSH.to_owned()], ..extras(modes) },
         proof,
     };
     let mut cases = vec![

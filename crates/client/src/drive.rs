@@ -26,6 +26,7 @@ use scatter_core::ring::{Key, Position};
 use scatter_core::types::{Ballot, GroupId, NodeId, Version};
 use scatter_wire::connection::Call;
 use scatter_wire::{CallError, ClientBody, Connection, Consistency, Refusal, ReplyBody};
+use smallvec::SmallVec;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -136,6 +137,9 @@ struct OpenCall {
     target: Target,
 }
 
+/// Most requests have one attempt.
+type OpenCalls = SmallVec<[OpenCall; 1]>;
+
 enum Event {
     Ended(Target, Result<ReplyBody, CallError>),
     Connected(Target, Result<Connection, Unreached>),
@@ -158,7 +162,7 @@ pub(crate) struct Drive<'a, W> {
     deadline: Instant,
     work: W,
     trace: Option<&'a Trace>,
-    open: Vec<OpenCall>,
+    open: OpenCalls,
     connecting: Option<(Target, BoxFuture<'static, Result<Connection, Unreached>>)>,
     /// The leader asked last. Under one ballot a node may lead several groups that came from one.
     asked: Option<(GroupId, NodeId, Ballot)>,
@@ -186,7 +190,7 @@ impl<'a, W: Work> Drive<'a, W> {
             deadline,
             work,
             trace: None,
-            open: Vec::new(),
+            open: OpenCalls::new(),
             connecting: None,
             asked: None,
             news: None,
@@ -688,7 +692,7 @@ impl<'a, W: Work> Drive<'a, W> {
     }
 }
 
-fn poll_open(open: &mut Vec<OpenCall>, context: &mut Context<'_>) -> Poll<(Target, Result<ReplyBody, CallError>)> {
+fn poll_open(open: &mut OpenCalls, context: &mut Context<'_>) -> Poll<(Target, Result<ReplyBody, CallError>)> {
     for index in 0..open.len() {
         if let Poll::Ready(result) = Pin::new(&mut open[index].call).poll(context) {
             return Poll::Ready((open.swap_remove(index).target, result));

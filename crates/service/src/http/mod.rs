@@ -12,6 +12,7 @@ mod room;
 mod routes;
 mod server;
 mod site;
+mod value;
 
 pub use body::{Body, BodyLimits, read_body};
 pub use connection::RequestBody;
@@ -19,6 +20,7 @@ pub use head::refuse_encoded;
 pub use routes::Routes;
 pub use server::{BindError, Listener, ServerMetrics, bind, serve};
 pub use site::{Readiness, Site};
+pub use value::short_value;
 
 use crate::{Address, Unacceptable};
 use http::{Request, Response};

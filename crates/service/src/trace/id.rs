@@ -2,7 +2,7 @@
 //!
 //! An id that is not good is ignored, never refused: proxies add ids of many forms, and no request should fail by that.
 
-use bytes::BytesMut;
+use crate::http::short_value;
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 use rand::rngs::SmallRng;
@@ -16,9 +16,6 @@ const MOST_CHARACTERS: usize = 128;
 
 /// Digits of an id that is made here, as of a trace's.
 const DIGITS: usize = 32;
-
-/// How many ids share one allocation.
-const IDS_IN_BLOCK: usize = 128;
 
 /// The client's own id: 1 to 128 visible characters of ASCII, given once.
 pub(super) fn given(headers: &HeaderMap) -> Option<&HeaderValue> {
@@ -38,22 +35,11 @@ pub(super) fn make() -> HeaderValue {
 
 /// The id of a trace as that of a request.
 pub(super) fn of_trace(trace: u128) -> HeaderValue {
-    thread_local! {
-        /// Where the next ids are written, so that few of them need an allocation.
-        static BLOCK: RefCell<BytesMut> = RefCell::new(BytesMut::new());
+    let mut digits = [0; DIGITS];
+    for (pair, byte) in digits.chunks_exact_mut(2).zip(trace.to_be_bytes()) {
+        pair.copy_from_slice(&[HEXADECIMAL[usize::from(byte >> 4)], HEXADECIMAL[usize::from(byte & 15)]]);
     }
-    BLOCK.with_borrow_mut(|block| {
-        if block.capacity() < DIGITS {
-            *block = BytesMut::with_capacity(DIGITS * IDS_IN_BLOCK);
-        }
-        let mut digits = [0; DIGITS];
-        for (pair, byte) in digits.chunks_exact_mut(2).zip(trace.to_be_bytes()) {
-            pair.copy_from_slice(&[HEXADECIMAL[usize::from(byte >> 4)], HEXADECIMAL[usize::from(byte & 15)]]);
-        }
-        block.extend_from_slice(&digits);
-        // Digits are always good in a header.
-        HeaderValue::from_maybe_shared(block.split().freeze()).unwrap_or(HeaderValue::from_static("0"))
-    })
+    short_value(&digits)
 }
 
 const HEXADECIMAL: &[u8; 16] = b"0123456789abcdef";
