@@ -202,19 +202,49 @@ async fn a_request_longer_than_the_idle_limit_is_not_idle() {
     assert!(exchange(&mut stream, "", "waited").await.starts_with("HTTP/1.1 200 "));
 }
 
+const WAIT: &str = "GET /wait HTTP/1.1\r\nhost: t\r\n\r\n";
+
 #[tokio::test]
 async fn a_request_ends_when_its_client_goes() {
     let server = start(|_| {}).await;
-    for head in
-        ["GET /wait HTTP/1.1\r\nhost: t\r\n\r\n", "PUT /wait HTTP/1.1\r\nhost: t\r\ncontent-length: 2\r\n\r\nab"]
-    {
+    let put = "PUT /wait HTTP/1.1\r\nhost: t\r\ncontent-length: 2\r\n\r\nab";
+    for (request, behind) in [(WAIT, ""), (put, ""), (WAIT, "\r\n"), (put, LIVE)] {
         let mut stream = server.connect().await;
         exchange(&mut stream, LIVE, "ok\n").await;
-        stream.write_all(head.as_bytes()).await.expect("sent");
+        stream.write_all(request.as_bytes()).await.expect("sent");
         server.test.entered.acquire().await.expect("open").forget();
+        stream.write_all(behind.as_bytes()).await.expect("sent");
         stream.shutdown().await.expect("closed");
         assert_eq!(rest(&mut stream).await, "");
     }
+}
+
+#[tokio::test]
+async fn requests_that_come_while_one_waits_are_answered_after_it() {
+    let server = start(|_| {}).await;
+    // More than is read ahead, too.
+    for count in [1, 1000] {
+        let mut stream = server.connect().await;
+        stream.write_all(WAIT.as_bytes()).await.expect("sent");
+        server.test.entered.acquire().await.expect("open").forget();
+        let behind = LIVE.repeat(count) + "GET /version HTTP/1.1\r\nhost: t\r\nconnection: close\r\n\r\n";
+        stream.write_all(behind.as_bytes()).await.expect("sent");
+        exchange(&mut server.connect().await, LIVE, "ok\n").await;
+        server.test.go.add_permits(1);
+        let all = rest(&mut stream).await;
+        assert_eq!(all.split_once("waited").expect("the first").1.matches("\r\n\r\nok\n").count(), count);
+        assert!(all.ends_with(r#""9.8.7"}"#));
+    }
+}
+
+#[tokio::test]
+async fn a_body_that_ends_early_is_refused_in_words() {
+    let server = start(|_| {}).await;
+    let mut stream = server.connect().await;
+    stream.write_all(b"POST /echo HTTP/1.1\r\nhost: t\r\ncontent-length: 10\r\n\r\nab").await.expect("sent");
+    stream.shutdown().await.expect("closed");
+    let answer = rest(&mut stream).await;
+    assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
 }
 
 #[tokio::test]

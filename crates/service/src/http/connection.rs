@@ -31,6 +31,10 @@ use tokio::net::TcpStream;
 /// Most bytes of a reply whose parts are joined: the system takes one piece for less than it takes several.
 const JOINED_BYTES: usize = 2048;
 
+/// Most bytes that are read ahead to see whether a client has gone, and how many at a time. One that has sent more is missed until it is answered.
+const MOST_AHEAD_BYTES: usize = 16 << 10;
+const AHEAD_PIECE_BYTES: usize = 2048;
+
 /// What a connection is doing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
@@ -60,6 +64,8 @@ pub(super) struct Watch {
     waker: OnceLock<Waker>,
     /// Not all of the request's body was read.
     unread: AtomicBool,
+    /// The handler waits for more of it.
+    awaits_body: AtomicBool,
     /// What the handler has left of it.
     rest: Mutex<Option<Incoming>>,
     /// Of the last request's caller, if its bytes are limited.
@@ -116,6 +122,7 @@ pub struct RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
+        self.watch.awaits_body.store(false, Ordering::Relaxed);
         if self.watch.unread.load(Ordering::Relaxed) {
             *self.watch.rest.lock() = self.body.take();
         }
@@ -129,7 +136,9 @@ impl HttpBody for RequestBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
         let this = self.get_mut();
         let Some(body) = &mut this.body else { return Poll::Ready(None) };
-        let frame = ready!(Pin::new(body).poll_frame(cx));
+        let frame = Pin::new(body).poll_frame(cx);
+        this.watch.awaits_body.store(frame.is_pending(), Ordering::Relaxed);
+        let frame = ready!(frame);
         if frame.is_none() {
             this.watch.unread.store(false, Ordering::Relaxed);
         }
@@ -151,7 +160,7 @@ struct Watched {
     door: Arc<Mutex<Door>>,
     /// Bytes that came and went since the meter last heard.
     moved: u64,
-    /// Bytes read before hyper was there to take them.
+    /// Bytes read before hyper asked for them.
     before: Bytes,
     watch: Arc<Watch>,
     shared: Arc<Shared>,
@@ -168,10 +177,28 @@ impl Watched {
         self.note(result)
     }
 
-    /// Whether the client of a plain connection has closed its side; else the task is woken when it does. hyper can see to that itself, and does with
-    /// TLS, but takes a new read buffer for it with every request.
-    fn has_left(&self, cx: &mut Context<'_>) -> bool {
-        matches!(self.stream.socket().poll_peek(cx, &mut ReadBuf::new(&mut [0])), Poll::Ready(Ok(0) | Err(_)))
+    /// Whether the client has closed its side while it is answered; else the task is woken when it does. hyper could see to that, but takes a new read
+    /// buffer for it with every request, and looks no further than the first byte that comes ahead of time.
+    fn has_left(&mut self, cx: &mut Context<'_>) -> bool {
+        // The end of a body that somebody waits for is hyper's to tell.
+        if self.watch.phase().0 != Phase::Busy || self.watch.awaits_body.load(Ordering::Relaxed) {
+            return false;
+        }
+        if self.before.len() >= MOST_AHEAD_BYTES {
+            return false;
+        }
+        let mut ahead = [MaybeUninit::uninit(); AHEAD_PIECE_BYTES];
+        let mut ahead = ReadBuf::uninit(&mut ahead);
+        match Pin::new(&mut self.stream).poll_read(cx, &mut ahead) {
+            Poll::Pending => false,
+            Poll::Ready(Ok(())) if !ahead.filled().is_empty() => {
+                self.before = [&self.before, ahead.filled()].concat().into();
+                // hyper may wait for these bytes, and the end may lie behind them.
+                cx.waker().wake_by_ref();
+                false
+            }
+            Poll::Ready(_) => true,
+        }
     }
 
     fn charge(&mut self) {
@@ -254,7 +281,8 @@ impl AsyncWrite for Watched {
         if self.stream.is_tls() {
             let flushed = Pin::new(&mut self.stream).poll_flush(cx);
             ready!(self.note(flushed))?;
-        } else if self.watch.phase().0 == Phase::Busy && self.has_left(cx) {
+        }
+        if self.has_left(cx) {
             self.ended = true;
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
@@ -359,7 +387,7 @@ async fn turn<H: Handler>(io: Watched, handler: Arc<H>) -> (Turn, Watched) {
     });
     let mut connection = http1::Builder::new()
         .max_buf_size(shared.settings.maximum_head_bytes)
-        .half_close(!io.stream.is_tls())
+        .half_close(true)
         .serve_connection(TokioIo::new(io), service);
     let turn = poll_fn(|cx| {
         watch.waker.get_or_init(|| cx.waker().clone());
@@ -377,7 +405,7 @@ async fn turn<H: Handler>(io: Watched, handler: Arc<H>) -> (Turn, Watched) {
     let parts = connection.into_parts();
     let mut io = parts.io.into_inner();
     if !parts.read_buf.is_empty() {
-        io.before = parts.read_buf;
+        io.before = [&parts.read_buf[..], &io.before].concat().into();
     }
     (turn, io)
 }
