@@ -117,8 +117,8 @@ mod tests {
     #[test]
     fn made_ids_differ_and_are_hexadecimal() {
         let ids: std::collections::BTreeSet<String> =
-            (0..3 * IDS_IN_BLOCK).map(|_| make().to_str().expect("text").to_owned()).collect();
-        assert_eq!(ids.len(), 3 * IDS_IN_BLOCK);
+            (0..1000).map(|_| make().to_str().expect("text").to_owned()).collect();
+        assert_eq!(ids.len(), 1000);
         assert!(ids.iter().all(|id| id.len() == DIGITS && id.bytes().all(|digit| HEXADECIMAL.contains(&digit))));
         assert_eq!(of_trace(0xab), format!("{:032x}", 0xab));
     }
