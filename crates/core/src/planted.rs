@@ -48,6 +48,8 @@ bugs! {
     ReadWithoutLease => "read-without-lease",
     /// A quorum read does not wait for its heartbeat round.
     ReadWithoutRound => "read-without-round",
+    /// A lease is told of as soon as the disk knows of an earlier, shorter one.
+    LongerLeaseToldEarly => "longer-lease-told-early",
     /// A restarted replica does not wait out the leases it granted.
     NoRestartWait => "no-restart-wait",
     /// The restart wait uses the term of today's settings instead of the longest ever granted.

@@ -360,8 +360,11 @@ impl Replica {
             Unsynced::Created => self.on_disk = true,
             Unsynced::Decided(slot) => self.decided_on_disk = self.decided_on_disk.max(slot),
             Unsynced::Lease => {
+                // A longer one may have been granted since.
+                let waits = self.unsynced.iter().any(|(_, later)| matches!(later, Unsynced::Lease));
                 if let Some(owed) = &mut self.owed {
-                    owed.lease_unsynced = false;
+                    owed.lease_unsynced &=
+                        waits && owed.lease_nanos > cx.lease_on_disk && !planted::on(Bug::LongerLeaseToldEarly);
                 }
             }
         }

@@ -95,7 +95,11 @@ impl World {
         self.order_reshape(gainer, Order::TakeOver { from: Side::Successor, boundary: Some(keys[2].position()) })?;
         let has_moved = |world: &Self| world.server_of(&keys[1].position()) == Some(gainer);
         let has_begun = self.quietly_until(STEP, |world| world.is_sealed(loser) || has_moved(world))?;
-        require(42, !has_begun, || format!("group {loser} is sealed for group {gainer}, whose leader has no room"))?;
+        // The end of an earlier fault may have given it room.
+        let is_full = self.hosts[full].room == Room::Reserve;
+        require(42, !(has_begun && is_full), || {
+            format!("group {loser} is sealed for group {gainer}, whose leader has no room")
+        })?;
         self.leave_room(full, Room::Enough)
     }
 
