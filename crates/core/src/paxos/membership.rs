@@ -187,7 +187,7 @@ impl Change {
 
 impl Context<'_> {
     /// For how long an entry that a member wrote or applied shows that it still can.
-    fn lately(&self) -> Duration {
+    pub(super) fn lately(&self) -> Duration {
         self.config.election_max * 4
     }
 

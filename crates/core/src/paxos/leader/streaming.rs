@@ -144,7 +144,7 @@ impl Replica {
         }
         let Some(peer) = leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return };
         // After a silence nobody can tell when it wrote what it tells of.
-        let was_heard = cx.now.instant.since(peer.answered_at) <= cx.config.election_max * 4;
+        let was_heard = cx.now.instant.since(peer.answered_at) <= cx.lately();
         peer.level = accepted.level;
         peer.room = accepted.room;
         let process = peer.boot_of(accepted.ask);
