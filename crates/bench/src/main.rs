@@ -210,12 +210,13 @@ fn run_scans(options: &ScansOptions) -> Result<(), Box<dyn Error>> {
     let programs = programs(&options.etcd, None)?;
     let folder = work_folder(&programs, None)?;
     let command = options.tables.maker();
-    let load = format!("closed loop, {} rounds of {:?} for the pages.", options.rounds, options.duration);
+    let ScansOptions { connections, rounds, duration, .. } = options;
+    let load = format!("closed loop, {connections} connections and {rounds} rounds of {duration:?} for the pages.");
     let mut text = machine::Facts::gather(command, load, Some(&options.etcd), folder.path())?.markdown();
     let unshared = |error: scans::Failure| -> Box<dyn Error> { error };
     if options.rounds > 0 {
         text += "\n### Pages\n\n";
-        text += &scans::pages::measure(&programs, folder.path(), options.rounds, options.duration).map_err(unshared)?;
+        text += &scans::pages::measure(options, &programs, folder.path()).map_err(unshared)?;
     }
     if options.keys > 0 {
         text += "\n### One long scan\n\n";

@@ -80,6 +80,9 @@ pub struct ScansOptions {
     /// How long each run is measured.
     #[arg(long, default_value = "2s", value_parser = parse_duration)]
     pub duration: Duration,
+    /// How many connections ask for pages.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub connections: u16,
     /// How many keys the long scan lists; 0 leaves it out.
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(0..=KEYS_LIMIT))]
     pub keys: u64,

@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use super::{Failure, Values, fill};
 use crate::cluster::{Cluster, Programs, System};
+use crate::options::ScansOptions;
 use crate::processors::Processors;
 use crate::report::spread;
 use crate::response::parse_head;
@@ -22,7 +23,6 @@ const PAGE: u64 = 1_000;
 /// Keys of each kind of value.
 const KEYS: u64 = 50_000;
 const VALUE_BYTES: usize = 256;
-const CONNECTIONS: usize = 4;
 
 /// Who is asked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,15 +49,15 @@ const WAYS: [(Way, &str, f64); 5] = [
 ];
 
 /// Measures both systems with clients that share the servers' processors, then with clients that have their own. Returns tables.
-pub fn measure(programs: &Programs, folder: &Path, rounds: usize, duration: Duration) -> Result<String, Failure> {
+pub fn measure(options: &ScansOptions, programs: &Programs, folder: &Path) -> Result<String, Failure> {
     let all = Processors::own()?;
     let shared = Seating { servers: all.clone(), clients: all.clone() };
     let mut text = "Clients and servers on the same processors:\n\n".to_owned();
-    text += &table(programs, &folder.join("shared"), &shared, rounds, duration)?;
+    text += &table(options, programs, &folder.join("shared"), &shared)?;
     if let Some((servers, clients)) = all.halves() {
         let apart = Seating { servers, clients };
         text += "\nThe servers on one half of the processors, the clients on the other:\n\n";
-        text += &table(programs, &folder.join("apart"), &apart, rounds, duration)?;
+        text += &table(options, programs, &folder.join("apart"), &apart)?;
     }
     all.enter()?;
     Ok(text)
@@ -70,13 +70,7 @@ struct Seating {
 }
 
 /// Starts both systems, which size their threads by the processors that they find, and measures them in turn.
-fn table(
-    programs: &Programs,
-    folder: &Path,
-    seating: &Seating,
-    rounds: usize,
-    duration: Duration,
-) -> Result<String, Failure> {
+fn table(options: &ScansOptions, programs: &Programs, folder: &Path, seating: &Seating) -> Result<String, Failure> {
     seating.servers.enter()?;
     let peer = Cluster::start(System::Etcd, programs, &folder.join("etcd"))?;
     let scatter = Cluster::start(System::Scatter, programs, &folder.join("scatter"))?;
@@ -92,18 +86,14 @@ fn table(
             peer.nodes[peer.leader()?].endpoint,
             (0..KEYS).map(|number| (values.key(number), values.value(VALUE_BYTES))),
         )?;
-        table += &compare((&peer, &scatter), values, rounds, duration)?;
+        table += &compare(options, (&peer, &scatter), values)?;
     }
     Ok(table)
 }
 
 /// Measures all ways in turn. Returns a row of the table for each.
-fn compare(
-    (peer, scatter): (&Cluster, &Cluster),
-    values: Values,
-    rounds: usize,
-    duration: Duration,
-) -> Result<String, Failure> {
+fn compare(options: &ScansOptions, (peer, scatter): (&Cluster, &Cluster), values: Values) -> Result<String, Failure> {
+    let ScansOptions { connections, rounds, duration, .. } = *options;
     let mut table = String::new();
     let mut found = [const { Vec::new() }; WAYS.len()];
     for index in (0..rounds).flat_map(|round| (0..WAYS.len()).map(move |turn| (round + turn) % WAYS.len())) {
@@ -112,9 +102,9 @@ fn compare(
         let gateway = cluster.gateway.as_ref().filter(|_| matches!(way, Way::Gateway(_)));
         let endpoint = gateway.unwrap_or(&cluster.nodes[cluster.leader()?]).endpoint;
         let pids = cluster.pids(gateway.is_some());
-        read_for(way, endpoint, values, duration / 5)?;
+        read_for(way, endpoint, values, connections, duration / 5)?;
         let (before, begun) = (process::cpu_time_of(&pids)?, Instant::now());
-        let keys = read_for(way, endpoint, values, duration)? as f64;
+        let keys = read_for(way, endpoint, values, connections, duration)? as f64;
         let (rate, used) = (keys / begun.elapsed().as_secs_f64(), process::cpu_time_of(&pids)? - before);
         eprintln!("{}, {}: {rate:.0} keys/s", values.name(), WAYS[index].1);
         found[index].push((rate, used.as_secs_f64() * 1e6 / keys));
@@ -136,7 +126,13 @@ fn compare(
 }
 
 /// Reads pages for so long on every connection. How many keys that were; a wrong answer is an error.
-fn read_for(way: Way, endpoint: SocketAddr, values: Values, duration: Duration) -> Result<u64, Failure> {
+fn read_for(
+    way: Way,
+    endpoint: SocketAddr,
+    values: Values,
+    connections: u16,
+    duration: Duration,
+) -> Result<u64, Failure> {
     let until = Instant::now() + duration;
     let work = || -> Result<u64, Failure> {
         // Gives the length of each value.
@@ -165,7 +161,7 @@ fn read_for(way: Way, endpoint: SocketAddr, values: Values, duration: Duration) 
         Ok(keys)
     };
     std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..CONNECTIONS).map(|_| scope.spawn(work)).collect();
+        let workers: Vec<_> = (0..connections).map(|_| scope.spawn(work)).collect();
         workers.into_iter().map(|worker| worker.join().map_err(|_| "a worker panicked")?).sum()
     })
 }
