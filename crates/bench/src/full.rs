@@ -75,11 +75,11 @@ pub fn measure(options: &FullOptions, programs: &Programs, folder: &Path) -> Res
         peer_costs = tables::costs(&peer)?;
     }
     let steady = full.run(Op::Put, None, options.steady.max(Duration::from_secs(1)))?;
-    text += &tables::bars(&compared, &fresh_runs, &steady, full.pair_bytes())?;
+    text += &tables::bars(&compared, &fresh_runs, &steady, &full)?;
     text += &tables::cases(&compared, &fresh_runs)?;
     text += &tables::steady(&steady, full.pair_bytes())?;
     text += &tables::threads(&compared, &fresh_runs, &steady)?;
-    Ok(text + tables::COSTS + &tables::costs(&full)? + &peer_costs)
+    Ok(text + tables::COSTS + &tables::costs(&full)? + &peer_costs + &tables::filling(&full.filled))
 }
 
 /// Adds the runs of these contenders to each case. Returns those of the fresh store.

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 pub const COMPARISON: &str = "generated";
 /// The part that the measures of groups write.
 pub const GROUPS: &str = "groups";
+/// The part that holds many of them against one.
+pub const MANY: &str = "many";
 /// The part about what it takes to watch them.
 pub const WATCHING: &str = "watching";
 

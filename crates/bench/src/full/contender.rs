@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, NODES, System};
@@ -17,6 +17,9 @@ const CONNECTIONS: usize = 64;
 /// After a stop, members may elect anew.
 const ELECTION: Duration = Duration::from_millis(500);
 const WARM_UP: Duration = Duration::from_secs(1);
+/// Nodes that take less processor time than this in a second have done what a fill left them: applying, flushes, compactions.
+const AT_REST: Duration = Duration::from_millis(150);
+const MOST_SETTLING: Duration = Duration::from_secs(600);
 /// The metrics that count what the data store writes.
 const STORE_WRITES: [&str; 2] = ["scatter_rocksdb_flush_bytes_total", "scatter_rocksdb_compaction_written_bytes_total"];
 
@@ -63,32 +66,66 @@ pub(super) struct Run {
     pub(super) groups: f64,
 }
 
+/// What it took to write every key once.
+#[derive(Default)]
+pub(super) struct Fill {
+    pub(super) took: Duration,
+    /// Keys in each whole second.
+    pub(super) seconds: Vec<u64>,
+    /// From its end until the nodes were at rest.
+    pub(super) settling: Duration,
+    /// In both times.
+    pub(super) used: Used,
+}
+
 pub(super) struct Contender {
     pub(super) cluster: Cluster,
     pub(super) folder: PathBuf,
     pub(super) workload: Workload,
-    /// How long it took to fill, and what else.
-    pub(super) filled: (Duration, Used),
+    pub(super) filled: Fill,
 }
 
 impl Contender {
-    /// Writes every key once.
+    /// Writes every key once, and waits until the nodes are at rest.
     pub(super) fn fill(mut cluster: Cluster, folder: PathBuf, keys: u64, value_bytes: usize) -> Result<Self, Failure> {
         eprintln!("writing {keys} keys to {}", cluster.system);
         cluster.gateway = None;
         let workload = Workload { keys, value_bytes, put_percent: 100 };
-        let mut this = Self { cluster, folder, workload, filled: Default::default() };
+        let mut this = Self { cluster, folder, workload, filled: Fill::default() };
         let (leader, before, begun) = (this.leader()?, this.used()?, Instant::now());
-        let pair = |number| (key_text(number), Values::Binary.value(value_bytes));
+        let seconds = Mutex::new(Vec::new());
+        let pair = |number| {
+            let mut seconds = seconds.lock().unwrap_or_else(PoisonError::into_inner);
+            let second = begun.elapsed().as_secs() as usize;
+            seconds.resize(second + 1, 0);
+            seconds[second] += 1;
+            (key_text(number), Values::Binary.value(value_bytes))
+        };
         if this.cluster.system == System::Etcd {
             etcd::fill(leader, (0..keys).map(pair))?;
         } else {
             batches::fill(leader, keys, pair)?;
         }
-        this.filled = (begun.elapsed(), this.used()?.since(before));
-        eprintln!("that took {:.0} s", this.filled.0.as_secs_f64());
+        let (took, mut seconds) = (begun.elapsed(), seconds.into_inner().unwrap_or_else(PoisonError::into_inner));
+        seconds.pop();
+        eprintln!("that took {:.0} s; keys in each second: {seconds:?}", took.as_secs_f64());
+        let settling = this.settle()?;
+        this.filled = Fill { took, seconds, settling, used: this.used()?.since(before) };
         this.signal(Signal::Stop)?;
         Ok(this)
+    }
+
+    /// Waits for a second in which the nodes are at rest. Returns how long it was until that began.
+    fn settle(&self) -> Result<Duration, Failure> {
+        let (pids, begun) = (self.cluster.pids(false), Instant::now());
+        while begun.elapsed() < MOST_SETTLING {
+            let (waited, before) = (begun.elapsed(), process::cpu_time_of(&pids)?);
+            interrupt::sleep(Duration::from_secs(1))?;
+            if process::cpu_time_of(&pids)?.saturating_sub(before) < AT_REST {
+                return Ok(waited);
+            }
+        }
+        Err(format!("{} is still at work {MOST_SETTLING:?} after its fill", self.cluster.system).into())
     }
 
     /// Bytes of one key and its value, on all nodes together.

@@ -2,14 +2,14 @@
 
 use std::fmt::Write as _;
 
-use super::contender::{Contender, Run, THREADS};
+use super::contender::{Contender, Fill, Run, THREADS};
 use super::{Choice, Compared};
 use crate::report::spread;
 use crate::scans::Failure;
 use crate::workload::Op;
 use crate::{groups, process};
 
-/// Into how many stretches the steady run is parted.
+/// Into how many stretches a long run is parted.
 const STRETCHES: usize = 12;
 
 impl Compared {
@@ -35,8 +35,16 @@ fn cpu(runs: &[Run]) -> f64 {
 }
 
 /// The slowest second beside the mean.
-fn slowest(run: &Run) -> f64 {
-    run.seconds.iter().min().map_or(f64::NAN, |least| *least as f64 / run.latency.operations_per_second)
+fn slowest(seconds: &[u64]) -> f64 {
+    let least = seconds.iter().min().map_or(f64::NAN, |least| *least as f64);
+    least * seconds.len() as f64 / seconds.iter().sum::<u64>() as f64
+}
+
+/// The mean of each stretch of these seconds, and how long a stretch is.
+fn stretches(seconds: &[u64]) -> String {
+    let stretch = seconds.len().div_ceil(STRETCHES).max(1);
+    let means = seconds.chunks(stretch).map(|seconds| (seconds.iter().sum::<u64>() / seconds.len() as u64).to_string());
+    format!("in stretches of {stretch} s: {}", means.collect::<Vec<_>>().join(", "))
 }
 
 /// Bytes that went to the disk for each of users' data: in all, and those of the data store.
@@ -45,7 +53,7 @@ fn amplification(run: &Run, pair_bytes: f64) -> (f64, f64) {
     (run.used.written / bytes, run.used.stored / bytes)
 }
 
-pub(super) fn bars(compared: &[Compared], fresh: &[Run], steady: &Run, pair_bytes: f64) -> Result<String, Failure> {
+pub(super) fn bars(compared: &[Compared], fresh: &[Run], steady: &Run, full: &Contender) -> Result<String, Failure> {
     let mut text = "\n| what | bar | measured | met |\n| --- | --- | --- | --- |\n".to_owned();
     let mut row = |what: &str, is_least: bool, bar: f64, found: f64| {
         let (sign, is_met) = if is_least { ('≥', found >= bar) } else { ('≤', found <= bar) };
@@ -60,12 +68,28 @@ pub(super) fn bars(compared: &[Compared], fresh: &[Run], steady: &Run, pair_byte
         let (name, bar) = (case.name(), if case.op == Op::Put { 3.0 } else { 4.0 });
         row(&format!("{name}: ops/s, ratio to etcd"), true, bar, case.ratio(|run| run.latency.operations_per_second)?)?;
         row(&format!("{name}: p99, ratio to etcd"), false, 0.6, case.ratio(|run| run.latency.p99_us)?)?;
-        if (case.op, case.choice) == (Op::Put, Choice::Even) {
-            row(&format!("{name}: CPU, ratio to a fresh store"), false, 1.3, cpu(&case.runs[0]) / cpu(fresh))?;
-        }
     }
-    row("steady overwriting: bytes to disk for each of users' data", false, 5.0, amplification(steady, pair_bytes).0)?;
-    row("steady overwriting: the slowest second, ratio to the mean", true, 1.0 / 3.0, slowest(steady))?;
+    // Short runs may fall between compactions; this one has its share of them.
+    let even = compared.iter().find(|case| (case.op, case.choice) == (Op::Put, Choice::Even)).ok_or("no PUTs")?;
+    let to_etcd = |figure: fn(&Run) -> f64| {
+        spread(even.runs[1].iter().map(|peer| figure(steady) / figure(peer))).ok_or("no round")
+    };
+    row(
+        "steady overwriting: ops/s, ratio to etcd",
+        true,
+        3.0,
+        to_etcd(|run| run.latency.operations_per_second)?.median,
+    )?;
+    row("steady overwriting: p99, ratio to etcd", false, 0.6, to_etcd(|run| run.latency.p99_us)?.median)?;
+    row("steady overwriting: CPU, ratio to a fresh store", false, 1.3, cpu(std::slice::from_ref(steady)) / cpu(fresh))?;
+    row(
+        "steady overwriting: bytes to disk for each of users' data",
+        false,
+        5.0,
+        amplification(steady, full.pair_bytes()).0,
+    )?;
+    row("steady overwriting: the slowest second, ratio to the mean", true, 1.0 / 3.0, slowest(&steady.seconds))?;
+    row("the fill: the slowest second, ratio to the mean", true, 1.0 / 3.0, slowest(&full.filled.seconds))?;
     Ok(text)
 }
 
@@ -96,12 +120,9 @@ pub(super) fn cases(compared: &[Compared], fresh: &[Run]) -> Result<String, Fail
 }
 
 pub(super) fn steady(run: &Run, pair_bytes: f64) -> Result<String, Failure> {
-    let stretch = run.seconds.len().div_ceil(STRETCHES).max(1);
-    let means =
-        run.seconds.chunks(stretch).map(|seconds| (seconds.iter().sum::<u64>() / seconds.len() as u64).to_string());
     let (all, store) = amplification(run, pair_bytes);
     Ok(format!(
-        "\nSteady overwriting, {} s: {:.0} PUT/s, p99 {:.2} ms, {:.1} µs of CPU each, {} failures; groups at the end: {}. PUT/s in stretches of {stretch} s: {}.\n\
+        "\nSteady overwriting, {} s: {:.0} PUT/s, p99 {:.2} ms, {:.1} µs of CPU each, {} failures; groups at the end: {}. PUT/s {}.\n\
          For each byte of users' data a node writes {all:.2}: {store:.2} for the data store, {:.2} for the log.\n",
         run.seconds.len(),
         run.latency.operations_per_second,
@@ -109,7 +130,7 @@ pub(super) fn steady(run: &Run, pair_bytes: f64) -> Result<String, Failure> {
         cpu(std::slice::from_ref(run)),
         run.failures,
         run.groups,
-        means.collect::<Vec<_>>().join(", "),
+        stretches(&run.seconds),
         all - store,
     ))
 }
@@ -139,21 +160,41 @@ pub(super) fn drift(beside_peer: &[Run], beside_own: &[Run]) -> Result<String, F
     ))
 }
 
+/// How the rate of a fill went.
+pub(super) fn filling(fill: &Fill) -> String {
+    format!("\nScatter's fill, keys/s {}.\n", stretches(&fill.seconds))
+}
+
 /// The head of the table whose rows [`costs`] makes.
-pub(super) const COSTS: &str = "\n| system | filled in s | CPU µs/key | bytes written per byte | most resident MiB of a node | MiB on a node's disk at the end |\n\
-    | --- | --- | --- | --- | --- | --- |\n";
+pub(super) const COSTS: &str = "\n| system | filled in s | slowest second, ratio to the mean | at rest after s | CPU µs/key | bytes written per byte | most resident MiB of a node | MiB on a node's disk at the end |\n\
+    | --- | --- | --- | --- | --- | --- | --- | --- |\n";
 
 pub(super) fn costs(contender: &Contender) -> Result<String, Failure> {
-    let ((took, used), keys) = (contender.filled, contender.workload.keys as f64);
+    let (Fill { took, seconds, settling, used }, keys) = (&contender.filled, contender.workload.keys as f64);
     let pids = contender.cluster.pids(false);
     let peaks = pids.iter().map(|pid| Ok(process::memory(*pid)?.peak)).collect::<Result<Vec<_>, Failure>>()?;
     Ok(format!(
-        "| {} | {:.0} | {:.1} | {:.2} | {} | {} |\n",
+        "| {} | {:.0} | {:.2} | {:.0} | {:.1} | {:.2} | {} | {} |\n",
         contender.cluster.system,
         took.as_secs_f64(),
+        slowest(seconds),
+        settling.as_secs_f64(),
         used.cpu_seconds * 1e6 / keys,
         used.written / keys / contender.pair_bytes(),
         peaks.iter().max().unwrap_or(&0) >> 20,
         (groups::disk_bytes(&contender.folder)? / pids.len() as u64) >> 20,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stretch_hides_the_slowest_second() {
+        let mut seconds = [110; 24];
+        (seconds[2], seconds[3]) = (11, 209);
+        assert!((slowest(&seconds) - 0.1).abs() < 1e-9);
+        assert_eq!(stretches(&seconds), format!("in stretches of 2 s: {}", ["110"; 12].join(", ")));
+    }
 }

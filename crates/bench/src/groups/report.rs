@@ -40,21 +40,27 @@ fn mebibytes(bytes: f64) -> String {
 }
 
 impl Report {
-    /// Each part of the document that it has something for, as Markdown: what is watched stands by itself.
+    /// Each part of the document that it has something for, as Markdown: those that take minutes can be renewed by themselves.
     pub fn parts(&self) -> Vec<(&'static str, String)> {
         let Findings { idle, many, moves, replace, watch } = &self.findings;
-        let costs = idle.is_some() || many.is_some() || moves.is_some() || replace.is_some();
-        let costs = costs.then(|| (machine::GROUPS, self.markdown()));
+        let costs =
+            (idle.is_some() || moves.is_some() || replace.is_some()).then(|| (machine::GROUPS, self.markdown()));
+        let many = many.as_ref().map(|_| {
+            (
+                machine::MANY,
+                format!("{}\n{}\n{}", self.facts.markdown(), self.verdicts(&[Self::judge_many]), self.many()),
+            )
+        });
         let watching = watch.as_ref().map(|watch| {
             let load =
                 "three nodes, a gateway and the admin program, of which nobody asks for anything else.".to_owned();
             let facts = Facts { load, ..self.facts.clone() };
             (machine::WATCHING, facts.markdown() + &watch.markdown())
         });
-        costs.into_iter().chain(watching).collect()
+        costs.into_iter().chain(many).chain(watching).collect()
     }
 
-    /// What groups cost and how they move, as Markdown.
+    /// What idle groups cost and how groups move, as Markdown.
     fn markdown(&self) -> String {
         let mut text = self.facts.markdown();
         text += &format!("- Load average at the end {}.\n", self.load_after);
@@ -63,19 +69,16 @@ impl Report {
                 text += &format!("\n#### {title}\n\n{table}");
             }
         };
-        part("Against the bars", self.verdicts());
+        part("Against the bars", self.verdicts(&[Self::judge_moves, Self::judge_replacement, Self::judge_idle]));
         part("Idle nodes", self.idle());
-        part("Many groups against one", self.many());
         part("Splits and merges", self.moves());
         part("Replacement of a dead member", self.replacement());
         text
     }
 
-    fn verdicts(&self) -> String {
+    fn verdicts(&self, judges: &[fn(&Self, &mut Vec<Verdict>)]) -> String {
         let mut all = Vec::new();
-        self.judge_moves(&mut all);
-        self.judge_replacement(&mut all);
-        self.judge_costs(&mut all);
+        judges.iter().for_each(|judge| judge(self, &mut all));
         let mut table = Table::new(&["what", "bar", "found", "met"]);
         for Verdict { what, bar, found, met } in all {
             table.row([what, bar, found, if met { "yes".to_owned() } else { "**no**".to_owned() }]);
@@ -122,7 +125,7 @@ impl Report {
         all.push(verdict("Replacement: p99 meanwhile, ratio to before", "≤ 2", format!("{ratio:.2}"), ratio <= 2.0));
     }
 
-    fn judge_costs(&self, all: &mut Vec<Verdict>) {
+    fn judge_many(&self, all: &mut Vec<Verdict>) {
         if let Some(many) = &self.findings.many {
             let routing = many.routing;
             let hops = routing.attempts / routing.requests.max(1.0);
@@ -142,6 +145,9 @@ impl Report {
                 all.push(verdict(what, format!("≤ {bar}"), found, ratio.median <= bar));
             }
         }
+    }
+
+    fn judge_idle(&self, all: &mut Vec<Verdict>) {
         if let Some(idle) = &self.findings.idle {
             let groups = grouped(idle.groups as f64);
             let found = percent(idle.cores());
