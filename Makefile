@@ -134,8 +134,8 @@ model: deps ## Explores the model of the operations between groups, every state 
 	@exec cargo run -q --release -p scatter-model -- $(MODEL) $(ARGS)
 
 loom: deps ## Checks the read word under every interleaving of threads
-	RUSTFLAGS="--cfg loom" cargo test --release --target-dir "$(TARGET)/loom" -p scatter-core \
-	    --test loom_read_word $(ARGS)
+	CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 RUSTFLAGS="--cfg loom" \
+	    cargo test --release --target-dir "$(TARGET)/loom" -p scatter-core --test loom_read_word $(ARGS)
 
 bench: deps ## Measures Scatter against etcd and rewrites docs/benchmarks.md
 	@exec scripts/bench.sh $(ARGS)

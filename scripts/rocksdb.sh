@@ -18,6 +18,10 @@ parts=8
 # Memory that a compiler may need for one part. GCC clears none of it away before it has taken `heap_kib`, which saves a tenth.
 part_mib=2000
 heap_kib=1000000
+# The sources that an iterator passes for each row. They are a part of their own, inlined into each other far beyond the usual
+# bounds: a row then takes a quarter less time.
+iterator_sources="db/arena_wrapped_db_iter.cc db/db_iter.cc db/dbformat.cc db/wide/read_path_blob_resolver.cc table/merging_iterator.cc
+    table/block_based/block.cc table/block_based/block_based_table_iterator.cc util/cleanable.cc util/coding.cc util/comparator.cc util/status.cc"
 
 say() { echo "rocksdb: $*" >&2; }
 fail() { say "$*"; exit 1; }
@@ -57,7 +61,7 @@ write_parts() {
         rm -f "$build"/part-*
         mv "$build/flags.new" "$build/flags"
     fi
-    (cd "$rocksdb/rocksdb" && grep -v -x 'util/build_version.cc' ../rocksdb_lib_sources.txt | xargs wc -c) \
+    (cd "$rocksdb/rocksdb" && xargs -n 1 <<<"util/build_version.cc $iterator_sources" | grep -v -x -F -f - ../rocksdb_lib_sources.txt | xargs wc -c) \
         | awk -v parts="$parts" -v build="$build" '
             $2 == "total" { next }
             { file[NR] = $2; bytes[NR] = $1; all += $1 }
@@ -71,12 +75,15 @@ write_parts() {
                 for (name in text) printf "%s", text[name] >name
             }'
     echo '#include "build_version.cc"' >"$build/part-00.cc"
+    xargs printf '#include "%s"\n' <<<"$iterator_sources" >"$build/part-iterator.cc"
     cat >"$build/Makefile" <<'MAKE'
 librocksdb.a: $(patsubst %.cc,%.o,$(wildcard part-*.cc))
 	rm -f $@
 	ar crs $@ $^
+part-iterator.o: INLINING = -fno-plt -fno-tree-slp-vectorize --param inline-unit-growth=300 --param large-function-growth=400 \
+	--param max-inline-insns-single=400 --param max-inline-insns-auto=200
 %.o: %.cc
-	$(CXX) @flags -c $< -o $@.new
+	$(CXX) @flags $(INLINING) -c $< -o $@.new
 	mv $@.new $@
 MAKE
 }
