@@ -95,6 +95,7 @@ fn take_turns(
     let mut fresh_runs = Vec::new();
     for case in compared {
         let among = (case.choice == Choice::Zipf).then(|| zipf(options.keys, DRAWN));
+        contenders.iter_mut().try_for_each(|contender| contender.rest())?;
         for _ in 0..options.rounds {
             for contender in &mut *contenders {
                 let runs = &mut case.runs[usize::from(contender.cluster.system == System::Etcd)];

@@ -17,7 +17,7 @@ const CONNECTIONS: usize = 64;
 /// After a stop, members may elect anew.
 const ELECTION: Duration = Duration::from_millis(500);
 const WARM_UP: Duration = Duration::from_secs(1);
-/// Nodes that take less processor time than this in a second have done what a fill left them: applying, flushes, compactions.
+/// Nodes that take less processor time than this in a second have done what a load left them: applying, flushes, compactions.
 const AT_REST: Duration = Duration::from_millis(150);
 const MOST_SETTLING: Duration = Duration::from_secs(600);
 /// The metrics that count what the data store writes.
@@ -115,6 +115,14 @@ impl Contender {
         Ok(this)
     }
 
+    /// Lets it finish what the last load has begun: a group that has split counts its keys.
+    pub(super) fn rest(&mut self) -> Result<(), Failure> {
+        self.signal(Signal::Continue)?;
+        interrupt::sleep(ELECTION)?;
+        eprintln!("{} is at rest after {:.0?}", self.cluster.system, self.settle()?);
+        Ok(self.signal(Signal::Stop)?)
+    }
+
     /// Waits for a second in which the nodes are at rest. Returns how long it was until that began.
     fn settle(&self) -> Result<Duration, Failure> {
         let (pids, begun) = (self.cluster.pids(false), Instant::now());
@@ -125,7 +133,7 @@ impl Contender {
                 return Ok(waited);
             }
         }
-        Err(format!("{} is still at work {MOST_SETTLING:?} after its fill", self.cluster.system).into())
+        Err(format!("{} is still at work {MOST_SETTLING:?} after its load", self.cluster.system).into())
     }
 
     /// Bytes of one key and its value, on all nodes together.
@@ -163,7 +171,8 @@ impl Contender {
         self.signal(Signal::Stop)?;
         let latency = summary.of(op).cloned().ok_or_else(|| format!("no {op} succeeded: {:?}", summary.errors))?;
         eprintln!("{}, {} keys, {op}: {:.0}/s", self.cluster.system, self.workload.keys, latency.operations_per_second);
-        let seconds = marks.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        let seconds: Vec<u64> = marks.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        eprintln!("in each second: {seconds:?}");
         Ok(Run { latency, failures: summary.failures(), seconds, used, groups })
     }
 

@@ -24,6 +24,7 @@ mod opening;
 mod removals;
 mod row_cache;
 mod shape;
+mod trash;
 
 use background::Background;
 use browsing::RecentPages;
@@ -53,6 +54,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use trash::Trash;
 
 /// Where a file is written that the store then takes, and its name there.
 const LOAD_FOLDER: &str = "loading";
@@ -123,6 +125,7 @@ struct Inner {
     gate: Mutex<Gate>,
     /// What was dropped and may still take space.
     waiting: Waiting,
+    trash: Trash,
     /// Held while a table is loaded: one at a time.
     loading: Mutex<()>,
     /// Called whenever something was loaded beside other things, or could not be.
@@ -142,6 +145,7 @@ impl RocksStore {
         let shape = settings.memtables.shape(shape::stored_bytes(path), disk_bytes(path).map(|(_, free)| free));
         let mut options = opening::options(settings, &shape, &cache);
         let background = Background::listen(&mut options, path);
+        let trash = Trash::of(&mut options);
         let db = opening::open(&options, path)?;
         background.opened(&db);
         let mut write_options = WriteOptions::default();
@@ -164,6 +168,7 @@ impl RocksStore {
             failed_flush: Mutex::new(None),
             gate: Mutex::new(Gate::default()),
             waiting: Waiting::default(),
+            trash,
             loading: Mutex::new(()),
             on_loaded: Mutex::new(None),
             held_micros: AtomicU64::new(0),
@@ -207,6 +212,7 @@ impl RocksStore {
         let _ = self.inner.flush();
         self.inner.db.cancel_all_background_work(true);
         self.inner.background.end();
+        self.inner.trash.empty();
     }
 
     /// Why the store will never take another write, if so: it has to be opened again.

@@ -22,7 +22,7 @@ const MARK_SPACING: u64 = 4096;
 /// goes over the whole piece: so a file is filled page by page.
 pub(super) const PAGE_BYTES: usize = 4096;
 /// How much of a new file is filled between syncs, so that the log's own never queue behind a whole file of zeroes.
-const FILL_STEP_BYTES: u64 = 1 << 20;
+pub(super) const FILL_STEP_BYTES: u64 = 1 << 20;
 
 /// Descriptors kept back for segments, so that the log finds some when connections have taken all others.
 const KEPT_DESCRIPTORS: usize = 16;
@@ -134,6 +134,11 @@ impl Directory {
     /// Makes a new file of `capacity` bytes, every block of it written once: a later append then changes no metadata, so
     /// that syncing it writes the data and nothing else. Takes long for a large file.
     pub(super) fn create_segment(&self, capacity: u64) -> Result<SegmentFile, LogError> {
+        self.create_segment_pausing(capacity, &|| {})
+    }
+
+    /// The same; `pause` is called after each step.
+    pub(super) fn create_segment_pausing(&self, capacity: u64, pause: &dyn Fn()) -> Result<SegmentFile, LogError> {
         let within = |taken: u64| taken.checked_add(capacity).filter(|taken| *taken <= self.most_bytes);
         if self.taken_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
             return Err(LogError::NoSpace);
@@ -141,14 +146,20 @@ impl Directory {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let unfinished = self.path.join(format!("{number:08}{UNFINISHED_SUFFIX}"));
         let path = self.path.join(format!("{number:08}{SEGMENT_SUFFIX}"));
-        self.fill_segment(&unfinished, path.clone(), capacity).inspect_err(|_| {
+        self.fill_segment(&unfinished, path.clone(), capacity, pause).inspect_err(|_| {
             self.taken_bytes.fetch_sub(capacity, Ordering::Relaxed);
             // Best effort: what stays behind is removed at the next start, or used.
             let _ = std::fs::remove_file(&unfinished).or_else(|_| std::fs::remove_file(&path));
         })
     }
 
-    fn fill_segment(&self, unfinished: &Path, path: PathBuf, capacity: u64) -> Result<SegmentFile, LogError> {
+    fn fill_segment(
+        &self,
+        unfinished: &Path,
+        path: PathBuf,
+        capacity: u64,
+        pause: &dyn Fn(),
+    ) -> Result<SegmentFile, LogError> {
         let failed = |error: std::io::Error| LogError::from_io("prepare", unfinished, &error);
         let mut how = OpenOptions::new();
         how.read(true).write(true).create(true).truncate(true);
@@ -161,6 +172,7 @@ impl Directory {
             offset += length as u64;
             if offset % FILL_STEP_BYTES == 0 {
                 file.sync_data().map_err(failed)?;
+                pause();
             }
         }
         file.sync_all().map_err(failed)?;

@@ -22,6 +22,7 @@
 mod directory;
 mod format;
 mod pool;
+mod preparing;
 mod reader;
 mod recovery;
 mod segments;

@@ -1,6 +1,7 @@
 //! Files ready for use: the next segment, prepared ahead on a thread of its own, and the reserves.
 
 use super::directory::{Directory, SegmentFile};
+use super::preparing::Preparing;
 use super::{LogError, LogSettings, Space};
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -24,8 +25,6 @@ pub(super) enum Claim {
     Last,
 }
 
-type Preparing = JoinHandle<Result<SegmentFile, LogError>>;
-
 /// The free files of a log.
 #[derive(Debug)]
 pub(super) struct Pool {
@@ -45,6 +44,8 @@ pub(super) struct Pool {
     refused: Option<(Instant, u64)>,
     /// What the next fresh file will measure: doubles up to the setting, so that a quiet node stays small.
     next_bytes: u64,
+    /// When a file was last asked for, and how long the one before had lasted then.
+    taken: Option<(Instant, Duration)>,
 }
 
 impl Pool {
@@ -61,6 +62,7 @@ impl Pool {
             preparing: None,
             removing: Vec::new(),
             refused: None,
+            taken: None,
         };
         for file in files {
             pool.give_back(Arc::new(file));
@@ -123,6 +125,7 @@ impl Pool {
 
     /// A file of at least `bytes`.
     pub(super) fn take(&mut self, bytes: u64, claim: Claim) -> Result<Arc<SegmentFile>, LogError> {
+        self.taken = Some((Instant::now(), self.taken.map_or(Duration::ZERO, |(at, _)| at.elapsed())));
         self.collect();
         if !self.free.iter().any(|file| file.capacity >= bytes) {
             self.finish_preparing();
@@ -179,7 +182,7 @@ impl Pool {
     pub(super) fn refill(&mut self) {
         self.collect();
         self.directory.kept.refill();
-        if self.preparing.as_ref().is_some_and(JoinHandle::is_finished) {
+        if self.preparing.as_ref().is_some_and(Preparing::is_finished) {
             self.finish_preparing();
         }
         while self.lacks_reserve()
@@ -198,10 +201,11 @@ impl Pool {
             Some((_, bytes)) if !self.free.is_empty() => bytes,
             _ => self.next_bytes,
         };
-        let directory = self.directory.clone();
-        let work = move || directory.create_segment(bytes);
+        // The segment in use will last about as long as the one before. Where room is short, somebody waits to hear of more.
+        let is_short = self.lacks_reserve() || self.refused.is_some();
+        let leisure = self.taken.filter(|_| !is_short).map_or(Duration::ZERO, |(_, lasted)| lasted / 2);
         // Without a thread the file is made when it is needed.
-        self.preparing = std::thread::Builder::new().name("log-prepare".to_owned()).spawn(work).ok();
+        self.preparing = Preparing::begin(self.directory.clone(), bytes, leisure);
     }
 
     /// Makes sure, waiting for it, that the reserves are there.
@@ -236,14 +240,14 @@ impl Pool {
 
     fn finish_preparing(&mut self) {
         let Some(preparing) = self.preparing.take() else { return };
-        match preparing.join() {
-            Ok(Ok(file)) => {
+        match preparing.finish() {
+            Some(Ok(file)) => {
                 self.grew(&file);
                 self.give_back(Arc::new(file));
             }
             // Whatever the reason, the file is not there; the next attempt says more if it is needed.
-            Ok(Err(error)) => self.refuse(&error, 0),
-            Err(_) => self.refused = Some((Instant::now(), 0)),
+            Some(Err(error)) => self.refuse(&error, 0),
+            None => self.refused = Some((Instant::now(), 0)),
         }
     }
 
@@ -266,9 +270,7 @@ impl Pool {
 impl Drop for Pool {
     fn drop(&mut self) {
         // The lock on the directory must not be released while a file is still being made or removed in it.
-        if let Some(preparing) = self.preparing.take() {
-            let _ = preparing.join();
-        }
+        drop(self.preparing.take().map(Preparing::finish));
         for removing in self.removing.drain(..) {
             let _ = removing.join();
         }

@@ -150,7 +150,10 @@ impl RocksStore {
         waiting.bytes.store(slices.iter().map(|slice| slice.bytes).sum(), Ordering::Relaxed);
         self.flush()?;
         for slice in &slices {
-            self.inner.db.delete_file_in_range(&slice.first, &slice.last).map_err(store_error)?;
+            self.inner
+                .trash
+                .bypass(|| self.inner.db.delete_file_in_range(&slice.first, &slice.last))
+                .map_err(store_error)?;
             waiting.gone(slice.bytes);
             pause(slice.bytes);
         }

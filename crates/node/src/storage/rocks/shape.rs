@@ -140,10 +140,12 @@ impl Sizing {
 }
 
 impl RocksStore {
-    /// Fits the sizes of memtables, files and levels to what is stored and free now. For one thread to call now and then.
+    /// Fits the sizes of memtables, files and levels, and the pace of the trash, to what is stored and free now. For one thread to call now and then.
     pub fn fit_shape(&self) {
         self.weigh_first_level();
-        self.fit_shape_to(self.integer("rocksdb.live-sst-files-size"), self.free_bytes().unwrap_or(0));
+        let (stored, free) = (self.integer("rocksdb.live-sst-files-size"), self.free_bytes().unwrap_or(0));
+        self.fit_shape_to(stored, free);
+        self.inner.trash.fit(stored, free.saturating_sub(self.needed_bytes()));
     }
 
     pub(super) fn fit_shape_to(&self, stored: u64, free: u64) {

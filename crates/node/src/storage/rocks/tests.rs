@@ -726,3 +726,27 @@ fn one_memtable_is_flushed_at_a_time_however_many_threads_there_are() {
         assert!(in_force.contains(line), "{line}");
     }
 }
+
+#[test]
+fn replaced_tables_wait_in_the_trash_which_the_next_opening_empties() {
+    let directory = tempfile::tempdir().unwrap();
+    let trashed = || {
+        let names = directory.path().read_dir().unwrap().map(|file| file.unwrap().file_name());
+        names.filter(|name| name.to_string_lossy().ends_with(".trash")).count()
+    };
+    let store = open(directory.path());
+    fill(&store, "k", 8000);
+    compacted(&store);
+    quiet(&store);
+    assert_eq!(trashed(), 0);
+    // After the first file it rests for days.
+    store.inner.trash.tell(1);
+    fill(&store, "k", 8000);
+    compacted(&store);
+    quiet(&store);
+    assert!(store.inner.trash.bytes() > 0);
+    drop(store);
+    assert!(trashed() > 0);
+    let store = open(directory.path());
+    assert_eq!((trashed(), keys(&store, "k", "l").len()), (0, 8000));
+}

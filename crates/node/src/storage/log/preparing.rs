@@ -1,0 +1,70 @@
+//! A file that is filled ahead of need, on a thread of its own.
+//!
+//! Filled as fast as the disk allows, it takes the disk from the log's syncs for a good part of a second. So it takes its time, until somebody waits for it.
+
+use super::LogError;
+use super::directory::{Directory, FILL_STEP_BYTES, SegmentFile};
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+/// The longest pause after a step: then the disk does not feel it any more.
+const MOST_PAUSE: Duration = Duration::from_millis(40);
+
+/// A file under construction.
+#[derive(Debug)]
+pub(super) struct Preparing {
+    thread: JoinHandle<Result<SegmentFile, LogError>>,
+    /// Pauses last as long as this is there. Nothing is sent.
+    leisure: Sender<()>,
+}
+
+impl Preparing {
+    /// Begins a file of `bytes`, with pauses that come to at most `leisure`. `None` if there is no thread to be had.
+    pub(super) fn begin(directory: Arc<Directory>, bytes: u64, leisure: Duration) -> Option<Self> {
+        let steps = u32::try_from(bytes / FILL_STEP_BYTES).unwrap_or(u32::MAX);
+        Self::pausing(directory, bytes, (leisure / steps.max(1)).min(MOST_PAUSE))
+    }
+
+    fn pausing(directory: Arc<Directory>, bytes: u64, pause: Duration) -> Option<Self> {
+        let (leisure, ended) = channel();
+        let work = move || {
+            directory.create_segment_pausing(bytes, &|| {
+                let _ = ended.recv_timeout(pause);
+            })
+        };
+        let thread = std::thread::Builder::new().name("log-prepare".to_owned()).spawn(work).ok()?;
+        Some(Self { thread, leisure })
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.thread.is_finished()
+    }
+
+    /// Has the rest filled at once, and waits for it. `None` if its thread has panicked.
+    pub(super) fn finish(self) -> Option<Result<SegmentFile, LogError>> {
+        drop(self.leisure);
+        self.thread.join().ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::log::LogSettings;
+
+    #[test]
+    fn a_file_that_pauses_for_hours_is_whole_as_soon_as_it_is_wanted() {
+        let folder = tempfile::tempdir().unwrap();
+        let directory = Directory::open(folder.path(), &LogSettings::default()).unwrap();
+        let preparing = Preparing::pausing(directory, 3 * FILL_STEP_BYTES, Duration::from_secs(36_000)).unwrap();
+        let longest = || folder.path().read_dir().unwrap().map(|file| file.unwrap().metadata().unwrap().len()).max();
+        while longest() < Some(FILL_STEP_BYTES) {
+            std::thread::yield_now();
+        }
+        assert_eq!((longest(), preparing.is_finished()), (Some(FILL_STEP_BYTES), false));
+        let file = preparing.finish().unwrap().unwrap();
+        assert_eq!(file.path.metadata().unwrap().len(), 3 * FILL_STEP_BYTES);
+    }
+}
