@@ -358,6 +358,7 @@ impl Worker {
             self.inbox.push(Event::StoreRoom(room));
         }
         if room < Room::Enough {
+            self.store.hurry_trash();
             self.compact_removed();
         }
     }

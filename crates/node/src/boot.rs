@@ -134,6 +134,7 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
     let directory = &settings.node.data_dir;
     // Before anything is written, also to the log.
     rocks::refuse_newer(&directory.join("store"))?;
+    rocks::clear_trash(&directory.join("store"));
     file_system::warn(directory);
     let log_settings = log_settings(settings.storage.segment_bytes);
     let tell = |read, all| waits(&format!("the node reads its log back: {read} of {all} files are read"));

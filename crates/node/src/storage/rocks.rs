@@ -55,6 +55,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use trash::Trash;
+pub use trash::clear_trash;
 
 /// Where a file is written that the store then takes, and its name there.
 const LOAD_FOLDER: &str = "loading";
@@ -191,6 +192,11 @@ impl RocksStore {
     #[must_use]
     pub fn needed_bytes(&self) -> u64 {
         self.inner.sizing.lock().needed_bytes()
+    }
+
+    /// Room is wanted: tables that were replaced go at once, until [`Self::fit_shape`] finds much of it.
+    pub fn hurry_trash(&self) {
+        self.inner.trash.fit(0, 0);
     }
 
     /// Notes that a record does not read back, which the store itself may not see: it is not to be opened again.

@@ -203,9 +203,14 @@ impl Pool {
         };
         // The segment in use will last about as long as the one before. Where room is short, somebody waits to hear of more.
         let is_short = self.lacks_reserve() || self.refused.is_some();
-        let leisure = self.taken.filter(|_| !is_short).map_or(Duration::ZERO, |(_, lasted)| lasted / 2);
+        let leisure = self.taken.filter(|_| !is_short).map_or(Duration::ZERO, |(_, lasted)| lasted / 3);
         // Without a thread the file is made when it is needed.
         self.preparing = Preparing::begin(self.directory.clone(), bytes, leisure);
+    }
+
+    /// The next file will soon be wanted.
+    pub(super) fn hurry(&mut self) {
+        self.preparing.iter_mut().for_each(Preparing::hurry);
     }
 
     /// Makes sure, waiting for it, that the reserves are there.

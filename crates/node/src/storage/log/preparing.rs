@@ -1,6 +1,6 @@
 //! A file that is filled ahead of need, on a thread of its own.
 //!
-//! Filled as fast as the disk allows, it takes the disk from the log's syncs for a good part of a second. So it takes its time, until somebody waits for it.
+//! Filled as fast as the disk allows, it takes the disk from the log's syncs for a good part of a second. So it takes its time, until it is soon wanted.
 
 use super::LogError;
 use super::directory::{Directory, FILL_STEP_BYTES, SegmentFile};
@@ -17,7 +17,7 @@ const MOST_PAUSE: Duration = Duration::from_millis(40);
 pub(super) struct Preparing {
     thread: JoinHandle<Result<SegmentFile, LogError>>,
     /// Pauses last as long as this is there. Nothing is sent.
-    leisure: Sender<()>,
+    leisure: Option<Sender<()>>,
 }
 
 impl Preparing {
@@ -35,16 +35,21 @@ impl Preparing {
             })
         };
         let thread = std::thread::Builder::new().name("log-prepare".to_owned()).spawn(work).ok()?;
-        Some(Self { thread, leisure })
+        Some(Self { thread, leisure: Some(leisure) })
     }
 
     pub(super) fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }
 
-    /// Has the rest filled at once, and waits for it. `None` if its thread has panicked.
-    pub(super) fn finish(self) -> Option<Result<SegmentFile, LogError>> {
-        drop(self.leisure);
+    /// Has the rest filled without a pause.
+    pub(super) fn hurry(&mut self) {
+        self.leisure = None;
+    }
+
+    /// The same, and waits for it. `None` if its thread has panicked.
+    pub(super) fn finish(mut self) -> Option<Result<SegmentFile, LogError>> {
+        self.hurry();
         self.thread.join().ok()
     }
 }
@@ -60,7 +65,7 @@ mod tests {
         let directory = Directory::open(folder.path(), &LogSettings::default()).unwrap();
         let preparing = Preparing::pausing(directory, 3 * FILL_STEP_BYTES, Duration::from_secs(36_000)).unwrap();
         let longest = || folder.path().read_dir().unwrap().map(|file| file.unwrap().metadata().unwrap().len()).max();
-        while longest() < Some(FILL_STEP_BYTES) {
+        while longest() < Some(FILL_STEP_BYTES) && !preparing.is_finished() {
             std::thread::yield_now();
         }
         assert_eq!((longest(), preparing.is_finished()), (Some(FILL_STEP_BYTES), false));

@@ -441,6 +441,9 @@ impl Log for SegmentLog {
 
     fn tidy(&mut self) -> Result<(), LogError> {
         self.pool.refill();
+        if self.active.as_ref().is_some_and(|active| active.written as u64 > active.file.capacity / 2) {
+            self.pool.hurry();
+        }
         unless_refused(self.restore_reserves())?;
         let mut rewritten = 0;
         while rewritten < self.settings.rewrite_step_bytes

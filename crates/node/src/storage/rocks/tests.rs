@@ -730,10 +730,7 @@ fn one_memtable_is_flushed_at_a_time_however_many_threads_there_are() {
 #[test]
 fn replaced_tables_wait_in_the_trash_which_the_next_opening_empties() {
     let directory = tempfile::tempdir().unwrap();
-    let trashed = || {
-        let names = directory.path().read_dir().unwrap().map(|file| file.unwrap().file_name());
-        names.filter(|name| name.to_string_lossy().ends_with(".trash")).count()
-    };
+    let trashed = || files(directory.path(), ".sst.trash").len();
     let store = open(directory.path());
     fill(&store, "k", 8000);
     compacted(&store);

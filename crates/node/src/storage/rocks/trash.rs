@@ -1,24 +1,34 @@
 //! The pace at which tables go that compactions have replaced.
 //!
 //! A compaction of a large store ends with a gigabyte of files to remove. A disk that is told of freed blocks is busy with them for a second, and syncs of the log
-//! queue behind that. So RocksDB renames them to `*.trash` and removes one after the other; what a crash leaves of them goes when the store is opened.
+//! queue behind that. So RocksDB renames them to `*.trash` and removes one after the other; those that a crash leaves, or that could not be removed, go at the next start.
 //! Where room may be wanted they go at once.
 
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;
 use rocksdb::{AsRawPtr, Options};
+use std::path::Path;
 use std::ptr::NonNull;
 use std::time::{Duration, Instant};
 
 /// About what one compaction reads in a second while it gives way to requests.
 const BYTES_PER_SECOND: i64 = 64 << 20;
-/// With more trash than this share of all tables, further ones go at once.
-const MOST_SHARE: f64 = 0.5;
+/// With more trash than this share of all tables, its own included, further ones go at once.
+const MOST_SHARE: f64 = 1.0 / 3.0;
 /// A smaller store replaces too little at a time to be felt.
 const LEAST_STORED_BYTES: u64 = 256 << 20;
 /// How long the end of a process waits for the trash to go, and how often it looks.
 const EMPTYING: Duration = Duration::from_secs(3);
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Removes what an earlier process has left in the store's folder. RocksDB would, but only once it has found room to open the store.
+pub fn clear_trash(store: &Path) {
+    let files = std::fs::read_dir(store).into_iter().flatten().flatten();
+    for file in files.filter(|file| file.file_name().to_string_lossy().ends_with(".sst.trash")) {
+        // RocksDB tries again.
+        let _ = std::fs::remove_file(file.path());
+    }
+}
 
 /// RocksDB's manager of table files. It begins without a pace.
 pub(super) struct Trash {
@@ -45,7 +55,11 @@ impl Trash {
             ffi::rocksdb_options_set_sst_file_manager(options.as_raw_ptr(), manager);
             manager
         };
-        Self { manager: NonNull::new(manager).expect("RocksDB allocates or throws"), rate: Mutex::new(0) }
+        let trash = Self { manager: NonNull::new(manager).expect("RocksDB allocates or throws"), rate: Mutex::new(0) };
+        // The first pace starts a thread, and the process ends if there is none to be had: better now than in service.
+        trash.tell(BYTES_PER_SECOND);
+        trash.tell(0);
+        trash
     }
 
     /// Sets the pace for a store of so many bytes, with so many free beyond what it needs.
@@ -99,6 +113,15 @@ impl Drop for Trash {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn trash_is_cleared_and_tables_stay() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = ["000007.sst.trash", "000008.sst"].map(|name| folder.path().join(name));
+        files.iter().for_each(|file| std::fs::write(file, "rows").unwrap());
+        clear_trash(folder.path());
+        assert_eq!(files.map(|file| file.exists()), [false, true]);
+    }
 
     #[test]
     fn only_a_large_store_on_a_roomy_disk_has_a_pace_and_keeps_it_after_a_bypass() {
