@@ -1,8 +1,9 @@
 //! One filled system, which runs only while it is measured.
 
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, NODES, System};
@@ -93,9 +94,9 @@ impl Contender {
         let workload = Workload { keys, value_bytes, put_percent: 100 };
         let mut this = Self { cluster, folder, workload, filled: Fill::default() };
         let (leader, before, begun) = (this.leader()?, this.used()?, Instant::now());
-        let seconds = Mutex::new(Vec::new());
+        let seconds = RefCell::new(Vec::new());
         let pair = |number| {
-            let mut seconds = seconds.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seconds = seconds.borrow_mut();
             let second = begun.elapsed().as_secs() as usize;
             seconds.resize(second + 1, 0);
             seconds[second] += 1;
@@ -106,7 +107,8 @@ impl Contender {
         } else {
             batches::fill(leader, keys, pair)?;
         }
-        let (took, mut seconds) = (begun.elapsed(), seconds.into_inner().unwrap_or_else(PoisonError::into_inner));
+        let (took, mut seconds) = (begun.elapsed(), seconds.into_inner());
+        // The last one is not whole.
         seconds.pop();
         eprintln!("that took {:.0} s; keys in each second: {seconds:?}", took.as_secs_f64());
         let settling = this.settle()?;

@@ -78,7 +78,7 @@ impl Trash {
         result
     }
 
-    /// Has all of it go, and waits for that, but not for long.
+    /// Has all of it go, and waits for that, but not for long. RocksDB's C interface tells nobody when it is done.
     pub(super) fn empty(&self) {
         let begun = Instant::now();
         self.bypass(|| {
