@@ -3,7 +3,6 @@
 use super::super::directory::MarkFile;
 use super::super::format::{FORMAT_VERSION, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::*;
-use std::path::PathBuf;
 
 /// A log in one segment: `synced` batches under the mark, then `loose` ones written and never synced.
 struct Torn {
@@ -48,11 +47,11 @@ fn written(log: &SegmentLog) -> usize {
 }
 
 fn segment_path(directory: &Path, id: u32) -> PathBuf {
-    let of = |path: &PathBuf| {
+    let of = |(path, bytes): &(PathBuf, Vec<u8>)| {
         path.extension().is_some_and(|extension| extension == "segment")
-            && SegmentHeader::decode(&std::fs::read(path).unwrap()).unwrap().is_some_and(|header| header.id == id)
+            && SegmentHeader::decode(bytes).unwrap().is_some_and(|header| header.id == id)
     };
-    std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).find(of).expect("the segment is there")
+    files(directory).find(of).expect("the segment is there").0
 }
 
 /// Opens a copy of `from` after `hurt` had its way with the bytes of the segment.

@@ -10,7 +10,7 @@ use model::Model;
 use scatter_core::durable::{HardState, Merger, NodeRecord, PeerRecord, Recovered, Write};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Files so small that every test sees many of them.
 fn small() -> LogSettings {
@@ -107,11 +107,21 @@ fn both(log: &mut SegmentLog, model: &mut Model, writes: &[Write]) {
     log.tidy().expect("tidied");
 }
 
+/// The files of a log with their bytes. One that is open renames and removes free files on threads of its own: those that go
+/// meanwhile are left out, as by a crash before they were made or after they were removed.
+fn files(directory: &Path) -> impl Iterator<Item = (PathBuf, Vec<u8>)> {
+    std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).filter_map(|path| {
+        match std::fs::read(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            bytes => Some((path, bytes.unwrap())),
+        }
+    })
+}
+
 /// Copies the log as a crash would leave it.
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
-    for file in std::fs::read_dir(from).unwrap() {
-        let file = file.unwrap();
-        std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
+    for (path, bytes) in files(from) {
+        std::fs::write(to.join(path.file_name().unwrap()), bytes).unwrap();
     }
 }
