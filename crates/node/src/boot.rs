@@ -403,6 +403,20 @@ mod tests {
         assert_eq!(what_was_set_aside(directory).unwrap(), [(1, directory.join("set-aside-1"))]);
     }
 
+    /// The log may need the room that it takes.
+    #[test]
+    fn trash_goes_before_the_log_is_opened() {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut settings = crate::settings::tests::sample();
+        settings.node.data_dir = scratch.path().to_owned();
+        let store = scratch.path().join("store");
+        std::fs::create_dir(&store).unwrap();
+        std::fs::write(store.join("000007.sst.trash"), "rows").unwrap();
+        std::fs::write(scratch.path().join("log"), "no folder").unwrap();
+        assert!(matches!(open(&settings, &|_| {}), Err(BootError::Log(_))));
+        assert!(names(&store).is_empty());
+    }
+
     #[test]
     fn a_crash_does_not_part_what_is_set_aside() {
         let scratch = tempfile::tempdir().unwrap();

@@ -353,3 +353,14 @@ fn room_is_noticed_though_jobs_that_write_nothing_never_pause() {
     worker.run(&work);
     assert!(inbox.take(Vec::new()).iter().any(|event| matches!(event, Event::StoreRoom(Room::Enough))));
 }
+
+#[test]
+fn the_trash_loses_its_pace_when_room_is_short() {
+    let Scene { mut worker, _directory } = Scene::new();
+    let is_paced = worker.store.pace_trash();
+    worker.tell_space();
+    assert!(is_paced());
+    worker.failing = true;
+    worker.tell_space();
+    assert!(!is_paced());
+}

@@ -303,6 +303,14 @@ impl RocksStore {
         &self.inner.faults
     }
 
+    /// Gives the trash the pace of a large store on a roomy disk. Returns what tells whether it still has one.
+    #[cfg(test)]
+    pub(crate) fn pace_trash(&self) -> impl Fn() -> bool + use<> {
+        self.inner.trash.fit(1 << 30, u64::MAX);
+        let inner = self.inner.clone();
+        move || inner.trash.told() > 0
+    }
+
     /// Stands before every call that may fail. Outside of tests they fail by themselves.
     fn call(&self) -> Result<(), StoreError> {
         #[cfg(test)]

@@ -18,7 +18,7 @@ const MOST_SHARE: f64 = 1.0 / 3.0;
 /// A smaller store replaces too little at a time to be felt.
 const LEAST_STORED_BYTES: u64 = 256 << 20;
 /// How long the end of a process waits for the trash to go, and how often it looks.
-const EMPTYING: Duration = Duration::from_secs(3);
+const EMPTYING: Duration = Duration::from_millis(500);
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Removes what an earlier process has left in the store's folder. RocksDB would, but only once it has found room to open the store.
@@ -94,6 +94,13 @@ impl Trash {
         unsafe { ffi::rocksdb_sst_file_manager_get_total_trash_size(self.manager.as_ptr()) }
     }
 
+    /// The pace in force.
+    #[cfg(test)]
+    pub(super) fn told(&self) -> i64 {
+        // SAFETY: as above.
+        unsafe { ffi::rocksdb_sst_file_manager_get_delete_rate_bytes_per_second(self.manager.as_ptr()) }
+    }
+
     /// Zero stands for no pace.
     pub(super) fn tell(&self, bytes_per_second: i64) {
         // SAFETY: as above.
@@ -126,8 +133,7 @@ mod tests {
     #[test]
     fn only_a_large_store_on_a_roomy_disk_has_a_pace_and_keeps_it_after_a_bypass() {
         let trash = Trash::of(&mut Options::default());
-        // SAFETY: the manager lives.
-        let told = || unsafe { ffi::rocksdb_sst_file_manager_get_delete_rate_bytes_per_second(trash.manager.as_ptr()) };
+        let told = || trash.told();
         assert_eq!(told(), 0);
         for (stored, spare, rate) in
             [(1 << 20, 1 << 40, 0), (1 << 30, 1 << 31, BYTES_PER_SECOND), (1 << 30, 1 << 30, 0)]
