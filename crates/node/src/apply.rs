@@ -1,10 +1,11 @@
 //! The apply thread: decided entries into the data store, answers to those who wait, snapshots out and in.
 //!
-//! Work arrives in the order the core decided it and is done in that order. A full or failing store is tried again until
+//! Work arrives in the order the core decided it and is done in that order, but for further slices of a count. A full or failing store is tried again until
 //! it works: what is decided cannot be refused. While it is tried nobody reads what waits behind it, so clients' writes are
 //! refused before it comes to that: as long as the disk has room for everything that is still to be applied.
 
 mod reader;
+mod slices;
 mod waits;
 
 pub use waits::{Asker, WaitJob};
@@ -28,6 +29,7 @@ use scatter_core::store::{Store, StoreError};
 use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot, Version};
 use scatter_core::wait::Waits;
 use scatter_wire::{ReadPath, Refusal, ReplyBody};
+use slices::Slices;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -91,6 +93,12 @@ impl ApplyHandle {
         }
         // The thread ends only with the process.
         let _ = self.jobs.send((Instant::now(), job));
+    }
+
+    /// Bytes of entries that wait, as they count towards a [lag](Self::lags).
+    #[must_use]
+    pub fn unapplied_bytes(&self) -> usize {
+        self.unapplied.load(Ordering::Relaxed)
     }
 
     /// Whether more than `most` bytes wait, so that no more should come. One that `lagged` does until it has caught up with half of that.
@@ -177,6 +185,7 @@ struct Worker {
     serving: Arc<Serving>,
     inbox: Arc<Inbox>,
     reader: Reader,
+    slices: Slices,
     words: BTreeMap<GroupId, Arc<ReadWord>>,
     figures: BTreeMap<GroupId, Arc<Figures>>,
     /// The operations that hold groups here, each with the version of the group's range when it began.
@@ -210,6 +219,7 @@ impl Worker {
     ) -> std::io::Result<Self> {
         Ok(Self {
             reader: Reader::start(&serving, inbox.clone(), snapshot_bytes_per_second)?,
+            slices: Slices::new(Instant::now()),
             stage,
             store,
             serving,
@@ -231,8 +241,10 @@ impl Worker {
 
     fn run(mut self, work: &Receiver<(Instant, Job)>) {
         loop {
+            self.count_slice();
             let is_short = self.told_room < Room::Enough;
-            let pause = self.waits_due_in().into_iter().chain(is_short.then_some(STORE_PAUSE)).min();
+            let pauses = [self.waits_due_in(), self.slices.due_in(), is_short.then_some(STORE_PAUSE)];
+            let pause = pauses.into_iter().flatten().min();
             let (since, job) = if let Some(pause) = pause {
                 match work.recv_timeout(pause) {
                     Ok(job) => job,
@@ -254,10 +266,13 @@ impl Worker {
             self.serving.counts.on_job_taken();
             match job {
                 Job::Apply(applies, waiters) => {
+                    let begun = Instant::now();
                     self.apply_all(&applies, waiters, since);
                     self.unapplied.fetch_sub(waiting_bytes(&applies), Ordering::Relaxed);
+                    self.store.rest_after(begun.elapsed());
+                    self.slices.on_applied(begun);
                 }
-                Job::Order(order) => self.order(&order),
+                Job::Order(order) => self.slices.pass(order).for_each(|order| self.order(&order)),
                 Job::Read(group, key, waiter) => self.read(group, &key, waiter),
                 Job::Wait(job) => self.wait(*job),
                 Job::Attach(group, word) => {
@@ -274,6 +289,15 @@ impl Worker {
             }
             // A snapshot or the end of a replica ends a standstill, too.
             self.standing.store(self.stage.standing_bytes(), Ordering::Relaxed);
+        }
+    }
+
+    /// Goes on with a count, if it is the turn of one.
+    fn count_slice(&mut self) {
+        let begun = Instant::now();
+        if let Some(order) = self.slices.take_due(begun) {
+            self.order(&order);
+            self.slices.on_counted(begun, Instant::now());
         }
     }
 

@@ -11,6 +11,7 @@
 //! the sync. The loop waits for nothing but its inbox, its timer and its sockets.
 
 mod behind;
+mod brake;
 mod catching_up;
 mod ending;
 mod reads;
@@ -29,6 +30,7 @@ use crate::storage::log::{LogReader, Space};
 use crate::storage::sync::{LogEvent, LogHandle, SubmitError};
 use crate::transport::Transport;
 use behind::Behind;
+use brake::Brake;
 use bytes::Bytes;
 use catching_up::CatchingUp;
 use ending::{HAND_OVER_PATIENCE, HandedOver, Stage};
@@ -109,6 +111,7 @@ const NO_HEIR: &str = "nobody else could lead the group";
 
 /// Changes that wait for the log.
 struct Batch {
+    since: Instant,
     bytes: usize,
     write: WriteId,
     writes: Vec<Write>,
@@ -122,9 +125,10 @@ pub struct Driver {
     transport: Option<Transport>,
     log: LogHandle,
     log_reader: LogReader,
-    /// Batches that the log's queue had no room for, in order.
+    /// Batches that the log has not been given yet, in order.
     backlog: VecDeque<Batch>,
     backlog_bytes: usize,
+    brake: Brake,
     queue_bytes: usize,
     apply: ApplyHandle,
     behind: Behind,
@@ -191,6 +195,7 @@ impl Driver {
     #[must_use]
     pub fn new(parts: Parts) -> Shared {
         let pace = Pace::new(parts.node.config().linger);
+        let brake = Brake::new(parts.queue_bytes, parts.node.config().disk_stall);
         let catching_up = CatchingUp::new(parts.node.groups());
         let mut driver = Self {
             node: parts.node,
@@ -200,6 +205,7 @@ impl Driver {
             log_reader: parts.log_reader,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
+            brake,
             queue_bytes: parts.queue_bytes,
             apply: parts.apply,
             behind: Behind::default(),
@@ -341,16 +347,26 @@ impl Driver {
             }
         }
         self.carry_out();
-        if due {
+        if !self.is_braked() && due {
             self.submit();
         }
         let waits = !self.gathered.is_empty() || !self.backlog.is_empty();
         self.held = waits && !due;
     }
 
+    /// Whether the log is to wait for the store. Without room it gets nothing but what makes some.
+    fn is_braked(&mut self) -> bool {
+        let since = self.backlog.front().map(|batch| batch.since);
+        let waiting =
+            brake::Waiting { since, log_bytes: self.backlog_bytes, store_bytes: self.apply.unapplied_bytes() };
+        let is_hurried = self.stage > Stage::Serves || self.room() < Room::Enough;
+        let is_urgent = || is_hurried || self.backlog.iter().any(|batch| batch.may_use_reserve);
+        self.brake.holds(waiting, is_urgent, crate::clock::instant())
+    }
+
     /// When something is to go on that waits for the next write.
     fn write_deadline(&self) -> Option<Instant> {
-        self.held.then(|| self.pace.due())
+        self.held.then(|| self.pace.due()).into_iter().chain(self.brake.deadline()).min()
     }
 
     /// Lets the core form entries and messages, and carries everything out.
@@ -381,7 +397,7 @@ impl Driver {
             }
             let bytes = effects.writes.iter().map(Write::weight).sum();
             self.backlog_bytes += bytes;
-            self.backlog.push_back(Batch { bytes, write, writes: effects.writes, may_use_reserve });
+            self.backlog.push_back(Batch { since: now.instant, bytes, write, writes: effects.writes, may_use_reserve });
         }
         self.attach_words();
         self.send(effects.messages);
@@ -475,12 +491,12 @@ impl Driver {
     /// Hands waiting batches to the log, in order, as far as it has room.
     fn submit(&mut self) {
         let mut entries = 0;
-        while let Some(Batch { bytes, write, writes, may_use_reserve }) = self.backlog.pop_front() {
+        while let Some(Batch { since, bytes, write, writes, may_use_reserve }) = self.backlog.pop_front() {
             let accepts = writes.iter().filter(|write| matches!(write, Write::Accept { .. })).count();
             match self.log.submit(write, writes, may_use_reserve) {
                 Ok(()) => entries += accepts,
                 Err(SubmitError::Full(writes)) => {
-                    self.backlog.push_front(Batch { bytes, write, writes, may_use_reserve });
+                    self.backlog.push_front(Batch { since, bytes, write, writes, may_use_reserve });
                     break;
                 }
                 Err(SubmitError::Stopped) => break,

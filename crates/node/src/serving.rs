@@ -364,6 +364,8 @@ pub struct NodeView {
     pub disk_full: bool,
     /// Leaders that changed, elections, since the process started.
     pub leader_changes: u64,
+    /// Time for which the log has waited for the data store.
+    pub log_held: Duration,
     /// Links to groups ahead on the ring that leaders here hold.
     pub far_links: usize,
     /// How often they looked around.

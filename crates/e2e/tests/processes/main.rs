@@ -14,6 +14,7 @@ mod founding;
 mod full_disk;
 mod hostile;
 mod idle;
+mod lagging;
 mod leaving;
 mod logs;
 mod memory;

@@ -198,6 +198,7 @@ impl Driver {
             round_trips: self.round_trips(),
             disk_full: self.room() < Room::Enough,
             leader_changes: self.leader_changes,
+            log_held: self.brake.total(),
             far_links: self.far_links(),
             looked: self.node.looked(),
             gossiped: self.hearsay.as_ref().map(Hearsay::counters).unwrap_or_default(),

@@ -121,6 +121,11 @@ fn consensus() -> Vec<Reading<Look>> {
             "Times another leader of a group with a replica here became known.",
             |look: &Look| look.view.leader_changes as f64,
         ),
+        Reading::counter(
+            "scatter_log_held_seconds_total",
+            "Time for which clients' commands were held back before the log, for the data store to keep up.",
+            |look: &Look| look.view.log_held.as_secs_f64(),
+        ),
         Reading::gauge(
             "scatter_far_links",
             "Links to groups ahead on the ring that leaders here hold, those to ring successors included.",

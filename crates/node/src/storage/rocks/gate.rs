@@ -3,6 +3,9 @@
 //! RocksDB stops a writer inside its write queue when flushes or compactions lag too far. If they lag because a flush
 //! failed, the next one has to go through that same queue, behind the stopped writer, and neither ever moves again. So
 //! its own stops are set out of reach, and [`RocksStore`] holds writes back at lower limits before they enter the queue.
+//!
+//! Compactions give way to requests, so a writer that never pauses starves them. RocksDB would then cut it to a fixed rate from one moment to the next.
+//! Instead the writer rests for a part of the time that it works, which grows with the first level, until compactions get what they need.
 
 use super::{Inner, MOST_MEMTABLES, RocksStore};
 use scatter_core::store::StoreError;
@@ -15,12 +18,18 @@ const MOST_UNFLUSHED: u64 = if cfg!(test) { 5 } else { 100 };
 const MOST_FIRST_LEVEL_FILES: u64 = 36;
 /// The same while nothing compacts them.
 const MOST_FILES_UNCOMPACTED: u64 = 500;
+/// Files of the first level beyond which the writer rests: with so many more, as long as it works.
+const RESTING_FILES: (u64, u64) = (18, 8);
+/// Work after which the writer looks whether it is to rest, and the most that counts: more is waiting.
+const LEAST_WORK: Duration = Duration::from_millis(2);
+const MOST_WORK: Duration = Duration::from_millis(50);
 /// After this long without a compaction there will be none.
 const COMPACTION_PATIENCE: Duration = Duration::from_secs(1);
 /// How often a writer that is held back looks again.
 const HOLD_INTERVAL: Duration = Duration::from_millis(2);
 /// Figures of RocksDB's.
 pub(super) const UNFLUSHED: &str = "rocksdb.num-immutable-mem-table";
+const COMPACTING: &str = "rocksdb.num-running-compactions";
 const FIRST_LEVEL_FILES: &str = "rocksdb.num-files-at-level0";
 
 /// Holds writes back while flushes and compactions lag.
@@ -30,6 +39,8 @@ pub(super) struct Gate {
     unseen_bytes: usize,
     /// Failed compactions that writers know of.
     failed_compactions: u64,
+    /// Work since the writer last looked whether it is to rest.
+    worked: Duration,
 }
 
 /// What writes wait for.
@@ -52,13 +63,13 @@ impl RocksStore {
         loop {
             let told = inner.background.told();
             let lag = inner.lag();
-            if inner.integer("rocksdb.num-running-compactions") > 0 {
+            if inner.integer(COMPACTING) > 0 {
                 compacted_at = Instant::now();
             }
             // Those that the disk has no room for are left out, and nobody is told. What removes must go on all the same.
             let is_left_out = lag == Some(Lag::Compactions) && compacted_at.elapsed() >= COMPACTION_PATIENCE;
             if lag.is_none() || is_left_out {
-                *gate = Gate { unseen_bytes: 0, failed_compactions: told.failed_compactions };
+                (gate.unseen_bytes, gate.failed_compactions) = (0, told.failed_compactions);
                 let has_room = inner.integer(FIRST_LEVEL_FILES) < MOST_FILES_UNCOMPACTED;
                 return if has_room { Ok(()) } else { Err(StoreError::NoSpace) };
             }
@@ -75,15 +86,42 @@ impl RocksStore {
                 gate.failed_compactions = told.failed_compactions;
                 return Err(error);
             }
-            let since = Instant::now();
-            std::thread::sleep(HOLD_INTERVAL);
-            let held = u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX);
-            inner.held_micros.fetch_add(held, Ordering::Relaxed);
+            inner.hold(HOLD_INTERVAL);
+        }
+    }
+
+    /// Leaves processor and disk to compactions that lag, after the writer has worked for so long.
+    pub fn rest_after(&self, work: Duration) {
+        let inner = &self.inner;
+        let worked = {
+            let mut gate = inner.gate.lock();
+            gate.worked += work;
+            if gate.worked < LEAST_WORK {
+                return;
+            }
+            std::mem::take(&mut gate.worked)
+        };
+        let rest = rest(worked, inner.integer(FIRST_LEVEL_FILES));
+        if !rest.is_zero() && inner.integer(COMPACTING) > 0 {
+            inner.hold(rest);
         }
     }
 }
 
+/// How long the writer rests after so much work, with so many files in the first level.
+fn rest(worked: Duration, files: u64) -> Duration {
+    let (from, even) = RESTING_FILES;
+    let over = files.min(MOST_FIRST_LEVEL_FILES).saturating_sub(from);
+    worked.min(MOST_WORK) * over as u32 / even as u32
+}
+
 impl Inner {
+    fn hold(&self, time: Duration) {
+        let since = Instant::now();
+        std::thread::sleep(time);
+        self.held_micros.fetch_add(u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
     /// What is so far behind that writes have to wait.
     fn lag(&self) -> Option<Lag> {
         // Without those that are flushed and still read.
@@ -96,5 +134,17 @@ impl Inner {
         } else {
             (self.integer(FIRST_LEVEL_FILES) >= MOST_FIRST_LEVEL_FILES).then_some(Lag::Compactions)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rest_grows_with_the_first_level_and_is_bounded() {
+        let millis = |worked, files| rest(Duration::from_millis(worked), files).as_millis();
+        assert_eq!([0, 18, 19, 26, 34, 500].map(|files| millis(8, files)), [0, 0, 1, 8, 16, 18]);
+        assert_eq!(millis(60_000, 26), 50);
     }
 }

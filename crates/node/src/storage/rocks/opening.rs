@@ -60,6 +60,7 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
     options.set_max_write_buffer_number(NEVER);
+    options.set_level_zero_slowdown_writes_trigger(NEVER);
     options.set_level_zero_stop_writes_trigger(NEVER);
     options.set_soft_pending_compaction_bytes_limit(0);
     options.set_hard_pending_compaction_bytes_limit(0);

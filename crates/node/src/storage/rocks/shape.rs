@@ -17,8 +17,6 @@ const FREE_SHARE: u64 = 64;
 /// A file is this part of what is stored, so that few have to be open.
 const FILE_SHARE: u64 = 256;
 const MOST_FILE_BYTES: u64 = 64 << 20;
-/// With so many files more in the first level than it takes, RocksDB slows writes.
-const LAGGING_FILES: u64 = 16;
 /// Room on the disk beside what memtables and compactions need.
 const SPARE_BYTES: u64 = 4 << 20;
 
@@ -76,19 +74,17 @@ impl Shape {
         options.set_write_buffer_size(self.memtable_bytes as usize);
         options.set_target_file_size_base(self.file_bytes);
         options.set_level_zero_file_num_compaction_trigger(self.first_files as i32);
-        options.set_level_zero_slowdown_writes_trigger((self.first_files + LAGGING_FILES) as i32);
         options.set_max_bytes_for_level_base(self.first_level * self.memtable_bytes);
         options.set_max_bytes_for_level_multiplier(self.fan_out as f64);
         options.set_max_compaction_bytes(self.compaction_bytes());
     }
 
     /// The same for one that is open.
-    fn options(&self) -> [(&'static str, String); 7] {
+    fn options(&self) -> [(&'static str, String); 6] {
         [
             ("write_buffer_size", self.memtable_bytes),
             ("target_file_size_base", self.file_bytes),
             ("level0_file_num_compaction_trigger", self.first_files),
-            ("level0_slowdown_writes_trigger", self.first_files + LAGGING_FILES),
             ("max_bytes_for_level_base", self.first_level * self.memtable_bytes),
             ("max_bytes_for_level_multiplier", self.fan_out),
             ("max_compaction_bytes", self.compaction_bytes()),

@@ -1,0 +1,56 @@
+//! A follower whose data store is slower than its log.
+
+use scatter_e2e::cluster::{BY_HAND, Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::http;
+use scatter_e2e::small_disk::noise;
+use std::os::unix::fs::FileTypeExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+/// Such a node has its log wait once 2 MiB wait for the store, and refuses writes from 32 MiB on.
+const SMALL: [(&str, &str); 2] = [("node.memory_bytes", "536870912"), ("storage.memtable_bytes", "65536")];
+const VALUE_BYTES: usize = 512 << 10;
+/// Less than it refuses.
+const MOST_WRITES: usize = 40;
+
+/// Has the next flush wait for ever: whichever name its table gets, that is a pipe which nobody reads. Returns the pipes.
+fn hang_store(node: &Member) -> Vec<PathBuf> {
+    let mut tables: Vec<_> = (1..200).map(|number| node.data.join(format!("store/{number:06}.sst"))).collect();
+    // It complains of tables that are there.
+    Command::new("mkfifo").args(&tables).output().expect("mkfifo");
+    tables.retain(|table| table.metadata().is_ok_and(|file| file.file_type().is_fifo()));
+    tables
+}
+
+fn held_seconds(node: &Member) -> f64 {
+    let metrics = http::get(node.http, "/metrics").expect("an answer").text();
+    let figure = metrics.lines().find_map(|line| line.strip_prefix("scatter_log_held_seconds_total "));
+    figure.and_then(|figure| figure.parse().ok()).expect("the metric")
+}
+
+#[test]
+fn a_follower_whose_store_is_behind_slows_writes_and_loses_none() {
+    let mut cluster = Cluster::start_with(3, &[&BY_HAND[..], &SMALL].concat());
+    let leader = cluster.leader();
+    let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.nodes[other].kill();
+    let pipes = hang_store(&cluster.nodes[slow]);
+    let mut written = 0;
+    // So much comes together only if writes wait, one after the other.
+    while held_seconds(&cluster.nodes[slow]) < 0.6 {
+        assert!(written < MOST_WRITES, "the log runs away from the store");
+        put_patiently(cluster.nodes[leader].http, &format!("key-{written}"), &noise(written, VALUE_BYTES));
+        written += 1;
+    }
+
+    // What was held is now on the slow one's disk alone.
+    cluster.nodes[leader].kill();
+    cluster.nodes[slow].kill();
+    pipes.iter().for_each(|pipe| std::fs::remove_file(pipe).expect("a pipe"));
+    cluster.nodes[slow].start();
+    cluster.nodes[other].start();
+    for number in 0..written {
+        let found = get_patiently(cluster.nodes[other].http, &format!("key-{number}"));
+        assert_eq!(found, Some(noise(number, VALUE_BYTES)), "key {number}");
+    }
+}
