@@ -7,14 +7,21 @@ use scatter_api::{
     Backend, Consistency, Failure, ReadReply, ReadRequest, ScanReply, ScanRequest, WriteReply, WriteRequest,
 };
 use scatter_auth::Allowed;
-use scatter_core::types::Version;
+use scatter_core::scan::PageLimits;
+use scatter_core::types::{GroupId, Version};
 use scatter_gateway::{ClientBackend, consistency, read_path};
 use scatter_service::trace::{self, Note};
-use scatter_wire::Epoch;
+use scatter_wire::{Epoch, ReplyBody};
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
-/// How long a read waits for this node's leave before it is tried as if it had come to any other node.
+/// How long a read waits for this node before it is tried as if it had come to any other node.
 const PATIENCE: Duration = Duration::from_millis(100);
+
+/// How long this node alone is asked: another leader, or a faster replica, needs time too.
+fn patience(deadline: Instant) -> Duration {
+    PATIENCE.min(deadline.saturating_duration_since(Instant::now()) / 2)
+}
 
 /// The backend.
 #[derive(Clone)]
@@ -29,20 +36,36 @@ impl NodeBackend {
     pub fn new(service: NodeService, elsewhere: ClientBackend) -> Self {
         Self { service, elsewhere }
     }
+
+    /// A page from this node's replica, if it has one that is young enough.
+    async fn scan_here(&self, request: ScanRequest) -> Option<ScanReply> {
+        let begun = Instant::now();
+        let limits = PageLimits { rows: request.limit, keys_only: request.keys_only, ..PageLimits::default() };
+        let reply = self.service.page_here(request.scan, limits, consistency(request.consistency)).await?;
+        let ReplyBody::Page { page, group, epoch: Epoch { configuration, range }, staleness_ms, .. } = reply else {
+            return None;
+        };
+        self.note_answered(group, begun);
+        let (epoch, staleness) = (scatter_api::Epoch { configuration, range }, staleness_ms.map(Duration::from_millis));
+        Some(ScanReply { rows: page.rows, rest: page.rest, group, epoch, staleness })
+    }
+
+    /// Tells whoever follows the request that this node has answered it.
+    fn note_answered(&self, group: GroupId, begun: Instant) {
+        if let Some(followed) = trace::followed() {
+            followed.note("node", Note::Is(self.service.node().to_string()));
+            followed.note("group", Note::Is(group.to_string()));
+            followed.note("apply", Note::Took(begun.elapsed()));
+        }
+    }
 }
 
 impl Backend for NodeBackend {
     async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
-        // Who would wait longer may find another leader elsewhere.
-        let within = PATIENCE.min(request.deadline.saturating_duration_since(Instant::now()) / 2);
-        let begun = Instant::now();
+        let (within, begun) = (patience(request.deadline), Instant::now());
         let here = self.service.read_here(&request.key, consistency(request.consistency), within).await;
         let Some(here) = here else { return self.elsewhere.read(request).await };
-        if let Some(followed) = trace::followed() {
-            followed.note("node", Note::Is(self.service.node().to_string()));
-            followed.note("group", Note::Is(here.served.group.to_string()));
-            followed.note("apply", Note::Took(begun.elapsed()));
-        }
+        self.note_answered(here.served.group, begun);
         let Epoch { configuration, range } = here.served.epoch();
         Ok(ReadReply {
             found: here.found,
@@ -58,7 +81,20 @@ impl Backend for NodeBackend {
     }
 
     async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
-        self.elsewhere.scan(request).await
+        // The client finds the leader, also where that is this node. Any member would do for the rest, but this one is nearest.
+        if request.consistency == Consistency::Linearizable {
+            return self.elsewhere.scan(request).await;
+        }
+        let mut here = pin!(self.scan_here(ScanRequest::clone(&request)));
+        match tokio::time::timeout(patience(request.deadline), &mut here).await {
+            Ok(Some(page)) => Ok(page),
+            Ok(None) => self.elsewhere.scan(request).await,
+            // The page is read all the same, and may still be the first.
+            Err(_) => tokio::select! {
+                Some(page) = here => Ok(page),
+                reply = self.elsewhere.scan(request) => reply,
+            },
+        }
     }
 
     async fn read_when(

@@ -56,6 +56,19 @@ fn list(from: SocketAddr, query: &str, cursor: &str, mut between: impl FnMut(usi
     keys
 }
 
+/// The keys of `users/` in one page, if the node has read it from its own replica.
+fn own_page(node: SocketAddr, consistency: &str) -> Option<Vec<String>> {
+    let listed = || http::metric(node, "scatter_scan_rows_total");
+    let before = listed();
+    let keys = keys_of(&page(node, &format!("prefix=users/&consistency={consistency}"), ""));
+    (listed() > before).then_some(keys)
+}
+
+/// Waits until the node's own replica has these keys of `users/`.
+fn wait_until_held(node: SocketAddr, keys: &[String]) {
+    wait::until_true("the node has applied all", || own_page(node, "any").is_some_and(|held| held == keys));
+}
+
 fn split_at(operator: Operator, key: &str) {
     let count = operator.settled().len();
     let owner = http::get(operator.admin, &format!("/v1/lookup?key={key}")).expect("an answer").json();
@@ -93,7 +106,7 @@ fn each_key_comes_once_while_groups_split_and_merge_and_a_node_dies() {
     expected.sort();
     assert_eq!(sorted, expected);
     assert_eq!(list(node, "start=users/0019&end=users/0051", "", |_| ()), users[19..51]);
-    assert_eq!(list(node, "prefix=users&consistency=any", "", |_| ()).len(), 110);
+    wait::until_true("replicas have all", || list(node, "prefix=users&consistency=any", "", |_| ()).len() == 110);
 }
 
 #[test]
@@ -111,6 +124,19 @@ fn a_row_tells_of_its_key_and_a_page_ends_at_its_bytes() {
 }
 
 #[test]
+fn a_node_reads_pages_that_may_be_old_from_its_own_replica() {
+    let cluster = Cluster::start_with(3, &BY_HAND);
+    let follower = cluster.nodes[(cluster.leader() + 1) % 3].http;
+    let keys = fill(follower, "users", 5, b"Ada");
+    wait_until_held(follower, &keys);
+    // A slow replica leaves a page to others. Members chosen by chance would make such a run once in three billion tries.
+    wait::until_true("twenty pages in a row are its own", || {
+        let mut asked = ["any", "bounded&max_staleness=1h"].repeat(10).into_iter();
+        asked.all(|consistency| own_page(follower, consistency).as_ref() == Some(&keys))
+    });
+}
+
+#[test]
 fn without_a_majority_a_scan_hears_where_to_go_on() {
     let mut cluster = Cluster::start(3);
     let gateway = cluster.start_gateway();
@@ -119,7 +145,7 @@ fn without_a_majority_a_scan_hears_where_to_go_on() {
     let cursor = first["cursor"].as_str().expect("there is more");
     let survivor = cluster.nodes[0].http;
     let held = || keys_of(&page(survivor, "prefix=users/&consistency=any", cursor));
-    wait::until_true("the survivor has applied all", || held() == keys[8..]);
+    wait_until_held(survivor, &keys);
     cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
     let path = format!("/v1/kv?prefix=users/&cursor={cursor}");
     let refused = Request::new("GET", &path).with_headers(&["Request-Timeout: 500ms"]).ask(gateway).expect("an answer");

@@ -67,6 +67,13 @@ enum Right {
 }
 
 impl NodeService {
+    /// This node's own answer to a scan: a page or a refusal.
+    pub async fn page_here(&self, scan: Scan, limits: PageLimits, consistency: Consistency) -> Option<ReplyBody> {
+        let (answer, answered) = oneshot::channel();
+        self.scan(scan, limits, consistency, Waiter::Task(answer));
+        answered.await.ok()?.ok()
+    }
+
     /// Answers with the next page of a scan, later.
     pub(super) fn scan(&self, scan: Scan, limits: PageLimits, consistency: Consistency, mut waiter: Waiter) {
         let Ok(place) = self.page_readers.room.clone().try_acquire_owned() else {
