@@ -184,6 +184,11 @@ impl Member {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
+    /// Waits until these words are in its log, which a thread of its own writes.
+    pub fn wait_said(&self, words: &str) {
+        wait::until_true(&format!("{} says \"{words}\"", self.name), || self.said().contains(words));
+    }
+
     /// Waits until it says it can serve.
     ///
     /// # Panics

@@ -108,9 +108,9 @@ fn the_log_waits_for_a_file_and_goes_on() {
         [Write::Accept { group, ballot: Ballot::ZERO, first: Slot(slot), entries: vec![entry] }]
     };
     let mut held = Vec::new();
+    take_all(&mut held);
     let mut slot = 1;
     let refused = loop {
-        take_all(&mut held);
         match log.append(&accept(slot)) {
             Ok(()) => slot += 1,
             Err(error) => break error,

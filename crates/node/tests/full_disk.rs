@@ -116,9 +116,15 @@ fn the_store_refuses_reads_on_and_recovers() {
     }
     // Should the process end here, another finds a store that is whole.
     let killed = tempfile::tempdir_in("/var/tmp").unwrap();
-    let copied = Command::new("cp").arg("-a").args([&disk.join("data"), &killed.path().join("data")]).status();
-    assert!(copied.unwrap().success());
-    let found = RocksStore::open(&killed.path().join("data"), &settings).expect("it opens");
+    let mut files: Vec<_> = std::fs::read_dir(disk.join("data")).unwrap().map(|file| file.unwrap().path()).collect();
+    files.sort_by_key(|file| file.extension().is_some_and(|extension| extension == "sst"));
+    for file in files {
+        // RocksDB clears away what a failed flush has left meanwhile.
+        if let Err(error) = std::fs::copy(&file, killed.path().join(file.file_name().unwrap())) {
+            assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{}", file.display());
+        }
+    }
+    let found = RocksStore::open(killed.path(), &settings).expect("it opens");
     assert!(found.get(b"key00000000").unwrap().is_some());
     drop(found);
     std::fs::remove_file(ballast).unwrap();

@@ -72,10 +72,9 @@ fn expect_another(cluster: &mut Cluster, victim: usize, before: &str) {
     cluster.nodes[victim].start();
     cluster.nodes[victim].wait_ready();
     let node = &cluster.nodes[victim];
-    let log = node.said();
-    assert_ne!(node.id(), before, "{log}");
+    assert_ne!(node.id(), before, "{}", node.said());
     assert_eq!(node.role(), "", "it votes in no group");
-    assert!(log.contains("this node starts anew under another id"), "{log}");
+    node.wait_said("this node starts anew under another id");
     let aside = node.data.join("set-aside-1");
     assert!(aside.join("log").is_dir() && aside.join("store").is_dir(), "what was there is kept");
     assert_eq!(cluster.group().1, voters);
@@ -241,7 +240,7 @@ fn a_manifest_without_its_end_while_the_log_has_all_of_it() {
 fn a_manifest_without_what_the_log_has_given_up() {
     let (mut cluster, victim, id) = with_an_old_store(&[("consensus.log_retain_slots", "1")]);
     expect_another(&mut cluster, victim, &id);
-    assert!(cluster.nodes[victim].said().contains("is older than its log"), "{}", cluster.nodes[victim].said());
+    cluster.nodes[victim].wait_said("is older than its log");
 }
 
 #[test]
@@ -267,11 +266,12 @@ fn a_disk_that_is_damaged_again_and_again_keeps_one_copy() {
         assert_eq!(kept, [node.data.join("log"), newest.clone(), node.data.join("store")], "round {round}");
         assert_eq!(std::fs::read(newest.join("log/from-round")).expect("the trace"), round.to_string().as_bytes());
     }
-    let said = node.said();
-    assert_eq!(said.matches("data set aside earlier gave way to the newest").count(), 2, "{said}");
+    wait::until_true("it is said twice", || {
+        node.said().matches("data set aside earlier gave way to the newest").count() == 2
+    });
     node.restart();
     node.wait_ready();
-    assert!(node.said().contains("data of a former node takes up space"), "{}", node.said());
+    node.wait_said("data of a former node takes up space");
 }
 
 /// Starts a node that must refuse what it finds, and keep all of it; then undoes that, and expects the node that it was.
@@ -309,14 +309,19 @@ fn a_store_of_a_newer_release() {
 #[test]
 fn a_table_file_of_a_newer_rocksdb() {
     // The last bytes of a table file: its format, four bytes, and a number that tells that it is one, eight.
+    const TABLE_MAGIC: u64 = 0x88e2_41b7_85f4_cff7;
     let write_format = |store: &Path, format: Option<u32>| {
         let mut found = 0;
         for path in files(store, ".sst") {
             let file = open(&path);
-            let at = file.metadata().expect("its length").len() - 12;
-            let mut bytes = [0; 4];
-            file.read_exact_at(&mut bytes, at).expect("a format");
-            found = u32::from_le_bytes(bytes);
+            // A compaction that the node's end has cut short leaves a file without that end.
+            let Some(at) = file.metadata().expect("its length").len().checked_sub(12) else { continue };
+            let mut end = [0; 12];
+            file.read_exact_at(&mut end, at).expect("its end");
+            if end[4..] != TABLE_MAGIC.to_le_bytes() {
+                continue;
+            }
+            found = u32::from_le_bytes(end[..4].try_into().expect("four bytes"));
             file.write_all_at(&format.unwrap_or(found).to_le_bytes(), at).expect("another format");
         }
         found

@@ -80,9 +80,11 @@ fn a_full_disk_refuses_writes_reads_on_and_recovers() {
     node.wait_ready();
     let (id, http) = (node.id(), node.http);
 
-    let acknowledged = fill(http, 0);
-    assert!(!acknowledged.is_empty(), "not even one write fitted");
+    let mut acknowledged = fill(http, 0);
+    let last = *acknowledged.last().expect("a write has fitted");
     take_the_rest(&disk);
+    // A compaction may have given room back in between, and an idle node has not seen it go.
+    acknowledged.extend(fill(http, last + 1));
     let status = node.status();
     expect_all(http, &acknowledged);
     assert_eq!(http::put(http, "refused", b"").expect("an answer").status, 503);

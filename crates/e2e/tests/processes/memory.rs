@@ -15,6 +15,7 @@ fn the_cache_is_a_part_of_the_memory_there_is_unless_it_is_set() {
     let node = &mut cluster.nodes[0];
     node.start();
     node.wait_ready();
+    node.wait_said("started");
     let said = node.said();
     let (cache, memory) = (told(&said, "cache_bytes"), told(&said, "memory_bytes").expect("the memory there is"));
     let machine = std::fs::read_to_string("/proc/meminfo").expect("what the machine has");

@@ -97,9 +97,10 @@ fn a_follower_answers_reads_that_may_be_a_little_old_and_tells_how_old() {
         Request::new("GET", &path).with_headers(&["Request-Timeout: 1s"]).ask(address).expect("an answer")
     };
     wait::until_true("the follower answers by itself", || {
+        let own = || http::metric(address, "scatter_replica_reads_total{path=\"stale\"}");
+        let before = own();
         let reply = read("consistency=bounded&max_staleness=1m");
-        // What the leader answers is 0 ms old; what a follower answers is rounded up.
-        reply.status == 200 && reply.body == b"1" && reply.header("scatter-staleness").is_some_and(|age| age != "0ms")
+        reply.status == 200 && reply.body == b"1" && reply.header("scatter-staleness").is_some() && own() > before
     });
     for index in (0..3).filter(|index| *index != follower) {
         cluster.nodes[index].kill();

@@ -31,10 +31,8 @@ fn a_bad_file_ends_a_start_and_is_a_problem_later() {
     }
     std::fs::set_permissions(security.path("gateway.key"), std::fs::Permissions::from_mode(0o644)).expect("a key");
     cluster.start_all();
-    assert!(
-        gateway(&mut cluster).said().contains("may read the key")
-            && !cluster.nodes[0].said().contains("may read the key")
-    );
+    gateway(&mut cluster).wait_said("may read the key");
+    assert!(!cluster.nodes[0].said().contains("may read the key"));
     let admin = admin(&mut cluster).http;
     for (name, text, words) in &bad {
         with(name, text, &mut || {
@@ -88,7 +86,8 @@ fn allow_and_observe_beyond_this_machine_are_unprotected() {
     let admin = admin(&mut cluster).http;
     let told = wait::until("a problem", || problems(admin, "unprotected").pop());
     for setting in ["tls.peers = ", "tls.http = ", "auth.mode = "] {
-        assert!(told.contains(setting) && cluster.nodes[0].said().contains(setting), "{told}");
+        assert!(told.contains(setting), "{told}");
+        cluster.nodes[0].wait_said(setting);
     }
     cluster.nodes[0].kill();
     security.give(&mut cluster.nodes[0], &scatter_e2e::secure::ON);

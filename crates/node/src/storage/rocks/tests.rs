@@ -620,7 +620,13 @@ fn readers_in_memory_never_see_a_value_go_back_while_it_is_written() {
         loop {
             // What somebody has seen, or was told is written, everybody sees from then on.
             let least = seen.load(Ordering::SeqCst).max(written.load(Ordering::SeqCst));
-            let found = InMemory::of(&store).get(b"key").unwrap().expect("it is there");
+            let memory = InMemory::of(&store);
+            let Some(found) = memory.get(b"key").unwrap() else {
+                // Just after a flush it is in a table alone.
+                assert!(memory.has_missed(), "it is there");
+                store.get(b"key").unwrap().expect("it is there");
+                continue;
+            };
             let number = u64::from_be_bytes(found[..].try_into().unwrap());
             assert!(number >= least, "{number} after {least}");
             seen.fetch_max(number, Ordering::SeqCst);
