@@ -45,6 +45,7 @@ def test_a_split_is_seen_as_it_happens(page, real):
     page.see("#panel", "the whole ring", "Members", "leader", "up to date")
     order(page, "split")
     page.see("#plan", "is split at users/", "no request fails")
+    assert page.driver.switch_to.active_element == page.find("#no"), "Enter does no harm"
     page.picture("split")
     page.find("#yes").click()
     page.see("#plan", "Done: the new group is")

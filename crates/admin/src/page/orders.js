@@ -302,6 +302,8 @@ async function give(path, title, kind, target, form) {
     say = (content, verb) => own === turn && tell(title, content, verb);
   say(make("p", { class: "faint" }, "Asking what would be done …"));
   if (!dialog.open) dialog.showModal();
+  // Not by `autofocus`, which also acts when the page loads and then races with the login's field.
+  by("no").focus();
   let plan;
   try {
     plan = await ask(path + "?dry_run=true", kind.body(form.elements));
