@@ -146,7 +146,9 @@ pub fn consistency(asked: Consistency) -> scatter_client::Consistency {
     }
 }
 
-const fn epoch(epoch: scatter_client::Epoch) -> Epoch {
+/// The versions of a group, as the data API tells them.
+#[must_use]
+pub const fn epoch(epoch: scatter_client::Epoch) -> Epoch {
     Epoch { configuration: epoch.configuration, range: epoch.range }
 }
 

@@ -6,7 +6,7 @@ mod follow;
 mod metrics;
 mod settings;
 
-pub use backend::{ClientBackend, consistency, read_path};
+pub use backend::{ClientBackend, consistency, epoch, read_path};
 pub use metrics::register_client;
 pub use settings::{ClientSettings, ClusterSettings, GatewaySettings};
 

@@ -9,9 +9,9 @@ use scatter_api::{
 use scatter_auth::Allowed;
 use scatter_core::scan::PageLimits;
 use scatter_core::types::{GroupId, Version};
-use scatter_gateway::{ClientBackend, consistency, read_path};
+use scatter_gateway::{ClientBackend, consistency, epoch, read_path};
 use scatter_service::trace::{self, Note};
-use scatter_wire::{Epoch, ReplyBody};
+use scatter_wire::ReplyBody;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
@@ -42,12 +42,12 @@ impl NodeBackend {
         let begun = Instant::now();
         let limits = PageLimits { rows: request.limit, keys_only: request.keys_only, ..PageLimits::default() };
         let reply = self.service.page_here(request.scan, limits, consistency(request.consistency)).await?;
-        let ReplyBody::Page { page, group, epoch: Epoch { configuration, range }, staleness_ms, .. } = reply else {
+        let ReplyBody::Page { page, group, epoch: versions, staleness_ms, .. } = reply else {
             return None;
         };
         self.note_answered(group, begun);
-        let (epoch, staleness) = (scatter_api::Epoch { configuration, range }, staleness_ms.map(Duration::from_millis));
-        Some(ScanReply { rows: page.rows, rest: page.rest, group, epoch, staleness })
+        let staleness = staleness_ms.map(Duration::from_millis);
+        Some(ScanReply { rows: page.rows, rest: page.rest, group, epoch: epoch(versions), staleness })
     }
 
     /// Tells whoever follows the request that this node has answered it.
@@ -66,11 +66,10 @@ impl Backend for NodeBackend {
         let here = self.service.read_here(&request.key, consistency(request.consistency), within).await;
         let Some(here) = here else { return self.elsewhere.read(request).await };
         self.note_answered(here.served.group, begun);
-        let Epoch { configuration, range } = here.served.epoch();
         Ok(ReadReply {
             found: here.found,
             group: here.served.group,
-            epoch: scatter_api::Epoch { configuration, range },
+            epoch: epoch(here.served.epoch()),
             staleness: here.staleness.filter(|_| request.consistency != Consistency::Linearizable),
             path: read_path(here.path),
         })

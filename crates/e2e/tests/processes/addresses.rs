@@ -231,5 +231,5 @@ fn a_node_that_others_cannot_reach_says_so() {
     // An address for documentation; nothing leaves this network.
     node.set("cluster.founders", &format!("{},192.0.2.1:7000", node.peer));
     node.start();
-    wait::until_true("it is said", || node.said().contains("others cannot reach this node"));
+    node.wait_said("others cannot reach this node");
 }

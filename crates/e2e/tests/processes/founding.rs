@@ -207,7 +207,7 @@ fn a_node_that_the_founders_do_not_name_says_so() {
         let is_told = |text: &str| text.contains("`cluster.founders` does not name this node");
         ready.is_ok_and(|ready| ready.status == 503 && is_told(&ready.text())) && is_told(&problem(node))
     });
-    wait::until_true("it logs it", || node.said().contains("`cluster.founders` does not name this node"));
+    node.wait_said("`cluster.founders` does not name this node");
 }
 
 #[test]

@@ -142,7 +142,7 @@ fn a_log_on_the_full_disk_ends_nobody() {
     std::fs::remove_file(disk.join("ballast-2")).expect("space");
     wait::until_true("there is room again", || node.status()["disk_full"] == false);
     put_patiently(node.http, "room", b"is there");
-    wait::until_true("the log says that it has a hole", || node.said().contains("could not be written and are lost"));
+    node.wait_said("could not be written and are lost");
     assert_eq!(node.terminate().code(), Some(0));
 }
 

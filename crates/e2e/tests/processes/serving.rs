@@ -100,7 +100,8 @@ fn a_follower_answers_reads_that_may_be_a_little_old_and_tells_how_old() {
         let own = || http::metric(address, "scatter_replica_reads_total{path=\"stale\"}");
         let before = own();
         let reply = read("consistency=bounded&max_staleness=1m");
-        reply.status == 200 && reply.body == b"1" && reply.header("scatter-staleness").is_some() && own() > before
+        let has_age = reply.header("scatter-staleness").is_some_and(|age| age != "0ms");
+        reply.status == 200 && reply.body == b"1" && has_age && own() > before
     });
     for index in (0..3).filter(|index| *index != follower) {
         cluster.nodes[index].kill();
