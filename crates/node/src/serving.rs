@@ -3,6 +3,11 @@
 //! The apply thread publishes the table of groups whenever tablets, range or members change; the driver publishes who
 //! leads. Readers take whichever is current; the read word tells whether that was still true at the end of the read.
 
+mod figures;
+mod hints;
+
+pub use figures::Figures;
+
 use crate::disk_reads::DiskReads;
 use crate::metrics::{NodeCounts, ServedRead};
 use crate::organiser::Records;
@@ -15,19 +20,16 @@ use scatter_core::group::{Configuration, Descriptor, Links, TabletMap};
 use scatter_core::node::ReplicaStatus;
 use scatter_core::ops::surroundings::Looked;
 use scatter_core::ops::{OperationId, Pending, Recovered};
-use scatter_core::policy::Sampler;
 use scatter_core::ring::routing::RoutingTable;
 use scatter_core::ring::{Key, KeyRange, Position};
-use scatter_core::rng::Rng;
 use scatter_core::store::StoreError;
-use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{Ballot, ClusterId, GroupId, NodeId, RangeVersion, Version};
 use scatter_gossip::Counters;
 use scatter_service::Guard;
 use scatter_wire::{Epoch, NodeInfo, PendingInfo};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// What a replica holds of a key, and how old that may be, if it can tell.
@@ -126,17 +128,8 @@ impl Held {
     }
 }
 
-/// The most descriptors that an answer about one position carries.
-const MOST_HINTS: usize = 8;
-
 /// Of how many groups elsewhere a node remembers what it heard.
 const MOST_ROUTES: usize = 1 << 14;
-
-/// The most descriptors that a client which knows nothing is told.
-const MOST_TOLD: usize = 4096;
-
-/// How many groups on each side of a position are looked at for hints about it.
-const HINTS_ASIDE: usize = 2;
 
 /// All groups with a replica here, to be found by key and by id.
 #[derive(Debug, Default)]
@@ -191,104 +184,9 @@ impl Table {
         self.by_id.get(&group)
     }
 
-    /// The groups that claim a position, and those that start next to it on either side.
-    fn around(&self, position: &Position) -> impl Iterator<Item = &Arc<Served>> {
-        let count = self.by_start.len();
-        let after = self.by_start.partition_point(|served| served.range.start <= *position);
-        let aside = (2 * HINTS_ASIDE).min(count);
-        let nearest =
-            (0..aside).map(move |step| &self.by_start[(after + count + step - HINTS_ASIDE.min(count)) % count]);
-        let overlaps = self.overlaps;
-        let claims = self.by_start.iter().filter(move |served| overlaps && served.range.contains(position));
-        claims.chain(nearest)
-    }
-
-    /// The group here that a group was merged into.
-    fn heir(&self, group: GroupId) -> Option<&Arc<Served>> {
-        self.by_start.iter().find(|served| served.absorbed.contains(&group))
-    }
-
     /// All groups, by the starts of their ranges.
     pub fn iter(&self) -> std::slice::Iter<'_, Arc<Served>> {
         self.by_start.iter()
-    }
-}
-
-/// Figures of a replica that change with every batch.
-#[derive(Debug, Default)]
-pub struct Figures {
-    /// User keys.
-    pub keys: AtomicU64,
-    /// Bytes of keys and values.
-    pub bytes: AtomicU64,
-    /// The version of the last operation applied.
-    pub stamp: AtomicU64,
-    /// Lanes remembered.
-    pub lanes: AtomicU64,
-    /// Commands applied since the process started.
-    pub commands: AtomicU64,
-    /// Reads answered since the process started.
-    pub reads: AtomicU64,
-    /// Commands and reads in the last full second.
-    pub per_second: AtomicU64,
-    /// The log time of the last entry applied, and when that was.
-    clock: Mutex<(LogTime, Instant)>,
-    /// Writes asked for since the process started.
-    asked: AtomicU64,
-    /// Where some of them were, to find the middle of the load by.
-    sample: Mutex<Sampler>,
-}
-
-/// One operation in so many is sampled.
-const SAMPLED: u64 = 32;
-
-impl Figures {
-    /// The group's clock has come so far.
-    pub fn set_log_time(&self, log_time: LogTime) {
-        let mut clock = self.clock.lock();
-        if clock.0 != log_time {
-            *clock = (log_time, crate::clock::instant());
-        }
-    }
-
-    /// About what the group's clock would show if an entry came now.
-    #[must_use]
-    pub fn log_time(&self) -> LogTime {
-        let (log_time, at) = *self.clock.lock();
-        log_time.after_micros(crate::clock::instant().since(at).as_micros() as u64)
-    }
-
-    /// A read of `key` was answered.
-    pub fn on_read(&self, key: &Key) {
-        let count = self.reads.fetch_add(1, Ordering::Relaxed);
-        self.sample(key, count);
-    }
-
-    /// A write of `key` was asked for.
-    pub fn on_write(&self, key: &Key) {
-        let count = self.asked.fetch_add(1, Ordering::Relaxed);
-        self.sample(key, count);
-    }
-
-    fn sample(&self, key: &Key, count: u64) {
-        // Whoever finds the sample in use goes without: nobody waits for a hint.
-        if count.is_multiple_of(SAMPLED)
-            && let Some(mut sample) = self.sample.try_lock()
-        {
-            sample.record(&key.position(), &mut Rng::new(count));
-        }
-    }
-
-    /// The boundary inside `range` that leaves `permille` of the observed load before it.
-    #[must_use]
-    pub fn quantile(&self, range: &KeyRange, permille: u16) -> Option<Position> {
-        self.sample.lock().quantile(range, permille)
-    }
-
-    /// The same, if there is a fair part of the load on either side.
-    #[must_use]
-    pub fn fair_quantile(&self, range: &KeyRange, permille: u16) -> Option<Position> {
-        self.sample.lock().fair_quantile(range, permille)
     }
 }
 
@@ -540,66 +438,6 @@ impl Serving {
     #[must_use]
     pub fn descriptor(&self, served: &Served) -> Descriptor {
         descriptor(served, self.leadership.load().get(&served.group))
-    }
-
-    /// What this node knows of the groups it has replicas of, of their neighbours, and of others.
-    #[must_use]
-    pub fn known_descriptors(&self) -> Vec<Descriptor> {
-        let mut found = self.gathered(self.groups.load().iter());
-        for route in self.routes.read().routes().take(MOST_TOLD) {
-            keep_newer(&mut found, Descriptor::clone(route));
-        }
-        found.into_values().collect()
-    }
-
-    /// The few groups, here or next to one here, that most likely own a position, the likeliest first. A walk along the ring
-    /// ends with these alone: the successor of the group that starts closest before the position is nearer to it.
-    #[must_use]
-    pub fn hints(&self, position: &Position) -> Vec<Descriptor> {
-        let mut found = self.gathered(self.groups.load().around(position));
-        for route in self.routes.read().closest_before(position).take(HINTS_ASIDE) {
-            keep_newer(&mut found, Descriptor::clone(route));
-        }
-        let mut hints: Vec<Descriptor> = found.into_values().collect();
-        // Of several claims the latest stands; of the rest, whoever starts closest before the position.
-        let rank = |hint: &Descriptor| {
-            let claim = hint.range.contains(position).then_some(hint.range_version);
-            (claim, hint.range.start <= *position, hint.range.start.clone())
-        };
-        hints.sort_by_cached_key(|hint| std::cmp::Reverse(rank(hint)));
-        hints.truncate(MOST_HINTS);
-        hints
-    }
-
-    /// What became of a group: itself and its neighbours, or those of the group here that it was merged into.
-    #[must_use]
-    pub fn hints_of(&self, group: GroupId) -> Vec<Descriptor> {
-        let groups = self.groups.load();
-        let mut found = self.gathered(groups.group(group).or_else(|| groups.heir(group)).into_iter());
-        if let Some(route) = self.routes.read().group(group) {
-            keep_newer(&mut found, Descriptor::clone(route));
-        }
-        found.into_values().collect()
-    }
-
-    /// The descriptors of these groups and of their neighbours, of each group the newest.
-    fn gathered<'a>(&self, groups: impl Iterator<Item = &'a Arc<Served>>) -> BTreeMap<GroupId, Descriptor> {
-        let leadership = self.leadership.load();
-        let mut found: BTreeMap<GroupId, Descriptor> = BTreeMap::new();
-        for served in groups {
-            keep_newer(&mut found, descriptor(served, leadership.get(&served.group)));
-            keep_newer(&mut found, served.links.predecessor.descriptor());
-            keep_newer(&mut found, served.links.successor.descriptor());
-        }
-        found
-    }
-}
-
-/// Adds a descriptor, unless what is there tells more.
-fn keep_newer(found: &mut BTreeMap<GroupId, Descriptor>, heard: Descriptor) {
-    let rank = |known: &Descriptor| (known.range_version, known.configuration.version, known.leader.is_some());
-    if found.get(&heard.group).is_none_or(|known| rank(known) < rank(&heard)) {
-        found.insert(heard.group, heard);
     }
 }
 

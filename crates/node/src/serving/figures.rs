@@ -1,0 +1,88 @@
+//! Per-replica counters that any thread may update or read.
+
+use parking_lot::Mutex;
+use scatter_core::policy::Sampler;
+use scatter_core::ring::{Key, KeyRange, Position};
+use scatter_core::rng::Rng;
+use scatter_core::time::{Instant, LogTime};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Figures of a replica that change with every batch.
+#[derive(Debug, Default)]
+pub struct Figures {
+    /// User keys.
+    pub keys: AtomicU64,
+    /// Bytes of keys and values.
+    pub bytes: AtomicU64,
+    /// The version of the last operation applied.
+    pub stamp: AtomicU64,
+    /// Lanes remembered.
+    pub lanes: AtomicU64,
+    /// Commands applied since the process started.
+    pub commands: AtomicU64,
+    /// Reads answered since the process started.
+    pub reads: AtomicU64,
+    /// Commands and reads in the last full second.
+    pub per_second: AtomicU64,
+    /// True while this node leads the group and the group's reads should be spread over all voters.
+    pub read_hot: AtomicBool,
+    /// The log time of the last entry applied, and when that was.
+    clock: Mutex<(LogTime, Instant)>,
+    /// Writes asked for since the process started.
+    asked: AtomicU64,
+    /// Where some of them were, to find the middle of the load by.
+    sample: Mutex<Sampler>,
+}
+
+/// One operation in so many is sampled.
+const SAMPLED: u64 = 32;
+
+impl Figures {
+    /// The group's clock has come so far.
+    pub fn set_log_time(&self, log_time: LogTime) {
+        let mut clock = self.clock.lock();
+        if clock.0 != log_time {
+            *clock = (log_time, crate::clock::instant());
+        }
+    }
+
+    /// About what the group's clock would show if an entry came now.
+    #[must_use]
+    pub fn log_time(&self) -> LogTime {
+        let (log_time, at) = *self.clock.lock();
+        log_time.after_micros(crate::clock::instant().since(at).as_micros() as u64)
+    }
+
+    /// A read of `key` was answered.
+    pub fn on_read(&self, key: &Key) {
+        let count = self.reads.fetch_add(1, Ordering::Relaxed);
+        self.sample(key, count);
+    }
+
+    /// A write of `key` was asked for.
+    pub fn on_write(&self, key: &Key) {
+        let count = self.asked.fetch_add(1, Ordering::Relaxed);
+        self.sample(key, count);
+    }
+
+    fn sample(&self, key: &Key, count: u64) {
+        // Whoever finds the sample in use goes without: nobody waits for a hint.
+        if count.is_multiple_of(SAMPLED)
+            && let Some(mut sample) = self.sample.try_lock()
+        {
+            sample.record(&key.position(), &mut Rng::new(count));
+        }
+    }
+
+    /// The boundary inside `range` that leaves `permille` of the observed load before it.
+    #[must_use]
+    pub fn quantile(&self, range: &KeyRange, permille: u16) -> Option<Position> {
+        self.sample.lock().quantile(range, permille)
+    }
+
+    /// The same, if there is a fair part of the load on either side.
+    #[must_use]
+    pub fn fair_quantile(&self, range: &KeyRange, permille: u16) -> Option<Position> {
+        self.sample.lock().fair_quantile(range, permille)
+    }
+}
