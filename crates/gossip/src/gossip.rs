@@ -13,6 +13,7 @@ use crate::wire::{Datagram, FRAME_BYTES, tag};
 use bytes::Bytes;
 use scatter_core::codec::DecodeError;
 use scatter_core::group::Descriptor;
+use scatter_core::policy::Usage;
 use scatter_core::rng::Rng;
 use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, NodeId};
@@ -219,6 +220,11 @@ impl Gossip {
     /// This node is as busy as that. Worth calling every few seconds; what is between is never seen.
     pub fn set_load(&mut self, now: Instant, load: Load) {
         self.nodes.set_own_load(load, now);
+    }
+
+    /// Sets this node's measurements. They travel with its load, to the nodes that announce [`crate::Flags::USAGE`].
+    pub fn set_usage(&mut self, usage: Usage) {
+        self.nodes.set_own_usage(usage);
     }
 
     /// This node listens elsewhere: it goes on in another life of the same boot.

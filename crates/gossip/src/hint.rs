@@ -4,6 +4,7 @@ use crate::identity::{Identity, MAX_ADDRESS_BYTES};
 use bytes::{Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
 use scatter_core::codec_struct;
+use scatter_core::policy::Usage;
 use scatter_core::types::{FeatureLevel, NodeId};
 
 /// The longest name of a zone, in bytes.
@@ -18,6 +19,8 @@ impl Flags {
     pub const DRAINING: Self = Self(1);
     /// The node has no room for clients' writes.
     pub const FULL: Self = Self(1 << 1);
+    /// The node understands usage reports. Release 53e02bc rejects a datagram that holds one.
+    pub const USAGE: Self = Self(1 << 2);
 
     /// From which bit on a node tells what its program understands, beyond the first level.
     const LEVEL_BIT: u32 = 16;
@@ -181,6 +184,17 @@ pub(crate) struct LoadReport {
 }
 
 codec_struct!(LoadReport { node, boot, revision, load });
+
+/// One node's measurements, with their version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct UsageReport {
+    pub(crate) node: NodeId,
+    pub(crate) boot: u64,
+    pub(crate) revision: u32,
+    pub(crate) usage: Usage,
+}
+
+codec_struct!(UsageReport { node, boot, revision, usage });
 
 /// What one node tells another of a third: how it lives, and what it told of itself last.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,16 +3,24 @@
 use crate::gossip::Gossip;
 use crate::hint::{Flags, Load};
 use crate::nodes::{Node, State};
-use scatter_core::policy::{Health, NodeHint};
+use scatter_core::policy::{Health, MAX_MEMBER_SETS, NodeHint};
 use scatter_core::time::Instant;
+use scatter_core::types::NodeId;
 use std::time::Duration;
 
 impl Gossip {
-    /// What is known of every node, this one included, for policies. `capacity` is how many operations a second a node
-    /// answers at most, as far as the operator knows.
+    /// What is known of every node, this one included, for policies. A node that answers `capacity` operations per
+    /// second counts as fully loaded, whatever it measures.
     #[must_use]
     pub fn node_hints(&self, capacity: u64) -> Vec<NodeHint> {
         self.nodes().map(|node| hint(node, capacity)).collect()
+    }
+
+    /// The members of known groups, for [`scatter_core::policy::Host::member_sets`].
+    #[must_use]
+    pub fn member_sets(&self) -> Vec<Vec<NodeId>> {
+        let groups = self.descriptors().take(MAX_MEMBER_SETS);
+        groups.map(|group| group.configuration.members.iter().map(|member| member.node).collect()).collect()
     }
 }
 
@@ -33,7 +41,9 @@ fn hint(node: &Node, capacity: u64) -> NodeHint {
             State::Down => Health::Dead { since: node.since() },
         },
         age: Duration::from_secs(load.uptime_seconds),
-        load_permille: u32::try_from(busy).unwrap_or(u32::MAX),
+        load_permille: u32::try_from(busy).unwrap_or(u32::MAX).max(node.usage().map_or(0, |usage| usage.load_permille)),
+        usage: node.usage(),
+        bytes: load.bytes,
         operations_per_second: load.operations_per_second,
         replicas: load.replicas,
         incoming: load.incoming,

@@ -1,8 +1,9 @@
 //! What is known of nodes: how they live, and what they told of themselves.
 
 use crate::exchange::{Element, Span};
-use crate::hint::{Load, LoadReport, NodeNews, Profile, Told};
+use crate::hint::{Flags, Load, LoadReport, NodeNews, Profile, Told, UsageReport};
 use crate::identity::Identity;
+use scatter_core::policy::Usage;
 use scatter_core::rng::Rng;
 use scatter_core::time::Instant;
 use scatter_core::types::NodeId;
@@ -28,6 +29,7 @@ pub struct Node {
     since: Instant,
     told: Option<Told>,
     load: Option<(LoadReport, Instant)>,
+    usage: Option<UsageReport>,
 }
 
 impl Node {
@@ -65,6 +67,21 @@ impl Node {
     #[must_use]
     pub fn load(&self) -> Option<(Load, Instant)> {
         self.load.map(|(report, heard)| (report.load, heard))
+    }
+
+    /// Its last measurements in its current boot.
+    #[must_use]
+    pub fn usage(&self) -> Option<Usage> {
+        self.usage_report().map(|report| report.usage)
+    }
+
+    pub(crate) fn usage_report(&self) -> Option<UsageReport> {
+        self.usage.filter(|report| report.boot == self.identity.boot)
+    }
+
+    /// Whether its current boot has announced that it understands usage reports.
+    pub(crate) fn takes_usage(&self) -> bool {
+        self.told.as_ref().is_some_and(|told| told.boot == self.identity.boot && told.profile.flags.has(Flags::USAGE))
     }
 
     /// How often it has denied a suspicion in this life.
@@ -134,7 +151,15 @@ pub(crate) struct NodeTable {
 impl NodeTable {
     pub(crate) fn new(own: Identity, now: Instant) -> Self {
         let node = own.node;
-        let own = Node { identity: own, incarnation: 0, state: State::Alive, since: now, told: None, load: None };
+        let own = Node {
+            identity: own,
+            incarnation: 0,
+            state: State::Alive,
+            since: now,
+            told: None,
+            load: None,
+            usage: None,
+        };
         Self { nodes: vec![own], own: node }
     }
 
@@ -192,6 +217,22 @@ impl NodeTable {
         own.load = Some((LoadReport { node, boot, revision, load }, now));
     }
 
+    /// Sets this node's measurements.
+    pub(crate) fn set_own_usage(&mut self, usage: Usage) {
+        let own = self.own_mut();
+        let revision = own.usage.map_or(0, |report| report.revision).saturating_add(1);
+        own.usage = Some(UsageReport { node: own.identity.node, boot: own.identity.boot, revision, usage });
+    }
+
+    /// Keeps another node's measurements if they are newer than the known ones.
+    pub(crate) fn learn_usage(&mut self, report: UsageReport) {
+        let own = self.own;
+        let Some(known) = self.get_mut(report.node).filter(|_| report.node != own) else { return };
+        if known.usage.is_none_or(|known| (report.boot, report.revision) > (known.boot, known.revision)) {
+            known.usage = Some(report);
+        }
+    }
+
     /// Takes in how a member lives. `age` is how long ago that began.
     pub(crate) fn observe(
         &mut self,
@@ -207,7 +248,8 @@ impl NodeTable {
             Ok(index) => index,
             Err(index) => {
                 let identity = identity.clone();
-                self.nodes.insert(index, Node { identity, incarnation, state, since, told: None, load: None });
+                self.nodes
+                    .insert(index, Node { identity, incarnation, state, since, told: None, load: None, usage: None });
                 return Some(event(node, self.nodes[index].identity.boot, state));
             }
         };

@@ -2,7 +2,7 @@
 
 use crate::exchange::{Compare, Element, Kind, Span, answer};
 use crate::gossip::Gossip;
-use crate::hint::{LoadReport, NodeNews};
+use crate::hint::{LoadReport, NodeNews, UsageReport};
 use crate::identity::Identity;
 use crate::nodes::{Event, Node, State};
 use crate::swim::{glance, member_of};
@@ -29,6 +29,7 @@ struct Sorted {
     nodes: Vec<NodeNews>,
     groups: Vec<Descriptor>,
     loads: Vec<LoadReport>,
+    usages: Vec<UsageReport>,
     /// Rounds left, if it is part of an exchange.
     exchange: Option<u8>,
     compares: Vec<Compare>,
@@ -45,6 +46,7 @@ fn sort(parts: Vec<Part>) -> Sorted {
             Part::Node(news) => sorted.nodes.push(news),
             Part::Group(descriptor) => sorted.groups.push(descriptor),
             Part::Load(report) => sorted.loads.push(report),
+            Part::Usage(report) => sorted.usages.push(report),
             Part::Exchange(rounds) => sorted.exchange = Some(rounds),
             Part::Compare(compare) => sorted.compares.push(compare),
             Part::Want(kind, keys) => sorted.wants.push((kind, keys)),
@@ -85,6 +87,9 @@ impl Gossip {
         self.take_groups(now, &sorted.groups, rumor);
         for report in sorted.loads {
             self.nodes.learn_load(report, now);
+        }
+        for report in sorted.usages {
+            self.nodes.learn_usage(report);
         }
         let Some(rounds) = sorted.exchange else { return Ok(()) };
         let Some(peer) = self.nodes.get(from).map(|node| node.identity().clone()) else { return Ok(()) };

@@ -4,7 +4,7 @@ use crate::exchange::{Compare, Digest, Kind, MAX_ROUNDS, Span};
 use crate::gossip::{Gossip, Outgoing, check_address};
 use crate::hint::NodeNews;
 use crate::identity::Identity;
-use crate::nodes::{State, random_index};
+use crate::nodes::{Node, State, random_index};
 use crate::wire::{Datagram, tag};
 use bytes::{Bytes, BytesMut};
 use scatter_core::codec::Encode;
@@ -88,7 +88,7 @@ impl Gossip {
         let node_digest = Digest::of(&self.nodes.elements(nodes, self.tell_down(), now));
         datagram.push(tag::COMPARE, &Compare::Digest { span: nodes, digest: node_digest });
         datagram.push(tag::COMPARE, &Compare::Digest { span: groups, digest: self.groups.digest() });
-        self.add_loads(&mut datagram);
+        self.add_loads(&mut datagram, peer.node);
         self.push_out(peer.node, Arc::clone(&peer.address), datagram.freeze());
     }
 
@@ -100,14 +100,18 @@ impl Gossip {
         }
         self.add_rumors(now, &mut datagram, to.node);
         if !datagram.is_empty() {
-            self.add_loads(&mut datagram);
+            self.add_loads(&mut datagram, to.node);
             self.push_out(to.node, Arc::clone(&to.address), datagram.freeze());
         }
     }
 
-    fn add_loads(&mut self, datagram: &mut Datagram) {
+    fn add_loads(&mut self, datagram: &mut Datagram, to: NodeId) {
+        let takes_usage = self.nodes.get(to).is_some_and(Node::takes_usage);
         for report in self.nodes.some_loads(self.settings.loads_per_datagram, &mut self.rng) {
             datagram.push(tag::LOAD, &report);
+            if let Some(usage) = self.nodes.get(report.node).and_then(Node::usage_report).filter(|_| takes_usage) {
+                datagram.push(tag::USAGE, &usage);
+            }
         }
     }
 

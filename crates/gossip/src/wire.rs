@@ -1,7 +1,7 @@
 //! Datagrams: a version byte, then parts until the bytes end.
 
 use crate::exchange::{Compare, Kind};
-use crate::hint::{LoadReport, NodeNews};
+use crate::hint::{LoadReport, NodeNews, UsageReport};
 use crate::identity::Identity;
 use bytes::{BufMut, Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
@@ -40,6 +40,8 @@ pub(crate) enum Part {
     More,
     /// The sender suspects this member, by that count of denials.
     Suspicion(Identity, u16),
+    /// A node's measurements. Sent only to nodes with [`crate::Flags::USAGE`].
+    Usage(UsageReport),
 }
 
 /// Tags of parts: part of the format, never reused.
@@ -53,6 +55,7 @@ pub(crate) mod tag {
     pub(crate) const WANT: u8 = 7;
     pub(crate) const MORE: u8 = 8;
     pub(crate) const SUSPICION: u8 = 9;
+    pub(crate) const USAGE: u8 = 10;
 }
 
 impl Decode for Part {
@@ -69,6 +72,7 @@ impl Decode for Part {
                 Self::Want(kind, keys)
             }
             tag::MORE => Self::More,
+            tag::USAGE => Self::Usage(Decode::decode(from)?),
             tag::SUSPICION => {
                 let (identity, incarnation) = Decode::decode(from)?;
                 Self::Suspicion(identity, incarnation)

@@ -84,6 +84,23 @@ fn news_of_a_group_spreads_in_a_logarithm_of_periods() {
 }
 
 #[test]
+fn usage_reaches_only_nodes_that_announce_support_for_it() {
+    let mut world = born(6, 8);
+    let usage = scatter_core::policy::Usage { load_permille: 930, cpu_millicores: 100, ..Default::default() };
+    for slot in 0..5 {
+        world.call(slot, |gossip, now| {
+            gossip.set_profile(now, Profile { flags: Flags::USAGE, ..Profile::default() }).unwrap();
+            gossip.set_load(now, Load::default());
+            gossip.set_usage(usage);
+        });
+    }
+    world.run(MINUTE);
+    let id = world.slots[3].id;
+    let load = |gossip: &Gossip| gossip.node_hints(1).iter().find(|hint| hint.node == id).unwrap().load_permille;
+    assert_eq!(world.running().map(|(_, gossip)| load(gossip)).collect::<Vec<_>>(), [930, 930, 930, 930, 930, 0]);
+}
+
+#[test]
 fn profiles_spread_and_loads_follow() {
     let mut world = born(20, 8);
     let profile = Profile { zone: "west".to_owned(), flags: Flags::DRAINING, ..Profile::default() };

@@ -457,6 +457,9 @@ impl Worker {
             let done = self.until_done(|stage| stage.apply(&run));
             // There are no commands then but such as remove.
             self.removed |= self.told_room < Room::Enough && !done.results.is_empty();
+            if let Some(figures) = self.figures.get(&run.group) {
+                run.entries.iter().for_each(|(_, entry)| figures.on_applied(entry));
+            }
             self.apply_done(run.group, done, &mut burst);
             self.serving.counts.on_applied(run.entries.len(), begun - since, begun.elapsed());
         }
@@ -584,9 +587,6 @@ impl Worker {
     fn answer(&mut self, answered: Answered) {
         let Answered { request, group, outcome, .. } = answered;
         let Some((_, waiter)) = self.waiters.remove(&request) else { return };
-        if let Some(figures) = self.figures.get(&group) {
-            figures.commands.fetch_add(1, Ordering::Relaxed);
-        }
         let state = self.stage.state(group);
         let is_sealed = state.and_then(|state| state.pending.as_ref()?.sealed()).is_some();
         let Some(outcome) = outcome else { return waiter.answer(refused(Refusal::Unknown)) };

@@ -6,12 +6,22 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// The boot clock: counts suspend, never steps. Leases are measured on it.
 #[must_use]
 pub fn instant() -> Instant {
+    Instant(nanos(libc::CLOCK_BOOTTIME))
+}
+
+/// The CPU time that all threads of this process have used.
+#[must_use]
+pub fn process_time() -> Duration {
+    Duration::from_nanos(nanos(libc::CLOCK_PROCESS_CPUTIME_ID))
+}
+
+fn nanos(clock: libc::clockid_t) -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec for the call to fill.
-    let result = unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
-    assert_eq!(result, 0, "the boot clock can be read");
+    let result = unsafe { libc::clock_gettime(clock, &raw mut time) };
+    assert_eq!(result, 0, "the clock can be read");
     let (seconds, nanos) = (time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs());
-    Instant(seconds * 1_000_000_000 + nanos)
+    seconds * 1_000_000_000 + nanos
 }
 
 /// Both clocks.

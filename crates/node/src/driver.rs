@@ -14,9 +14,12 @@ mod behind;
 mod brake;
 mod catching_up;
 mod ending;
+mod load;
 mod reads;
 mod surroundings;
 mod whereabouts;
+
+pub use load::NodeLoad;
 
 use crate::apply::{ApplyHandle, Job, WaitJob};
 use crate::events::{Event, Inbox, Reader, Waiter};
@@ -24,7 +27,7 @@ use crate::follow::{Step, Unsynced};
 use crate::hearsay::Hearsay;
 use crate::organiser::{Organiser, PolicySettings};
 use crate::pace::Pace;
-use crate::rates::Rates;
+use crate::resources::Resources;
 use crate::serving::{Leadership, Queues, Serving};
 use crate::storage::log::{LogReader, Space};
 use crate::storage::sync::{LogEvent, LogHandle, SubmitError};
@@ -153,7 +156,7 @@ pub struct Driver {
     dials: whereabouts::Dials,
     leadership: BTreeMap<GroupId, Leadership>,
     leader_changes: u64,
-    rates: Rates,
+    resources: Resources,
     gossip: scatter_gossip::Settings,
     /// The gossip, once there is a cluster.
     hearsay: Option<Hearsay>,
@@ -226,7 +229,7 @@ impl Driver {
             dials: whereabouts::Dials::default(),
             leadership: BTreeMap::new(),
             leader_changes: 0,
-            rates: Rates::new(std::time::Instant::now()),
+            resources: Resources::new(parts.policies.cpu_millicores),
             gossip: parts.gossip,
             hearsay: None,
             far_routes_at: crate::clock::instant(),

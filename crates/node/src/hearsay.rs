@@ -3,7 +3,7 @@
 
 use crate::serving::{Leadership, Serving, Table};
 use bytes::Bytes;
-use scatter_core::policy::NodeHint;
+use scatter_core::policy::{NodeHint, Usage};
 use scatter_core::time::Instant;
 use scatter_core::types::{FeatureLevel, GroupId, NodeId};
 use scatter_gossip::{
@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How often this node tells how busy it is.
-const LOAD_EVERY: Duration = Duration::from_secs(2);
+const LOAD_EVERY: Duration = Duration::from_millis(900);
 
 /// A zone's round trip is told anew when it has changed by more than this and by this part of what was told.
 const TRIP_CHANGE_MICROS: u32 = 500;
@@ -37,6 +37,8 @@ pub struct Own {
     pub leaders: u32,
     /// What this program understands.
     pub level: FeatureLevel,
+    /// Its measurements.
+    pub usage: Usage,
 }
 
 /// What groups are here, and who leads them.
@@ -121,7 +123,7 @@ impl Hearsay {
     /// Tells others what is new about this node and its groups, and readers here what was heard of other groups. `round_trips`
     /// says how far other nodes are.
     pub fn exchange(&mut self, now: Instant, serving: &Serving, own: Own, round_trips: &BTreeMap<NodeId, Duration>) {
-        let mut flags = Flags::default().with_level(own.level);
+        let mut flags = Flags::USAGE.with_level(own.level);
         for (flag, set) in [(Flags::DRAINING, own.draining), (Flags::FULL, own.full)] {
             flags = if set { flags.with(flag) } else { flags };
         }
@@ -149,6 +151,7 @@ impl Hearsay {
         if now >= self.load_at {
             self.load_at = now.after(LOAD_EVERY);
             self.gossip.set_load(now, load(serving, own, now.since(self.started)));
+            self.gossip.set_usage(own.usage);
         }
         let revision = self.gossip.descriptors_revision();
         if revision != self.revision {
@@ -199,6 +202,12 @@ impl Hearsay {
     #[must_use]
     pub fn node_hints(&self, capacity: u64) -> Vec<NodeHint> {
         self.gossip.node_hints(capacity)
+    }
+
+    /// The members of the groups that gossip knows.
+    #[must_use]
+    pub fn member_sets(&self) -> Vec<Vec<NodeId>> {
+        self.gossip.member_sets()
     }
 
     /// Whether a node lives, as far as is heard, and is neither full nor about to be emptied.

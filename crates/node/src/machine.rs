@@ -1,4 +1,4 @@
-//! How much memory there is for this process: what its container may take, else what the machine has.
+//! The memory and CPU that this process may use: the limits of its cgroup, or else what the host has.
 
 use std::path::{Path, PathBuf};
 
@@ -10,9 +10,9 @@ pub(crate) fn memory_bytes() -> Option<u64> {
 fn memory_within(root: &Path) -> Option<u64> {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let machine = read(&root.join("proc/meminfo")).as_deref().and_then(total);
-    let groups = read(&root.join("proc/self/cgroup")).unwrap_or_default();
     // Without a limit there is a word, or a number that no machine has.
-    let limits = limit_files(&root.join("sys/fs/cgroup"), &groups).into_iter();
+    let files = |folder: PathBuf| ["memory.max", "memory.limit_in_bytes"].map(|name| folder.join(name));
+    let limits = cgroup_folders(root, "memory").into_iter().flat_map(files);
     limits.filter_map(|file| read(&file)?.trim().parse().ok()).chain(machine).min()
 }
 
@@ -21,24 +21,51 @@ fn total(meminfo: &str) -> Option<u64> {
     line.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The files that may limit a process of these control groups. Each group is also bound by those above it; and a container may see its own
-/// group at the top, whatever the process is told of its path.
-fn limit_files(mount: &Path, groups: &str) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for line in groups.lines() {
+/// The CPU that this process may use, in thousandths of a core.
+pub(crate) fn cpu_millicores() -> u32 {
+    cpu_quota_within(Path::new("/")).unwrap_or(u32::MAX).min(allowed_cores().saturating_mul(1000))
+}
+
+/// The cores on which this thread may run. `available_parallelism` is no substitute: it rounds a quota down.
+fn allowed_cores() -> u32 {
+    // SAFETY: an all-zero `cpu_set_t` is the empty set, and the call writes no more than the size that it is given.
+    let count = unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        (libc::sched_getaffinity(0, size_of_val(&set), &raw mut set) == 0).then(|| libc::CPU_COUNT(&set))
+    };
+    count.and_then(|count| u32::try_from(count).ok()).unwrap_or(1).max(1)
+}
+
+/// The lowest CPU quota of this process's cgroups in millicores. Without a quota a file holds `max` or `-1`.
+fn cpu_quota_within(root: &Path) -> Option<u32> {
+    let quota = |folder: PathBuf| {
+        let read = |name: &str| std::fs::read_to_string(folder.join(name)).ok();
+        let version_1 = || Some(format!("{} {}", read("cpu.cfs_quota_us")?, read("cpu.cfs_period_us")?));
+        let text = read("cpu.max").or_else(version_1)?;
+        let mut micros = text.split_whitespace().map(|number| number.parse::<u64>().ok());
+        let millicores = micros.next()??.checked_mul(1000)?.checked_div(micros.next()??)?;
+        u32::try_from(millicores.max(1)).ok()
+    };
+    cgroup_folders(root, "cpu").into_iter().filter_map(quota).min()
+}
+
+/// The folders of the cgroups whose `controller` may limit this process. These include all ancestors: their limits
+/// apply too, and a container may see its own cgroup at the top of the mount, whatever its path is.
+fn cgroup_folders(root: &Path, controller: &str) -> Vec<PathBuf> {
+    let mount = root.join("sys/fs/cgroup");
+    let mut folders = Vec::new();
+    for line in std::fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default().lines() {
         let mut parts = line.splitn(3, ':');
         let (Some(_), Some(controllers), Some(path)) = (parts.next(), parts.next(), parts.next()) else { continue };
-        let (top, name) = match controllers {
-            "" => (mount.to_owned(), "memory.max"),
-            other if other.split(',').any(|controller| controller == "memory") => {
-                (mount.join("memory"), "memory.limit_in_bytes")
-            }
+        let top = match controllers {
+            "" => mount.clone(),
+            listed if listed.split(',').any(|name| name == controller) => mount.join(controller),
             _ => continue,
         };
         let group = top.join(path.trim_start_matches('/'));
-        files.extend(group.ancestors().take_while(|folder| folder.starts_with(&top)).map(|folder| folder.join(name)));
+        folders.extend(group.ancestors().take_while(|folder| folder.starts_with(&top)).map(Path::to_owned));
     }
-    files
+    folders
 }
 
 #[cfg(test)]
@@ -50,13 +77,31 @@ mod tests {
     const MACHINE: (&str, &str) = ("proc/meminfo", "MemFree:  1 kB\nMemTotal:    4096 kB\nBuffers: 1 kB\n");
 
     fn memory(files: &[(&str, &str)]) -> Option<u64> {
+        memory_within(root_with(files).path())
+    }
+
+    fn root_with(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = root.path().join(path);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
-        memory_within(root.path())
+        root
+    }
+
+    #[test]
+    fn the_lowest_cpu_quota_counts() {
+        let quota = |files: &[(&str, &str)]| cpu_quota_within(root_with(files).path());
+        let second = ("proc/self/cgroup", "0::/kube/pod\n");
+        assert_eq!(quota(&[second, ("sys/fs/cgroup/kube/pod/cpu.max", "max 100000\n")]), None);
+        let own = ("sys/fs/cgroup/kube/pod/cpu.max", "250000 100000\n");
+        assert_eq!(quota(&[second, own]), Some(2500));
+        assert_eq!(quota(&[second, own, ("sys/fs/cgroup/kube/cpu.max", "50000 100000\n")]), Some(500));
+        let first = ("proc/self/cgroup", "3:cpuset:/other\n2:cpu,cpuacct:/a\n");
+        let period = ("sys/fs/cgroup/cpu/a/cpu.cfs_period_us", "10000\n");
+        assert_eq!(quota(&[first, period, ("sys/fs/cgroup/cpu/a/cpu.cfs_quota_us", "1000\n")]), Some(100));
+        assert_eq!(quota(&[first, period, ("sys/fs/cgroup/cpu/a/cpu.cfs_quota_us", "-1\n")]), None);
     }
 
     #[test]
@@ -81,5 +126,6 @@ mod tests {
     #[test]
     fn this_machine_has_some() {
         assert!(memory_bytes().is_some_and(|bytes| bytes > 4 << 20));
+        assert!(cpu_millicores() > 0);
     }
 }

@@ -1,52 +1,39 @@
-//! Lets the groups that are led here look after themselves: asks the policies what each should do, and has the most urgent
-//! of it done the way that an operator's order is.
+//! Connects the core's policy [`Runner`] to the node: supplies its inputs, records its decisions, and carries them out
+//! like an operator's commands.
 
 use crate::events::{Event, Inbox, Waiter};
+use crate::hearsay::Hearsay;
 use crate::serving::{Served, Serving};
-use scatter_core::group::{Descriptor, Link};
 use scatter_core::node::Node;
 use scatter_core::ops::order::{Order, Side};
 use scatter_core::policy::{
-    self, Action, Budget, GroupFacts, GroupLoad, Measure, Memory, Neighbour, NodeHint, Nodes, Outcome, Proposal,
-    RoundTrips, Settings, Situation,
+    Action, Boundary, Command, Decision, Host, LedGroup, NodeHint, Outcome, POLL_INTERVAL, Proposal, RoundTrips,
+    Runner, Sampler, Settings,
 };
 use scatter_core::ring::Position;
-use scatter_core::rng::Rng;
 use scatter_core::time::Instant;
-use scatter_core::types::{ConfigurationVersion, GroupId, NodeId};
+use scatter_core::types::{GroupId, NodeId};
 use scatter_wire::{NewMember, Refusal, ReplyBody};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
-/// How often the node looks which of its groups are due.
-pub const LOOK_EVERY: Duration = Duration::from_millis(500);
-
-/// How often each group is looked at, drawn around this.
+/// The longest mean interval between two decisions about a group.
 const GROUP_EVERY: Duration = Duration::from_secs(5);
 
 /// How many decisions are kept to be shown.
 const MOST_RECORDS: usize = 256;
 
-/// How the node's groups are to be looked after.
+/// The settings of the policies and of the load measurement.
 #[derive(Clone, Debug)]
 pub struct PolicySettings {
-    /// The policies' own.
+    /// The core's part.
     pub policy: Settings,
-    /// How many operations a second a node answers at most, as far as the operator knows.
+    /// A node that answers so many operations per second counts as fully loaded.
     pub capacity: u64,
-    /// How often each group is looked at, about; no longer than `GROUP_EVERY`.
-    pub look_every: Duration,
-}
-
-impl PolicySettings {
-    /// These settings, with groups looked at often enough for the times in them.
-    #[must_use]
-    pub fn new(policy: Settings, capacity: u64) -> Self {
-        let look_every = (policy.replace_dead_after / 4).clamp(LOOK_EVERY, GROUP_EVERY);
-        Self { policy, capacity, look_every }
-    }
+    /// The CPU that counts as the node's own, in thousandths of a core; 0 to detect it.
+    pub cpu_millicores: u32,
 }
 
 /// A decision, to be shown.
@@ -106,184 +93,129 @@ impl Records {
     }
 }
 
-/// What is remembered of a group while it is led here.
-#[derive(Debug)]
-struct Led {
-    memory: Memory,
-    look_at: Instant,
-    /// An order of the policies is being carried out.
-    ordered: bool,
-    /// It removes this node from the group.
-    leaves: bool,
-}
-
-/// What a look needs to know.
-pub struct Look<'a> {
-    /// Now.
+/// The node, as the runner sees it.
+pub struct LocalHost<'a> {
+    /// The current time.
     pub now: Instant,
-    /// The protocol.
+    /// The protocol state.
     pub node: &'a Node,
-    /// What is applied here.
+    /// The applied state.
     pub serving: &'a Serving,
-    /// What was heard of the nodes, this one included.
-    pub hints: Vec<NodeHint>,
-    /// Round trips from here.
-    pub round_trips: &'a BTreeMap<NodeId, Duration>,
+    /// The gossip.
+    pub hearsay: &'a Hearsay,
 }
 
-/// What a policy orders of a group.
+impl LocalHost<'_> {
+    fn leads(&self, group: GroupId) -> bool {
+        self.node.leadership(group).is_some_and(|(leader, _)| leader == Some(self.node.id()))
+    }
+}
+
+impl Host for LocalHost<'_> {
+    fn id(&self) -> NodeId {
+        self.node.id()
+    }
+
+    fn led(&self) -> Vec<GroupId> {
+        self.node.groups().filter(|group| self.leads(*group)).collect()
+    }
+
+    fn group(&self, group: GroupId) -> Option<LedGroup> {
+        let served = self.serving.group(group).filter(|_| self.leads(group))?;
+        Some(LedGroup {
+            descriptor: self.serving.descriptor(&served),
+            links: served.links.clone(),
+            keys: served.figures.keys.load(Ordering::Relaxed),
+            bytes: served.figures.bytes.load(Ordering::Relaxed),
+            busy: self.node.busy(group),
+            neighbour_loads: self.node.neighbour_loads(group, self.now),
+        })
+    }
+
+    fn owner(&self, position: &Position) -> Option<GroupId> {
+        self.serving.groups.load().owner_at(position).map(|served| served.group)
+    }
+
+    fn sample(&self, group: GroupId) -> Sampler {
+        self.serving.group(group).map(|served| served.figures.sampler()).unwrap_or_default()
+    }
+
+    fn member_sets(&self) -> Vec<Vec<NodeId>> {
+        self.hearsay.member_sets()
+    }
+}
+
+/// A policy's command for a group.
 pub struct Ordered {
     /// The group.
     pub group: GroupId,
-    /// The version of its configuration that the policy saw.
-    pub version: ConfigurationVersion,
-    /// What is to be done, and why.
-    pub proposal: Proposal,
+    /// The command.
+    pub command: Command,
 }
 
-/// Decides for the groups led here.
+/// The runner, with the record of its decisions.
 pub struct Organiser {
-    settings: PolicySettings,
-    led: BTreeMap<GroupId, Led>,
-    budget: Budget,
-    rng: Rng,
+    /// The policy state.
+    pub runner: Runner,
+    capacity: u64,
 }
 
 impl Organiser {
-    /// Nothing is led yet.
+    /// Starts without any group.
     #[must_use]
     pub fn new(settings: PolicySettings, seed: u64) -> Self {
-        Self { settings, led: BTreeMap::new(), budget: Budget::default(), rng: Rng::new(seed) }
+        let interval = (settings.policy.replace_dead_after / 4).clamp(POLL_INTERVAL, GROUP_EVERY);
+        Self { runner: Runner::new(settings.policy, interval, seed), capacity: settings.capacity }
     }
 
-    /// How many operations a second a node answers at most.
+    /// See [`PolicySettings::capacity`].
     #[must_use]
     pub fn capacity(&self) -> u64 {
-        self.settings.capacity
+        self.capacity
     }
 
-    /// Looks at the groups that are due: what is to be ordered, of each at most one thing.
-    pub fn look(&mut self, mut look: Look<'_>) -> Vec<Ordered> {
-        let own = look.node.id();
-        let leads = |group: &GroupId| look.node.leadership(*group).is_some_and(|(leader, _)| leader == Some(own));
-        self.led.retain(|group, _| leads(group));
-        let span = self.settings.look_every;
-        for group in look.node.groups().filter(leads) {
-            let first = look.now.after(self.rng.span(Duration::ZERO, span));
-            let fresh = || Led { memory: Memory::default(), look_at: first, ordered: false, leaves: false };
-            self.led.entry(group).or_insert_with(fresh);
-        }
-        let due: Vec<GroupId> =
-            self.led.iter().filter(|(_, led)| led.look_at <= look.now).map(|(group, _)| *group).collect();
-        if due.is_empty() {
-            return Vec::new();
-        }
-        // What has been ordered to leave is still here while it is copied.
-        let leaving = u32::try_from(self.led.values().filter(|led| led.leaves).count()).unwrap_or(u32::MAX);
-        let Some(hint) = look.hints.iter_mut().find(|hint| hint.node == own) else { return Vec::new() };
-        hint.replicas = hint.replicas.saturating_sub(leaving);
-        let hint = hint.clone();
-        let mut nodes = Nodes::new(look.hints);
+    /// Makes and records the decisions that are due, and returns their commands.
+    pub fn poll(
+        &mut self,
+        host: &LocalHost<'_>,
+        hints: Vec<NodeHint>,
+        measured_trips: &BTreeMap<NodeId, Duration>,
+    ) -> Vec<Ordered> {
         let mut round_trips = RoundTrips::default();
-        for (node, round_trip) in look.round_trips {
-            round_trips.set_between(own, *node, *round_trip);
+        for (node, round_trip) in measured_trips {
+            round_trips.set_between(host.id(), *node, *round_trip);
         }
         let mut orders = Vec::new();
-        for group in due {
-            let next = look.now.after(self.rng.span(span * 3 / 4, span * 5 / 4));
-            let Some(led) = self.led.get_mut(&group) else { continue };
-            led.look_at = next;
-            let Some(served) = look.serving.group(group).filter(|_| !led.ordered) else { continue };
-            let descriptor = look.serving.descriptor(&served);
-            let facts = facts((look.node, look.serving, look.now), &served, &descriptor, &round_trips);
-            let situation = Situation {
-                group: &facts,
-                own: nodes.get(own).unwrap_or(&hint),
-                nodes: &nodes,
-                settings: &self.settings.policy,
-                budget: &self.budget,
-                now: look.now,
-            };
-            let proposals = policy::decide(&situation, &mut led.memory, &mut self.rng);
-            let Some(first) = proposals.into_iter().next() else { continue };
-            let record = Record { group, at: SystemTime::now(), proposal: first.clone(), outcome: None };
-            let is_news = look.serving.policies.lock().add(record);
-            if !first.action.is_order() {
-                if is_news {
-                    look.serving.counts.on_policy_waits();
+        for Decision { group, proposal, command } in self.runner.poll(host.now, host, hints, &round_trips) {
+            let record = Record { group, at: SystemTime::now(), proposal: proposal.clone(), outcome: None };
+            let is_new = host.serving.policies.lock().add(record);
+            match command {
+                Some(command) => {
+                    tracing::info!(%group, action = ?proposal.action, reason = %proposal.reason, "policy");
+                    orders.push(Ordered { group, command });
                 }
-                continue;
+                None if is_new => host.serving.counts.on_policy_waits(),
+                None => {}
             }
-            tracing::info!(%group, action = ?first.action, reason = %first.reason, "policy");
-            nodes.anticipate(own, &first.action);
-            self.budget.take(&self.settings.policy, look.now);
-            led.memory.started();
-            led.ordered = true;
-            led.leaves = matches!(&first.action, Action::ChangeMembers { remove, .. } if remove.contains(&own));
-            orders.push(Ordered { group, version: descriptor.configuration.version, proposal: first });
         }
         orders
     }
 
-    /// What was ordered of a group has come to an end.
+    /// Records the result of a group's command.
     pub fn ended(&mut self, now: Instant, group: GroupId, outcome: Outcome, text: String, serving: &Serving) {
         if let Some(action) = serving.policies.lock().ended(group, text) {
             serving.counts.on_policy_ended(action_name(action), outcome);
         }
-        if let Some(led) = self.led.get_mut(&group) {
-            (led.ordered, led.leaves) = (false, false);
-            led.memory.ended(outcome, &self.settings.policy, now, &mut self.rng);
-        }
-    }
-}
-
-fn facts<'a>(
-    (node, serving, now): (&Node, &Serving, Instant),
-    served: &'a Served,
-    descriptor: &'a Descriptor,
-    round_trips: &'a RoundTrips,
-) -> GroupFacts<'a> {
-    let own = node.id();
-    // Of a neighbour that is led here as well nobody knows better.
-    let led_here = |group| {
-        let led = node.leadership(group).is_some_and(|(leader, _)| leader == Some(own));
-        serving.group(group).filter(|_| led).map(|served| load(&served))
-    };
-    let neighbour = |link: &'a Link, told: Option<GroupLoad>| Neighbour {
-        group: link.group,
-        members: &link.members,
-        load: led_here(link.group).or(told),
-        led_here: led_here(link.group).is_some(),
-    };
-    let [told_before, told_after] = node.neighbour_loads(served.group, now);
-    GroupFacts {
-        descriptor,
-        load: load(served),
-        busy: node.busy(served.group),
-        predecessor: neighbour(&served.links.predecessor, told_before),
-        successor: neighbour(&served.links.successor, told_after),
-        round_trips,
-    }
-}
-
-/// How busy a group is, as far as this node answers for it.
-#[must_use]
-pub fn load(served: &Served) -> GroupLoad {
-    let figures = &served.figures;
-    GroupLoad {
-        keys: figures.keys.load(Ordering::Relaxed),
-        bytes: figures.bytes.load(Ordering::Relaxed),
-        operations_per_second: figures.per_second.load(Ordering::Relaxed),
+        self.runner.ended(now, group, outcome);
     }
 }
 
 /// Has an action carried out, as an operator would: how it ended.
 pub async fn carry_out(serving: &Arc<Serving>, inbox: &Inbox, ordered: Ordered) -> (Outcome, String) {
-    let Ordered { group, version, proposal: Proposal { action, .. } } = ordered;
-    let is_change = matches!(action, Action::ChangeMembers { .. });
+    let is_change = matches!(ordered.command, Command::ChangeMembers { .. });
     let (reply, answer) = tokio::sync::oneshot::channel();
     let waiter = Waiter::Task(reply);
-    match event(serving, (group, version), action, waiter).await {
+    match event(serving, ordered, waiter).await {
         Ok(event) => inbox.push(event),
         Err(why) => return (Outcome::Failed, why),
     }
@@ -303,57 +235,26 @@ fn words(refusal: Refusal) -> String {
     }
 }
 
-/// The order that an action stands for.
-async fn event(
-    serving: &Arc<Serving>,
-    (group, version): (GroupId, ConfigurationVersion),
-    action: Action,
-    waiter: Waiter,
-) -> Result<Event, String> {
-    match action {
-        Action::ChangeMembers { add, remove } => {
+/// The driver's event for a command.
+async fn event(serving: &Arc<Serving>, Ordered { group, command }: Ordered, waiter: Waiter) -> Result<Event, String> {
+    let (order, range_version) = match command {
+        Command::ChangeMembers { add, remove, version } => {
             let add = add.into_iter().map(|(node, address)| NewMember { node, address }).collect();
-            Ok(Event::ChangeMembers { group, add, remove, version: Some(version), waiter })
+            return Ok(Event::ChangeMembers { group, add, remove, version: Some(version), waiter });
         }
-        Action::TransferLeader { to } => Ok(Event::HandOver { group, to: Some(to), waiter }),
-        Action::Merge { .. } => {
-            let order = Order::TakeOver { from: Side::Successor, boundary: None };
-            Ok(Event::Reshape { group, order, range_version: None, loser: None, waiter })
-        }
-        Action::Split { by } => {
-            let served = serving.group(group).ok_or("the group has gone")?;
-            let range_version = Some(served.range_version);
-            // Of what the group holds only the middle is known, and what it does only where it is led.
-            let observed = served.figures.quantile(&served.range, 500).filter(|_| by == Measure::Operations);
-            let at = match observed {
-                Some(at) => at,
-                None => middle(serving, served).await?,
-            };
-            Ok(Event::Reshape { group, order: Order::Split { at }, range_version, loser: None, waiter })
-        }
-        Action::Repartition { toward, by, take_permille } => {
-            let served = serving.group(group).ok_or("the group has gone")?;
-            let (from, link, permille) = match toward {
-                policy::Side::Successor => (Side::Successor, &served.links.successor, take_permille),
-                policy::Side::Predecessor => {
-                    (Side::Predecessor, &served.links.predecessor, 1000_u16.saturating_sub(take_permille))
+        Command::TransferLeader { to } => return Ok(Event::HandOver { group, to: Some(to), waiter }),
+        Command::Merge => (Order::TakeOver { from: Side::Successor, boundary: None }, None),
+        Command::Cut { boundary, from, range_version } => {
+            let at = match boundary {
+                Boundary::At(at) => at,
+                Boundary::Middle(of) => {
+                    middle(serving, serving.group(of).ok_or("the group has no replica here")?).await?
                 }
             };
-            let neighbour = serving.group(link.group).ok_or("no replica of the neighbour is here")?;
-            let at = match by {
-                // About the middle is all that is ever wanted of it.
-                Measure::Bytes => middle(serving, neighbour).await?,
-                // Half of what it holds instead could be all that it does: then the neighbour would take that back, and so on.
-                Measure::Operations => neighbour
-                    .figures
-                    .fair_quantile(&neighbour.range, permille)
-                    .ok_or("what the neighbour does cannot be divided, as far as it is known here")?,
-            };
-            let order = Order::TakeOver { from, boundary: Some(at) };
-            Ok(Event::Reshape { group, order, range_version: Some(served.range_version), loser: None, waiter })
+            (Command::cut(from, at), Some(range_version))
         }
-        Action::Nothing => Err("there is nothing to do".to_owned()),
-    }
+    };
+    Ok(Event::Reshape { group, order, range_version, loser: None, waiter })
 }
 
 /// The middle of what a group holds.

@@ -268,6 +268,8 @@ pub struct NodeView {
     pub far_links: usize,
     /// How often they looked around.
     pub looked: Looked,
+    /// The load of the node.
+    pub load: crate::driver::NodeLoad,
     /// What gossip has counted.
     pub gossiped: Counters,
 }

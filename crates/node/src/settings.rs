@@ -43,6 +43,7 @@ pub struct NodeSection {
     pub data_dir: PathBuf,
     pub zone: String,
     pub memory_bytes: u64,
+    pub cpu_millicores: u32,
 }
 
 /// The `[peer]` section.
@@ -136,6 +137,7 @@ pub struct PolicySection {
     pub repartition: bool,
     pub migrate: bool,
     pub leaders: bool,
+    pub share: bool,
     pub latency: bool,
     pub target_size: usize,
     pub min_size: usize,
@@ -304,6 +306,7 @@ impl NodeSettings {
             repartition: policy.repartition,
             migrate: policy.migrate,
             leaders: policy.leaders,
+            share: policy.share,
             latency: policy.latency,
         };
         let defaults = policy::Settings::default();
@@ -331,7 +334,8 @@ impl NodeSettings {
             budget_window: Duration::from_millis(policy.budget_window_ms),
             ..defaults
         };
-        PolicySettings::new(settings, policy.node_operations_per_second)
+        let (capacity, cpu_millicores) = (policy.node_operations_per_second, self.node.cpu_millicores);
+        PolicySettings { policy: settings, capacity, cpu_millicores }
     }
 
     /// The gossip's settings.

@@ -1,5 +1,6 @@
 //! What the node tells of itself over HTTP, and what an operator's order would do.
 
+use crate::driver::NodeLoad;
 use crate::orders::range;
 use crate::organiser::{Record, action_name};
 use crate::serving::{Held, Served, Serving};
@@ -9,7 +10,7 @@ use axum::routing::get;
 use scatter_auth::Need;
 use scatter_core::group::{Configuration, Link, Links, Role};
 use scatter_core::ops::Recovered;
-use scatter_core::policy::{Action, Measure, Side};
+use scatter_core::policy::{Action, BUSY_PERMILLE, HotSpot, Measure, Side};
 use scatter_core::types::{GroupId, NodeId};
 use scatter_service::http::Routes;
 use scatter_wire::{Identity, NewMember};
@@ -19,6 +20,9 @@ use std::sync::atomic::Ordering;
 
 /// How many groups are named where a person is told of them.
 const MOST_NAMED: usize = 5;
+
+/// Only replicas with at least this load are searched for a hot spot, which bounds the cost of a status request.
+const HOT_SPOT_FROM_PERMILLE: u64 = 100;
 
 /// Whether the node can serve something: it belongs to a cluster and, if it hosts groups, somebody leads one of them. One that
 /// nobody leads is no reason to send requests for the others elsewhere. Once after each start it has to catch up first.
@@ -55,6 +59,7 @@ pub fn paths() -> Value {
             "node": { "type": "object", "description": "The node's id, addresses, zone and boot counter." },
             "draining": { "type": "boolean", "description": "The node is to be emptied." },
             "replicas": { "type": "array", "items": { "type": "object" }, "description": "How each replica here stands." },
+            "load": { "type": "object", "description": "The use of CPU and disk, and why load does not move away." },
             "min_size": { "type": "integer", "description": "The fewest voters that an order leaves a group." },
             "policy": { "type": "array", "items": { "type": "object" }, "description": "What policies decided last." },
             "disk_full": { "type": "boolean", "description": "Writes are refused for lack of space." },
@@ -105,6 +110,8 @@ pub fn status(serving: &Serving, identity: &Identity) -> Value {
                 "range_version": served.as_ref().map(|served| served.range_version.0),
                 "links": served.as_ref().map(|served| links(&served.links)),
                 "recovered": served.iter().flat_map(|served| &served.recovered).map(recovered).collect::<Vec<_>>(),
+                "load_permille": figures.map(|figures| figures.load_permille.load(Ordering::Relaxed)),
+                "hot_spot": served.as_deref().filter(|_| status.role == "leader").and_then(hot_spot),
                 "pending": served.as_ref().and_then(|served| served.held.as_ref()).map(pending),
             })
         })
@@ -120,6 +127,7 @@ pub fn status(serving: &Serving, identity: &Identity) -> Value {
         },
         "draining": view.draining,
         "replicas": replicas,
+        "load": load(&view.load),
         "min_size": serving.min_size,
         "policy": serving.policies.lock().iter().map(decision).collect::<Vec<_>>(),
         "disk_full": view.disk_full,
@@ -130,6 +138,32 @@ pub fn status(serving: &Serving, identity: &Identity) -> Value {
         "problem": view.problem,
         "security": serving.guard.problems(),
     })
+}
+
+fn load(load: &NodeLoad) -> Value {
+    let (NodeLoad { utilisation, blocked, .. }, (resource, permille)) = (load, load.scarcest());
+    let blocked = blocked.filter(|_| permille >= BUSY_PERMILLE);
+    json!({
+        "permille": permille,
+        "resource": resource,
+        "cpu_permille": utilisation.cpu_permille,
+        "disk_time_permille": utilisation.disk_time_permille,
+        "disk_space_permille": utilisation.disk_space_permille,
+        "cpu_millicores": utilisation.cpu_millicores,
+        "saturated": utilisation.saturated,
+        "blocked": blocked.map(|blocked| json!({ "reason": blocked.name(), "text": blocked.to_string() })),
+    })
+}
+
+fn hot_spot(served: &Served) -> Option<Value> {
+    if served.figures.load_permille.load(Ordering::Relaxed) < HOT_SPOT_FROM_PERMILLE {
+        return None;
+    }
+    let (kind, share_permille) = match served.figures.sampler().hot_spot(&served.range)? {
+        HotSpot::Key { share_permille } => ("key", share_permille),
+        HotSpot::Partition { share_permille } => ("partition", share_permille),
+    };
+    Some(json!({ "kind": kind, "share_permille": share_permille }))
 }
 
 fn decision(record: &Record) -> Value {

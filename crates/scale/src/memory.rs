@@ -30,7 +30,9 @@ pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> N
         // The older the lower its number, as if they had joined one after the other.
         age: Duration::from_secs(86_400 + 60 * (shape.nodes - node) as u64),
         load_permille: 100,
+        usage: None,
         operations_per_second: 1000,
+        bytes: u64::from(replicas) * crate::repair::GROUP_BYTES,
         replicas,
         incoming: 0,
         leaders,

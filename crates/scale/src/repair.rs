@@ -228,6 +228,7 @@ impl Cluster {
     fn own_hint(&self, node: usize) -> NodeHint {
         let mut own = self.hints[node].clone();
         (own.replicas, own.incoming) = (self.replicas[node], self.incoming[node]);
+        own.bytes = u64::from(own.replicas) * GROUP_BYTES;
         (own.leaders, own.told) = (self.leaders[node], self.now);
         own
     }

@@ -24,7 +24,7 @@ impl World {
     /// What a host tells of itself.
     fn profile(&self, host: usize) -> Profile {
         let Some(rules) = &self.plan.policies else { return Profile::default() };
-        let mut flags = Flags::default();
+        let mut flags = Flags::USAGE;
         if self.hosts[host].draining {
             flags = flags.with(Flags::DRAINING);
         }
@@ -114,7 +114,7 @@ impl World {
     pub(crate) fn gossip_tells(&mut self, host: usize) {
         let profile = self.profile(host);
         let clock = self.hosts[host].clock.instant(self.now);
-        let load = self.load_of(host);
+        let (load, usage) = self.load_of(host);
         let Some(process) = &mut self.hosts[host].process else { return };
         let own = process.node.id();
         let led = process.stage.marks().into_iter().filter_map(|(group, _)| {
@@ -131,6 +131,7 @@ impl World {
         // A profile is within its limits.
         let _ = gossip.set_profile(clock, profile);
         gossip.set_load(clock, load);
+        gossip.set_usage(usage);
         gossip.learn_descriptors(clock, &descriptors);
         self.gossip_says(host);
     }

@@ -7,12 +7,12 @@ use crate::plan::{MILLISECOND, Plan, SECOND};
 use crate::random::Random;
 use crate::world::{Event, World};
 use scatter_core::effects::Reply;
-use scatter_core::group::{GroupState, Link, middle};
+use scatter_core::group::middle;
 use scatter_core::input::Input;
-use scatter_core::ops::order::{Order, Side as From};
+use scatter_core::ops::order::{Order, Side};
 use scatter_core::policy::{
-    Action, Budget, GroupFacts, GroupLoad, Measure, Memory, Neighbour, Nodes, Outcome, Proposal, RoundTrips, Sampler,
-    Settings, Side, Situation, Switches, decide,
+    Boundary, Command, Decision, Host, LedGroup, Outcome, ReplicaCounters, RoundTrips, Runner, Sampler, Settings,
+    Switches, Traffic, Usage,
 };
 use scatter_core::ring::Position;
 use scatter_core::rng::Rng;
@@ -25,6 +25,9 @@ use std::time::Duration;
 
 /// The most keys that are looked at to find the middle of a group.
 const MOST_KEYS: usize = 1_000;
+
+/// The work that a host of one core can do for each operation per second of [`Rules::capacity`].
+const WORK_PER_OPERATION: u64 = 50;
 
 /// By what rules groups look after themselves, in a plan.
 #[derive(Clone, Debug)]
@@ -95,231 +98,214 @@ impl Rules {
     }
 }
 
-/// What is remembered of a group while it is led here.
-#[derive(Debug, Default)]
-struct Led {
-    memory: Memory,
-    /// An order of the policies is under way.
-    ordered: bool,
-}
-
-/// What a process remembers of its policies.
+/// The policy state of a process.
 #[derive(Debug)]
 pub struct Policies {
-    led: BTreeMap<GroupId, Led>,
-    budget: Budget,
+    /// Started at the first poll, and taken out during each poll.
+    runner: Option<Runner>,
     rng: Rng,
-    /// Where each group that is served here is read and written.
-    samplers: BTreeMap<GroupId, Sampler>,
-    /// Reads and writes since the rates were made.
-    counts: BTreeMap<GroupId, u64>,
-    rates: BTreeMap<GroupId, u64>,
-    rated_at: Time,
+    /// For each group: the positions and the number of the requests that reached this host.
+    requests: BTreeMap<GroupId, (Sampler, Traffic)>,
     started: Instant,
 }
 
 impl Policies {
-    /// Nothing is remembered.
+    /// The state of a process that has just started.
     #[must_use]
-    pub fn new(seed: u64, now: Time, started: Instant) -> Self {
-        Self {
-            led: BTreeMap::new(),
-            budget: Budget::default(),
-            rng: Rng::new(seed),
-            samplers: BTreeMap::new(),
-            counts: BTreeMap::new(),
-            rates: BTreeMap::new(),
-            rated_at: now,
-            started,
-        }
+    pub fn new(seed: u64, _now: Time, started: Instant) -> Self {
+        Self { runner: None, rng: Rng::new(seed), requests: BTreeMap::new(), started }
     }
 
-    /// A group was asked for a position.
+    /// Records a request for a position of a group.
     pub fn used(&mut self, group: GroupId, position: &Position) {
-        self.samplers.entry(group).or_default().record(position, &mut self.rng);
-        *self.counts.entry(group).or_default() += 1;
-    }
-
-    /// How busy a group is, as far as this host answers for it.
-    fn load(&self, state: &GroupState) -> GroupLoad {
-        let operations_per_second = self.rates.get(&state.group).copied().unwrap_or_default();
-        GroupLoad { keys: state.shown_keys(), bytes: state.shown_bytes(), operations_per_second }
-    }
-
-    /// Rates are made anew once a second.
-    fn rate(&mut self, now: Time) {
-        let took = now - self.rated_at;
-        if took >= SECOND {
-            self.rated_at = now;
-            let counts = std::mem::take(&mut self.counts);
-            self.rates = counts.into_iter().map(|(group, count)| (group, (count * SECOND).div_ceil(took))).collect();
-        }
+        let (sampler, traffic) = self.requests.entry(group).or_default();
+        sampler.record(position, &mut self.rng);
+        traffic.reads += 1;
     }
 }
 
-/// A neighbour with the load that is known of it: the own count, if it is led here, or else what its leader told.
-fn neighbour(link: &Link, here: Option<GroupLoad>, told: Option<GroupLoad>) -> Neighbour<'_> {
-    Neighbour { group: link.group, members: &link.members, load: here.or(told), led_here: here.is_some() }
+/// A process, as the runner sees it.
+struct SimulatedHost<'a> {
+    process: &'a Process,
+    now: Instant,
+}
+
+impl SimulatedHost<'_> {
+    fn leads(&self, group: GroupId) -> bool {
+        self.process.node.leadership(group).is_some_and(|(leader, _)| leader == Some(self.id()))
+    }
+
+    fn requests(&self, group: GroupId) -> Option<&(Sampler, Traffic)> {
+        self.process.policies.as_ref()?.requests.get(&group)
+    }
+
+    /// Requests count as reads at the host that they reach, and each applied slot as a write at every replica.
+    fn counters(&self) -> impl Iterator<Item = ReplicaCounters> {
+        self.process.stage.marks().into_iter().filter_map(|(group, applied)| {
+            let voters = self.process.stage.state(group)?.configuration.voters().count();
+            let total = Traffic { writes: applied.0, ..self.requests(group).map(|it| it.1).unwrap_or_default() };
+            Some(ReplicaCounters { group, leads: self.leads(group), voters, total })
+        })
+    }
+}
+
+impl Host for SimulatedHost<'_> {
+    fn id(&self) -> NodeId {
+        self.process.node.id()
+    }
+
+    fn led(&self) -> Vec<GroupId> {
+        self.process.node.groups().filter(|group| self.leads(*group)).collect()
+    }
+
+    fn group(&self, group: GroupId) -> Option<LedGroup> {
+        let Process { node, stage, .. } = self.process;
+        let state = stage.state(group).filter(|_| self.leads(group))?;
+        Some(LedGroup {
+            descriptor: state.descriptor(Some(node.id()), node.leadership(group)?.1),
+            links: state.links.clone(),
+            keys: state.shown_keys(),
+            bytes: state.shown_bytes(),
+            busy: node.busy(group),
+            neighbour_loads: node.neighbour_loads(group, self.now),
+        })
+    }
+
+    fn owner(&self, position: &Position) -> Option<GroupId> {
+        let states = self.process.node.groups().filter_map(|group| self.process.stage.state(group));
+        let owners = states.filter(|state| state.range.contains(position));
+        owners.max_by_key(|state| state.range_version).map(|state| state.group)
+    }
+
+    fn sample(&self, group: GroupId) -> Sampler {
+        self.requests(group).map(|(sampler, _)| sampler.clone()).unwrap_or_default()
+    }
+
+    fn member_sets(&self) -> Vec<Vec<NodeId>> {
+        self.process.gossip.as_ref().map(scatter_gossip::Gossip::member_sets).unwrap_or_default()
+    }
 }
 
 impl World {
-    /// How busy a host is, as it tells others.
-    pub(crate) fn load_of(&self, host: usize) -> Load {
+    /// The load and the measurements that a host gossips.
+    pub(crate) fn load_of(&self, host: usize) -> (Load, Usage) {
         let target = &self.hosts[host];
         let clock = target.clock.instant(self.now);
-        let Some(process) = &target.process else { return Load::default() };
-        let Some(policies) = &process.policies else { return Load::default() };
+        let (Some(process), Some(rules)) = (&target.process, &self.plan.policies) else { return Default::default() };
+        let Some(Policies { runner: Some(runner), started, .. }) = &process.policies else { return Default::default() };
         let statuses = process.node.status(target.clock.now(self.now));
-        let incoming = process.node.incoming();
-        let leaders = statuses.iter().filter(|status| status.role == "leader").count();
-        let bytes =
-            statuses.iter().filter_map(|status| process.stage.state(status.replica.group)).map(GroupState::shown_bytes);
-        Load {
+        let groups = || statuses.iter().map(|status| status.replica.group);
+        let load = Load {
             replicas: statuses.len() as u32,
-            incoming: incoming as u32,
-            leaders: leaders as u32,
-            bytes: bytes.sum(),
-            operations_per_second: policies.rates.values().sum(),
+            incoming: process.node.incoming() as u32,
+            leaders: statuses.iter().filter(|status| status.role == "leader").count() as u32,
+            bytes: groups().filter_map(|group| Some(process.stage.state(group)?.shown_bytes())).sum(),
+            operations_per_second: groups().map(|group| runner.meter.answered(group)).sum(),
             free_disk_bytes: 1 << 40,
-            uptime_seconds: clock.since(policies.started).as_secs(),
-        }
+            uptime_seconds: clock.since(*started).as_secs(),
+        };
+        // Hosts differ in size. The smallest is saturated by about half of the workload.
+        let cores = 1 + host as u64 % 3 / 2;
+        let load_permille =
+            (runner.meter.work() * 1000 / (rules.capacity * WORK_PER_OPERATION * cores)).min(1000) as u32;
+        let measured = Usage { load_permille, cpu_millicores: cores as u32 * 1000, ..Usage::default() };
+        (load, runner.usage(clock, measured))
     }
 
-    /// The leaders on a host decide.
+    /// Polls the runner of a host, and carries out its commands.
     ///
     /// # Errors
-    /// The invariant that does not hold after what they order.
+    /// The invariant that a command violates.
     pub(crate) fn policies_due(&mut self, host: usize) -> Checked {
         let Some(rules) = self.plan.policies.clone() else { return Ok(()) };
         let epoch = self.hosts[host].epoch;
         let next = self.now + rules.period / 2 + self.random.below(rules.period);
         self.at(next, Event::Policies(host, epoch));
-        let now = self.now;
-        if let Some(Process { node, stage, policies: Some(policies), .. }) = &mut self.hosts[host].process {
-            policies.rate(now);
-            for group in node.groups().collect::<Vec<_>>() {
-                if let Some(state) = stage.state(group) {
-                    node.note_load(group, policies.load(state));
+        self.with_runner(host, &rules, |runner, process, now| {
+            runner.meter.update(now, SimulatedHost { process, now }.counters());
+            for group in process.node.groups().collect::<Vec<_>>() {
+                if let Some(state) = process.stage.state(group) {
+                    process.node.note_load(group, runner.load(group, state.shown_keys(), state.shown_bytes()));
                 }
             }
-        }
+        });
         self.gossip_tells(host);
         if self.policies_rest {
             return Ok(());
         }
-        let proposals = self.decide_all(host, &rules);
-        for (group, Proposal { action, reason }) in proposals {
-            self.note([29, host as u64, group.0], || format!("host {host} wants of {group}: {action:?}: {reason}"));
-            self.carry_out_action(host, group, action)?;
+        let decisions = self.with_runner(host, &rules, |runner, process, now| {
+            let hints = process.gossip.as_ref().map(|gossip| gossip.node_hints(rules.capacity)).unwrap_or_default();
+            let others = hints.iter().map(|hint| hint.node).filter(|_| rules.round_trips);
+            let round_trips = round_trips(process.node.id(), others);
+            runner.poll(now, &SimulatedHost { process, now }, hints, &round_trips)
+        });
+        for Decision { group, proposal, command } in decisions.unwrap_or_default() {
+            let text = || format!("host {host} wants of {group}: {:?}: {}", proposal.action, proposal.reason);
+            self.note([29, host as u64, group.0], text);
+            if let Some(command) = command {
+                self.carry_out_command(host, group, command)?;
+            }
         }
         Ok(())
     }
 
-    /// What the leaders on a host want, each the most urgent thing.
-    fn decide_all(&mut self, host: usize, rules: &Rules) -> Vec<(GroupId, Proposal)> {
-        let target = &mut self.hosts[host];
-        let clock = target.clock.instant(self.now);
-        let Some(Process { node, stage, policies: Some(policies), gossip: Some(gossip), .. }) = &mut target.process
-        else {
-            return Vec::new();
-        };
-        let own = node.id();
-        let leads = |group: GroupId| node.leadership(group).is_some_and(|(leader, _)| leader == Some(own));
-        policies.led.retain(|group, _| leads(*group));
-        let mut nodes = Nodes::new(gossip.node_hints(rules.capacity));
-        let mut wanted = Vec::new();
-        for group in node.groups().filter(|group| leads(*group)) {
-            let (Some(state), Some(hint)) = (stage.state(group), nodes.get(own).cloned()) else { continue };
-            let own_load = policies.load(state);
-            // As in a node: of a neighbour that is led here as well nobody knows better.
-            let led_here = |link: &'_ Link| stage.state(link.group).filter(|_| leads(link.group));
-            let load_here = |link| led_here(link).map(|state| policies.load(state));
-            let [told_before, told_after] = node.neighbour_loads(group, clock);
-            let (before, after) = (&state.links.predecessor, &state.links.successor);
-            let predecessor = neighbour(before, load_here(before), told_before);
-            let successor = neighbour(after, load_here(after), told_after);
-            let Policies { led, budget, rng, .. } = &mut *policies;
-            let Led { memory, ordered } = led.entry(group).or_default();
-            if *ordered {
-                continue;
-            }
-            let round_trips = if rules.round_trips { round_trips(state, own) } else { RoundTrips::default() };
-            let descriptor = state.descriptor(Some(own), node.leadership(group).unwrap_or_default().1);
-            let facts = GroupFacts {
-                descriptor: &descriptor,
-                load: own_load,
-                busy: node.busy(group),
-                predecessor,
-                successor,
-                round_trips: &round_trips,
-            };
-            let settings = &rules.settings;
-            let situation = Situation { group: &facts, own: &hint, nodes: &nodes, settings, budget, now: clock };
-            let Some(proposal) = decide(&situation, memory, rng).into_iter().next() else { continue };
-            if proposal.action.is_order() {
-                memory.started();
-                *ordered = true;
-                budget.take(settings, clock);
-                nodes.anticipate(own, &proposal.action);
-            }
-            wanted.push((group, proposal));
-        }
-        wanted
+    /// Calls `call` with the runner of a host, its process and its clock, if the host runs.
+    fn with_runner<T>(
+        &mut self,
+        host: usize,
+        rules: &Rules,
+        call: impl FnOnce(&mut Runner, &mut Process, Instant) -> T,
+    ) -> Option<T> {
+        let now = self.hosts[host].clock.instant(self.now);
+        let process = self.hosts[host].process.as_mut()?;
+        let policies = process.policies.as_mut()?;
+        let start = || Runner::new(Settings::default(), Duration::from_nanos(rules.period / 2), policies.rng.next());
+        let mut runner = policies.runner.take().unwrap_or_else(start);
+        runner.settings = rules.settings.clone();
+        let result = call(&mut runner, process, now);
+        process.policies.as_mut()?.runner = Some(runner);
+        Some(result)
     }
 
-    /// What a policy wants goes the way of an operator's order.
-    fn carry_out_action(&mut self, host: usize, group: GroupId, action: Action) -> Checked {
-        let order = match action {
-            Action::ChangeMembers { add, remove } => {
+    /// A policy's command takes the same way as an operator's.
+    fn carry_out_command(&mut self, host: usize, group: GroupId, command: Command) -> Checked {
+        let (order, range_version) = match command {
+            Command::ChangeMembers { add, remove, version } => {
                 if let Some(configuration) = self.observer.configuration(group) {
                     let mut set = voters(configuration);
                     set.retain(|node| !remove.contains(node));
                     set.extend(add.iter().map(|(node, _)| *node));
                     self.note_ordered(group, set);
                 }
-                let process = self.hosts[host].process.as_ref();
-                let version = process.and_then(|process| Some(process.stage.state(group)?.configuration.version));
                 let Some(request) = self.ask(host, Asked::Policy { group, change: true }) else { return Ok(()) };
-                return self.input(host, Input::ChangeMembers { request, group, add, remove, version });
+                return self.input(host, Input::ChangeMembers { request, group, add, remove, version: Some(version) });
             }
-            Action::TransferLeader { to } => {
+            Command::TransferLeader { to } => {
                 let Some(request) = self.ask(host, Asked::Policy { group, change: false }) else { return Ok(()) };
                 return self.input(host, Input::HandOver { request, group, to });
             }
-            Action::Split { by } => self.boundary_in(host, group, by, 500).map(|at| Order::Split { at }),
-            Action::Merge { .. } => Some(Order::TakeOver { from: From::Successor, boundary: None }),
-            Action::Repartition { toward, by, take_permille } => {
-                let (from, permille) = match toward {
-                    Side::Successor => (From::Successor, take_permille),
-                    Side::Predecessor => (From::Predecessor, 1000 - take_permille.min(1000)),
+            Command::Merge => (Order::TakeOver { from: Side::Successor, boundary: None }, None),
+            Command::Cut { boundary, from, range_version } => {
+                let Some(at) = self.position_of(host, boundary) else {
+                    self.policy_ended(host, group, Outcome::Failed);
+                    return Ok(());
                 };
-                let loser = self.hosts[host].process.as_ref().and_then(|process| process.stage.state(group));
-                let loser = loser.map(|state| match toward {
-                    Side::Successor => state.links.successor.group,
-                    Side::Predecessor => state.links.predecessor.group,
-                });
-                let boundary = loser.and_then(|loser| self.boundary_in(host, loser, by, permille));
-                boundary.map(|at| Order::TakeOver { from, boundary: Some(at) })
+                (Command::cut(from, at), Some(range_version))
             }
-            Action::Nothing => return Ok(()),
-        };
-        let Some(order) = order else {
-            self.policy_ended(host, group, Outcome::Failed);
-            return Ok(());
         };
         let Some(request) = self.ask(host, Asked::Policy { group, change: false }) else { return Ok(()) };
-        self.input(host, Input::Reshape { request, group, order, range_version: None, loser: None })
+        self.input(host, Input::Reshape { request, group, order, range_version, loser: None })
     }
 
-    /// Where a group that this host serves is to be cut.
-    fn boundary_in(&self, host: usize, group: GroupId, by: Measure, permille: u16) -> Option<Position> {
+    fn position_of(&self, host: usize, boundary: Boundary) -> Option<Position> {
         let target = &self.hosts[host];
-        let process = target.process.as_ref()?;
-        let range = &process.stage.state(group)?.range;
-        let sampler = process.policies.as_ref().and_then(|policies| policies.samplers.get(&group));
-        let is_sampled = by == Measure::Operations || permille != 500;
-        let sampled = sampler.filter(|_| is_sampled).and_then(|known| known.quantile(range, permille));
-        sampled.or_else(|| middle(&target.disk.store.view(), process.stage.tablets(group)?, range, MOST_KEYS).ok()?)
+        let stage = &target.process.as_ref()?.stage;
+        match boundary {
+            Boundary::At(at) => Some(at),
+            Boundary::Middle(group) => {
+                middle(&target.disk.store.view(), stage.tablets(group)?, &stage.state(group)?.range, MOST_KEYS).ok()?
+            }
+        }
     }
 
     /// What a policy ordered came to an end.
@@ -335,13 +321,8 @@ impl World {
     }
 
     fn policy_ended(&mut self, host: usize, group: GroupId, outcome: Outcome) {
-        let Some(rules) = &self.plan.policies else { return };
-        let target = &mut self.hosts[host];
-        let clock = target.clock.instant(self.now);
-        let Some(policies) = target.process.as_mut().and_then(|process| process.policies.as_mut()) else { return };
-        if let Some(led) = policies.led.get_mut(&group) {
-            led.ordered = false;
-            led.memory.ended(outcome, &rules.settings, clock, &mut policies.rng);
+        if let Some(rules) = self.plan.policies.clone() {
+            self.with_runner(host, &rules, |runner, _, now| runner.ended(now, group, outcome));
         }
     }
 
@@ -370,11 +351,11 @@ impl World {
     }
 }
 
-/// How long messages take from here to other members, for all that the leader knows: the same whenever it is asked.
-fn round_trips(state: &GroupState, own: NodeId) -> RoundTrips {
+/// The round trips that a node has measured to others. They are arbitrary but constant.
+fn round_trips(own: NodeId, others: impl Iterator<Item = NodeId>) -> RoundTrips {
     let mut known = RoundTrips::default();
-    for member in state.configuration.voters().filter(|member| member.node != own) {
-        known.set_between(own, member.node, Duration::from_micros((own.0 ^ member.node.0) % 30_000));
+    for other in others {
+        known.set_between(own, other, Duration::from_micros((own.0 ^ other.0) % 30_000));
     }
     known
 }

@@ -1,26 +1,20 @@
-//! Load goes to where there is room.
+//! Splits, merges and boundary moves by fixed thresholds.
 //!
 //! | seen | done | why it does not come back |
 //! | --- | --- | --- |
 //! | a group over a split threshold | split at the median of that measure | two halves together are over twice the merge threshold |
 //! | a group and its successor, together under both merge thresholds | merged | together they are under half of a split |
 //! | a neighbour over half of a split, four times busier, same members | the boundary moves, both carry the same | their ratio is 1 |
-//! | the own node with clearly more replicas than another | one replica moves | the difference becomes smaller by 2, and was at least 2 |
-//! | the own node clearly busier than another | the replica moves | its share of the load is at most half of the difference |
-//! | the own node leads 2 groups more than another member's | the leader moves | the difference becomes smaller by 2 |
-//! | the own node clearly busier than another member's | the leader moves | its share is at most half of the difference |
 //!
-//! An empty node that joined is only one with few replicas and no load: it is filled, `max_incoming_per_node` at a time.
+//! `spread.rs` evens out replicas, bytes and leaders.
 
 use super::facts::{GroupLoad, Measure, Side};
-use super::latency;
 use super::memory::{Condition, Memory};
-use super::nodes::{NodeHint, below};
-use super::place::{Place, pick};
+use super::nodes::BUSY_PERMILLE;
 use super::roster::{Roster, Seat};
+use super::spread::{migrate, spread_leaders};
 use super::{Action, Proposal, Reason, Situation};
 use crate::rng::Rng;
-use std::cmp::Reverse;
 
 /// A boundary moves only if the neighbour does so many times as much as the own group.
 const UNEQUAL_RATIO: u64 = 4;
@@ -91,7 +85,14 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
     let operations = theirs.map(|theirs| mine.operations_per_second.saturating_add(theirs.operations_per_second));
     // The successor would have to take in members that are dead.
     let alive = roster.seats.iter().all(Seat::is_alive);
+    // Few operations can still be much load, as with large values. The balancer would split the merged group again.
+    let members = roster.seats.iter().map(Seat::node).chain(successor.iter().flat_map(|known| known.voters()));
+    let is_light = members.filter_map(|node| situation.hint(node)).all(|hint| {
+        let is_minor = operations.is_some_and(|operations| operations.saturating_mul(10) <= hint.operations_per_second);
+        hint.load_permille < BUSY_PERMILLE / 2 || is_minor || operations == Some(0)
+    });
     let cold = alive
+        && is_light
         && bytes.is_some_and(|bytes| bytes < settings.merge_bytes)
         && operations.is_some_and(|operations| operations < settings.merge_operations_per_second)
         && successor.is_some_and(|successor| successor.answers(nodes));
@@ -129,117 +130,4 @@ fn repartition(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memo
         let reason = Reason::Unequal { side, own_permille: own, neighbour_permille: theirs };
         Some(Proposal { action: Action::Repartition { toward: side, by, take_permille }, reason })
     })
-}
-
-/// What part of a node's load the group makes up there, if the node answers for it.
-fn share_permille(hint: &NodeHint, load: GroupLoad) -> u32 {
-    let whole = hint.operations_per_second.max(load.operations_per_second).max(1);
-    let share = u64::from(hint.load_permille).saturating_mul(load.operations_per_second) / whole;
-    u32::try_from(share).unwrap_or(u32::MAX)
-}
-
-/// Whether moving the group's load from one node to another evens them out without turning them round.
-fn evens_out(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> bool {
-    let gap = from.load_permille.saturating_sub(to.load_permille);
-    gap >= situation.settings.load_gap_permille.max(1) && share_permille(from, situation.group.load) <= gap / 2
-}
-
-/// Moves a replica off the own node: whoever is full sheds by itself. It knows what it has already ordered; were the leaders
-/// on other nodes to act as well, all of them would go by the same slightly old hint, and empty it.
-fn migrate<'a>(situation: &Situation<'a>, roster: &Roster<'a>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
-    let Situation { own, nodes, settings, now, .. } = *situation;
-    // A node that leads nothing, as when it is far from everybody, cannot: its groups' leaders act for it, one at a time.
-    let others = roster.seats.iter().filter(|seat| seat.node() != own.node && seat.is_alive());
-    let helpless = others.filter_map(|seat| seat.hint).filter(|hint| hint.leaders == 0);
-    let fullest = helpless.max_by_key(|hint| (hint.replicas, hint.node));
-    let helped = fullest.filter(|hint| below(rng, usize::try_from(hint.replicas).unwrap_or(1)) == 0);
-    let from = helped.unwrap_or(own);
-    // Where each node serves one group there is nothing to even out, only to give back.
-    let over = from.replicas > settings.max_replicas_per_node;
-    let even = settings.one_group_per_node() && !over;
-    let full = !even && nodes.fewest_replicas().is_some_and(|fewest| over || fuller(from.replicas, fewest));
-    let gap = |least: u32| from.load_permille.saturating_sub(least);
-    let busy = !even && nodes.least_load_permille().is_some_and(|least| gap(least) >= settings.load_gap_permille);
-    if !memory.has_held(Condition::Uneven, full || busy, settings.damping, now, rng) {
-        return None;
-    }
-    let to = target(situation, roster, from, rng, |to| {
-        if full {
-            let calm = to.load_permille <= from.load_permille.saturating_add(settings.load_gap_permille / 2);
-            calm && (over || fuller(from.replicas, to.replicas))
-        } else {
-            // The replica must not make the other the fuller one, or it would be sent back for that.
-            to.replicas < from.replicas && evens_out(situation, from, to)
-        }
-    })?;
-    let action = roster.change(situation, &[to], vec![from.node]).ok()?;
-    Some(Proposal { action, reason: why_moved(from, to, full) })
-}
-
-fn why_moved(from: &NodeHint, to: &NodeHint, full: bool) -> Reason {
-    if to.replicas == 0 {
-        Reason::JoiningNode { node: to.node }
-    } else if full {
-        Reason::Fuller { from: from.node, from_replicas: from.replicas, to: to.node, to_replicas: to.replicas }
-    } else {
-        let (from_permille, to_permille) = (from.load_permille, to.load_permille);
-        Reason::Busier { from: from.node, from_permille, to: to.node, to_permille }
-    }
-}
-
-/// Whether one node has clearly more replicas than another: by 2, and by a tenth, so that ever larger nodes do not trade
-/// ever more replicas over differences that do not matter.
-fn fuller(from: u32, to: u32) -> bool {
-    from.saturating_sub(to) >= (from / 10).max(2)
-}
-
-/// A node for a replica that leaves `from`, in a zone with no more members than it had there.
-fn target<'a>(
-    situation: &Situation<'a>,
-    roster: &Roster<'a>,
-    from: &NodeHint,
-    rng: &mut Rng,
-    fits: impl Fn(&NodeHint) -> bool,
-) -> Option<&'a NodeHint> {
-    let place = Place { beside: roster.staying(&[from.node]), zone: None, needed: false };
-    let crowd = place.crowd(from);
-    let zones = situation.settings.switches.zones;
-    pick(situation, roster, &place, rng, |to| fits(to) && (!zones || place.crowd(to) <= crowd))
-}
-
-fn spread_leaders(
-    situation: &Situation<'_>,
-    roster: &Roster<'_>,
-    memory: &mut Memory,
-    rng: &mut Rng,
-) -> Option<Proposal> {
-    let Situation { own, settings, now, .. } = *situation;
-    let able = roster.seats.iter().filter(|seat| seat.node() != own.node && seat.may_lead());
-    // What the one policy moves for distance the other must not move back.
-    let near = |to: &&NodeHint| !settings.switches.latency || latency::is_near(situation, roster, to.node);
-    let others = || able.clone().filter_map(|seat: &Seat<'_>| seat.hint).filter(|to| to.leaders < own.leaders);
-    let fewest =
-        others().filter(|to| to.leaders + 2 <= own.leaders).filter(near).min_by_key(|to| (to.leaders, to.node));
-    // The load that follows a leader must not make the other lead more, or it would be sent back for that.
-    let idlest = others()
-        .filter(|to| evens_out(situation, own, to))
-        .filter(near)
-        .min_by_key(|to| (to.load_permille, Reverse(to.node)));
-    let best = fewest.or(idlest);
-    if !memory.has_held(Condition::TopHeavy, best.is_some(), settings.damping, now, rng) {
-        return None;
-    }
-    let to = best?;
-    // All the leaders beside the other see the same hint. Each draws once for it, so that about as many act as it lacks.
-    let (lacks, givers) = (own.leaders.abs_diff(to.leaders).div_ceil(2), to.replicas.saturating_sub(to.leaders));
-    let drawn = below(rng, usize::try_from(givers).unwrap_or(1)) < usize::try_from(lacks).unwrap_or(1);
-    if !memory.is_first_draw(to.node, to.told) || !drawn {
-        return None;
-    }
-    let reason = if fewest.is_some() {
-        Reason::TopHeavy { leaders_here: own.leaders, leaders_there: to.leaders }
-    } else {
-        Reason::BusierLeader { here_permille: own.load_permille, there_permille: to.load_permille }
-    };
-    Some(Proposal { action: Action::TransferLeader { to: to.node }, reason })
 }

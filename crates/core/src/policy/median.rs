@@ -6,12 +6,28 @@ use crate::ring::{KeyRange, Position};
 use crate::rng::Rng;
 use bytes::Bytes;
 
-/// How many positions are kept. A quantile of so many is off by about 2 % of the load (one standard deviation).
-pub const SAMPLES: usize = 512;
+/// How many positions are kept. A quantile of so many is off by about 1.5 % of the load (one standard deviation).
+pub const SAMPLES: usize = 1024;
+
+/// The fewest samples inside a range from which pieces are cut or a hot spot is reported.
+const MIN_SAMPLES: usize = 32;
+
+/// A piece may exceed the wanted share by this factor, if a hot key leaves no nearer boundary.
+const MAX_OVERSIZE: f64 = 1.25;
+
+/// A key or partition that takes more than half of a group's operations.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "the field is the share of the operations in thousandths")]
+pub enum HotSpot {
+    /// One key. No split divides its load.
+    Key { share_permille: u32 },
+    /// Several keys of one partition. A split inside the partition divides their load.
+    Partition { share_permille: u32 },
+}
 
 /// After so many samples' worth of positions an old one is forgotten as fast as a new one comes: what is kept tells of the
 /// last few thousand operations, not of all there ever were.
-const HORIZON: u64 = 16 * SAMPLES as u64;
+const HORIZON: u64 = 8 * SAMPLES as u64;
 
 /// A sample of positions, each operation's with the same chance (Vitter's algorithm R, 1985). Fed with accesses it finds the
 /// median of the observed load, fed with positions of stored keys that of the data.
@@ -76,8 +92,7 @@ impl Sampler {
 
     /// The cut that is nearest to what is wanted, of those that leave at least one part in `parts` on either side, if `parts` is not zero.
     fn cut(&self, range: &KeyRange, permille: u16, parts: usize) -> Option<Position> {
-        let mut inside: Vec<&Position> = self.kept.iter().filter(|position| range.contains(position)).collect();
-        inside.sort_unstable_by_key(|position| steps_from(&range.start, position));
+        let inside = self.sorted(range);
         let wanted = inside.len() * usize::from(permille.min(1000));
         // A boundary at a sampled position has all those before it, and none equal to it, on its left.
         let cuts = (1..inside.len()).filter(|cut| inside[cut - 1] != inside[*cut]);
@@ -85,6 +100,74 @@ impl Sampler {
         let fair = cuts.filter(|cut| *cut >= least && inside.len() - cut >= least);
         let cut = fair.min_by_key(|cut| (cut * 1000).abs_diff(wanted))?;
         Some(shortest_between(inside[cut - 1], inside[cut]))
+    }
+
+    /// The samples inside `range`, in ring order.
+    fn sorted(&self, range: &KeyRange) -> Vec<&Position> {
+        let mut inside: Vec<&Position> = self.kept.iter().filter(|position| range.contains(position)).collect();
+        inside.sort_unstable_by_key(|position| steps_from(&range.start, position));
+        inside
+    }
+
+    /// The key or partition that takes more than half of the operations in `range`, if there is one.
+    #[must_use]
+    pub fn hot_spot(&self, range: &KeyRange) -> Option<HotSpot> {
+        let inside = self.sorted(range);
+        // A run of more than half of the sorted samples covers the middle one.
+        let middle = inside.get(inside.len() / 2).filter(|_| inside.len() >= MIN_SAMPLES)?;
+        let share = |count: usize| u32::try_from(count * 1000 / inside.len()).ok().filter(|share| *share > 500);
+        let key = middle.key()?;
+        let in_partition = |position: &Position| position.key().is_some_and(|it| it.partition() == key.partition());
+        share(inside.iter().filter(|position| *position == middle).count())
+            .map(|share_permille| HotSpot::Key { share_permille })
+            .or_else(|| {
+                let count = inside.iter().filter(|position| in_partition(position)).count();
+                share(count).map(|share_permille| HotSpot::Partition { share_permille })
+            })
+    }
+
+    /// Prepares to cut several pieces off `range`.
+    pub(super) fn pieces(&self, range: &KeyRange) -> Pieces {
+        let samples: Vec<Position> = self.sorted(range).into_iter().cloned().collect();
+        Pieces { rest: range.clone(), total: samples.len(), samples }
+    }
+}
+
+/// A range from whose ends pieces are cut, by a sample of its load.
+#[derive(Debug)]
+pub(super) struct Pieces {
+    rest: KeyRange,
+    /// The samples inside `rest`, in ring order.
+    samples: Vec<Position>,
+    /// The number of samples in the original range.
+    total: usize,
+}
+
+impl Pieces {
+    /// Cuts off a piece with about the `wanted` fraction of the original load, and at least `least`. Returns its range
+    /// and its actual fraction. The rest always keeps some load.
+    pub(super) fn take(&mut self, wanted: f64, least: f64) -> Option<(KeyRange, f64)> {
+        if self.total < MIN_SAMPLES {
+            return None;
+        }
+        let count = self.samples.len();
+        let cuts = (1..count).filter(|cut| self.samples[cut - 1] != self.samples[*cut]);
+        let (cut, upper, share) = cuts
+            .flat_map(|cut| [(cut, true, count - cut), (cut, false, cut)])
+            .map(|(cut, upper, samples)| (cut, upper, samples as f64 / self.total as f64))
+            .filter(|(_, _, share)| (least..=wanted * MAX_OVERSIZE).contains(share))
+            .min_by(|one, other| {
+                (one.2 - wanted).abs().total_cmp(&(other.2 - wanted).abs()).then(other.1.cmp(&one.1))
+            })?;
+        let at = shortest_between(&self.samples[cut - 1], &self.samples[cut]);
+        let range = if upper {
+            self.samples.truncate(cut);
+            KeyRange { start: at.clone(), end: std::mem::replace(&mut self.rest.end, at) }
+        } else {
+            self.samples.drain(..cut);
+            KeyRange { start: std::mem::replace(&mut self.rest.start, at.clone()), end: at }
+        };
+        Some((range, share))
     }
 }
 
@@ -169,6 +252,31 @@ mod tests {
         }
         let median = sampler.median(&KeyRange::whole()).unwrap();
         assert!(median.0.len() <= 8, "{median} cuts a partition of fifty");
+    }
+
+    fn sample_of(keys: impl Iterator<Item = String>) -> Sampler {
+        let (mut sampler, mut rng) = (Sampler::default(), Rng::new(5));
+        keys.for_each(|key| sampler.record(&Key::new(key).unwrap().position(), &mut rng));
+        sampler
+    }
+
+    #[test]
+    fn a_hot_key_and_a_hot_partition_are_told_apart() {
+        let hot_spot = |key: fn(u32) -> String| sample_of((0..1000).map(key)).hot_spot(&KeyRange::whole());
+        assert_eq!(hot_spot(|i| format!("p{i}/k")), None);
+        assert_eq!(hot_spot(|i| format!("p/{i}")), Some(HotSpot::Partition { share_permille: 1000 }));
+        assert_eq!(hot_spot(|i| format!("p{}/k", i.min(200))), Some(HotSpot::Key { share_permille: 800 }));
+    }
+
+    #[test]
+    fn pieces_are_disjoint_and_leave_a_hot_key_behind() {
+        let hot = Key::new("p500/k").unwrap().position();
+        let mut pieces = sample_of((0..1000).map(|i| format!("p{}/k", i.min(500)))).pieces(&KeyRange::whole());
+        let taken: Vec<(KeyRange, f64)> = std::iter::from_fn(|| pieces.take(0.3, 0.01)).collect();
+        assert!(taken.iter().map(|(_, share)| share).sum::<f64>() > 0.47, "{taken:?}");
+        for (index, (range, _)) in taken.iter().enumerate() {
+            assert!(!range.contains(&hot) && taken[..index].iter().all(|(other, _)| !other.overlaps(range)));
+        }
     }
 
     proptest! {

@@ -25,7 +25,7 @@ pub enum Condition {
     Cold,
     /// A neighbour has far more to do.
     Unequal(Side),
-    /// A member's node is fuller or busier than another.
+    /// A member's node has more replicas or bytes than another.
     Uneven,
     /// A node is idle.
     Idle,
@@ -160,9 +160,14 @@ impl Budget {
     /// Whether one more may start. What is not a repair leaves half of the limit to repairs.
     #[must_use]
     pub fn allows(&self, settings: &Settings, now: Instant, is_repair: bool) -> bool {
+        self.left(settings, now, is_repair) > 0
+    }
+
+    /// How many more may start.
+    pub(super) fn left(&self, settings: &Settings, now: Instant, is_repair: bool) -> usize {
         let recent = self.started.iter().filter(|at| now.since(**at) < settings.budget_window).count();
         let limit = settings.operations_per_node;
-        recent < if is_repair { limit } else { limit.div_ceil(2) }
+        if is_repair { limit } else { limit.div_ceil(2) }.saturating_sub(recent)
     }
 
     /// Notes that one started.

@@ -16,14 +16,19 @@
 //! Three policies propose, in this order:
 //!
 //! 1. [`resilience`]: enough members, alive, in distinct zones, off draining nodes;
-//! 2. [`load`]: hot groups split, cold ones merge, boundaries, replicas and leaders move to where there is room;
+//! 2. [`load`]: large and hot groups split, cold ones merge, and replicas, bytes and leaders are spread evenly;
 //! 3. [`latency`]: the leader sits where round trips are short.
+//!
+//! Measured load is balanced per node, not per group: `plan.rs` divides the node's groups among less busy nodes, and
+//! `balancer.rs` decides when to do so. [`Runner`] drives both kinds of policy, in the node and in the simulator.
 //!
 //! Four things keep them from working against each other, or against their like in other groups. A condition must *hold*
 //! for a while, and a little longer by chance, so that not everybody acts at once. What a threshold sets off leaves its
 //! measure well inside the opposite threshold (*hysteresis*). A group rests after each operation. And the leaders on one
 //! node share a [`Budget`], the last part of which is kept for repairs.
 
+mod balancer;
+mod capacity;
 mod facts;
 pub mod latency;
 pub mod load;
@@ -32,18 +37,26 @@ mod median;
 mod memory;
 mod nodes;
 mod place;
+mod plan;
 mod reason;
 pub mod resilience;
 mod roster;
+mod runner;
 mod settings;
+mod spread;
+mod traffic;
 
+pub use balancer::Blocked;
+pub use capacity::MAX_MEMBER_SETS;
 pub use facts::{Busy, GroupFacts, GroupLoad, Measure, Neighbour, RoundTrips, Side};
-pub use median::{SAMPLES, Sampler};
+pub use median::{HotSpot, SAMPLES, Sampler};
 pub use memory::{Budget, Condition, Memory, Outcome};
-pub use nodes::{Health, NodeHint, Nodes};
+pub use nodes::{BUSY_PERMILLE, Health, NodeHint, Nodes, Usage};
 pub use place::incoming_limit;
 pub use reason::Reason;
+pub use runner::{Boundary, Command, Decision, Host, LedGroup, POLL_INTERVAL, Runner};
 pub use settings::{Settings, SettingsError, Switches};
+pub use traffic::{Meter, ReplicaCounters, Traffic};
 
 use crate::rng::Rng;
 use crate::time::Instant;

@@ -1,6 +1,7 @@
 //! What gossip says about the nodes of the cluster.
 
 use super::Action;
+use crate::codec_struct;
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::types::NodeId;
@@ -21,6 +22,28 @@ pub enum Health {
     },
 }
 
+/// A node counts as busy from this load on. Only the groups of busy nodes are split to balance load.
+pub const BUSY_PERMILLE: u32 = 700;
+
+/// A node's measurements of itself, as gossip spreads them.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Usage {
+    /// The use of its CPU or of its disk's time, whichever is higher, in thousandths.
+    pub load_permille: u32,
+    /// The used part of its disk, in thousandths.
+    pub disk_space_permille: u32,
+    /// The CPU that it may use, in thousandths of a core.
+    pub cpu_millicores: u32,
+    /// The work of all its replicas per second; see [`super::Traffic`].
+    pub work: u64,
+    /// The part of `work` that would move away with the leadership of its groups.
+    pub leadership_work: u64,
+    /// The node is moving load, so its figures and those of its peers are about to change.
+    pub unsettled: bool,
+}
+
+codec_struct!(Usage { load_permille, disk_space_permille, cpu_millicores, work, leadership_work, unsettled });
+
 /// What is known of a node. A hint: nothing depends on its being true but how well things are placed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeHint {
@@ -38,8 +61,12 @@ pub struct NodeHint {
     pub age: Duration,
     /// How busy it is, in thousandths of what it can do, by its scarcest resource.
     pub load_permille: u32,
+    /// Its measurements. `None` for a node of release 53e02bc, whose load is estimated from its operations alone.
+    pub usage: Option<Usage>,
     /// Operations it answers.
     pub operations_per_second: u64,
+    /// Bytes of user data in all its replicas.
+    pub bytes: u64,
     /// Replicas it hosts: with those that still catch up, without those whose leaders on this very node have ordered that they
     /// move away.
     pub replicas: u32,
@@ -91,7 +118,9 @@ impl NodeHint {
 pub struct Nodes {
     hints: Vec<NodeHint>,
     fewest_replicas: Option<u32>,
-    least_load_permille: Option<u32>,
+    fewest_bytes: Option<u64>,
+    least_disk_space_permille: Option<u32>,
+    load_spread_permille: u32,
     median_lifetime: Option<Duration>,
 }
 
@@ -109,9 +138,11 @@ impl Nodes {
 
     fn sum_up(&mut self) {
         let usable = || self.hints.iter().filter(|hint| hint.usable());
-        let (fewest, least) = (usable().map(|hint| hint.replicas).min(), usable().map(|hint| hint.load_permille).min());
-        self.fewest_replicas = fewest;
-        self.least_load_permille = least;
+        let loads = || usable().map(|hint| hint.load_permille);
+        self.fewest_replicas = usable().map(|hint| hint.replicas).min();
+        self.fewest_bytes = usable().map(|hint| hint.bytes).min();
+        self.least_disk_space_permille = usable().filter_map(|hint| Some(hint.usage?.disk_space_permille)).min();
+        self.load_spread_permille = loads().max().unwrap_or(0) - loads().min().unwrap_or(0);
     }
 
     /// All of them, by id.
@@ -136,10 +167,19 @@ impl Nodes {
         self.fewest_replicas
     }
 
-    /// The least load of any usable node.
-    #[must_use]
-    pub fn least_load_permille(&self) -> Option<u32> {
-        self.least_load_permille
+    /// The fewest bytes on any usable node.
+    pub(super) fn fewest_bytes(&self) -> Option<u64> {
+        self.fewest_bytes
+    }
+
+    /// The lowest use of disk space on any usable node.
+    pub(super) fn least_disk_space_permille(&self) -> Option<u32> {
+        self.least_disk_space_permille
+    }
+
+    /// The difference in load between the busiest and the least busy usable node.
+    pub(super) fn load_spread_permille(&self) -> u32 {
+        self.load_spread_permille
     }
 
     /// The median lifetime that the deaths seen speak for, if any were seen: if lifetimes are exponential, the likeliest
@@ -151,8 +191,8 @@ impl Nodes {
 
     /// Notes what an order of this node's own will do to the others, until they tell themselves. Without it, all groups
     /// that one node leads would see the same idle node, and send it everything before it says that it is full.
-    pub fn anticipate(&mut self, leader: NodeId, action: &Action) {
-        let mut change = |node, change: fn(&mut NodeHint)| {
+    pub fn anticipate(&mut self, leader: NodeId, action: &Action, bytes: u64) {
+        let mut change = |node, change: &dyn Fn(&mut NodeHint)| {
             if let Some(index) = self.index(node) {
                 change(&mut self.hints[index]);
             }
@@ -160,18 +200,22 @@ impl Nodes {
         match action {
             Action::ChangeMembers { add, remove } => {
                 for (node, _) in add {
-                    change(*node, |hint| {
+                    change(*node, &|hint| {
+                        hint.bytes = hint.bytes.saturating_add(bytes);
                         hint.replicas += 1;
                         hint.incoming += 1;
                     });
                 }
                 for node in remove {
-                    change(*node, |hint| hint.replicas = hint.replicas.saturating_sub(1));
+                    change(*node, &|hint| {
+                        hint.bytes = hint.bytes.saturating_sub(bytes);
+                        hint.replicas = hint.replicas.saturating_sub(1);
+                    });
                 }
             }
             Action::TransferLeader { to } => {
-                change(*to, |hint| hint.leaders += 1);
-                change(leader, |hint| hint.leaders = hint.leaders.saturating_sub(1));
+                change(*to, &|hint| hint.leaders += 1);
+                change(leader, &|hint| hint.leaders = hint.leaders.saturating_sub(1));
             }
             Action::Split { .. } | Action::Merge { .. } | Action::Repartition { .. } | Action::Nothing => return,
         }

@@ -42,13 +42,22 @@ pub(super) fn may_host(situation: &Situation<'_>, roster: &Roster<'_>, hint: &No
     hint.replicas < situation.settings.max_replicas_per_node && is_able(situation, roster, hint, needed)
 }
 
-/// The same, however many replicas it has.
+/// Whether a node has room for one more replica of so many bytes.
+pub(super) fn has_room(settings: &Settings, hint: &NodeHint, bytes: u64) -> bool {
+    hint.replicas < settings.max_replicas_per_node && has_space(settings, hint, bytes)
+}
+
+fn has_space(settings: &Settings, hint: &NodeHint, bytes: u64) -> bool {
+    hint.free_disk_bytes >= settings.reserved_disk_bytes.saturating_add(bytes)
+}
+
+/// Like [`may_host`], but without the limit on replicas.
 fn is_able(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint, needed: bool) -> bool {
     let Situation { group, settings, .. } = *situation;
     hint.usable()
         && !roster.has(hint.node)
         && hint.incoming < incoming_limit(settings, needed)
-        && hint.free_disk_bytes >= settings.reserved_disk_bytes.saturating_add(group.load.bytes)
+        && has_space(settings, hint, group.load.bytes)
 }
 
 /// A node for the place, if one fits.

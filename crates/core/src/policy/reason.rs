@@ -44,10 +44,18 @@ pub enum Reason {
     Fuller { from: NodeId, from_replicas: u32, to: NodeId, to_replicas: u32 },
     /// A member's node is busier.
     Busier { from: NodeId, from_permille: u32, to: NodeId, to_permille: u32 },
+    /// A member's node holds more data.
+    Heavier { from: NodeId, from_bytes: u64, to: NodeId, to_bytes: u64 },
+    /// A member's disk is much fuller.
+    DiskFilling { from: NodeId, from_permille: u32, to: NodeId, to_permille: u32 },
     /// The own node leads more groups.
     TopHeavy { leaders_here: u32, leaders_there: u32 },
     /// The own node leads more load.
     BusierLeader { here_permille: u32, there_permille: u32 },
+    /// The own node leads more load, in a group that is too busy to move as a whole.
+    Share { here_permille: u32, there_permille: u32 },
+    /// Held back: no boundary divides the group's operations.
+    Indivisible,
     /// Another member reaches the others, and clients reach it, sooner.
     Nearer { here: Duration, there: Duration },
     /// Held back: no node fits.
@@ -82,6 +90,10 @@ impl Reason {
             Self::Busier { .. } => "busier",
             Self::TopHeavy { .. } => "top_heavy",
             Self::BusierLeader { .. } => "busier_leader",
+            Self::Heavier { .. } => "heavier",
+            Self::DiskFilling { .. } => "disk_filling",
+            Self::Share { .. } => "share",
+            Self::Indivisible => "indivisible",
             Self::Nearer { .. } => "nearer",
             Self::NoCandidate { .. } => "no_candidate",
             Self::TooSmall { .. } => "too_small",
@@ -139,6 +151,19 @@ impl fmt::Display for Reason {
             Self::BusierLeader { here_permille, there_permille } => {
                 write!(f, "this node is {here_permille} ‰ busy, the other {there_permille} ‰")
             }
+            Self::Heavier { from, from_bytes, to, to_bytes } => {
+                write!(f, "node {from} holds {from_bytes} bytes, node {to} only {to_bytes}")
+            }
+            Self::DiskFilling { from, from_permille, to, to_permille } => {
+                write!(f, "the disk of node {from} is {from_permille} ‰ full, that of node {to} only {to_permille} ‰")
+            }
+            Self::Share { here_permille, there_permille } => {
+                write!(
+                    f,
+                    "this node is {here_permille} ‰ busy, another voter {there_permille} ‰, so they share the group"
+                )
+            }
+            Self::Indivisible => f.write_str("no boundary divides the operations, because one key takes most of them"),
             Self::Nearer { here, there } => {
                 write!(f, "round trips of {} µs instead of {} µs", there.as_micros(), here.as_micros())
             }

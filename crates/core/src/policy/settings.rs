@@ -19,6 +19,8 @@ pub struct Switches {
     pub migrate: bool,
     /// Leaders are spread over the nodes.
     pub leaders: bool,
+    /// A busy group's voters share its load: each leads a part of it, and all answer its reads.
+    pub share: bool,
     /// Leaders are moved to where round trips are short.
     pub latency: bool,
 }
@@ -33,6 +35,7 @@ impl Switches {
         repartition: true,
         migrate: true,
         leaders: true,
+        share: true,
         latency: true,
     };
     /// Everything off: only operators' orders are carried out.
@@ -44,6 +47,7 @@ impl Switches {
         repartition: false,
         migrate: false,
         leaders: false,
+        share: false,
         latency: false,
     };
 }

@@ -4,12 +4,12 @@ use super::ending::Stage;
 use super::{Driver, Ended, Pending};
 use crate::events::Event;
 use crate::hearsay::{Hearsay, Own};
-use crate::organiser::{LOOK_EVERY, Look, Ordered};
+use crate::organiser::{LocalHost, Ordered};
 use crate::serving::NodeView;
 use scatter_core::Input;
 use scatter_core::entry::Room;
 use scatter_core::message::PeerMessage;
-use scatter_core::policy::Health;
+use scatter_core::policy::{Health, POLL_INTERVAL};
 use scatter_core::time::Instant;
 use scatter_wire::{Channel, Frame};
 use std::sync::Arc;
@@ -79,6 +79,7 @@ impl Driver {
             (true, false) => tracing::info!("no read of the disk has failed for long: this node keeps its replicas"),
             (true, true) | (false, false) => {}
         }
+        let usage = self.usage(crate::clock::instant());
         let Some(hearsay) = &mut self.hearsay else { return };
         let count = |roles: &[&str]| {
             let found = view.replicas.iter().filter(|status| roles.contains(&status.role)).count();
@@ -92,6 +93,7 @@ impl Driver {
             joining: count(&["joining"]),
             leaders: count(&["leader"]),
             level: self.node.config().feature_level,
+            usage,
         };
         hearsay.exchange(crate::clock::instant(), &self.serving, own, &view.round_trips);
     }
@@ -102,8 +104,9 @@ impl Driver {
         if now < self.organise_at || self.stage > Stage::Serves {
             return;
         }
-        self.organise_at = now.after(LOOK_EVERY);
+        self.organise_at = now.after(POLL_INTERVAL);
         self.suggest_neighbours();
+        let round_trips = self.round_trips();
         let Some(hearsay) = &mut self.hearsay else { return };
         self.node.note_cluster_level(hearsay.common_level(now));
         let mut hints = hearsay.node_hints(self.organiser.capacity());
@@ -111,8 +114,8 @@ impl Driver {
         for hint in hints.iter_mut().filter(|hint| self.node.is_condemned(hint.node)) {
             hint.health = Health::Dead { since: Instant(0) };
         }
-        let look = Look { now, node: &self.node, serving: &self.serving, hints, round_trips: &self.round_trips() };
-        for ordered in self.organiser.look(look) {
+        let host = LocalHost { now, node: &self.node, serving: &self.serving, hearsay };
+        for ordered in self.organiser.poll(&host, hints, &round_trips) {
             self.order(ordered);
         }
     }
@@ -137,13 +140,8 @@ impl Driver {
         });
     }
 
-    /// Tells the protocol how busy the groups are, and takes from it the links to groups far ahead.
-    fn look_around(&mut self, rated: bool) {
-        if rated {
-            for served in self.serving.groups.load().iter() {
-                self.node.note_load(served.group, crate::organiser::load(served));
-            }
-        }
+    /// Keeps the links to groups far ahead among the routes.
+    fn look_around(&mut self) {
         let far = self.hearsay.as_ref().is_some_and(Hearsay::is_half_full);
         self.node.seek_far_links(far);
         let now = crate::clock::instant();
@@ -180,8 +178,8 @@ impl Driver {
     }
 
     pub(super) fn publish_view(&mut self) {
-        let rated = self.rates.update(&self.serving, std::time::Instant::now());
-        self.look_around(rated);
+        self.measure(crate::clock::instant());
+        self.look_around();
         let problem = self.problem();
         let replicas = self.node.status(crate::clock::now());
         let view = NodeView {
@@ -201,6 +199,7 @@ impl Driver {
             log_held: self.brake.total(),
             far_links: self.far_links(),
             looked: self.node.looked(),
+            load: self.load(),
             gossiped: self.hearsay.as_ref().map(Hearsay::counters).unwrap_or_default(),
         };
         self.tell_hearsay(&view);

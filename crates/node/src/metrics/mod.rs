@@ -7,6 +7,7 @@ mod transport;
 pub use counts::{NodeCounts, ServedRead};
 pub use transport::register as register_transport;
 
+use crate::driver::NodeLoad;
 use crate::serving::{Figures, NodeView, Serving, Table};
 use crate::storage::rocks::RocksStatistics;
 use crate::storage::sync::LogObserver;
@@ -96,6 +97,7 @@ pub fn register(
     serving.counts.register(registry)?;
     let mut readings = consensus();
     readings.extend(replicas());
+    readings.extend(load());
     readings.extend(gossip());
     readings.extend(queues());
     readings.extend(store());
@@ -176,6 +178,38 @@ fn consensus() -> Vec<Reading<Look>> {
             "scatter_flush_lag_slots",
             "Slots applied and not yet durable in the data store, over all replicas here: the log keeps them.",
             |look: &Look| sum(look.replicas(|status| status.applied.0.saturating_sub(status.flushed.0))),
+        ),
+    ]
+}
+
+/// The measured load.
+fn load() -> Vec<Reading<Look>> {
+    let ratios = |look: &Look| {
+        let NodeLoad { utilisation, operations_permille, .. } = look.view.load;
+        let permilles = [
+            ("cpu", utilisation.cpu_permille),
+            ("disk_time", utilisation.disk_time_permille),
+            ("disk_space", utilisation.disk_space_permille),
+            ("operations", operations_permille),
+        ];
+        permilles.map(|(resource, permille)| (resource.to_owned(), f64::from(permille) / 1000.0)).into()
+    };
+    vec![
+        Reading::gauges(
+            "scatter_node_load_ratio",
+            "The node's use of each resource, where 1 is its limit.",
+            "resource",
+            ratios,
+        ),
+        Reading::gauge(
+            "scatter_node_cpu_limit_cores",
+            "The CPU against which the node measures its load.",
+            |look: &Look| f64::from(look.view.load.utilisation.cpu_millicores) / 1000.0,
+        ),
+        Reading::gauge(
+            "scatter_node_saturated",
+            "1 while the node has used at least 85 % of its CPU or its disk's time for several seconds.",
+            |look: &Look| f64::from(u8::from(look.view.load.utilisation.saturated)),
         ),
     ]
 }

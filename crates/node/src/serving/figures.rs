@@ -1,8 +1,9 @@
 //! Per-replica counters that any thread may update or read.
 
 use parking_lot::Mutex;
-use scatter_core::policy::Sampler;
-use scatter_core::ring::{Key, KeyRange, Position};
+use scatter_core::entry::{Entry, EntryKind};
+use scatter_core::policy::{Sampler, Traffic};
+use scatter_core::ring::Key;
 use scatter_core::rng::Rng;
 use scatter_core::time::{Instant, LogTime};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,12 +19,15 @@ pub struct Figures {
     pub stamp: AtomicU64,
     /// Lanes remembered.
     pub lanes: AtomicU64,
-    /// Commands applied since the process started.
-    pub commands: AtomicU64,
+    /// Commands applied since the process started, and their bytes.
+    writes: AtomicU64,
+    write_bytes: AtomicU64,
     /// Reads answered since the process started.
-    pub reads: AtomicU64,
-    /// Commands and reads in the last full second.
+    reads: AtomicU64,
+    /// Commands and reads answered in the last full second.
     pub per_second: AtomicU64,
+    /// This replica's share of the node's measured load, in thousandths of the node's capacity.
+    pub load_permille: AtomicU64,
     /// True while this node leads the group and the group's reads should be spread over all voters.
     pub read_hot: AtomicBool,
     /// The log time of the last entry applied, and when that was.
@@ -35,7 +39,7 @@ pub struct Figures {
 }
 
 /// One operation in so many is sampled.
-const SAMPLED: u64 = 32;
+const SAMPLED: u64 = 8;
 
 impl Figures {
     /// The group's clock has come so far.
@@ -65,6 +69,23 @@ impl Figures {
         self.sample(key, count);
     }
 
+    /// Counts the commands of an applied entry.
+    pub fn on_applied(&self, entry: &Entry) {
+        // The body of such an entry begins with the number of its commands.
+        if let (EntryKind::Commands, Some(count)) = (entry.kind, entry.body.first_chunk()) {
+            self.writes.fetch_add(u32::from_le_bytes(*count).into(), Ordering::Relaxed);
+            self.write_bytes.fetch_add(entry.body.len() as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// The requests since the process started, given the reads that the other voters reported.
+    #[must_use]
+    pub fn traffic(&self, member_reads: u64) -> Traffic {
+        let [writes, write_bytes, reads] =
+            [&self.writes, &self.write_bytes, &self.reads].map(|counter| counter.load(Ordering::Relaxed));
+        Traffic { writes, write_bytes, reads, member_reads }
+    }
+
     fn sample(&self, key: &Key, count: u64) {
         // Whoever finds the sample in use goes without: nobody waits for a hint.
         if count.is_multiple_of(SAMPLED)
@@ -74,15 +95,9 @@ impl Figures {
         }
     }
 
-    /// The boundary inside `range` that leaves `permille` of the observed load before it.
+    /// A copy of the sample of recent operations.
     #[must_use]
-    pub fn quantile(&self, range: &KeyRange, permille: u16) -> Option<Position> {
-        self.sample.lock().quantile(range, permille)
-    }
-
-    /// The same, if there is a fair part of the load on either side.
-    #[must_use]
-    pub fn fair_quantile(&self, range: &KeyRange, permille: u16) -> Option<Position> {
-        self.sample.lock().fair_quantile(range, permille)
+    pub fn sampler(&self) -> Sampler {
+        self.sample.lock().clone()
     }
 }

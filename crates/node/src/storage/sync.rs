@@ -18,6 +18,7 @@
 //! so a truncation does not overtake the record of another's birth or end in the same group.
 
 use super::log::{Log, LogError, Space};
+use crate::resources::LogTime;
 use parking_lot::{Condvar, Mutex};
 use scatter_core::durable::Write;
 use scatter_core::types::{GroupId, Slot, WriteId};
@@ -108,6 +109,7 @@ struct Shared {
     queue: Mutex<Queue>,
     changed: Condvar,
     settings: LogThreadSettings,
+    disk_time: LogTime,
 }
 
 /// Hands batches to the log's thread. Dropping it syncs what waits and ends the thread.
@@ -128,7 +130,12 @@ impl LogHandle {
         // Whoever listens takes it that there is room until it hears otherwise.
         let space = Space::Enough;
         let queue = Queue { waiting: VecDeque::new(), bytes: 0, stopping: false, stopped: false, space };
-        let shared = Arc::new(Shared { queue: Mutex::new(queue), changed: Condvar::new(), settings });
+        let shared = Arc::new(Shared {
+            queue: Mutex::new(queue),
+            changed: Condvar::new(),
+            settings,
+            disk_time: LogTime::default(),
+        });
         let worker = Worker {
             log,
             observer,
@@ -143,6 +150,12 @@ impl LogHandle {
         };
         let thread = std::thread::Builder::new().name("log".to_owned()).spawn(move || worker.run())?;
         Ok(Self { shared, thread: Some(thread) })
+    }
+
+    /// The time for which log writes have occupied the disk; see [`LogTime`].
+    #[must_use]
+    pub fn disk_time(&self) -> Duration {
+        self.shared.disk_time.total()
     }
 
     /// Hands over a batch; ids rise. With `may_use_reserve` it goes through on a full disk, and so does every batch
@@ -257,8 +270,10 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
                 }
                 Woken::Work => {
                     self.settled = false;
+                    let (started, bytes) = (Instant::now(), self.batches.iter().map(|batch| batch.bytes).sum());
                     self.append()?;
                     self.sync()?;
+                    self.shared.disk_time.add(bytes, started.elapsed());
                 }
             }
             self.log.tidy()?;

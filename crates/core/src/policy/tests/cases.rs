@@ -2,7 +2,9 @@
 
 use super::scene::{Scene, member};
 use crate::group::Role;
-use crate::policy::{Action, Busy, GroupLoad, Health, Measure, Outcome, Settings, SettingsError, Side, Switches};
+use crate::policy::{
+    Action, Busy, GroupLoad, Health, Measure, Outcome, Settings, SettingsError, Side, Switches, Usage,
+};
 use crate::rng::Rng;
 use crate::time::Instant;
 use crate::types::{GroupId, NodeId};
@@ -314,14 +316,53 @@ fn a_node_that_leads_nothing_is_helped() {
 }
 
 #[test]
-fn busy_nodes_shed_replicas_if_that_does_not_turn_them_round() {
+fn replicas_are_not_evened_out_at_the_cost_of_uneven_load() {
     let mut scene = Scene::new(4).only(|on| on.migrate = true);
-    scene.node(1).load_permille = 800;
+    scene.node(4).replicas = 2;
     scene.node(1).operations_per_second = 10_000;
-    scene.node(4).replicas = 9;
-    assert_eq!(scene.change(1), Some((vec![4], vec![1], "busier")));
-    scene.load.operations_per_second = 9000;
-    assert_eq!(scene.first(1), None, "the group is most of what the node does");
+    (scene.node(1).load_permille, scene.node(4).load_permille) = (500, 500);
+    assert_eq!(scene.change(1), Some((vec![4], vec![1], "fuller")));
+    (scene.node(1).load_permille, scene.node(4).load_permille) = (800, 800);
+    assert_eq!(scene.first(1), None, "the balancer has placed the groups of busy nodes");
+    scene.load.operations_per_second = 0;
+    assert_eq!(scene.change(1), Some((vec![4], vec![1], "fuller")), "an idle group adds no load");
+}
+
+#[test]
+fn bytes_are_evened_out_before_replicas() {
+    let mut scene = Scene::new(4).only(|on| on.migrate = true);
+    scene.node(4).bytes = 9 << 30;
+    assert_eq!(scene.first(1), None);
+    scene.node(4).bytes = 4 << 30;
+    assert_eq!(scene.change(1), Some((vec![4], vec![1], "heavier")));
+    scene.load.bytes = 7 << 29;
+    assert_eq!(scene.first(1), None, "the move would reverse the imbalance");
+    (scene.node(4).bytes, scene.node(4).replicas) = (10 << 30, 2);
+    assert_eq!(scene.first(1), None, "the node with fewer replicas would become the heavier one");
+}
+
+#[test]
+fn a_filling_disk_sheds_data_and_takes_none() {
+    let mut scene = Scene::new(4).only(|on| on.migrate = true);
+    let disk = |disk_space_permille| Some(Usage { disk_space_permille, ..Usage::default() });
+    (scene.node(1).usage, scene.node(4).usage) = (disk(650), disk(100));
+    assert_eq!(scene.first(1), None);
+    scene.node(1).usage = disk(750);
+    assert_eq!(scene.change(1), Some((vec![4], vec![1], "disk_filling")));
+    (scene.node(1).usage, scene.node(4).usage) = (disk(100), disk(750));
+    (scene.node(4).bytes, scene.node(4).replicas) = (1 << 30, 1);
+    assert_eq!(scene.first(1), None);
+}
+
+#[test]
+fn groups_with_few_operations_do_not_merge_while_those_keep_a_node_busy() {
+    let mut scene = Scene::new(3).only(|on| on.merge = true);
+    scene.load = GroupLoad { keys: 10, bytes: 1 << 20, operations_per_second: 50 };
+    scene.successor.2 = scene.load;
+    (scene.node(1).load_permille, scene.node(1).operations_per_second) = (600, 50);
+    assert_eq!(scene.first(1), None);
+    scene.node(1).operations_per_second = 5000;
+    assert_eq!(scene.first(1), Some((Action::Merge { successor: GroupId(2) }, "cold")), "other groups make the load");
 }
 
 #[test]
@@ -332,11 +373,9 @@ fn leaders_spread() {
     assert_eq!(scene.drawn(), Some((Action::TransferLeader { to: NodeId(3) }, "top_heavy")));
     scene.node(3).leaders = 4;
     assert_eq!(scene.drawn(), None);
-    scene.node(1).load_permille = 700;
-    scene.node(1).operations_per_second = 5000;
-    assert_eq!(scene.drawn(), Some((Action::TransferLeader { to: NodeId(3) }, "busier_leader")));
+    scene.node(3).leaders = 0;
     scene.settings.switches.leaders = false;
-    assert_eq!(scene.change(1), None);
+    assert_eq!(scene.drawn(), None);
 }
 
 /// It refuses every write and lets go of what it leads, so it has the fewest leaders.

@@ -125,12 +125,16 @@ impl Model {
             let outgoing = self.ring.iter().filter(goes).count() as u32;
             let led = self.ring.iter().filter(|group| group.leader == *id);
             let operations: u64 = led.map(|group| group.load.operations_per_second).sum();
+            let bytes = |counts: &dyn Fn(&Group) -> bool| -> u64 {
+                self.ring.iter().filter(|group| counts(group)).map(|group| group.load.bytes).sum()
+            };
             NodeHint {
                 zone: node.zone.clone(),
                 health: node.dead_since.map_or(Health::Alive, |since| Health::Dead { since }),
                 age: self.now.since(node.since),
                 load_permille: (operations * 1000 / CAPACITY).min(1000) as u32,
                 operations_per_second: operations,
+                bytes: bytes(&|group| group.members.contains(id) && !goes(&group) || comes(&group)),
                 replicas: self.replicas(*id) + incoming - outgoing,
                 incoming,
                 leaders: self.leaders(*id),
@@ -167,7 +171,7 @@ impl Model {
             if self.is_alive(leader) && self.has_majority(&self.ring[index]) {
                 let seen = seen.entry(leader).or_insert_with(|| nodes.clone());
                 if let Some(order) = self.decide(index, seen) {
-                    seen.anticipate(leader, &order);
+                    seen.anticipate(leader, &order, self.ring[index].load.bytes);
                 }
             }
         }

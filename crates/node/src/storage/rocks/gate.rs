@@ -51,6 +51,12 @@ enum Lag {
 }
 
 impl RocksStore {
+    /// The time for which writes have waited for flushes and compactions since the store was opened.
+    #[must_use]
+    pub fn throttled(&self) -> Duration {
+        Duration::from_micros(self.inner.held_micros.load(Ordering::Relaxed))
+    }
+
     /// Waits until there is room for `bytes` more, or says why there will be none.
     pub(super) fn pass_gate(&self, bytes: usize) -> Result<(), StoreError> {
         let inner = &self.inner;

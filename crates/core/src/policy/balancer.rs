@@ -1,0 +1,354 @@
+//! Decides when a node acts on a [plan](super::plan), and carries the plan out with ordinary splits and moves.
+//!
+//! ```text
+//! idle --a plan exists--> holding --for long enough--> moving --all pieces placed--> settling --> idle
+//! ```
+//!
+//! A plan lives only in memory. If the node crashes or a step fails, ordinary groups remain and the next plan starts
+//! from them.
+
+use super::capacity::estimate;
+use super::median::HotSpot;
+use super::nodes::{BUSY_PERMILLE, NodeHint, Nodes};
+use super::plan::{Assignment, Movable, Plan, Planner};
+use super::runner::{Host, LedGroup};
+use super::{Action, Measure, Outcome, Proposal, Settings};
+use crate::ring::Position;
+use crate::rng::Rng;
+use crate::time::Instant;
+use crate::types::{GroupId, NodeId};
+use std::fmt;
+use std::time::Duration;
+
+/// How often a node plans.
+const PLAN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The damping time of an urgent plan. It is longer than gossip needs to spread a change of load.
+const URGENT_DAMPING: Duration = Duration::from_secs(4);
+
+/// How long rates and gossip take to reflect a finished plan.
+const SETTLE: Duration = Duration::from_secs(6);
+
+/// Leaders that saw the same imbalance start within this time of each other, and need not wait for one another.
+const START_SKEW: Duration = Duration::from_secs(3);
+
+/// Plans with splits that may follow each other at full speed. After that the pause between them doubles.
+const QUICK_PLANS: u32 = 3;
+
+/// An assignment is dropped if it could not take a step for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often a step is retried after a refusal, and the longest pause before each retry.
+const MAX_RETRIES: u32 = 5;
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// Why a busy node does not shed load at the moment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Blocked {
+    /// Load is being moved, or will be once the damping time has passed.
+    InProgress,
+    /// A policy that would be needed is switched off.
+    PolicyOff,
+    /// A node runs a release that does not measure its load.
+    OldRelease,
+    /// All nodes are about as busy.
+    NoIdleNode,
+    /// Some node is less busy, but cannot take the load.
+    NoEligibleNode,
+    /// One key takes most operations of a group.
+    HotKey(GroupId),
+    /// The node leads no group with load.
+    Follower,
+}
+
+impl Blocked {
+    /// The name in the status JSON.
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::InProgress => "in_progress",
+            Self::PolicyOff => "policy_off",
+            Self::OldRelease => "old_release",
+            Self::NoIdleNode => "no_idle_node",
+            Self::NoEligibleNode => "no_eligible_node",
+            Self::HotKey(_) => "hot_key",
+            Self::Follower => "follower",
+        }
+    }
+}
+
+impl fmt::Display for Blocked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::InProgress => "load is being rebalanced",
+            Self::PolicyOff => {
+                "balancing needs policy.split, policy.migrate, policy.leaders, policy.share, and a \
+                 policy.max_replicas_per_node above 1"
+            }
+            Self::OldRelease => "some nodes run a release that does not measure load; upgrade them",
+            Self::NoIdleNode => "no other node is clearly less busy",
+            Self::NoEligibleNode => {
+                "the less busy nodes cannot take this load: check their zones, free disk space and replica limits, \
+                 and whether a member of a busy group is down"
+            }
+            Self::HotKey(group) => {
+                return write!(f, "one key takes most operations of group {group}, and a key cannot be split");
+            }
+            Self::Follower => "this node leads no busy group, so the leaders of its groups decide what moves",
+        })
+    }
+}
+
+/// The next step of an assignment.
+#[derive(Clone, Debug)]
+pub(super) struct Step {
+    pub(super) state: LedGroup,
+    pub(super) proposal: Proposal,
+    /// The boundary, if the step is a split.
+    pub(super) at: Option<Position>,
+}
+
+#[derive(Debug)]
+struct Open {
+    assignment: Assignment,
+    /// The group that carries out a step, and whether that step is the last.
+    running: Option<(GroupId, bool)>,
+    /// The earliest time for the next step.
+    due: Instant,
+    retries: u32,
+}
+
+/// The inputs of one round of planning.
+pub(super) struct Round<'a> {
+    pub(super) now: Instant,
+    pub(super) own: &'a NodeHint,
+    pub(super) nodes: &'a Nodes,
+    pub(super) settings: &'a Settings,
+    /// The most assignments that the node's budget allows.
+    pub(super) limit: usize,
+}
+
+/// One node's state of load balancing.
+#[derive(Debug, Default)]
+pub(super) struct Balancer {
+    open: Vec<Open>,
+    plan_at: Instant,
+    /// Since when every round has found a plan, and since when an urgent one.
+    held_since: Option<Instant>,
+    urgent_since: Option<Instant>,
+    /// Since when another node's moves have made the hints unreliable.
+    disturbed_since: Option<Instant>,
+    /// The number of nodes that could take load in the last round.
+    node_count: usize,
+    settled_at: Instant,
+    /// Plans that split or failed, since the cluster last changed or was calm.
+    streak: u32,
+    blocked: Option<Blocked>,
+}
+
+impl Balancer {
+    /// True from the start of a plan until its effect shows in the measurements.
+    pub(super) fn is_unsettled(&self, now: Instant) -> bool {
+        !self.open.is_empty() || now < self.settled_at
+    }
+
+    pub(super) fn blocked(&self) -> Option<Blocked> {
+        self.blocked
+    }
+
+    /// Whether [`Self::plan`] is to be called.
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        self.open.is_empty() && now >= self.plan_at
+    }
+
+    /// Plans, and starts the plan if it has held for long enough. Returns the number of assignments started.
+    ///
+    /// `groups` are the movable groups, or the reason why there is none.
+    pub(super) fn plan(
+        &mut self,
+        round: &Round<'_>,
+        groups: Result<Vec<Movable>, Blocked>,
+        host: &impl Host,
+        rng: &mut Rng,
+    ) -> usize {
+        let Round { now, own, nodes, settings, limit } = *round;
+        self.plan_at = now.after(PLAN_INTERVAL);
+        let node_count = nodes.hints().iter().filter(|hint| hint.usable() && hint.usage.is_some()).count();
+        if std::mem::replace(&mut self.node_count, node_count) != node_count {
+            // Nodes that are started together are planned for together.
+            (self.held_since, self.urgent_since, self.streak) = (None, None, 0);
+        }
+        if now.since(self.settled_at) > settings.merge_damping {
+            self.streak = 0;
+        }
+        let (plan, groups) = match groups {
+            Ok(groups) => {
+                let estimates = estimate(nodes, &host.member_sets());
+                let known = |group: &Movable| group.voters.iter().all(|node| estimates.contains_key(node));
+                let groups: Vec<Movable> = groups.into_iter().filter(known).collect();
+                let sample = |group| host.sample(group);
+                let planner =
+                    Planner { own: own.node, settings, nodes: &estimates, groups: &groups, sample: &sample, limit };
+                (planner.plan(rng), Ok(groups))
+            }
+            Err(blocked) => (Plan::default(), Err(blocked)),
+        };
+        if plan.assignments.is_empty() {
+            (self.held_since, self.urgent_since, self.disturbed_since) = (None, None, None);
+            let blocked = || diagnose(round, groups.err(), plan.indivisible, host);
+            self.blocked = (own.load_permille >= BUSY_PERMILLE).then(blocked);
+            return 0;
+        }
+        self.blocked = Some(Blocked::InProgress);
+        if !self.has_held(round, &plan.assignments) {
+            return 0;
+        }
+        (self.held_since, self.urgent_since, self.disturbed_since) = (None, None, None);
+        self.streak += u32::from(plan.assignments.iter().any(|assignment| assignment.splits));
+        let open = |assignment| Open { assignment, running: None, due: now, retries: 0 };
+        self.open = plan.assignments.into_iter().map(open).collect();
+        self.open.len()
+    }
+
+    /// Whether the imbalance has lasted for its damping time, by hints that no other move distorts.
+    fn has_held(&mut self, round: &Round<'_>, assignments: &[Assignment]) -> bool {
+        let Round { now, own, nodes, settings, .. } = *round;
+        let is_unsettled = |node: NodeId| {
+            let hint = nodes.get(node).filter(|hint| hint.node != own.node);
+            hint.is_some_and(|hint| hint.incoming > 0 || hint.usage.is_some_and(|usage| usage.unsettled))
+        };
+        let disturbed = assignments.iter().flat_map(involved).any(is_unsettled);
+        self.disturbed_since = disturbed.then(|| self.disturbed_since.unwrap_or(now));
+        if let Some(disturbed_for) = self.disturbed_since.map(|since| now.since(since)) {
+            let starts_together = self.held_since.is_some() && disturbed_for <= START_SKEW;
+            // In a large cluster some node is always unsettled, so the wait is bounded.
+            if !starts_together && disturbed_for < settings.cool_down {
+                (self.held_since, self.urgent_since) = (None, None);
+                return false;
+            }
+        }
+        let urgent = assignments.iter().any(|assignment| assignment.urgent);
+        self.urgent_since = urgent.then(|| self.urgent_since.unwrap_or(now));
+        let held_for = now.since(*self.held_since.get_or_insert(now));
+        held_for >= settings.damping || self.urgent_since.is_some_and(|since| now.since(since) >= URGENT_DAMPING)
+    }
+
+    /// The steps that can start now. `idle_owner` finds the group led here that owns a position, if it is not busy.
+    pub(super) fn steps(
+        &mut self,
+        now: Instant,
+        (nodes, settings): (&Nodes, &Settings),
+        idle_owner: impl Fn(&Position) -> Option<LedGroup>,
+    ) -> Vec<Step> {
+        let mut steps: Vec<Step> = Vec::new();
+        let was_open = !self.open.is_empty();
+        self.open.retain_mut(|open| {
+            if open.running.is_some() || now < open.due {
+                return true;
+            }
+            let may_wait = now.since(open.due) < STALL_TIMEOUT;
+            let Assignment { range, voters, action, reason, .. } = &open.assignment;
+            let is_free = |state: &LedGroup| steps.iter().all(|step| step.state.descriptor != state.descriptor);
+            let Some(state) = idle_owner(&range.start).filter(is_free) else { return may_wait };
+            let owner = &state.descriptor;
+            let same_members = owner.configuration.members.iter().map(|member| member.node).eq(voters.iter().copied());
+            let usable = involved(&open.assignment).all(|node| nodes.get(node).is_some_and(NodeHint::usable));
+            if !same_members || !usable || !owner.range.encloses(range) {
+                return false;
+            }
+            let at =
+                [&range.start, &range.end].into_iter().find(|at| **at != owner.range.start && **at != owner.range.end);
+            if at.is_none() && targets(action).any(|node| is_crowded(nodes, settings, node, action)) {
+                // Another copy to that node is under way; that is progress too.
+                open.due = now;
+                return true;
+            }
+            let action = if at.is_some() { Action::Split { by: Measure::Operations } } else { action.clone() };
+            open.running = Some((owner.group, at.is_none()));
+            let proposal = Proposal { action, reason: reason.clone() };
+            steps.push(Step { state, proposal, at: at.cloned() });
+            true
+        });
+        if was_open && self.open.is_empty() {
+            self.finish(now, settings);
+        }
+        steps
+    }
+
+    /// An operation on `group` has ended; it may have been a step.
+    pub(super) fn ended(&mut self, now: Instant, group: GroupId, outcome: Outcome, settings: &Settings, rng: &mut Rng) {
+        let runs = |open: &Open| open.running.is_some_and(|(running, _)| running == group);
+        let Some(index) = self.open.iter().position(runs) else { return };
+        let open = &mut self.open[index];
+        let is_last = open.running.take().is_some_and(|(_, is_last)| is_last);
+        match outcome {
+            Outcome::Done if !is_last => return open.due = now,
+            Outcome::Done => {}
+            Outcome::Refused | Outcome::Failed if open.retries < MAX_RETRIES => {
+                open.retries += 1;
+                return open.due = now.after(rng.span(RETRY_PAUSE / 4, RETRY_PAUSE));
+            }
+            Outcome::Refused | Outcome::Failed => self.streak += 1,
+        }
+        self.open.remove(index);
+        if self.open.is_empty() {
+            self.finish(now, settings);
+        }
+    }
+
+    fn finish(&mut self, now: Instant, settings: &Settings) {
+        let settle = SETTLE.min(settings.cool_down);
+        let factor = 1_u32.checked_shl(self.streak.saturating_sub(QUICK_PLANS)).unwrap_or(u32::MAX);
+        self.settled_at = now.after(settle);
+        self.plan_at = now.after(settle.saturating_mul(factor).min(settings.retry_limit));
+    }
+}
+
+/// The nodes that gain work by an action.
+fn targets(action: &Action) -> impl Iterator<Item = NodeId> {
+    let (added, leader) = match action {
+        Action::ChangeMembers { add, .. } => (add.as_slice(), None),
+        Action::TransferLeader { to } => (&[][..], Some(*to)),
+        Action::Split { .. } | Action::Merge { .. } | Action::Repartition { .. } | Action::Nothing => (&[][..], None),
+    };
+    added.iter().map(|(node, _)| *node).chain(leader)
+}
+
+fn involved(assignment: &Assignment) -> impl Iterator<Item = NodeId> {
+    assignment.voters.iter().copied().chain(targets(&assignment.action))
+}
+
+/// Whether `node` would refuse another new replica.
+fn is_crowded(nodes: &Nodes, settings: &Settings, node: NodeId, action: &Action) -> bool {
+    matches!(action, Action::ChangeMembers { .. })
+        && nodes.get(node).is_some_and(|hint| hint.incoming >= settings.max_incoming_per_node)
+}
+
+/// Explains why a busy node has no plan.
+fn diagnose(round: &Round<'_>, no_groups: Option<Blocked>, indivisible: Option<GroupId>, host: &impl Host) -> Blocked {
+    let Round { own, nodes, settings, limit, .. } = *round;
+    let switches = settings.switches;
+    let is_idle = |hint: &&NodeHint| hint.load_permille.saturating_add(settings.load_gap_permille) <= own.load_permille;
+    let idle: Vec<&NodeHint> = nodes.hints().iter().filter(|hint| hint.usable()).filter(is_idle).collect();
+    let is_hot_key = |group: &GroupId| {
+        let hot_spot = host.group(*group).and_then(|led| host.sample(*group).hot_spot(&led.descriptor.range));
+        matches!(hot_spot, Some(HotSpot::Key { .. }))
+    };
+    if idle.is_empty() {
+        Blocked::NoIdleNode
+    } else if !(switches.split && switches.migrate && switches.leaders && switches.share)
+        || settings.one_group_per_node()
+    {
+        Blocked::PolicyOff
+    } else if let Some(blocked) = no_groups {
+        blocked
+    } else if let Some(group) = indivisible.filter(is_hot_key) {
+        Blocked::HotKey(group)
+    } else if idle.iter().all(|hint| hint.usage.is_none()) {
+        Blocked::OldRelease
+    } else if limit == 0 || indivisible.is_some() {
+        Blocked::InProgress
+    } else {
+        Blocked::NoEligibleNode
+    }
+}

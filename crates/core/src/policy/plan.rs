@@ -1,0 +1,361 @@
+//! Plans how a leader's groups should be divided so that the load of the nodes becomes even.
+//!
+//! A plan assigns *pieces* of the groups led here to other nodes. A piece is a whole group if one of the right size
+//! exists, and otherwise a range that is split off first. There are two kinds of plan:
+//!
+//! 1. **Replicas.** Members that are fuller than the cluster's level are replaced by nodes below it. If all members are
+//!    that full, a piece moves to a whole other member set, so that member sets stay disjoint and batches stay large.
+//! 2. **Leadership.** If no replica needs to move and the own node is busier than other voters, pieces are led by those.
+//!
+//! Leaders do not coordinate. Each removes only its own groups' share of a node's excess, and fills only the same share
+//! of the free room. All leaders can therefore plan at once from the same hints without overshooting.
+
+use super::capacity::Estimate;
+use super::median::{Pieces, Sampler};
+use super::nodes::{BUSY_PERMILLE, NodeHint, below};
+use super::place::{Place, has_room};
+use super::spread::would_fill;
+use super::traffic::GroupWork;
+use super::{Action, Reason, Settings};
+use crate::ring::KeyRange;
+use crate::rng::Rng;
+use crate::types::{GroupId, NodeId};
+use std::collections::BTreeMap;
+
+/// Replicas move only from a node that is fuller than the cluster's level by this factor.
+const OVER: f64 = 1.1;
+
+/// The other members move along with it if they are fuller than the level by this factor.
+const ALSO_OVER: f64 = 1.02;
+
+/// The smallest piece that is split off, as a fraction of the work led here. This bounds the number of groups.
+const MIN_PIECE: f64 = 0.08;
+
+/// The most member sets that one plan fills.
+const MAX_TARGET_SETS: usize = 4;
+
+/// A group led here that may be moved or split.
+#[derive(Clone, Debug)]
+pub(super) struct Movable {
+    pub(super) group: GroupId,
+    pub(super) range: KeyRange,
+    /// All members; they are voters, usable, and report their usage.
+    pub(super) voters: Vec<NodeId>,
+    /// The other voters that may lead without a clear loss of latency.
+    pub(super) near: Vec<NodeId>,
+    pub(super) work: GroupWork,
+    pub(super) bytes: u64,
+}
+
+/// A range, and the action that applies to it once it is a group of its own.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Assignment {
+    pub(super) range: KeyRange,
+    /// The voters that the plan assumed.
+    pub(super) voters: Vec<NodeId>,
+    pub(super) action: Action,
+    pub(super) reason: Reason,
+    pub(super) splits: bool,
+    /// The node is busy and the remedy is certain, so the full damping time need not pass.
+    pub(super) urgent: bool,
+}
+
+/// The inputs of a plan.
+pub(super) struct Planner<'a> {
+    pub(super) own: NodeId,
+    pub(super) settings: &'a Settings,
+    pub(super) nodes: &'a BTreeMap<NodeId, Estimate<'a>>,
+    /// The heaviest first.
+    pub(super) groups: &'a [Movable],
+    pub(super) sample: &'a dyn Fn(GroupId) -> Sampler,
+    /// The most assignments.
+    pub(super) limit: usize,
+}
+
+/// The result of planning.
+#[derive(Default, Debug)]
+pub(super) struct Plan {
+    pub(super) assignments: Vec<Assignment>,
+    /// A group that should be split, but whose sample has no suitable boundary.
+    pub(super) indivisible: Option<GroupId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    Replicas,
+    Leadership,
+}
+
+/// The work that this leader may still move off or onto each node.
+#[derive(Default, Debug)]
+struct Quotas {
+    excess: BTreeMap<NodeId, f64>,
+    room: BTreeMap<NodeId, f64>,
+    /// The room that all leaders together may fill.
+    whole_room: BTreeMap<NodeId, f64>,
+}
+
+/// Where a piece of one group could go.
+struct Route<'a> {
+    /// Pairs of a node that loses work and the node that gains it.
+    pairs: Vec<(&'a Estimate<'a>, &'a Estimate<'a>)>,
+    /// The work that the whole group would move, for each pair.
+    cost: f64,
+    excess: f64,
+    room: f64,
+    /// Whether a node that loses work is busy. Only then is a group split.
+    busy: bool,
+    urgent: bool,
+}
+
+impl Route<'_> {
+    /// The fraction of the group that evens out the load.
+    fn wanted(&self) -> f64 {
+        self.excess.min(self.room) / self.cost
+    }
+
+    /// Whether the whole group can move without reversing the imbalance.
+    fn fits_whole(&self) -> bool {
+        self.cost <= (0.6 * (self.excess + self.room)).min(1.6 * self.room)
+    }
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn plan(&self, rng: &mut Rng) -> Plan {
+        let switches = self.settings.switches;
+        let mut plan = Plan::default();
+        if switches.migrate && !self.settings.one_group_per_node() {
+            self.fill(Kind::Replicas, self.replica_quotas(rng), &mut plan);
+        }
+        if switches.leaders && plan.assignments.is_empty() {
+            self.fill(Kind::Leadership, self.leadership_quotas(), &mut plan);
+        }
+        plan
+    }
+
+    fn cost(kind: Kind, group: &Movable) -> f64 {
+        let GroupWork { follower, leadership } = group.work;
+        match kind {
+            Kind::Replicas => follower as f64 + leadership as f64 / group.voters.len() as f64,
+            Kind::Leadership => leadership as f64,
+        }
+    }
+
+    fn replica_quotas(&self, rng: &mut Rng) -> Quotas {
+        let mut own_work: BTreeMap<NodeId, f64> = BTreeMap::new();
+        for group in self.groups {
+            for node in &group.voters {
+                *own_work.entry(*node).or_default() += Self::cost(Kind::Replicas, group);
+            }
+        }
+        let placed = |estimate: &Estimate<'_>| estimate.placed_work;
+        let cluster_level = level(self.nodes.values(), placed);
+        let targets = self.targets(cluster_level, rng);
+        // One plan fills only a few member sets, so in a large cluster it cannot reach the cluster's level.
+        let sources = own_work.keys().map(|node| &self.nodes[node]).filter(|source| source.fill() > cluster_level);
+        let level = cluster_level.max(level(sources.chain(targets.iter().copied()), placed));
+        let over = own_work.iter().filter(|(node, _)| self.nodes[node].fill() > level * ALSO_OVER);
+        let excess: BTreeMap<NodeId, f64> =
+            over.map(|(node, work)| (*node, work * (1.0 - level / self.nodes[node].fill()))).collect();
+        if !excess.keys().any(|node| self.nodes[node].fill() > level * OVER) {
+            return Quotas::default();
+        }
+        let room = targets.iter().map(|to| (to.hint.node, level * to.capacity - to.placed_work));
+        Quotas::new(excess, room.collect())
+    }
+
+    /// The nodes below the level that this plan may fill.
+    fn targets(&self, level: f64, rng: &mut Rng) -> Vec<&'a Estimate<'a>> {
+        let fits = |to: &&Estimate<'_>| to.fill() * OVER < level && has_room(self.settings, to.hint, 0);
+        let mut targets: Vec<&Estimate<'_>> = self.nodes.values().filter(fits).collect();
+        let size = self.settings.target_size;
+        if targets.len() > MAX_TARGET_SETS * size {
+            // Leaders choose different nodes, but they agree on which of them form a set.
+            targets.sort_by_key(|to| rank(to));
+            let first = below(rng, targets.len().div_ceil(size) - MAX_TARGET_SETS + 1) * size;
+            targets = targets.into_iter().skip(first).take(MAX_TARGET_SETS * size).collect();
+        }
+        targets
+    }
+
+    fn leadership_quotas(&self) -> Quotas {
+        let near = self.groups.iter().flat_map(|group| &group.near).chain([&self.own]);
+        let sharing: BTreeMap<NodeId, &Estimate<'_>> =
+            near.filter_map(|node| Some((*node, self.nodes.get(node)?))).collect();
+        let level = level(sharing.values().copied(), Estimate::work);
+        let above = |estimate: &Estimate<'_>| estimate.work() - level * estimate.capacity;
+        let Some(own) = sharing.get(&self.own).filter(|own| above(own) > 0.0) else { return Quotas::default() };
+        let room = sharing.iter().map(|(node, estimate)| (*node, -above(estimate)));
+        Quotas::new(BTreeMap::from([(self.own, above(own))]), room.collect())
+    }
+
+    /// Adds assignments until the quotas are used up.
+    fn fill(&self, kind: Kind, mut quotas: Quotas, plan: &mut Plan) {
+        let min_piece = MIN_PIECE * self.groups.iter().map(|group| Self::cost(kind, group)).sum::<f64>();
+        let mut open: Vec<(&Movable, Option<Pieces>)> = self.groups.iter().map(|group| (group, None)).collect();
+        while plan.assignments.len() < self.limit {
+            let routes: Vec<(usize, Route<'_>)> = (0..open.len())
+                .filter_map(|index| Some((index, self.route(kind, open[index].0, &quotas, min_piece)?)))
+                .collect();
+            let whole = routes.iter().find(|(index, route)| open[*index].1.is_none() && route.fits_whole());
+            let cut = routes.iter().find(|(index, route)| {
+                let wanted = route.wanted();
+                wanted < 1.0 && wanted * route.cost >= min_piece && route.busy && self.may_split(kind, open[*index].0)
+            });
+            // A whole group is preferred, unless it is so light that moving it hardly helps.
+            let whole = whole.filter(|(_, route)| cut.is_none() || route.wanted() <= 3.0);
+            let Some((index, route)) = whole.or(cut) else { return };
+            let (group, pieces) = &mut open[*index];
+            let group = *group;
+            let piece = if whole.is_some() {
+                open.remove(*index);
+                (group.range.clone(), 1.0)
+            } else {
+                let pieces = pieces.get_or_insert_with(|| (self.sample)(group.group).pieces(&group.range));
+                let Some(piece) = pieces.take(route.wanted(), min_piece / route.cost / 2.0) else {
+                    plan.indivisible = plan.indivisible.or(Some(group.group));
+                    open.remove(*index);
+                    continue;
+                };
+                piece
+            };
+            quotas.spend(route, piece.1 * route.cost);
+            plan.assignments.push(assignment(kind, group, route, piece.0));
+        }
+    }
+
+    fn may_split(&self, kind: Kind, group: &Movable) -> bool {
+        let Settings { switches, max_replicas_per_node, .. } = *self.settings;
+        let has_room = group.voters.iter().all(|node| self.nodes[node].hint.replicas < max_replicas_per_node);
+        switches.split && (kind == Kind::Replicas || switches.share) && has_room
+    }
+
+    fn route(&self, kind: Kind, group: &Movable, quotas: &Quotas, min_piece: f64) -> Option<Route<'a>> {
+        let cost = Self::cost(kind, group);
+        let pairs = match kind {
+            Kind::Replicas => self.replacements(group, quotas),
+            Kind::Leadership => {
+                let able = group.near.iter().filter_map(|node| Some((node, quotas.room.get(node)?)));
+                let (to, _) = able.max_by(|one, other| one.1.total_cmp(other.1))?;
+                vec![(self.nodes.get(&self.own)?, self.nodes.get(to)?)]
+            }
+        };
+        if pairs.is_empty() || cost <= 0.0 {
+            return None;
+        }
+        let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len() as f64;
+        let excess: Vec<f64> =
+            pairs.iter().map(|(from, _)| quotas.excess.get(&from.hint.node).copied()).collect::<Option<_>>()?;
+        let room: Vec<f64> = pairs.iter().map(|(_, to)| quotas.room_on(to.hint.node, min_piece)).collect();
+        // The mean evens out measurement noise; the minimum protects a small node.
+        let room = room.iter().map(|room| room * OVER).fold(mean(&room), f64::min);
+
+        let gap = self.settings.load_gap_permille.max(1);
+        let from_load = match kind {
+            Kind::Replicas => pairs.iter().map(|(from, _)| from.hint.load_permille).max()?,
+            Kind::Leadership => pairs[0].0.hint.load_permille,
+        };
+        let measured_gap = from_load.saturating_sub(pairs.iter().map(|(_, to)| to.hint.load_permille).max()?);
+        let busy = from_load >= BUSY_PERMILLE;
+        // Under saturation the measured gap understates the difference in work.
+        let hidden = kind == Kind::Replicas
+            && busy
+            && measured_gap >= gap / 4
+            && pairs.iter().all(|(from, to)| (from.fill() - to.fill()) * 1000.0 >= f64::from(gap));
+        let urgent = busy && measured_gap >= if kind == Kind::Replicas { gap.saturating_mul(3) / 2 } else { gap };
+        (measured_gap >= gap || hidden).then(|| Route { pairs, cost, excess: mean(&excess), room, busy, urgent })
+    }
+
+    /// A replacement for each member that has excess work, as far as there are nodes that keep the zones as diverse.
+    fn replacements(&self, group: &Movable, quotas: &Quotas) -> Vec<(&'a Estimate<'a>, &'a Estimate<'a>)> {
+        let mut members: Vec<&NodeHint> = group.voters.iter().map(|node| self.nodes[node].hint).collect();
+        let mut leaving: Vec<(NodeId, f64)> =
+            group.voters.iter().filter_map(|node| Some((*node, *quotas.excess.get(node)?))).collect();
+        leaving.sort_by(|one, other| other.1.total_cmp(&one.1));
+        let mut pairs: Vec<(&Estimate<'_>, &Estimate<'_>)> = Vec::new();
+        for (node, _) in leaving {
+            let from = &self.nodes[&node];
+            let beside = members.iter().copied().filter(|member| member.node != node).collect();
+            let place = Place { beside, zone: None, needed: false };
+            let fits = |to: &&Estimate<'_>| {
+                let is_new = !group.voters.contains(&to.hint.node) && !members.contains(&to.hint);
+                let is_diverse = !self.settings.switches.zones || place.crowd(to.hint) <= place.crowd(from.hint);
+                let has_room = has_room(self.settings, to.hint, group.bytes);
+                is_new && is_diverse && has_room && !would_fill(self.settings, from.hint, to.hint, group.bytes)
+            };
+            let strangers = |to: &Estimate<'_>| {
+                pairs.iter().filter(|(_, chosen)| to.partners.binary_search(&chosen.hint.node).is_err()).count()
+            };
+            let candidates = quotas.room.keys().map(|node| &self.nodes[node]).filter(fits);
+            let Some(to) = candidates.min_by_key(|to| (strangers(to), rank(to))) else { continue };
+            members = place.beside;
+            members.push(to.hint);
+            pairs.push((from, to));
+        }
+        pairs
+    }
+}
+
+/// Orders nodes from empty to full in coarse steps, so that all leaders order idle nodes alike.
+fn rank(estimate: &Estimate<'_>) -> (u64, NodeId) {
+    ((estimate.fill() * 10.0) as u64, estimate.hint.node)
+}
+
+/// The fraction of their capacity at which `nodes` would run if their work were spread evenly.
+fn level<'a>(nodes: impl Iterator<Item = &'a Estimate<'a>>, work: impl Fn(&Estimate<'a>) -> f64) -> f64 {
+    let (work, capacity) = nodes.fold((0.0, 0.0), |sum, node| (sum.0 + work(node), sum.1 + node.capacity));
+    if capacity > 0.0 { work / capacity } else { 0.0 }
+}
+
+impl Quotas {
+    /// Claims as much of each node's room as this leader's excess is of all the room.
+    fn new(excess: BTreeMap<NodeId, f64>, mut whole_room: BTreeMap<NodeId, f64>) -> Self {
+        whole_room.retain(|_, room| *room > 0.0);
+        let share = (excess.values().sum::<f64>() / whole_room.values().sum::<f64>()).min(1.0);
+        let room = whole_room.iter().map(|(node, room)| (*node, room * share)).collect();
+        Self { excess, room, whole_room }
+    }
+
+    /// The room on a node, rounded up to the smallest piece if the node has that much.
+    fn room_on(&self, node: NodeId, min_piece: f64) -> f64 {
+        self.room[&node].max(self.whole_room[&node].min(min_piece))
+    }
+
+    /// Accounts for a piece. A node whose quota is nearly used up takes no part in further pieces.
+    fn spend(&mut self, route: &Route<'_>, work: f64) {
+        let spend = |quotas: &mut BTreeMap<NodeId, f64>, node: NodeId| {
+            if let Some(left) = quotas.remove(&node).map(|quota| quota - work).filter(|left| *left > work / 4.0) {
+                quotas.insert(node, left);
+            }
+        };
+        for (from, to) in &route.pairs {
+            spend(&mut self.excess, from.hint.node);
+            spend(&mut self.room, to.hint.node);
+        }
+    }
+}
+
+fn assignment(kind: Kind, group: &Movable, route: &Route<'_>, range: KeyRange) -> Assignment {
+    let (from, to) = (route.pairs[0].0.hint, route.pairs[0].1.hint);
+    let (from_permille, to_permille) = (from.load_permille, to.load_permille);
+    let splits = range != group.range;
+    let (action, reason) = match kind {
+        Kind::Replicas => {
+            let add = route.pairs.iter().map(|(_, to)| (to.hint.node, to.hint.address.clone())).collect();
+            let remove = route.pairs.iter().map(|(from, _)| from.hint.node).collect();
+            let reason = Reason::Busier { from: from.node, from_permille, to: to.node, to_permille };
+            (Action::ChangeMembers { add, remove }, reason)
+        }
+        Kind::Leadership => {
+            let (here_permille, there_permille) = (from_permille, to_permille);
+            let reason = match splits {
+                true => Reason::Share { here_permille, there_permille },
+                false => Reason::BusierLeader { here_permille, there_permille },
+            };
+            (Action::TransferLeader { to: to.node }, reason)
+        }
+    };
+    // Sharing makes entries smaller for good, and spreading hot reads may make it needless, so it is never urgent.
+    let urgent = route.urgent && !(splits && kind == Kind::Leadership);
+    Assignment { range, voters: group.voters.clone(), action, reason, splits, urgent }
+}

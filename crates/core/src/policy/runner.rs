@@ -1,0 +1,410 @@
+//! Runs the policies for all groups that one node leads. The node and the simulator both drive this type.
+//!
+//! The caller feeds [`Runner::meter`], calls [`Runner::poll`] about every [`POLL_INTERVAL`], carries out the commands
+//! that it returns like an operator's, and reports each result to [`Runner::ended`].
+
+use super::balancer::{Balancer, Blocked, Round, Step};
+use super::nodes::{BUSY_PERMILLE, Usage};
+use super::plan::Movable;
+use super::roster::{Roster, Seat};
+use super::traffic::{GroupWork, Meter};
+use super::{
+    Action, Budget, Busy, GroupFacts, GroupLoad, Measure, Memory, Neighbour, NodeHint, Nodes, Outcome, Proposal,
+    Reason, RoundTrips, Sampler, Settings, Side, Situation, decide, latency,
+};
+use crate::group::{Descriptor, Link, Links};
+use crate::ops::order::{self, Order};
+use crate::ring::Position;
+use crate::rng::Rng;
+use crate::time::Instant;
+use crate::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How often a node polls its runner.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The most groups that load balancing considers: the heaviest ones.
+const MAX_BALANCED_GROUPS: usize = 32;
+
+/// The applied state of a group that is led here.
+#[derive(Clone, Debug)]
+pub struct LedGroup {
+    /// Its members and range.
+    pub descriptor: Descriptor,
+    /// Its ring neighbours.
+    pub links: Links,
+    /// The number of user keys.
+    pub keys: u64,
+    /// Bytes of user keys and values.
+    pub bytes: u64,
+    /// The operation that occupies it, if any.
+    pub busy: Option<Busy>,
+    /// The loads that the leaders of the predecessor and the successor reported.
+    pub neighbour_loads: [Option<GroupLoad>; 2],
+}
+
+/// The runner's read-only view of its node.
+pub trait Host {
+    /// The node's id.
+    fn id(&self) -> NodeId;
+    /// The groups that it leads.
+    fn led(&self) -> Vec<GroupId>;
+    /// The state of a group, if the node leads it.
+    fn group(&self, group: GroupId) -> Option<LedGroup>;
+    /// The group with a replica here that owns a position.
+    fn owner(&self, position: &Position) -> Option<GroupId>;
+    /// Positions of recent operations on a group.
+    fn sample(&self, group: GroupId) -> Sampler;
+    /// The members of groups anywhere in the cluster, at most [`super::MAX_MEMBER_SETS`] sets.
+    fn member_sets(&self) -> Vec<Vec<NodeId>>;
+}
+
+/// Where a range is cut.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Boundary {
+    /// At this position.
+    At(Position),
+    /// At the middle of this group's data. The caller reads its store to find it.
+    Middle(GroupId),
+}
+
+/// An operation for the caller to carry out. The versions guard against changes since the decision.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "the fields are those of the core's inputs of the same names")]
+pub enum Command {
+    /// Change the members.
+    ChangeMembers { add: Vec<(NodeId, String)>, remove: Vec<NodeId>, version: ConfigurationVersion },
+    /// Transfer leadership.
+    TransferLeader { to: NodeId },
+    /// Take over all of the successor.
+    Merge,
+    /// Cut a range at `boundary`: the group's own, or with `from` that of a neighbour.
+    Cut { boundary: Boundary, from: Option<order::Side>, range_version: RangeVersion },
+}
+
+impl Command {
+    /// The order for a [`Command::Cut`] whose boundary is `at`.
+    #[must_use]
+    pub fn cut(from: Option<order::Side>, at: Position) -> Order {
+        match from {
+            None => Order::Split { at },
+            Some(from) => Order::TakeOver { from, boundary: Some(at) },
+        }
+    }
+}
+
+/// The decision about one group.
+#[derive(Clone, Debug)]
+pub struct Decision {
+    /// The group.
+    pub group: GroupId,
+    /// The action and its reason, to be shown.
+    pub proposal: Proposal,
+    /// `None` if the policy only reports what it waits for.
+    pub command: Option<Command>,
+}
+
+#[derive(Debug)]
+struct Led {
+    memory: Memory,
+    decide_at: Instant,
+    /// A command is being carried out.
+    running: bool,
+    /// The group's bytes, if that command removes this node from the group.
+    leaves: Option<u64>,
+    /// Clients should spread their reads over all voters.
+    read_hot: bool,
+}
+
+/// The policy state of one node.
+#[derive(Debug)]
+pub struct Runner {
+    /// The settings. They may be changed between polls.
+    pub settings: Settings,
+    /// The request rates of the node's replicas.
+    pub meter: Meter,
+    /// The mean time between two decisions about a group.
+    interval: Duration,
+    led: BTreeMap<GroupId, Led>,
+    budget: Budget,
+    balancer: Balancer,
+    rng: Rng,
+}
+
+impl Runner {
+    /// A runner that decides about each group once in `interval` on average.
+    #[must_use]
+    pub fn new(settings: Settings, interval: Duration, seed: u64) -> Self {
+        let (meter, led, budget, balancer) = Default::default();
+        Self { settings, meter, interval, led, budget, balancer, rng: Rng::new(seed) }
+    }
+
+    /// Completes a node's measurements with its work, for gossip.
+    #[must_use]
+    pub fn usage(&self, now: Instant, measured: Usage) -> Usage {
+        let leadership_work = self.meter.led().map(|(_, work)| work.leadership).fold(0, u64::saturating_add);
+        Usage { work: self.meter.work(), leadership_work, unsettled: self.balancer.is_unsettled(now), ..measured }
+    }
+
+    /// Why the node does not shed load, if it is busy or has a plan.
+    #[must_use]
+    pub fn blocked(&self) -> Option<Blocked> {
+        self.balancer.blocked()
+    }
+
+    /// Whether clients should spread their reads of a group over all its voters.
+    #[must_use]
+    pub fn is_read_hot(&self, group: GroupId) -> bool {
+        self.led.get(&group).is_some_and(|led| led.read_hot)
+    }
+
+    /// The load of a group with so many keys and bytes, as its leader reports it to the neighbours.
+    #[must_use]
+    pub fn load(&self, group: GroupId, keys: u64, bytes: u64) -> GroupLoad {
+        GroupLoad { keys, bytes, operations_per_second: self.meter.operations(group) }
+    }
+
+    /// Makes the decisions that are due. `hints` includes the node itself.
+    pub fn poll(
+        &mut self,
+        now: Instant,
+        host: &impl Host,
+        mut hints: Vec<NodeHint>,
+        round_trips: &RoundTrips,
+    ) -> Vec<Decision> {
+        self.track(now, host.led());
+        let Some(own) = hints.iter_mut().find(|hint| hint.node == host.id()) else { return Vec::new() };
+        // A replica that is moving away stays here while it is copied, but must not be shed twice.
+        for bytes in self.led.values().filter_map(|led| led.leaves) {
+            (own.replicas, own.bytes) = (own.replicas.saturating_sub(1), own.bytes.saturating_sub(bytes));
+        }
+        let mut poll = Poll { now, host, nodes: Nodes::new(hints), round_trips, decisions: Vec::new() };
+        let due = self.led.iter().filter(|(_, led)| led.decide_at <= now).map(|(group, _)| *group);
+        for group in due.collect::<Vec<_>>() {
+            self.decide(group, &mut poll);
+        }
+        self.mark_hot_reads(&poll);
+        self.balance(&mut poll);
+        poll.decisions
+    }
+
+    /// Reports the result of a command.
+    pub fn ended(&mut self, now: Instant, group: GroupId, outcome: Outcome) {
+        self.balancer.ended(now, group, outcome, &self.settings, &mut self.rng);
+        if let Some(led) = self.led.get_mut(&group) {
+            (led.running, led.leaves) = (false, None);
+            led.memory.ended(outcome, &self.settings, now, &mut self.rng);
+        }
+    }
+
+    /// Keeps state for exactly the groups that are led here.
+    fn track(&mut self, now: Instant, groups: Vec<GroupId>) {
+        let mut before = std::mem::take(&mut self.led);
+        for group in groups {
+            let led = before.remove(&group).unwrap_or_else(|| Led {
+                memory: Memory::default(),
+                decide_at: now.after(self.rng.span(Duration::ZERO, self.interval)),
+                running: false,
+                leaves: None,
+                read_hot: false,
+            });
+            self.led.insert(group, led);
+        }
+    }
+
+    fn facts<'a, H: Host>(&self, state: &'a LedGroup, poll: &Poll<'a, H>) -> GroupFacts<'a> {
+        let neighbour = |link: &'a Link, reported: Option<GroupLoad>| {
+            let here = poll.host.group(link.group).map(|state| self.load(link.group, state.keys, state.bytes));
+            Neighbour { group: link.group, members: &link.members, load: here.or(reported), led_here: here.is_some() }
+        };
+        GroupFacts {
+            descriptor: &state.descriptor,
+            load: self.load(state.descriptor.group, state.keys, state.bytes),
+            busy: state.busy,
+            predecessor: neighbour(&state.links.predecessor, state.neighbour_loads[0]),
+            successor: neighbour(&state.links.successor, state.neighbour_loads[1]),
+            round_trips: poll.round_trips,
+        }
+    }
+
+    /// Runs the per-group policies and starts the most urgent proposal that can be carried out.
+    fn decide<H: Host>(&mut self, group: GroupId, poll: &mut Poll<'_, H>) {
+        let next = poll.now.after(self.rng.span(self.interval * 3 / 4, self.interval * 5 / 4));
+        let Some(led) = self.led.get_mut(&group) else { return };
+        led.decide_at = next;
+        let Some(state) = poll.host.group(group).filter(|_| !led.running) else { return };
+        let facts = self.facts(&state, poll);
+        let (Some(own), Some(led)) = (poll.nodes.get(poll.host.id()), self.led.get_mut(&group)) else { return };
+        let (settings, budget) = (&self.settings, &self.budget);
+        let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
+        let resolve = |proposal: Proposal| match command(&proposal, &state, None, poll.host) {
+            None if proposal.action.is_order() => {
+                let proposal = Proposal { action: Action::Nothing, reason: Reason::Indivisible };
+                Decision { group, proposal, command: None }
+            }
+            command => Decision { group, proposal, command },
+        };
+        let decisions = decide(&situation, &mut led.memory, &mut self.rng).into_iter().map(resolve);
+        let Some(decision) = decisions.min_by_key(|decision| decision.command.is_none()) else { return };
+        if decision.command.is_some() {
+            self.budget.take(&self.settings, poll.now);
+        }
+        self.start(decision, state.bytes, poll);
+    }
+
+    fn start<H: Host>(&mut self, decision: Decision, bytes: u64, poll: &mut Poll<'_, H>) {
+        if let (Some(command), Some(led)) = (&decision.command, self.led.get_mut(&decision.group)) {
+            let own = poll.host.id();
+            poll.nodes.anticipate(own, &decision.proposal.action, bytes);
+            led.memory.started();
+            led.running = true;
+            let leaves = matches!(command, Command::ChangeMembers { remove, .. } if remove.contains(&own));
+            led.leaves = leaves.then_some(bytes);
+        }
+        poll.decisions.push(decision);
+    }
+
+    /// A group becomes hot when its reads make much of a busy node's load and another voter is less busy. It stays hot
+    /// until the leader could answer all its reads with half as much load.
+    fn mark_hot_reads<H: Host>(&mut self, poll: &Poll<'_, H>) {
+        let measured = |node: NodeId| Some(poll.nodes.get(node).filter(|hint| hint.usable())?.usage?.load_permille);
+        let load = measured(poll.host.id()).unwrap_or(0);
+        let (gap, work) = (self.settings.load_gap_permille.max(1), self.meter.work().max(1));
+        for (group, led) in &mut self.led {
+            let share = self.meter.traffic(*group).read_work().saturating_mul(load.into()) / work;
+            let has_idle_voter = |state: LedGroup| {
+                let mut loads = state.descriptor.configuration.voters().filter_map(|voter| measured(voter.node));
+                loads.any(|other| other.saturating_add(gap) <= load)
+            };
+            led.read_hot = self.settings.switches.share
+                && match led.read_hot {
+                    true => share >= u64::from(gap.div_ceil(2)),
+                    false => {
+                        let is_heavy = load >= BUSY_PERMILLE && share >= u64::from(gap);
+                        is_heavy && poll.host.group(*group).is_some_and(has_idle_voter)
+                    }
+                };
+        }
+    }
+
+    /// Plans for the node's load, and starts the next steps of the plan.
+    fn balance<H: Host>(&mut self, poll: &mut Poll<'_, H>) {
+        let (now, host) = (poll.now, poll.host);
+        if let Some(own) = poll.nodes.get(host.id()).filter(|_| self.balancer.is_due(now)) {
+            let groups = self.movable_groups(own, poll);
+            let limit = self.budget.left(&self.settings, now, false);
+            let round = Round { now, own, nodes: &poll.nodes, settings: &self.settings, limit };
+            for _ in 0..self.balancer.plan(&round, groups, host, &mut self.rng) {
+                self.budget.take(&self.settings, now);
+            }
+        }
+        let led = &self.led;
+        let idle_owner = |position: &Position| {
+            let group = host.owner(position).filter(|group| led.get(group).is_some_and(|led| !led.running))?;
+            host.group(group).filter(|state| state.busy.is_none())
+        };
+        for step in self.balancer.steps(now, (&poll.nodes, &self.settings), idle_owner) {
+            let Step { state, proposal, at } = step;
+            let command = command(&proposal, &state, at, host);
+            self.start(Decision { group: state.descriptor.group, proposal, command }, state.bytes, poll);
+        }
+    }
+
+    /// The heaviest groups led here that are healthy and idle, or the reason why there is none.
+    fn movable_groups<H: Host>(&mut self, own: &NodeHint, poll: &Poll<'_, H>) -> Result<Vec<Movable>, Blocked> {
+        let mut heaviest: Vec<(GroupId, GroupWork)> = self.meter.led().collect();
+        heaviest.sort_by_key(|(_, work)| std::cmp::Reverse(work.at_leader()));
+        heaviest.truncate(MAX_BALANCED_GROUPS);
+        if poll.nodes.load_spread_permille() < self.settings.load_gap_permille / 4 {
+            return Err(Blocked::NoIdleNode);
+        }
+        let (mut groups, mut blocked) = (Vec::new(), Blocked::Follower);
+        for (group, work) in heaviest {
+            match self.movable(group, work, own, poll) {
+                Ok(movable) => groups.push(movable),
+                Err(why) => blocked = why,
+            }
+        }
+        if groups.is_empty() { Err(blocked) } else { Ok(groups) }
+    }
+
+    fn movable<H: Host>(
+        &mut self,
+        group: GroupId,
+        work: GroupWork,
+        own: &NodeHint,
+        poll: &Poll<'_, H>,
+    ) -> Result<Movable, Blocked> {
+        let is_idle = |state: &LedGroup| state.busy.is_none() && self.led.get(&group).is_some_and(|led| !led.running);
+        let state = poll.host.group(group).filter(is_idle).ok_or(Blocked::InProgress)?;
+        let facts = self.facts(&state, poll);
+        let (settings, budget) = (&self.settings, &self.budget);
+        let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
+        let roster = Roster::new(&situation, &mut Memory::default(), &mut self.rng);
+        let hints = || roster.seats.iter().map(|seat| seat.hint);
+        if !roster.learners.is_empty() || !hints().all(|hint| hint.is_some_and(NodeHint::usable)) {
+            return Err(Blocked::NoEligibleNode);
+        }
+        if hints().flatten().any(|hint| hint.usage.is_none()) {
+            return Err(Blocked::OldRelease);
+        }
+        let is_near = |node: &NodeId| !settings.switches.latency || latency::is_near(&situation, &roster, *node);
+        let able = roster.seats.iter().filter(|seat| seat.node() != own.node && seat.may_lead()).map(Seat::node);
+        Ok(Movable {
+            group,
+            range: state.descriptor.range.clone(),
+            voters: roster.seats.iter().map(Seat::node).collect(),
+            near: able.filter(is_near).collect(),
+            work,
+            bytes: state.bytes,
+        })
+    }
+}
+
+/// The inputs and results of one poll.
+struct Poll<'a, H> {
+    now: Instant,
+    host: &'a H,
+    nodes: Nodes,
+    round_trips: &'a RoundTrips,
+    decisions: Vec<Decision>,
+}
+
+/// The command for a proposal; `None` if it is no order, or if it needs a boundary that the sample does not offer.
+fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &impl Host) -> Option<Command> {
+    let Descriptor { group, range, range_version, configuration, .. } = &state.descriptor;
+    let cut = |boundary, from| Command::Cut { boundary, from, range_version: *range_version };
+    Some(match &proposal.action {
+        Action::Nothing => return None,
+        Action::ChangeMembers { add, remove } => {
+            Command::ChangeMembers { add: add.clone(), remove: remove.clone(), version: configuration.version }
+        }
+        Action::TransferLeader { to } => Command::TransferLeader { to: *to },
+        Action::Merge { .. } => Command::Merge,
+        Action::Split { by: Measure::Bytes } => cut(Boundary::Middle(*group), None),
+        Action::Split { by: Measure::Operations } => {
+            let boundary = match at.or_else(|| host.sample(*group).fair_quantile(range, 500)) {
+                Some(at) => Boundary::At(at),
+                // A full group must split to take in more nodes, wherever its load lies.
+                None if matches!(proposal.reason, Reason::AtMaximum { .. }) => Boundary::Middle(*group),
+                None => return None,
+            };
+            cut(boundary, None)
+        }
+        Action::Repartition { toward, by, take_permille } => {
+            let (from, link, permille) = match toward {
+                Side::Successor => (order::Side::Successor, &state.links.successor, *take_permille),
+                Side::Predecessor => {
+                    (order::Side::Predecessor, &state.links.predecessor, 1000_u16.saturating_sub(*take_permille))
+                }
+            };
+            let boundary = match by {
+                Measure::Bytes => Boundary::Middle(link.group),
+                // The middle of the data is no substitute: all load might move, and the neighbour would take it back.
+                Measure::Operations => Boundary::At(host.sample(link.group).fair_quantile(&link.range, permille)?),
+            };
+            cut(boundary, Some(from))
+        }
+    })
+}

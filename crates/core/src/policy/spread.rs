@@ -1,0 +1,184 @@
+//! Evens out replicas, bytes and leaders over the nodes.
+//!
+//! | seen at the own node | done | why it does not come back |
+//! | --- | --- | --- |
+//! | a disk that is 70 % full, and much fuller than another | a replica moves | it is at most half of the difference |
+//! | clearly more bytes than another | a replica moves | it is at most half of the difference |
+//! | clearly more replicas than another | a replica moves | the difference falls by 2, and was at least 2 |
+//! | 2 leaders more than another member's | the leader moves | the difference falls by 2 |
+//!
+//! The rules are ranked, with measured load above them all: no move may create an imbalance that a higher rule would undo.
+
+use super::facts::GroupLoad;
+use super::latency;
+use super::memory::{Condition, Memory};
+use super::nodes::{BUSY_PERMILLE, NodeHint, below};
+use super::place::{Place, pick};
+use super::roster::{Roster, Seat};
+use super::{Action, Proposal, Reason, Settings, Situation};
+use crate::rng::Rng;
+
+/// These rules put load on a node only up to here, which leaves a margin below busy.
+const WARM_PERMILLE: u32 = 600;
+
+/// From this use of its disk's space a node sheds data to emptier disks.
+const FILLING_PERMILLE: u32 = 700;
+
+/// Whether a group's load can move between two nodes without giving the balancer a reason to move it back.
+fn keeps_load_even(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> bool {
+    let GroupLoad { operations_per_second: operations, .. } = situation.group.load;
+    let share =
+        u64::from(from.load_permille).saturating_mul(operations) / from.operations_per_second.max(operations).max(1);
+    let share = u32::try_from(share).unwrap_or(u32::MAX);
+    let (from_after, to_after) = (from.load_permille.saturating_sub(share), to.load_permille.saturating_add(share));
+    let gap = situation.settings.load_gap_permille;
+    let is_calm = to.load_permille <= from.load_permille.saturating_add(gap / 2);
+    is_calm && (share == 0 || to_after <= WARM_PERMILLE && to_after < from_after.saturating_add(gap))
+}
+
+/// A node's data, before or after a move.
+#[derive(Clone, Copy, Debug)]
+struct Data {
+    bytes: u64,
+    disk_permille: Option<u32>,
+}
+
+impl Data {
+    /// The data of a node after `change` bytes have come or, if negative, gone.
+    fn of(hint: &NodeHint, change: i64) -> Self {
+        let disk_permille = hint.usage.map(|usage| {
+            let free_permille = 1000.0 - f64::from(usage.disk_space_permille.min(1000));
+            let added = change as f64 * free_permille / hint.free_disk_bytes.max(1) as f64;
+            (f64::from(usage.disk_space_permille) + added) as u32
+        });
+        Self { bytes: hint.bytes.saturating_add_signed(change), disk_permille }
+    }
+
+    fn is_filling(self, other: Self, settings: &Settings) -> bool {
+        let permilles = self.disk_permille.zip(other.disk_permille);
+        permilles.is_some_and(|(own, other)| {
+            own >= FILLING_PERMILLE && own.saturating_sub(other) >= settings.load_gap_permille
+        })
+    }
+
+    /// Differences below a fifth, or below the size of a small group, do not matter.
+    fn is_heavier(self, other: Self, settings: &Settings) -> bool {
+        self.bytes.saturating_sub(other.bytes) > (self.bytes / 5).max(settings.merge_bytes)
+    }
+}
+
+/// Whether a replica of `bytes` would leave the disk of `to` so much fuller than that of `from` that it would move back.
+pub(super) fn would_fill(settings: &Settings, from: &NodeHint, to: &NodeHint, bytes: u64) -> bool {
+    let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+    Data::of(to, bytes).is_filling(Data::of(from, -bytes), settings)
+}
+
+/// The rule by which a replica of the group moves between two nodes, if there is one.
+fn reason_to_move(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> Option<Reason> {
+    let settings = situation.settings;
+    let bytes = i64::try_from(situation.group.load.bytes).unwrap_or(i64::MAX);
+    let (source, target) = (Data::of(from, 0), Data::of(to, 0));
+    let (source_after, target_after) = (Data::of(from, -bytes), Data::of(to, bytes));
+    // A group that holds next to nothing would change nothing.
+    let matters = situation.group.load.bytes.saturating_mul(4 * u64::from(from.replicas)) >= from.bytes.max(1);
+    let (from_bytes, to_bytes) = (from.bytes, to.bytes);
+    let by_count =
+        Reason::Fuller { from: from.node, from_replicas: from.replicas, to: to.node, to_replicas: to.replicas };
+    if from.replicas > settings.max_replicas_per_node {
+        Some(by_count)
+    } else if matters && source.is_filling(target, settings) && target_after.disk_permille <= source_after.disk_permille
+    {
+        let (from_permille, to_permille) = (source.disk_permille?, target.disk_permille?);
+        let reason = Reason::DiskFilling { from: from.node, from_permille, to: to.node, to_permille };
+        (to.load_permille < BUSY_PERMILLE).then_some(reason)
+    } else if !keeps_load_even(situation, from, to) || would_fill(settings, from, to, situation.group.load.bytes) {
+        None
+    } else if fuller(from.replicas, to.replicas) && !target_after.is_heavier(source_after, settings) {
+        Some(by_count)
+    } else if matters && source.is_heavier(target, settings) && target_after.bytes <= source_after.bytes {
+        Some(Reason::Heavier { from: from.node, from_bytes, to: to.node, to_bytes })
+    } else {
+        None
+    }
+}
+
+/// Moves a replica off the own node. Each node sheds by itself, because only it knows which moves it has already
+/// started: if other leaders acted on the same old hint, they would empty it.
+pub(super) fn migrate<'a>(
+    situation: &Situation<'a>,
+    roster: &Roster<'a>,
+    memory: &mut Memory,
+    rng: &mut Rng,
+) -> Option<Proposal> {
+    let Situation { own, nodes, settings, now, .. } = *situation;
+    // A node that leads nothing cannot shed. The leaders of its groups act for it, about one at a time.
+    let others = roster.seats.iter().filter(|seat| seat.node() != own.node && seat.is_alive());
+    let helpless = others.filter_map(|seat| seat.hint).filter(|hint| hint.leaders == 0);
+    let fullest = helpless.max_by_key(|hint| (hint.replicas, hint.node));
+    let helped = fullest.filter(|hint| below(rng, usize::try_from(hint.replicas).unwrap_or(1)) == 0);
+    let from = helped.unwrap_or(own);
+    let emptiest = Data { bytes: nodes.fewest_bytes()?, disk_permille: nodes.least_disk_space_permille() };
+    let data = Data::of(from, 0);
+    let is_uneven = fuller(from.replicas, nodes.fewest_replicas()?)
+        || data.is_heavier(emptiest, settings)
+        || data.is_filling(emptiest, settings);
+    // With one group per node there is nothing to even out, but a borrowed member is given back.
+    let holds = from.replicas > settings.max_replicas_per_node || is_uneven && !settings.one_group_per_node();
+    if !memory.has_held(Condition::Uneven, holds, settings.damping, now, rng) {
+        return None;
+    }
+    let to = target(situation, roster, from, rng, |to| reason_to_move(situation, from, to).is_some())?;
+    let action = roster.change(situation, &[to], vec![from.node]).ok()?;
+    let reason =
+        if to.replicas == 0 { Reason::JoiningNode { node: to.node } } else { reason_to_move(situation, from, to)? };
+    Some(Proposal { action, reason })
+}
+
+/// Whether one node has clearly more replicas than another: by 2, and by a tenth, so that ever larger nodes do not trade
+/// ever more replicas over differences that do not matter.
+fn fuller(from: u32, to: u32) -> bool {
+    from.saturating_sub(to) >= (from / 10).max(2)
+}
+
+/// A node for a replica that leaves `from`, in a zone with no more members than it had there.
+fn target<'a>(
+    situation: &Situation<'a>,
+    roster: &Roster<'a>,
+    from: &NodeHint,
+    rng: &mut Rng,
+    fits: impl Fn(&NodeHint) -> bool,
+) -> Option<&'a NodeHint> {
+    let place = Place { beside: roster.staying(&[from.node]), zone: None, needed: false };
+    let crowd = place.crowd(from);
+    let zones = situation.settings.switches.zones;
+    pick(situation, roster, &place, rng, |to| fits(to) && (!zones || place.crowd(to) <= crowd))
+}
+
+/// Transfers leadership to a member whose node leads at least two groups fewer.
+pub(super) fn spread_leaders(
+    situation: &Situation<'_>,
+    roster: &Roster<'_>,
+    memory: &mut Memory,
+    rng: &mut Rng,
+) -> Option<Proposal> {
+    let Situation { own, settings, now, .. } = *situation;
+    let able = roster.seats.iter().filter(|seat| seat.node() != own.node && seat.may_lead());
+    let best = able
+        .filter_map(|seat: &Seat<'_>| seat.hint)
+        .filter(|to| to.leaders + 2 <= own.leaders && keeps_load_even(situation, own, to))
+        // The latency policy would move a distant leader back.
+        .filter(|to| !settings.switches.latency || latency::is_near(situation, roster, to.node))
+        .min_by_key(|to| (to.leaders, to.node));
+    if !memory.has_held(Condition::TopHeavy, best.is_some(), settings.damping, now, rng) {
+        return None;
+    }
+    let to = best?;
+    // Many leaders see the same hint. Each draws once per hint, so that about as many act as the node lacks.
+    let (lacks, givers) = (own.leaders.abs_diff(to.leaders).div_ceil(2), to.replicas.saturating_sub(to.leaders));
+    let drawn = below(rng, usize::try_from(givers).unwrap_or(1)) < usize::try_from(lacks).unwrap_or(1);
+    if !memory.is_first_draw(to.node, to.told) || !drawn {
+        return None;
+    }
+    let reason = Reason::TopHeavy { leaders_here: own.leaders, leaders_there: to.leaders };
+    Some(Proposal { action: Action::TransferLeader { to: to.node }, reason })
+}

@@ -1,0 +1,228 @@
+//! Request rates of the replicas on a node, and the work that they cause.
+//!
+//! A node measures its load as a whole ([`Usage`](super::Usage)). *Work* divides that load among its replicas: it weighs
+//! writes, bytes and reads by their relative CPU cost. Only ratios of work matter, so the weights need not fit a machine.
+
+use crate::time::Instant;
+use crate::types::GroupId;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The work of logging and applying one write, at every replica.
+const WRITE_WORK: u64 = 100;
+/// The additional work of one write at the leader, which receives, sends and answers it.
+const LEADER_WRITE_WORK: u64 = 50;
+/// The work of answering one read.
+const READ_WORK: u64 = 40;
+/// Written bytes that make one unit of work. The leader pays half as much again for sending them.
+const BYTES_PER_WORK: u64 = 16;
+
+/// The shortest interval over which rates are measured.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Requests at one replica: either counted since the process started, or per second.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Traffic {
+    /// Commands applied, at a leader or a follower.
+    pub writes: u64,
+    /// Bytes of those commands.
+    pub write_bytes: u64,
+    /// Reads answered by this replica.
+    pub reads: u64,
+    /// At the leader: reads that the other voters answered.
+    pub member_reads: u64,
+}
+
+impl Traffic {
+    fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            writes: combine(self.writes, other.writes),
+            write_bytes: combine(self.write_bytes, other.write_bytes),
+            reads: combine(self.reads, other.reads),
+            member_reads: combine(self.member_reads, other.member_reads),
+        }
+    }
+
+    fn write_work(self) -> u64 {
+        self.writes.saturating_mul(WRITE_WORK).saturating_add(self.write_bytes / BYTES_PER_WORK)
+    }
+
+    /// The work of the whole group's reads, wherever they are answered.
+    pub(super) fn read_work(self) -> u64 {
+        self.reads.saturating_add(self.member_reads).saturating_mul(READ_WORK)
+    }
+
+    /// The work of this replica.
+    fn work(self, leads: bool) -> u64 {
+        let leading = self.writes.saturating_mul(LEADER_WRITE_WORK) + self.write_bytes / BYTES_PER_WORK / 2;
+        let own = self.write_work().saturating_add(self.reads.saturating_mul(READ_WORK));
+        own.saturating_add(if leads { leading } else { 0 })
+    }
+
+    /// The work of a group with `voters` voters, given the rates at its leader.
+    pub(super) fn group_work(self, voters: usize) -> GroupWork {
+        let followers = (voters as u64).saturating_sub(1).max(1);
+        let follower = self.write_work().saturating_add(self.member_reads.saturating_mul(READ_WORK) / followers);
+        GroupWork { follower, leadership: self.work(true).saturating_sub(follower) }
+    }
+}
+
+/// The work that a group causes on the nodes of its voters.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(super) struct GroupWork {
+    /// At every voter.
+    pub(super) follower: u64,
+    /// In addition at the leader. A leadership transfer moves this part.
+    pub(super) leadership: u64,
+}
+
+impl GroupWork {
+    pub(super) fn at_leader(self) -> u64 {
+        self.follower.saturating_add(self.leadership)
+    }
+}
+
+/// The counters of one replica.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaCounters {
+    /// Its group.
+    pub group: GroupId,
+    /// Whether it is the leader.
+    pub leads: bool,
+    /// The number of voters in the group.
+    pub voters: usize,
+    /// Requests since the process started.
+    pub total: Traffic,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Metered {
+    counters: ReplicaCounters,
+    /// Rates over the last interval.
+    last: Traffic,
+    /// Rates over the last few intervals. `None` until one interval has passed.
+    smoothed: Option<Traffic>,
+}
+
+/// Turns the counters of all replicas on a node into rates.
+#[derive(Debug, Default)]
+pub struct Meter {
+    measured_at: Option<Instant>,
+    replicas: BTreeMap<GroupId, Metered>,
+}
+
+impl Meter {
+    /// Computes new rates if the interval has passed, and returns whether it did.
+    pub fn update(&mut self, now: Instant, counters: impl Iterator<Item = ReplicaCounters>) -> bool {
+        let elapsed = self.measured_at.map_or(INTERVAL, |at| now.since(at));
+        if elapsed < INTERVAL {
+            return false;
+        }
+        self.measured_at = Some(now);
+        let before = std::mem::take(&mut self.replicas);
+        for counters in counters {
+            let metered = match before.get(&counters.group) {
+                None => Metered { counters, last: Traffic::default(), smoothed: None },
+                Some(old) => {
+                    let rate = |total: u64, earlier: u64| per_second(total.saturating_sub(earlier), elapsed);
+                    let last = counters.total.zip(old.counters.total, rate);
+                    let smoothed = old.smoothed.map_or(last, |smoothed| smoothed.zip(last, u64::midpoint));
+                    Metered { counters, last, smoothed: Some(smoothed) }
+                }
+            };
+            self.replicas.insert(counters.group, metered);
+        }
+        true
+    }
+
+    /// The smoothed rates of a replica.
+    #[must_use]
+    pub fn traffic(&self, group: GroupId) -> Traffic {
+        self.replicas.get(&group).and_then(|metered| metered.smoothed).unwrap_or_default()
+    }
+
+    /// Client operations per second that a replica answered in the last interval.
+    #[must_use]
+    pub fn answered(&self, group: GroupId) -> u64 {
+        let answered = |of: &Metered| of.last.reads + if of.counters.leads { of.last.writes } else { 0 };
+        self.replicas.get(&group).map_or(0, answered)
+    }
+
+    /// At a leader: client operations per second of the whole group, including the reads at other voters.
+    #[must_use]
+    pub fn operations(&self, group: GroupId) -> u64 {
+        self.answered(group) + self.replicas.get(&group).map_or(0, |metered| metered.last.member_reads)
+    }
+
+    /// The work of a replica.
+    #[must_use]
+    pub fn replica_work(&self, group: GroupId) -> u64 {
+        self.replicas.get(&group).map_or(0, |metered| self.traffic(group).work(metered.counters.leads))
+    }
+
+    /// The work of all replicas.
+    #[must_use]
+    pub fn work(&self) -> u64 {
+        self.replicas.keys().map(|group| self.replica_work(*group)).fold(0, u64::saturating_add)
+    }
+
+    /// The groups led here that have work.
+    pub(super) fn led(&self) -> impl Iterator<Item = (GroupId, GroupWork)> {
+        let led = self.replicas.iter().filter(|(_, metered)| metered.counters.leads);
+        led.map(|(group, metered)| (*group, self.traffic(*group).group_work(metered.counters.voters)))
+            .filter(|(_, work)| work.at_leader() > 0)
+    }
+}
+
+/// A rounded rate that is zero only if the count is.
+fn per_second(count: u64, elapsed: Duration) -> u64 {
+    ((count as f64 / elapsed.as_secs_f64()).round() as u64).max(u64::from(count > 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId(1);
+
+    fn meter(leads: bool, totals: &[Traffic]) -> Meter {
+        let mut meter = Meter::default();
+        for (second, total) in (0..).zip(totals) {
+            let counters = ReplicaCounters { group: GROUP, leads, voters: 3, total: *total };
+            assert!(meter.update(Instant(0).after(Duration::from_secs(second)), [counters].into_iter()));
+        }
+        meter
+    }
+
+    #[test]
+    fn a_rate_is_rounded_and_is_zero_only_without_requests() {
+        assert_eq!(per_second(0, Duration::from_secs(1)), 0);
+        assert_eq!(per_second(1, Duration::from_secs(30)), 1);
+        assert_eq!(per_second(2600, Duration::from_millis(1250)), 2080);
+    }
+
+    #[test]
+    fn a_follower_has_work_but_answers_no_writes() {
+        let totals = [Traffic::default(), Traffic { writes: 100, write_bytes: 25_600, ..Traffic::default() }];
+        let (leader, follower) = (meter(true, &totals), meter(false, &totals));
+        assert_eq!((leader.answered(GROUP), follower.answered(GROUP)), (100, 0));
+        let work = leader.traffic(GROUP).group_work(3);
+        assert_eq!((follower.work(), leader.work()), (work.follower, work.at_leader()));
+        assert!(0 < work.leadership && work.leadership < work.follower, "{work:?}");
+    }
+
+    #[test]
+    fn reads_at_other_voters_count_for_the_group_and_leave_no_work_to_leadership() {
+        let leader = meter(true, &[Traffic::default(), Traffic { reads: 10, member_reads: 20, ..Traffic::default() }]);
+        assert_eq!((leader.answered(GROUP), leader.operations(GROUP)), (10, 30));
+        assert_eq!(leader.traffic(GROUP).group_work(3), GroupWork { follower: leader.work(), leadership: 0 });
+    }
+
+    #[test]
+    fn work_falls_to_zero_when_requests_stop() {
+        let mut totals = vec![Traffic { reads: 1000, ..Traffic::default() }; 12];
+        totals[0].reads = 0;
+        assert!(meter(true, &totals[..3]).work() > 0);
+        assert_eq!(meter(true, &totals).work(), 0);
+    }
+}

@@ -1,0 +1,76 @@
+//! Measures the load of the node and of each replica, and shares the results with the policies and other threads.
+
+use super::Driver;
+use crate::resources::{DiskCounters, Utilisation};
+use scatter_core::policy::{Blocked, ReplicaCounters, Usage};
+use scatter_core::time::Instant;
+use std::sync::atomic::Ordering;
+
+/// The node's load, for the status page and the metrics.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct NodeLoad {
+    /// The measurements.
+    pub utilisation: Utilisation,
+    /// Operations per second, in thousandths of `policy.node_operations_per_second`.
+    pub operations_permille: u32,
+    /// Why the node does not shed load.
+    pub blocked: Option<Blocked>,
+}
+
+impl NodeLoad {
+    /// The name of the scarcest resource, and its use in thousandths.
+    #[must_use]
+    pub fn scarcest(&self) -> (&'static str, u32) {
+        let Utilisation { cpu_permille, disk_time_permille, .. } = self.utilisation;
+        let others = [("disk_time", disk_time_permille), ("operations", self.operations_permille)];
+        others.into_iter().fold(("cpu", cpu_permille), |most, other| if other.1 > most.1 { other } else { most })
+    }
+}
+
+impl Driver {
+    /// Takes new measurements if they are due.
+    pub(super) fn measure(&mut self, now: Instant) {
+        let (groups, own) = (self.serving.groups.load(), self.node.id());
+        let counters = groups.iter().map(|served| ReplicaCounters {
+            group: served.group,
+            leads: self.serving.leads(own, served.group),
+            voters: served.configuration.voters().count(),
+            total: served.figures.traffic(0),
+        });
+        let runner = &mut self.organiser.runner;
+        if !runner.meter.update(now, counters) {
+            return;
+        }
+        let store = &self.serving.store;
+        let disk = DiskCounters { log: self.log.disk_time(), throttled: store.throttled(), space: store.disk_bytes() };
+        self.resources.measure(now, disk);
+        let load = u64::from(self.resources.utilisation().usage().load_permille);
+        let work = runner.meter.work().max(1);
+        for served in groups.iter() {
+            let (group, figures) = (served.group, &served.figures);
+            figures.per_second.store(runner.meter.answered(group), Ordering::Relaxed);
+            figures
+                .load_permille
+                .store(runner.meter.replica_work(group).saturating_mul(load) / work, Ordering::Relaxed);
+            figures.read_hot.store(runner.is_read_hot(group), Ordering::Relaxed);
+            let (keys, bytes) = (figures.keys.load(Ordering::Relaxed), figures.bytes.load(Ordering::Relaxed));
+            self.node.note_load(group, runner.load(group, keys, bytes));
+        }
+    }
+
+    /// The measurements for gossip.
+    pub(super) fn usage(&self, now: Instant) -> Usage {
+        self.organiser.runner.usage(now, self.resources.utilisation().usage())
+    }
+
+    pub(super) fn load(&self) -> NodeLoad {
+        let groups = self.serving.groups.load();
+        let operations: u64 = groups.iter().map(|served| served.figures.per_second.load(Ordering::Relaxed)).sum();
+        let permille = operations.saturating_mul(1000) / self.organiser.capacity().max(1);
+        NodeLoad {
+            utilisation: self.resources.utilisation(),
+            operations_permille: u32::try_from(permille).unwrap_or(u32::MAX),
+            blocked: self.organiser.runner.blocked(),
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Measures how much of its CPU, its disk's time and its disk's space the node uses.
+
+use scatter_core::policy::Usage;
+use scatter_core::time::Instant;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Threads that all requests pass through. Each can saturate a node that has many idle cores.
+const SERIAL_THREADS: [&str; 2] = ["consensus", "apply"];
+
+/// A node is saturated once its measured load has stayed at this level for [`SATURATED_AFTER`].
+const SATURATED_PERMILLE: u32 = 850;
+const SATURATED_AFTER: Duration = Duration::from_secs(3);
+
+/// How often the CPU limit is read again: a container's quota can change while it runs.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The size of a log write that takes about as long to transfer as an fsync takes by itself.
+const LATENCY_BYTES: f64 = (128 << 10) as f64;
+
+/// Accumulates the time for which log writes occupy the disk.
+///
+/// With group commit the log thread is nearly always in an fsync, even under light load, and more writes would share
+/// those fsyncs at no cost. So a write counts only with the part of its time that its size accounts for.
+#[derive(Debug, Default)]
+pub struct LogTime {
+    micros: AtomicU64,
+}
+
+impl LogTime {
+    /// Records that appending and syncing `bytes` took `elapsed`.
+    pub fn add(&self, bytes: usize, elapsed: Duration) {
+        let transfer = elapsed.mul_f64(bytes as f64 / (bytes as f64 + LATENCY_BYTES));
+        self.micros.fetch_add(u64::try_from(transfer.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// The sum since the process started.
+    #[must_use]
+    pub fn total(&self) -> Duration {
+        Duration::from_micros(self.micros.load(Ordering::Relaxed))
+    }
+}
+
+/// The disk's counters, as the caller reads them.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct DiskCounters {
+    /// See [`LogTime`].
+    pub log: Duration,
+    /// The time for which writes have waited for flushes and compactions.
+    pub throttled: Duration,
+    /// The size of the disk and its free bytes, if known.
+    pub space: Option<(u64, u64)>,
+}
+
+/// The node's use of its resources in thousandths, smoothed over a few seconds.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Utilisation {
+    /// Of the CPU limit, or of one core by a serial thread, whichever is higher.
+    pub cpu_permille: u32,
+    /// Of the disk's time.
+    pub disk_time_permille: u32,
+    /// Of the disk's space.
+    pub disk_space_permille: u32,
+    /// The CPU limit in thousandths of a core.
+    pub cpu_millicores: u32,
+    /// CPU or disk time has been nearly used up for some seconds.
+    pub saturated: bool,
+}
+
+impl Utilisation {
+    /// The measured part of the node's gossiped usage.
+    #[must_use]
+    pub fn usage(&self) -> Usage {
+        let Self { disk_space_permille, cpu_millicores, .. } = *self;
+        let load_permille = self.cpu_permille.max(self.disk_time_permille);
+        Usage { load_permille, disk_space_permille, cpu_millicores, ..Usage::default() }
+    }
+}
+
+/// All cumulative counters at one moment.
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    at: Instant,
+    process: Duration,
+    threads: [Duration; SERIAL_THREADS.len()],
+    disk: DiskCounters,
+}
+
+/// Computes the [`Utilisation`] from successive readings.
+#[derive(Debug, Default)]
+pub struct Resources {
+    /// The setting `node.cpu_millicores`; 0 to detect the limit.
+    configured_millicores: u32,
+    limit_at: Instant,
+    /// The `schedstat` files of the serial threads.
+    thread_files: [Option<PathBuf>; SERIAL_THREADS.len()],
+    last: Option<Reading>,
+    high_since: Option<Instant>,
+    utilisation: Utilisation,
+}
+
+impl Resources {
+    /// Starts without a reading. A `configured_millicores` of 0 stands for the cgroup's quota or the host's cores.
+    #[must_use]
+    pub fn new(configured_millicores: u32) -> Self {
+        Self { configured_millicores, ..Self::default() }
+    }
+
+    /// The result of the last measurement.
+    #[must_use]
+    pub const fn utilisation(&self) -> Utilisation {
+        self.utilisation
+    }
+
+    /// Takes a reading. To be called about once a second.
+    pub fn measure(&mut self, now: Instant, disk: DiskCounters) {
+        if self.last.is_none() {
+            self.thread_files = SERIAL_THREADS.map(schedstat_file);
+        }
+        if now >= self.limit_at {
+            self.limit_at = now.after(LIMIT_INTERVAL);
+            let detected = crate::machine::cpu_millicores();
+            let configured = Some(self.configured_millicores).filter(|millicores| *millicores > 0);
+            self.utilisation.cpu_millicores = configured.map_or(detected, |configured| configured.min(detected));
+        }
+        let threads = self.thread_files.each_ref().map(|file| file.as_ref().and_then(thread_time).unwrap_or_default());
+        self.take(Reading { at: now, process: crate::clock::process_time(), threads, disk });
+    }
+
+    fn take(&mut self, reading: Reading) {
+        let utilisation = &mut self.utilisation;
+        if let Some((size, free)) = reading.disk.space {
+            utilisation.disk_space_permille = (size.saturating_sub(free) as f64 / size.max(1) as f64 * 1000.0) as u32;
+        }
+        let Some(last) = self.last.replace(reading) else { return };
+        let elapsed = reading.at.since(last.at).as_secs_f64().max(f64::EPSILON);
+        let rate = |now: Duration, before: Duration| now.saturating_sub(before).as_secs_f64() / elapsed;
+        let process = rate(reading.process, last.process) * 1000.0 / f64::from(utilisation.cpu_millicores.max(1));
+        let cpu =
+            reading.threads.iter().zip(last.threads).map(|(now, before)| rate(*now, before)).fold(process, f64::max);
+        let disk_time = rate(reading.disk.log, last.disk.log).max(rate(reading.disk.throttled, last.disk.throttled));
+        let smooth = |permille: u32, fraction: f64| permille.midpoint((fraction * 1000.0) as u32);
+        utilisation.cpu_permille = smooth(utilisation.cpu_permille, cpu);
+        utilisation.disk_time_permille = smooth(utilisation.disk_time_permille, disk_time);
+        let is_high = utilisation.usage().load_permille >= SATURATED_PERMILLE;
+        self.high_since = is_high.then(|| self.high_since.unwrap_or(reading.at));
+        utilisation.saturated = self.high_since.is_some_and(|since| reading.at.since(since) >= SATURATED_AFTER);
+    }
+}
+
+/// The scheduler's statistics file of this process's thread called `name`.
+fn schedstat_file(name: &str) -> Option<PathBuf> {
+    let tasks = std::fs::read_dir("/proc/self/task").ok()?.filter_map(|task| Some(task.ok()?.path()));
+    let is_named =
+        |task: &PathBuf| std::fs::read_to_string(task.join("comm")).is_ok_and(|comm| comm.trim_end() == name);
+    // A thread passes its name on to those that it starts without one, and they have higher ids.
+    let id = |task: &PathBuf| task.file_name()?.to_str()?.parse::<u64>().ok();
+    Some(tasks.filter(is_named).min_by_key(id)?.join("schedstat"))
+}
+
+fn thread_time(schedstat: &PathBuf) -> Option<Duration> {
+    let text = std::fs::read_to_string(schedstat).ok()?;
+    Some(Duration::from_nanos(text.split_whitespace().next()?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The utilisation after each second in which the process, the apply thread and the log use so many milliseconds.
+    fn seconds(cpu_millicores: u32, [process, apply, log]: [u64; 3]) -> Vec<Utilisation> {
+        let mut resources = Resources::new(0);
+        resources.utilisation.cpu_millicores = cpu_millicores;
+        let reading = |second: u64| {
+            let total = |millis: u64| Duration::from_millis(millis * second);
+            let disk = DiskCounters { log: total(log), throttled: Duration::ZERO, space: Some((400, 100)) };
+            Reading {
+                at: Instant(0).after(total(1000)),
+                process: total(process),
+                threads: [total(0), total(apply)],
+                disk,
+            }
+        };
+        let take = |second| {
+            resources.take(reading(second));
+            resources.utilisation()
+        };
+        (0..20).map(take).collect()
+    }
+
+    #[test]
+    fn load_is_the_use_of_the_scarcest_resource() {
+        let load = |millicores, used| seconds(millicores, used)[19].usage().load_permille.next_multiple_of(10);
+        assert_eq!(load(100, [50, 20, 0]), 500, "half of a quota");
+        assert_eq!(load(16_000, [1600, 900, 0]), 900, "one thread limits a large host");
+        assert_eq!(load(2000, [200, 50, 700]), 700, "the disk");
+        assert_eq!(seconds(2000, [0; 3])[0].disk_space_permille, 750);
+    }
+
+    #[test]
+    fn saturation_is_reported_only_when_it_lasts() {
+        let first = |used| seconds(100, used).iter().position(|utilisation| utilisation.saturated);
+        assert_eq!(first([100, 0, 0]), Some(6));
+        assert_eq!(first([80, 0, 0]), None);
+    }
+
+    #[test]
+    fn small_fsyncs_do_not_count_as_a_busy_disk() {
+        let counted = |bytes| {
+            let time = LogTime::default();
+            time.add(bytes, Duration::from_millis(100));
+            time.total().as_millis()
+        };
+        assert_eq!((counted(1000), counted(128 << 10), counted(16 << 20)), (0, 50, 99));
+    }
+
+    #[test]
+    fn a_named_thread_is_found() {
+        let find = || schedstat_file("measured").and_then(|file| thread_time(&file));
+        assert_eq!(find(), None);
+        let thread = std::thread::Builder::new().name("measured".to_owned()).spawn(find).expect("a thread");
+        assert!(thread.join().expect("no panic").is_some());
+    }
+}
