@@ -28,8 +28,8 @@ const OVER: f64 = 1.1;
 /// The other members move along with it if they are fuller than the level by this factor.
 const ALSO_OVER: f64 = 1.02;
 
-/// The smallest piece that is split off, as a fraction of the work led here. This bounds the number of groups.
-const MIN_PIECE: f64 = 0.08;
+/// The smallest piece that is split off, as a fraction of the node's work. This bounds the number of groups.
+const MIN_PIECE: f64 = 0.05;
 
 /// The most member sets that one plan fills.
 const MAX_TARGET_SETS: usize = 4;
@@ -154,9 +154,20 @@ impl<'a> Planner<'a> {
         // One plan fills only a few member sets, so in a large cluster it cannot reach the cluster's level.
         let sources = own_work.keys().map(|node| &self.nodes[node]).filter(|source| source.fill() > cluster_level);
         let level = cluster_level.max(level(sources.chain(targets.iter().copied()), placed));
-        let over = own_work.iter().filter(|(node, _)| self.nodes[node].fill() > level * ALSO_OVER);
-        let excess: BTreeMap<NodeId, f64> =
-            over.map(|(node, work)| (*node, work * (1.0 - level / self.nodes[node].fill()))).collect();
+        // Too few nodes for a new member set replace single members. Each leader then sheds all of its own node's
+        // excess and leaves other leaders theirs, which makes fewer pieces than a share of everybody's.
+        let replaces_sets = targets.len() >= self.settings.target_size;
+        let excess = own_work.iter().filter_map(|(node, work)| {
+            let source = &self.nodes[node];
+            let work = match *node == self.own {
+                _ if replaces_sets => *work,
+                true => source.placed_work,
+                false if source.usage.leadership_work == 0 => *work,
+                false => return None,
+            };
+            (source.fill() > level * ALSO_OVER).then(|| (*node, work * (1.0 - level / source.fill())))
+        });
+        let excess: BTreeMap<NodeId, f64> = excess.collect();
         if !excess.keys().any(|node| self.nodes[node].fill() > level * OVER) {
             return Quotas::default();
         }
@@ -191,7 +202,7 @@ impl<'a> Planner<'a> {
 
     /// Adds assignments until the quotas are used up.
     fn fill(&self, kind: Kind, mut quotas: Quotas, plan: &mut Plan) {
-        let min_piece = MIN_PIECE * self.groups.iter().map(|group| Self::cost(kind, group)).sum::<f64>();
+        let min_piece = MIN_PIECE * self.nodes.get(&self.own).map_or(0.0, Estimate::work);
         let mut open: Vec<(&Movable, Option<Pieces>)> = self.groups.iter().map(|group| (group, None)).collect();
         while plan.assignments.len() < self.limit {
             let routes: Vec<(usize, Route<'_>)> = (0..open.len())

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The work of logging and applying one write, at every replica.
 const WRITE_WORK: u64 = 100;
 /// The additional work of one write at the leader, which receives, sends and answers it.
-const LEADER_WRITE_WORK: u64 = 50;
+const LEADER_WRITE_WORK: u64 = 30;
 /// The work of answering one read.
 const READ_WORK: u64 = 40;
 /// Written bytes that make one unit of work. The leader pays half as much again for sending them.

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The CPU time of a request in microseconds. The ratios differ from the weights that the policies assume.
 const FOLLOWER_WRITE: f64 = 10.0;
-const LEADER_WRITE: f64 = 17.0;
+const LEADER_WRITE: f64 = 12.0;
 const READ: f64 = 5.0;
 
 /// How many polls old the hints about other nodes are at most.
@@ -50,6 +50,7 @@ struct Cluster {
     /// The position of each of a number of equally frequent requests.
     requests: Vec<Position>,
     writes: f64,
+    leader_write: f64,
     /// The rate that clients ask for at most.
     demand: f64,
     rate: f64,
@@ -129,6 +130,7 @@ impl Cluster {
             groups: Vec::new(),
             requests: requests(|i| i),
             writes: 1.0,
+            leader_write: LEADER_WRITE,
             demand: f64::MAX,
             rate: 0.0,
             settings: Settings::default(),
@@ -188,7 +190,7 @@ impl Cluster {
     fn cost(&self, id: NodeId) -> f64 {
         let micros = self.groups.iter().filter(|group| group.members.contains(&id)).map(|group| {
             let [writes, reads, _] = self.traffic(group, id);
-            writes * if group.leader == id { LEADER_WRITE } else { FOLLOWER_WRITE } + reads * READ
+            writes * if group.leader == id { self.leader_write } else { FOLLOWER_WRITE } + reads * READ
         });
         micros.sum::<f64>() * self.nodes[&id].slowness / (f64::from(self.nodes[&id].millicores) * 1000.0)
     }
@@ -196,7 +198,7 @@ impl Cluster {
     /// The rate as a fraction of that with perfectly even load.
     fn efficiency(&self) -> f64 {
         let speed: f64 = self.nodes.values().map(|node| f64::from(node.millicores) * 1000.0 / node.slowness).sum();
-        let micros = self.writes * (LEADER_WRITE + 2.0 * FOLLOWER_WRITE) + (1.0 - self.writes) * READ;
+        let micros = self.writes * (self.leader_write + 2.0 * FOLLOWER_WRITE) + (1.0 - self.writes) * READ;
         self.rate / (speed / micros)
     }
 
@@ -347,7 +349,9 @@ const SEEDS: std::ops::Range<u64> = 0..8;
 fn new_nodes_take_an_even_part_in_disjoint_member_sets() {
     for (seed, count) in SEEDS.flat_map(|seed| [(seed, 6), (seed, 9), (seed, 12)]) {
         let mut cluster = Cluster::new(seed);
-        cluster.run(if seed % 2 == 0 { 10 } else { 90 });
+        // With expensive leadership the first three nodes have begun to share the group.
+        cluster.leader_write = if seed % 2 == 0 { LEADER_WRITE } else { 30.0 };
+        cluster.run(60);
         cluster.grow_to(count);
         cluster.run(30);
         assert!(cluster.nodes.values().all(|node| node.load > 0.4), "{}", cluster.describe());
@@ -373,6 +377,19 @@ fn any_number_of_nodes_is_used_however_they_arrive() {
             assert!(cluster.groups.len() <= 3 * cluster.nodes.len(), "{}", cluster.describe());
             cluster.assert_calm();
         }
+    }
+}
+
+#[test]
+fn voters_share_a_group_only_if_leading_it_costs_much() {
+    for (leader_write, groups) in [(LEADER_WRITE, 1), (30.0, 3)] {
+        let mut cluster = Cluster::new(1);
+        cluster.leader_write = leader_write;
+        cluster.run(60);
+        let leaders: BTreeSet<NodeId> = cluster.groups.iter().map(|group| group.leader).collect();
+        assert_eq!((cluster.groups.len(), leaders.len()), (groups, groups));
+        cluster.assert_efficiency(0.85);
+        cluster.assert_calm();
     }
 }
 
@@ -452,7 +469,7 @@ fn every_member_set_keeps_three_zones() {
 #[test]
 fn nothing_splits_unless_a_node_is_busy() {
     let mut cluster = Cluster::new(3);
-    cluster.demand = 2500.0;
+    cluster.demand = 3500.0;
     cluster.grow_to(9);
     cluster.assert_calm();
     assert!(cluster.node(1).load > 0.5, "{}", cluster.describe());
