@@ -15,7 +15,7 @@ SEED ?=
 ARGS ?=
 MODEL ?=
 
-.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-full bench-scans bench-security bench-groups openapi scale churn clean browser images containers package package-test
+.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-full bench-scans bench-security bench-groups bench-scale openapi scale churn clean browser images containers package package-test
 
 # verify's steps go one after the other: each uses every core.
 .NOTPARALLEL:
@@ -154,6 +154,9 @@ bench-groups: deps ## Measures what groups cost, split, merge and replace their 
 	@$(CARGO) build --release -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench
 	@exec "$(TARGET)/release/scatter-bench" groups --made-by 'make bench-groups$(if $(ARGS), ARGS="$(ARGS)")' \
 	    --json "$(TARGET)/release/groups.json" --write docs/benchmarks.md $(ARGS)
+
+bench-scale: deps ## Measures how throughput grows with added nodes under CPU quotas (as root); rewrites its part of docs/benchmarks.md
+	@exec scripts/bench.sh scale $(ARGS)
 
 scale: deps ## Models a ring of 100,000 groups and rewrites its part of docs/benchmarks.md
 	@exec cargo run --release -p scatter-scale -- --write $(ARGS)

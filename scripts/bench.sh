@@ -1,23 +1,18 @@
 #!/usr/bin/env bash
 # Measures Scatter against etcd and a bare HTTP server on this machine and writes docs/benchmarks.md.
 #
-# Builds the release binaries, installs Debian's etcd-server if there is no etcd, and runs `scatter-bench compare`.
+# Builds the release binaries, gets etcd through scripts/etcd.sh, and runs `scatter-bench compare`.
 # Arguments are handed on (`scripts/bench.sh --rounds 1 --connections 64,256`); a later one overrides these here.
-# `scripts/bench.sh scans` runs `scatter-bench scans` instead, and `security` and `full` likewise.
-#   ETCD   which etcd to measure (default: the one on the PATH)
+# `scripts/bench.sh scans` runs `scatter-bench scans` instead, and `security`, `full` and `scale` likewise.
+#   ETCD   which etcd to measure (default: Debian 13's)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
 cd "$top"
-etcd=${ETCD:-etcd}
-if ! command -v "$etcd" >/dev/null; then
-    echo "bench.sh: no etcd here; installing Debian's etcd-server (only its program is used, not its service)" >&2
-    as_root=()
-    [ "$(id -u)" = 0 ] || as_root=(sudo)
-    "${as_root[@]}" apt-get update -qq
-    # The package would start its service, which would share the processor with what is measured.
-    "${as_root[@]}" env RUNLEVEL=1 DEBIAN_FRONTEND=noninteractive \
-        apt-get install -y -qq --no-install-recommends etcd-server >&2
+if [ "${1:-}" = scale ] && [ "$(id -u)" != 0 ] && [[ " $* " != *" --render-only "* ]]; then
+    echo "bench.sh: this benchmark sets CPU quotas with cgroups, which needs root" >&2
+    exit 1
 fi
+[ "${1:-}" = security ] || etcd=$(scripts/etcd.sh)
 ROCKSDB_LIB_DIR=$(scripts/rocksdb.sh)
 export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 echo "bench.sh: building the release binaries" >&2
@@ -32,6 +27,10 @@ if [ "$(id -u)" = 0 ] && command -v ip unshare >/dev/null; then
 fi
 if [ "${1:-}" = security ]; then
     exec "${alone[@]}" "$binaries/scatter-bench" "$@" --made-by "scripts/bench.sh $*" --write docs/benchmarks.md
+fi
+if [ "${1:-}" = scale ]; then
+    exec "${alone[@]}" "$binaries/scatter-bench" scale --etcd "$etcd" --made-by "scripts/bench.sh $*" \
+        --json "$binaries/growth.json" --write docs/benchmarks.md "${@:2}"
 fi
 if [ "${1:-}" = scans ] || [ "${1:-}" = full ]; then
     exec "${alone[@]}" "$binaries/scatter-bench" "$@" --etcd "$etcd" --made-by "scripts/bench.sh $*" --write docs/benchmarks.md

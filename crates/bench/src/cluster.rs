@@ -4,12 +4,14 @@ use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
 use crate::interrupt::{self, Interrupted};
 use crate::process::Server;
+use crate::quota::Quota;
 use crate::{etcd, probe};
 
 /// The name of every cluster that is measured.
@@ -103,21 +105,26 @@ struct Launch {
     program: PathBuf,
     arguments: Vec<OsString>,
     log: PathBuf,
+    quota: Option<Arc<Quota>>,
 }
 
 impl Launch {
     fn start(&self) -> Result<Server, ClusterError> {
         let mut command = Command::new(&self.program);
         command.args(&self.arguments);
+        if let Some(quota) = &self.quota {
+            quota.confine(&mut command).map_err(io_error("opening a cgroup"))?;
+        }
         Server::start(&self.name, command, &self.log).map_err(io_error(format!("starting {}", self.program.display())))
     }
 }
 
 /// One server and where it listens to clients.
 pub struct Member {
-    launch: Launch,
     /// The process.
     pub server: Server,
+    /// Dropped after the process, because only an empty cgroup can be removed.
+    launch: Launch,
     /// Where it serves clients.
     pub endpoint: SocketAddr,
 }
@@ -134,6 +141,11 @@ impl Member {
         Ok(())
     }
 
+    /// Its CPU quota, if it has one.
+    pub fn quota(&self) -> Option<&Quota> {
+        self.launch.quota.as_deref()
+    }
+
     fn not_ready(&self, why: &'static str) -> ClusterError {
         ClusterError::NotReady { name: self.launch.name.clone(), why, words: self.server.last_words() }
     }
@@ -146,6 +158,11 @@ pub struct Spare {
 }
 
 impl Spare {
+    /// Its CPU quota, if it has one.
+    pub fn quota(&self) -> Option<&Quota> {
+        self.launch.quota.as_deref()
+    }
+
     /// Starts it; it joins by itself.
     pub fn start(self) -> Result<Member, ClusterError> {
         Member::start(self.launch, self.endpoint)
@@ -162,6 +179,8 @@ pub struct Cluster {
     pub gateway: Option<Member>,
     /// Its admin program, if it has one.
     pub admin: Option<Member>,
+    /// The peer addresses of its first nodes, if it is Scatter.
+    pub seeds: Vec<SocketAddr>,
 }
 
 /// What a Scatter cluster has beside its defaults.
@@ -175,6 +194,10 @@ pub struct Extras {
     pub admin: bool,
     /// How many more nodes are prepared, to be started later and to join then.
     pub spare: usize,
+    /// The CPU quota of each node, in percent of a core.
+    pub quota: Option<u32>,
+    /// A folder with programs of another release, which supplies the first node and the gateway.
+    pub older: Option<PathBuf>,
 }
 
 /// Where the programs are.
@@ -193,7 +216,7 @@ impl Cluster {
     pub fn start(system: System, programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
         std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
         let mut cluster = match system {
-            System::Etcd => Self::start_etcd(programs, folder, &[])?,
+            System::Etcd => Self::start_etcd(programs, folder, NODES, None, &[])?,
             System::Scatter => Self::start_scatter(programs, folder, &Extras::default())?.0,
             System::ScatterLease => {
                 let extras = Extras { settings: vec![LEASE_READS.to_owned()], ..Extras::default() };
@@ -216,25 +239,44 @@ impl Cluster {
     /// Starts an etcd that takes more than its 2 GiB, and keeps as few entries in memory as its later releases do.
     pub fn start_large_etcd(programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
         std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
-        let mut cluster =
-            Self::start_etcd(programs, folder, &["--quota-backend-bytes=68719476736", "--snapshot-count=10000"])?;
+        let more = ["--quota-backend-bytes=68719476736", "--snapshot-count=10000"];
+        let mut cluster = Self::start_etcd(programs, folder, NODES, None, &more)?;
         cluster.wait_ready()?;
         Ok(cluster)
     }
 
-    fn start_etcd(programs: &Programs, folder: &Path, more: &[&str]) -> Result<Self, ClusterError> {
-        let ports = free_ports(NODES * 2)?;
-        let (peers, clients) = ports.split_at(NODES);
+    /// Starts an etcd of `members` nodes, each with a CPU quota of `percent` of a core.
+    pub fn start_etcd_under_quota(
+        programs: &Programs,
+        folder: &Path,
+        members: usize,
+        percent: u32,
+    ) -> Result<Self, ClusterError> {
+        std::fs::create_dir_all(folder).map_err(io_error(format!("creating {}", folder.display())))?;
+        let mut cluster = Self::start_etcd(programs, folder, members, Some(percent), &[])?;
+        cluster.wait_ready()?;
+        Ok(cluster)
+    }
+
+    fn start_etcd(
+        programs: &Programs,
+        folder: &Path,
+        members: usize,
+        percent: Option<u32>,
+        more: &[&str],
+    ) -> Result<Self, ClusterError> {
+        let ports = free_ports(members * 2)?;
+        let (peers, clients) = ports.split_at(members);
         let mut nodes = Vec::new();
         for (index, &client) in clients.iter().enumerate() {
             let name = format!("etcd-{}", index + 1);
             let mut arguments = etcd_arguments(index, peers, client, &folder.join(&name));
             arguments.extend(more.iter().map(OsString::from));
-            let launch =
-                Launch { arguments, program: programs.etcd.clone(), log: folder.join(format!("{name}.log")), name };
+            let log = folder.join(format!("{name}.log"));
+            let launch = Launch { arguments, program: programs.etcd.clone(), log, name, quota: quota(percent)? };
             nodes.push(Member::start(launch, client)?);
         }
-        Ok(Self { system: System::Etcd, nodes, gateway: None, admin: None })
+        Ok(Self { system: System::Etcd, nodes, gateway: None, admin: None, seeds: Vec::new() })
     }
 
     fn start_scatter(programs: &Programs, folder: &Path, extras: &Extras) -> Result<(Self, Vec<Spare>), ClusterError> {
@@ -246,13 +288,16 @@ impl Cluster {
             let all = own.iter().chain(&extras.everywhere);
             all.flat_map(|setting| ["--set".into(), setting.replace(PROGRAM, program).into()]).collect()
         };
+        let older = extras.older.clone().map(|scatter| Programs { scatter, ..programs.clone() });
+        let older_if = |wanted: bool| older.as_ref().filter(|_| wanted).unwrap_or(programs);
         let mut nodes = Vec::new();
         let mut spare = Vec::new();
         for (index, &http) in https.iter().enumerate() {
             let name = format!("node-{}", index + 1);
             let file = NodeFile::new(folder.join(&name), peers[index], founders, http, index < NODES);
-            let mut launch = configured(programs, "scatter-node", &name, &toml::to_string(&file)?, folder)?;
+            let mut launch = configured(older_if(index == 0), "scatter-node", &name, &toml::to_string(&file)?, folder)?;
             launch.arguments.extend(set("node", &extras.settings));
+            launch.quota = quota(extras.quota)?;
             if index < NODES {
                 nodes.push(Member::start(launch, http)?);
             } else {
@@ -261,13 +306,13 @@ impl Cluster {
         }
         let start = |name: &str, port| {
             let text = toml::to_string(&GatewayFile::new(port, founders))?;
-            let mut launch = configured(programs, &format!("scatter-{name}"), name, &text, folder)?;
+            let mut launch = configured(older_if(name == "gateway"), &format!("scatter-{name}"), name, &text, folder)?;
             launch.arguments.extend(set(name, &[]));
             Member::start(launch, port)
         };
         let gateway = Some(start("gateway", ports[count * 2])?);
         let admin = if extras.admin { Some(start("admin", ports[count * 2 + 1])?) } else { None };
-        Ok((Self { system: System::Scatter, nodes, gateway, admin }, spare))
+        Ok((Self { system: System::Scatter, nodes, gateway, admin, seeds: founders.to_vec() }, spare))
     }
 
     fn start_floor(programs: &Programs, folder: &Path) -> Result<Self, ClusterError> {
@@ -277,8 +322,10 @@ impl Cluster {
             program: programs.bench.clone(),
             arguments: vec!["floor".into(), "--listen".into(), port.to_string().into()],
             log: folder.join("floor.log"),
+            quota: None,
         };
-        Ok(Self { system: System::Floor, nodes: vec![Member::start(launch, port)?], gateway: None, admin: None })
+        let nodes = vec![Member::start(launch, port)?];
+        Ok(Self { system: System::Floor, nodes, gateway: None, admin: None, seeds: Vec::new() })
     }
 
     /// Waits until every server is ready and there is a leader.
@@ -343,7 +390,12 @@ fn configured(
         program: programs.scatter.join(program),
         arguments: vec!["--config".into(), file.into()],
         log: folder.join(format!("{name}.log")),
+        quota: None,
     })
+}
+
+fn quota(percent: Option<u32>) -> Result<Option<Arc<Quota>>, ClusterError> {
+    percent.map(|percent| Quota::new(percent).map(Arc::new)).transpose().map_err(io_error("setting a CPU quota"))
 }
 
 fn is_ready(system: System, endpoint: SocketAddr) -> bool {

@@ -111,7 +111,7 @@ fn take_turns(
 }
 
 /// Numbers below `keys`, of which the k-th comes about as often as 1/k.
-fn zipf(keys: u64, count: usize) -> Arc<[u64]> {
+pub(crate) fn zipf(keys: u64, count: usize) -> Arc<[u64]> {
     let draw = |_| ((keys + 1) as f64).powf(rand::rng().random()) as u64;
     // Popular keys are no neighbours, which would share blocks in etcd. The factor is a prime above the most keys.
     (0..count).map(draw).map(|rank| rank * 2_147_483_647 % keys).collect()

@@ -291,7 +291,7 @@ impl<'a> Worker<'a> {
             self.owed = Some(self.current);
         }
         match why {
-            Failure::Status(_) | Failure::WrongValue | Failure::Grpc(_) => {}
+            Failure::Status(_) | Failure::WrongValue | Failure::Grpc(_) | Failure::Client => {}
             Failure::Connect | Failure::Closed | Failure::Deadline | Failure::Malformed => self.leave_endpoint(),
         }
         self.state = State::Resting(now + PAUSE_AFTER_FAILURE);

@@ -11,7 +11,7 @@ use crate::interrupt;
 use crate::measure::{Tally, Window};
 use crate::socket::Proof;
 use crate::workload::{Order, Workload};
-use crate::{etcd, http_load};
+use crate::{client_load, etcd, http_load};
 
 /// How long a worker rests after a failure, so that a refusing server is not flooded.
 pub const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(5);
@@ -25,6 +25,13 @@ pub enum Target {
     Http(Vec<SocketAddr>),
     /// The same by TLS, with a token, or both.
     Proven(Vec<SocketAddr>, Proof),
+    /// Scatter's peer ports, through the client library.
+    Client {
+        /// Peer addresses of some nodes.
+        seeds: Vec<SocketAddr>,
+        /// How many clients share the workers of each thread.
+        clients: usize,
+    },
     /// etcd's native gRPC interface.
     Etcd {
         /// The nodes.
@@ -105,6 +112,9 @@ pub enum LoadError {
     /// The plan cannot be carried out.
     #[error("load generator: {0}")]
     Plan(&'static str),
+    /// The client library did not reach the cluster.
+    #[error("load generator: {0}")]
+    Client(#[from] scatter_client::StartError),
     /// A thread of the generator ended in a panic.
     #[error("load generator: a thread panicked")]
     Panicked,
@@ -120,6 +130,7 @@ pub struct Running {
 pub fn start(plan: Plan) -> Result<Running, LoadError> {
     let endpoints = match &plan.target {
         Target::Http(endpoints) | Target::Proven(endpoints, _) | Target::Etcd { endpoints, .. } => endpoints.len(),
+        Target::Client { seeds, .. } => seeds.len(),
     };
     if endpoints == 0
         || plan.connections == 0
@@ -151,6 +162,7 @@ pub fn start(plan: Plan) -> Result<Running, LoadError> {
         threads.push(std::thread::Builder::new().name("load".into()).spawn(move || match &shared.plan.target {
             Target::Http(endpoints) => http_load::run(&shared, endpoints, &Proof::default(), workers),
             Target::Proven(endpoints, proof) => http_load::run(&shared, endpoints, proof, workers),
+            Target::Client { seeds, clients } => client_load::run(&shared, seeds, *clients, workers),
             Target::Etcd { endpoints, channels } => etcd::run(&shared, endpoints, *channels, workers),
         })?);
     }

@@ -18,7 +18,8 @@ use scatter_bench::options::{
 use scatter_bench::report::Report;
 use scatter_bench::workload::key_text;
 use scatter_bench::{
-    batches, compare, floor, full, gap, groups, interrupt, load, machine, options, process, report, scans, security,
+    batches, compare, floor, full, gap, groups, interrupt, load, machine, options, process, report, scale, scans,
+    security,
 };
 
 fn main() -> ExitCode {
@@ -30,6 +31,7 @@ fn main() -> ExitCode {
         Command::Scans(options) => run_scans(&options),
         Command::Full(options) => run_full(&options),
         Command::Security(options) => run_security(&options),
+        Command::Scale(options) => run_scale(&options),
         Command::Floor { listen } => floor::serve(listen).map_err(Into::into),
     };
     match outcome {
@@ -203,6 +205,13 @@ fn run_security(options: &SecurityOptions) -> Result<(), Box<dyn Error>> {
     let measured = security::measure(&programs, &options.before, folder.path(), options.rounds, options.duration);
     text += &measured.map_err(|error| -> Box<dyn Error> { error })?;
     options.tables.publish(security::PART, &text)
+}
+
+fn run_scale(options: &scale::ScaleOptions) -> Result<(), Box<dyn Error>> {
+    interrupt::listen()?;
+    let programs = programs(&options.etcd, options.binaries.as_deref())?;
+    let folder = work_folder(&programs, options.work.as_deref())?;
+    scale::run(options, &programs, folder.path()).map_err(|error| -> Box<dyn Error> { error })
 }
 
 fn run_scans(options: &ScansOptions) -> Result<(), Box<dyn Error>> {

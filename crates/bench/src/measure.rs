@@ -21,6 +21,8 @@ pub enum Failure {
     Status(u16),
     /// A gRPC status that does not mean success.
     Grpc(i32),
+    /// An error from the client library.
+    Client,
     /// The connection was not made.
     Connect,
     /// The connection ended before the answer.
@@ -44,6 +46,7 @@ impl std::fmt::Display for Failure {
         match self {
             Self::Status(status) => write!(out, "status {status}"),
             Self::Grpc(code) => write!(out, "grpc code {code}"),
+            Self::Client => out.write_str("client error"),
             Self::Connect => out.write_str("not connected"),
             Self::Closed => out.write_str("connection closed"),
             Self::Deadline => out.write_str("deadline"),

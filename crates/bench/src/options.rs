@@ -39,6 +39,8 @@ pub enum Command {
     Full(FullOptions),
     /// Start Scatter with each part of its security, and measure what that costs.
     Security(SecurityOptions),
+    /// Add nodes under a CPU quota to a saturated cluster, and measure how its throughput grows. Needs root.
+    Scale(crate::scale::ScaleOptions),
     /// Serve keys from memory over bare HTTP, as the floor that nothing can be under.
     Floor {
         /// Where to listen.
@@ -62,6 +64,11 @@ impl TableOptions {
     /// The command that they name.
     pub fn maker(&self) -> String {
         self.made_by.clone().unwrap_or_else(command_line)
+    }
+
+    /// The Markdown file that takes them, if any.
+    pub fn document(&self) -> Option<&std::path::Path> {
+        self.write.as_deref()
     }
 
     /// Prints them, and puts them into this part of the file.
@@ -450,7 +457,7 @@ fn target(urls: &[String], channels: usize) -> Result<Target, OptionError> {
     Ok(if etcd == Some(true) { Target::Etcd { endpoints, channels } } else { Target::Http(endpoints) })
 }
 
-fn parse_duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let split = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(split);
     let wrong = || format!("{text:?} is no duration: write a whole number and ms, s or m");

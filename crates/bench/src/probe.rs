@@ -19,6 +19,11 @@ pub fn post(endpoint: SocketAddr, path: &str, body: &str, limit: Duration) -> io
     ask(endpoint, "POST", path, body, limit)
 }
 
+/// Puts `body` at `path` once, likewise.
+pub fn put(endpoint: SocketAddr, path: &str, body: &str, limit: Duration) -> io::Result<(u16, Vec<u8>)> {
+    ask(endpoint, "PUT", path, body, limit)
+}
+
 fn ask(endpoint: SocketAddr, method: &str, path: &str, body: &str, limit: Duration) -> io::Result<(u16, Vec<u8>)> {
     let mut stream = TcpStream::connect_timeout(&endpoint, limit)?;
     stream.set_read_timeout(Some(limit))?;

@@ -112,6 +112,13 @@ impl Panel<'_> {
         figure.line(&placed, colour, 2.0);
     }
 
+    /// A dot at each of the values.
+    pub fn dots(&self, figure: &mut Figure, points: &[(f64, f64)], colour: &str) {
+        for (x, y) in points.iter().map(|(x, y)| self.place(*x, *y)) {
+            let _ = writeln!(figure.out, r#"<circle cx="{x:.1}" cy="{y:.1}" r="3.5" fill="{colour}"/>"#);
+        }
+    }
+
     /// An upright line at `x` over a part of the height: 0 is the lower axis, 1 the upper edge.
     pub fn mark(&self, figure: &mut Figure, x: f64, (from, to): (f64, f64), colour: &str) {
         let (at, _) = self.place(x, self.y.0);

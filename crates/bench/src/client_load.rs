@@ -1,0 +1,70 @@
+//! Load through the client library, which costs far less CPU per operation than HTTP through a gateway.
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use scatter_client::{Client, ClientConfig, Key, ReadOptions, StartError, WriteOptions};
+
+use crate::cluster;
+use crate::load::{LoadError, PAUSE_AFTER_FAILURE, Shared};
+use crate::measure::{Failure, Tally};
+use crate::workload::{Chooser, Op, key_text};
+
+/// Connects to a benchmark's cluster with default settings and the given request timeout.
+pub async fn connect(seeds: &[SocketAddr], timeout: Duration) -> Result<Client, StartError> {
+    let (cluster_name, seeds) = (cluster::NAME.to_owned(), seeds.iter().map(ToString::to_string).collect());
+    Client::connect(ClientConfig { cluster_name, seeds, timeout, ..ClientConfig::default() }).await
+}
+
+/// Runs the workers numbered `workers` on `clients` clients until the window of `shared` ends.
+pub fn run(shared: &Shared, seeds: &[SocketAddr], clients: usize, workers: Range<usize>) -> Result<Tally, LoadError> {
+    let tally = RefCell::new(Tally::new(shared.window, shared.plan.moments));
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let connecting = (0..clients.max(1)).map(|_| connect(seeds, shared.plan.deadline));
+        let clients = futures::future::try_join_all(connecting).await?;
+        let workers = workers.map(|number| work(shared, &clients[number % clients.len()], &tally));
+        workers.collect::<FuturesUnordered<_>>().count().await;
+        Ok::<_, LoadError>(())
+    })?;
+    Ok(tally.into_inner())
+}
+
+async fn work(shared: &Shared, client: &Client, tally: &RefCell<Tally>) {
+    let mut chooser = Chooser::new(shared.plan.workload);
+    let mut retry = None;
+    let mut asked = Instant::now();
+    while shared.open(asked) {
+        let Some((op, key)) = retry.take().or_else(|| chooser.next(&shared.order)) else { return };
+        let outcome = attempt(client, op, key, &mut chooser, shared.plan.workload.value_bytes).await;
+        let now = Instant::now();
+        match outcome {
+            Ok(()) => {
+                tally.borrow_mut().success(op, asked, now);
+                shared.progress.fetch_add(1, Ordering::Relaxed);
+                asked = now;
+            }
+            Err(why) => {
+                tally.borrow_mut().failure(why, now);
+                shared.failed.fetch_add(1, Ordering::Relaxed);
+                retry = shared.insists().then_some((op, key));
+                tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+                asked = Instant::now();
+            }
+        }
+    }
+}
+
+async fn attempt(client: &Client, op: Op, key: u64, chooser: &mut Chooser, value_bytes: usize) -> Result<(), Failure> {
+    let key = Key::new(key_text(key)).map_err(|_| Failure::Client)?;
+    if op == Op::Put {
+        let written = client.put(key, chooser.value().into(), WriteOptions::default()).await;
+        return written.map(drop).map_err(|_| Failure::Client);
+    }
+    let reply = client.get(&key, ReadOptions::default()).await.map_err(|_| Failure::Client)?;
+    if reply.found.is_some_and(|found| found.value.len() == value_bytes) { Ok(()) } else { Err(Failure::WrongValue) }
+}

@@ -1,0 +1,49 @@
+//! `scatter-bench scale`: measures how throughput grows when nodes join a saturated cluster.
+//!
+//! Every node runs under a CPU quota. `parts` starts the clusters, [`recorder`] samples them once a second, and
+//! [`results`] keeps the samples of all invocations in one file. Tables, plots and target checks are computed from
+//! that file alone.
+
+pub mod analysis;
+mod fleet;
+mod layout;
+mod options;
+mod parts;
+mod plots;
+mod read_back;
+pub mod recorder;
+pub mod results;
+mod tables;
+mod targets;
+
+use std::path::Path;
+
+use crate::cluster::Programs;
+use crate::scans::Failure;
+pub use options::ScaleOptions;
+use results::Results;
+
+/// The name of its part of the document.
+const PART: &str = "growth";
+
+/// Measures the requested parts with their data in `folder`, then renders all results of the JSON file.
+pub fn run(options: &ScaleOptions, programs: &Programs, folder: &Path) -> Result<(), Failure> {
+    options.check()?;
+    let mut results = Results::load(options.json.as_deref())?;
+    if !options.render_only {
+        parts::measure(options, programs, folder, &mut results)?;
+    }
+    if results.runs.is_empty() {
+        return Err("there are no results to render".into());
+    }
+    let plots = plots::draw(&results);
+    if let Some(document) = options.tables.document() {
+        std::fs::create_dir_all(document.with_file_name(plots::FOLDER))?;
+        for plot in &plots {
+            std::fs::write(document.with_file_name(plots::FOLDER).join(plot.file), &plot.svg)?;
+        }
+    }
+    options.tables.publish(PART, &tables::markdown(&results, &plots)).map_err(|error| error.to_string())?;
+    eprintln!("\n{}", targets::check(&results).join("\n"));
+    Ok(())
+}

@@ -1,0 +1,241 @@
+//! Computes rates, steadiness and validity from samples.
+
+use super::results::{Moves, Phase, Run, Sample, Stage};
+
+/// The least share of the machine that stays idle in a valid run.
+const MINIMUM_IDLE: f64 = 0.1;
+/// The most of one core that the generator, and the gateways together, use in a valid run.
+const MAXIMUM_CORE: f64 = 0.9;
+/// The most by which the rates of the two halves of a steady stretch differ.
+const STEADY_TOLERANCE: f64 = 0.1;
+/// The window in which a dip of the rate is looked for, in samples.
+const DIP_WINDOW: usize = 15;
+/// The time after the start of a step at which its rate is also reported, in samples.
+const TWO_MINUTES: usize = 120;
+
+/// The last `count` samples, or all if there are fewer.
+pub fn tail(samples: &[Sample], count: usize) -> &[Sample] {
+    &samples[samples.len().saturating_sub(count)..]
+}
+
+/// The duration of the samples in seconds.
+pub fn seconds(samples: &[Sample]) -> f64 {
+    samples.iter().map(|sample| sample.span).fold(0.0, |sum, span| sum + span)
+}
+
+fn per_second(samples: &[Sample], amount: impl Fn(&Sample) -> f64) -> f64 {
+    if samples.is_empty() { 0.0 } else { samples.iter().map(amount).sum::<f64>() / seconds(samples) }
+}
+
+/// Successful operations per second.
+pub fn rate(samples: &[Sample]) -> f64 {
+    per_second(samples, |sample| sample.done as f64)
+}
+
+/// All moves in the samples.
+pub fn moves(samples: &[Sample]) -> Moves {
+    samples.iter().map(|sample| sample.moves).sum()
+}
+
+/// All failed requests in the samples.
+pub fn failed(samples: &[Sample]) -> u64 {
+    samples.iter().map(|sample| sample.failed).sum()
+}
+
+/// Each node's CPU use as a share of its quota.
+pub fn utilization(samples: &[Sample], quotas: &[u32]) -> Vec<f64> {
+    let cores = |node: usize| per_second(samples, |sample| sample.node_cpu.get(node).copied().unwrap_or(0.0));
+    quotas.iter().enumerate().map(|(node, quota)| cores(node) * 100.0 / f64::from(*quota)).collect()
+}
+
+/// Whether the last `count` samples have no move and a level rate.
+pub fn is_steady(samples: &[Sample], count: usize) -> bool {
+    let recent = tail(samples, count);
+    let (first, second) = recent.split_at(recent.len() / 2);
+    let (first, second) = (rate(first), rate(second));
+    recent.len() == count
+        && moves(recent).total() == 0
+        && (first - second).abs() <= STEADY_TOLERANCE * first.max(second)
+}
+
+/// The use of the machine by everything but the nodes.
+#[derive(Clone, Copy, Debug)]
+pub struct Headroom {
+    /// The idle share of the machine.
+    pub idle: f64,
+    /// Cores used by the generator.
+    pub generator: f64,
+    /// Cores used by the gateways.
+    pub gateway: f64,
+}
+
+impl Headroom {
+    /// The means over the samples.
+    pub fn of(samples: &[Sample]) -> Self {
+        Self {
+            idle: per_second(samples, |sample| sample.idle * sample.span),
+            generator: per_second(samples, |sample| sample.generator_cpu),
+            gateway: per_second(samples, |sample| sample.gateway_cpu),
+        }
+    }
+
+    /// The reason why something other than the nodes may have limited the rate.
+    pub fn problem(self) -> Option<String> {
+        if self.idle < MINIMUM_IDLE {
+            return Some(format!("the machine was {:.0} % idle", (self.idle * 100.0).floor()));
+        }
+        let (name, cores) = [("generator", self.generator), ("gateway", self.gateway)]
+            .into_iter()
+            .find(|(_, cores)| *cores > MAXIMUM_CORE)?;
+        Some(format!("the {name} used {cores:.2} cores"))
+    }
+}
+
+impl Stage {
+    /// The number of nodes.
+    pub fn nodes(&self) -> usize {
+        self.quotas.len()
+    }
+
+    /// The samples of its final window.
+    pub fn end(&self) -> &[Sample] {
+        tail(&self.samples, self.window)
+    }
+
+    /// The reason why it is invalid, if it is.
+    pub fn problem(&self) -> Option<String> {
+        Headroom::of(self.end()).problem()
+    }
+
+    /// The rate of the window that ends with sample number `until`, if that window is valid.
+    pub fn rate_until(&self, until: usize) -> Option<f64> {
+        let window = tail(&self.samples[..until.min(self.samples.len())], self.window);
+        Headroom::of(window).problem().is_none().then(|| rate(window))
+    }
+
+    /// The final rate, if the stage is valid.
+    pub fn rate(&self) -> Option<f64> {
+        self.rate_until(self.samples.len())
+    }
+
+    /// The rate after two minutes, or the final rate of a stage that ended sooner.
+    pub fn rate_by_two_minutes(&self) -> Option<f64> {
+        self.rate_until(TWO_MINUTES)
+    }
+
+    /// The lowest rate over 15 seconds.
+    pub fn worst_rate(&self) -> f64 {
+        self.samples.windows(DIP_WINDOW).map(rate).reduce(f64::min).unwrap_or_else(|| rate(&self.samples))
+    }
+
+    /// The time at which the rate first reaches 90 % of its final value and keeps that mean for a whole window.
+    pub fn time_to_90_percent(&self) -> Option<f64> {
+        let goal = 0.9 * rate(self.end());
+        let holds = |window: &[Sample]| rate(&window[..1]) >= goal && rate(window) >= goal;
+        self.samples.windows(self.window.max(1)).position(holds).map(|at| seconds(&self.samples[..at]))
+    }
+
+    /// The time of the last move.
+    pub fn last_move(&self) -> Option<f64> {
+        self.samples.iter().rposition(|sample| sample.moves.total() > 0).map(|at| seconds(&self.samples[..=at]))
+    }
+
+    /// The number of groups at its end.
+    pub fn groups(&self) -> usize {
+        self.samples.last().map_or(0, |sample| sample.groups)
+    }
+
+    /// The highest utilization of a node over the mean utilization: during all of a hold, otherwise at the end.
+    pub fn imbalance(&self) -> f64 {
+        let shares = utilization(if self.phase == Phase::Hold { &self.samples } else { self.end() }, &self.quotas);
+        shares.iter().copied().fold(0.0, f64::max) * shares.len() as f64 / shares.iter().sum::<f64>()
+    }
+
+    /// The nodes' CPU time per operation at the end, in microseconds.
+    pub fn cpu_per_operation(&self) -> f64 {
+        1e6 * per_second(self.end(), |sample| sample.node_cpu.iter().sum()) / rate(self.end())
+    }
+}
+
+impl Run {
+    /// Failed requests of all kinds.
+    pub fn failed(&self) -> u64 {
+        self.errors.values().sum()
+    }
+
+    /// Its hold period, if it had one.
+    pub fn hold(&self) -> Option<&Stage> {
+        self.stages.iter().find(|stage| stage.phase == Phase::Hold)
+    }
+
+    /// The stages before the hold period.
+    pub fn steps(&self) -> &[Stage] {
+        &self.stages[..self.stages.iter().take_while(|stage| stage.phase != Phase::Hold).count()]
+    }
+
+    /// The reason why one of its stages is invalid.
+    pub fn problem(&self) -> Option<String> {
+        self.stages.iter().find_map(Stage::problem)
+    }
+}
+
+/// The quotient of two valid rates.
+pub fn ratio(rate: Option<f64>, base: Option<f64>) -> Option<f64> {
+    Some(rate? / base.filter(|base| *base > 0.0)?)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// A valid stage from stretches of (seconds, rate), in which every node uses half of its quota.
+    pub(in crate::scale) fn stage(phase: Phase, nodes: usize, stretches: &[(usize, u64)]) -> Stage {
+        let sample =
+            |done| Sample { span: 1.0, done, node_cpu: vec![0.05; nodes], idle: 0.5, groups: 1, ..Sample::default() };
+        let samples = stretches.iter().flat_map(|(seconds, rate)| vec![sample(*rate); *seconds]).collect();
+        Stage { phase, quotas: vec![10; nodes], window: 10, settled: true, samples }
+    }
+
+    #[test]
+    fn windows_find_the_dip_the_rise_and_the_end() {
+        let mut step =
+            stage(Phase::Grow, 3, &[(10, 100), (5, 10), (20, 100), (1, 300), (9, 100), (80, 280), (20, 300)]);
+        step.samples[41].moves.leaders = 1;
+        assert_eq!(step.worst_rate(), 70.0);
+        assert_eq!(step.time_to_90_percent(), Some(45.0), "a spike of one second does not count");
+        assert_eq!((step.rate_by_two_minutes(), step.rate()), (Some(280.0), Some(300.0)));
+        assert_eq!(step.last_move(), Some(42.0));
+        assert!((step.cpu_per_operation() - 500.0).abs() < 1e-6);
+    }
+
+    #[test]
+    fn steady_means_long_enough_level_and_without_moves() {
+        let mut samples = stage(Phase::Grow, 3, &[(10, 100), (10, 200), (10, 210)]).samples;
+        assert!(is_steady(&samples, 20));
+        assert!(!is_steady(&samples[..20], 20));
+        assert!(!is_steady(&samples[10..], 21));
+        samples[10].moves.members = 1;
+        assert!(!is_steady(&samples, 20) && is_steady(&samples, 19));
+    }
+
+    #[test]
+    fn a_stage_that_something_else_limited_has_no_rate() {
+        let spoiled = |spoil: fn(&mut Sample)| {
+            let mut stage = stage(Phase::Base, 3, &[(10, 100)]);
+            stage.samples.iter_mut().for_each(spoil);
+            assert_eq!(stage.rate(), None);
+            stage.problem().unwrap()
+        };
+        assert_eq!(spoiled(|sample| sample.idle = 0.095), "the machine was 9 % idle");
+        assert_eq!(spoiled(|sample| sample.generator_cpu = 0.95), "the generator used 0.95 cores");
+        assert_eq!(spoiled(|sample| sample.gateway_cpu = 0.95), "the gateway used 0.95 cores");
+    }
+
+    #[test]
+    fn imbalance_is_relative_to_each_quota() {
+        let mut hold = stage(Phase::Hold, 3, &[(10, 100)]);
+        assert!((hold.imbalance() - 1.0).abs() < 1e-9);
+        hold.quotas[0] = 5;
+        assert!((hold.imbalance() - 1.5).abs() < 1e-9);
+    }
+}

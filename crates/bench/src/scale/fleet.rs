@@ -1,0 +1,178 @@
+//! The clusters of one experiment: starts, fills, grows and removes them.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::layout;
+use super::results::{Generator, Load, Work};
+use crate::cluster::{Cluster, Extras, Member, NODES, Programs, Spare, System};
+use crate::load::{self, Length, Plan, Target};
+use crate::scans::{Failure, Values};
+use crate::workload::{Workload, key_text};
+use crate::{etcd, full, interrupt};
+
+pub(super) const VALUE_BYTES: usize = 256;
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The nodes share one machine, so each must be told its part of the memory.
+const MEMORY: &str = "node.memory_bytes=1073741824";
+/// A whole core: the quota while nothing is measured.
+const UNTHROTTLED: u32 = 100;
+/// Longer than any run; the recorder stops the load.
+const LOAD_LIMIT: Duration = Duration::from_secs(7 * 86_400);
+const ZIPF_DRAWS: usize = 200_000;
+const FILL_CONNECTIONS: usize = 256;
+const VOTERS_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Running clusters. Dropping them kills their servers, and removes their cgroups and data.
+pub(super) struct Fleet {
+    pub(super) clusters: Vec<Cluster>,
+    /// The nodes of the latest cluster that have not started yet.
+    pub(super) spare: Vec<Spare>,
+    /// The time at which the latest cluster became ready.
+    ready: Instant,
+    folder: PathBuf,
+    keep_logs: Option<PathBuf>,
+}
+
+impl Fleet {
+    pub(super) fn new(name: &str, folder: &Path, keep_logs: Option<&Path>) -> Self {
+        eprintln!("{name}: starting");
+        let keep_logs = keep_logs.map(|logs| logs.join(name));
+        Self { clusters: Vec::new(), spare: Vec::new(), ready: Instant::now(), folder: folder.join(name), keep_logs }
+    }
+
+    fn next_folder(&self) -> PathBuf {
+        self.folder.join(format!("cluster-{}", self.clusters.len() + 1))
+    }
+
+    /// Starts three nodes and a gateway, and writes `keys` keys.
+    pub(super) fn add_scatter(&mut self, programs: &Programs, mut extras: Extras, keys: u64) -> Result<(), Failure> {
+        extras.settings.insert(0, MEMORY.to_owned());
+        let (cluster, spare) = Cluster::start_with(&extras, programs, &self.next_folder())?;
+        let plan = Plan {
+            target: gateway(&cluster),
+            connections: FILL_CONNECTIONS,
+            threads: 1,
+            workload: Workload { keys, value_bytes: VALUE_BYTES, put_percent: 100 },
+            length: Length::EachOnce,
+            deadline: REQUEST_TIMEOUT,
+            moments: false,
+            among: None,
+        };
+        self.clusters.push(cluster);
+        (self.spare, self.ready) = (spare, Instant::now());
+        let written = load::start(plan)?.finish()?.operations();
+        interrupt::check()?;
+        if written == keys { Ok(()) } else { Err(format!("only {written} of {keys} keys could be written").into()) }
+    }
+
+    /// Starts etcd and writes `keys` keys, both unthrottled.
+    pub(super) fn add_etcd(&mut self, programs: &Programs, members: usize, keys: u64) -> Result<(), Failure> {
+        let cluster = Cluster::start_etcd_under_quota(programs, &self.next_folder(), members, UNTHROTTLED)?;
+        let leader = cluster.nodes[cluster.leader()?].endpoint;
+        self.clusters.push(cluster);
+        etcd::fill(leader, (0..keys).map(|key| (key_text(key), Values::Binary.value(VALUE_BYTES))))
+    }
+
+    /// Starts spare nodes until the latest cluster has `nodes`. They know only the seeds, and get no order.
+    pub(super) fn grow(&mut self, nodes: usize) -> Result<(), Failure> {
+        let cluster = self.clusters.last_mut().ok_or("there is no cluster to grow")?;
+        for spare in self.spare.drain(..nodes - cluster.nodes.len()) {
+            cluster.nodes.push(spare.start()?);
+        }
+        Ok(())
+    }
+
+    /// Waits until every node of a cluster votes in all groups of its first node.
+    pub(super) fn wait_for_voters(&self, cluster: usize) -> Result<(), Failure> {
+        let nodes = &self.clusters[cluster].nodes;
+        let all_vote = |replica: &serde_json::Value| {
+            let members = replica["configuration"]["members"].as_array().into_iter().flatten();
+            members.filter(|member| member["role"] == "voter").count() == nodes.len()
+        };
+        let deadline = Instant::now() + VOTERS_TIMEOUT;
+        while Instant::now() < deadline {
+            let status = layout::status(nodes[0].endpoint).unwrap_or_default();
+            if status["replicas"].as_array().is_some_and(|all| !all.is_empty() && all.iter().all(all_vote)) {
+                return Ok(());
+            }
+            interrupt::sleep(Duration::from_secs(1))?;
+        }
+        Err(format!("the cluster did not reach {} voters in {VOTERS_TIMEOUT:?}", nodes.len()).into())
+    }
+
+    pub(super) fn set_quota(&self, percent: u32) -> std::io::Result<()> {
+        let nodes = self.clusters.iter().flat_map(|cluster| &cluster.nodes);
+        nodes.filter_map(Member::quota).try_for_each(|quota| quota.set(percent))
+    }
+
+    /// The time until the latest cluster is `age` old.
+    pub(super) fn time_until(&self, age: Duration) -> Duration {
+        age.saturating_sub(self.ready.elapsed())
+    }
+
+    fn copy_logs(&self, into: &Path) -> std::io::Result<()> {
+        for cluster in std::fs::read_dir(&self.folder)? {
+            let cluster = cluster?;
+            let into = into.join(cluster.file_name());
+            std::fs::create_dir_all(&into)?;
+            for file in std::fs::read_dir(cluster.path())? {
+                let file = file?;
+                if file.path().extension().is_some_and(|extension| extension == "log") {
+                    std::fs::copy(file.path(), into.join(file.file_name()))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Fleet {
+    fn drop(&mut self) {
+        if let Some(Err(error)) = self.keep_logs.as_ref().map(|into| self.copy_logs(into)) {
+            eprintln!("the logs could not be kept: {error}");
+        }
+        // Both only save time: a throttled process exits slowly. Dropping a server ends it anyway, and reports errors.
+        let _ = self.set_quota(UNTHROTTLED);
+        for member in self.clusters.iter_mut().flat_map(|cluster| cluster.nodes.iter_mut().chain(&mut cluster.gateway))
+        {
+            let _ = member.server.kill();
+        }
+        // Anything left here is removed with the work folder.
+        let _ = std::fs::remove_dir_all(&self.folder);
+    }
+}
+
+/// The extras of a cluster that can grow to `nodes`.
+pub(super) fn extras(nodes: usize, quota: u32, settings: &[String]) -> Extras {
+    Extras { settings: settings.to_vec(), spare: nodes - NODES, quota: Some(quota), ..Extras::default() }
+}
+
+fn gateway(cluster: &Cluster) -> Target {
+    Target::Http(cluster.gateway.iter().map(|gateway| gateway.endpoint).collect())
+}
+
+/// One plan for each cluster; they divide the connections and the keys.
+pub(super) fn plans(clusters: &[Cluster], load: Load) -> Vec<Plan> {
+    let (count, connections) = (clusters.len(), usize::from(load.connections));
+    let keys = load.keys.div_ceil(count as u64);
+    let plan = |(index, cluster): (usize, &Cluster)| Plan {
+        target: match (cluster.system, load.generator) {
+            (System::Etcd, _) => Target::Etcd { endpoints: cluster.endpoints(), channels: 1 },
+            (_, Generator::Gateway) => gateway(cluster),
+            (_, Generator::Client) => Target::Client { seeds: cluster.seeds.clone(), clients: load.clients },
+        },
+        connections: (connections + index) / count,
+        threads: 1,
+        workload: Workload { keys, value_bytes: VALUE_BYTES, put_percent: load.work.put_percent() },
+        length: Length::Timed { warm_up: Duration::ZERO, duration: LOAD_LIMIT },
+        deadline: REQUEST_TIMEOUT,
+        moments: false,
+        among: match load.work {
+            Work::Put | Work::Get => None,
+            Work::Mix => Some(full::zipf(keys, ZIPF_DRAWS)),
+            Work::HotGet | Work::HotMix => Some([0].into()),
+        },
+    };
+    clusters.iter().enumerate().map(plan).collect()
+}

@@ -1,0 +1,160 @@
+//! The command line of `scatter-bench scale`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, value_parser};
+
+use super::results::{Generator, Part, Work};
+use crate::cluster::NODES;
+use crate::options::{TableOptions, parse_duration};
+use crate::workload::KEYS_LIMIT;
+
+/// The most nodes in one run.
+const NODES_LIMIT: usize = 96;
+
+/// The options of `scale`.
+#[derive(Args, Debug)]
+#[command(args_override_self = true)]
+pub struct ScaleOptions {
+    /// The parts to measure.
+    #[arg(long, value_delimiter = ',', default_values = ["steps", "control", "etcd"])]
+    pub parts: Vec<Part>,
+    /// The workloads of the parts steps, direct, control and etcd.
+    #[arg(long, value_delimiter = ',', default_values = ["put", "get", "mix"])]
+    pub workloads: Vec<Work>,
+    /// The node counts of the parts steps and control: 3, then rising multiples of 3.
+    #[arg(long, value_delimiter = ',', default_values_t = [3, 6, 9, 12])]
+    pub nodes: Vec<usize>,
+    /// The node count that the part direct grows to.
+    #[arg(long, default_value_t = 9)]
+    pub direct_nodes: usize,
+    /// The member counts of the part etcd.
+    #[arg(long, value_delimiter = ',', default_values_t = [3, 9])]
+    pub etcd_members: Vec<usize>,
+    /// The number of requests in flight, over all clusters of a run.
+    #[arg(long, short = 'c', default_value_t = 1_024, value_parser = value_parser!(u16).range(32..=8_192))]
+    pub connections: u16,
+    /// The number of keys, each in its own partition.
+    #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u64).range(100..=KEYS_LIMIT))]
+    pub keys: u64,
+    /// Each node's CPU quota, in percent of a core [default: 10 for writes, 5 with reads].
+    #[arg(long, value_parser = value_parser!(u32).range(2..=100))]
+    pub quota: Option<u32>,
+    /// The way in which load reaches Scatter [default: gateway for writes, client with reads].
+    #[arg(long)]
+    pub generator: Option<Generator>,
+    /// The window over which a rate is averaged.
+    #[arg(long, default_value = "10s", value_parser = parse_duration)]
+    pub window: Duration,
+    /// The age at which a new cluster is first measured; it enables its newest features after 30 s.
+    #[arg(long, default_value = "35s", value_parser = parse_duration)]
+    pub warm_up: Duration,
+    /// The longest duration of a growth step.
+    #[arg(long, default_value = "150s", value_parser = parse_duration)]
+    pub step: Duration,
+    /// A step ends early once rate and layout have been steady for this long.
+    #[arg(long, default_value = "20s", value_parser = parse_duration)]
+    pub calm: Duration,
+    /// A step in which nothing has moved yet does not end before this time.
+    #[arg(long, default_value = "45s", value_parser = parse_duration)]
+    pub first_move: Duration,
+    /// How long the load continues after the last step [default: 30s in scenarios, otherwise not at all].
+    #[arg(long, value_parser = parse_duration)]
+    pub hold: Option<Duration>,
+    /// A folder with the programs of an earlier release, for the parts hot, share and mixed.
+    #[arg(long, value_name = "DIR")]
+    pub before: Option<PathBuf>,
+    /// A setting of the nodes, except those of --before in the parts hot and share; may be repeated.
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    pub set: Vec<String>,
+    /// Copy the servers' logs into this folder.
+    #[arg(long, value_name = "DIR")]
+    pub keep_logs: Option<PathBuf>,
+    /// Add the results to this file. A run replaces an earlier run of the same case.
+    #[arg(long)]
+    pub json: Option<PathBuf>,
+    /// Measure nothing, and render the results of --json.
+    #[arg(long, requires = "json")]
+    pub render_only: bool,
+    /// Where the tables go; the plots go into the folder `figures` beside them.
+    #[command(flatten)]
+    pub tables: TableOptions,
+    /// etcd's server.
+    #[arg(long, default_value = "etcd")]
+    pub etcd: PathBuf,
+    /// The folder with Scatter's binaries [default: that of this program].
+    #[arg(long)]
+    pub binaries: Option<PathBuf>,
+    /// Where data and logs go, in a folder of their own [default: beside this program].
+    #[arg(long)]
+    pub work: Option<PathBuf>,
+}
+
+impl ScaleOptions {
+    /// Rejects options that would fail only after minutes of measuring.
+    pub(super) fn check(&self) -> Result<(), String> {
+        let require = |holds: bool, text: &str| if holds { Ok(()) } else { Err(text.to_owned()) };
+        let rising = self.nodes.first() == Some(&NODES) && self.nodes.is_sorted_by(|low, high| low < high);
+        require(
+            rising && self.nodes.iter().all(|count| count % NODES == 0 && *count <= NODES_LIMIT),
+            &format!("--nodes must be 3, then rising multiples of 3 up to {NODES_LIMIT}"),
+        )?;
+        require(
+            (NODES + 1..=NODES_LIMIT).contains(&self.direct_nodes),
+            &format!("--direct-nodes must be from 4 to {NODES_LIMIT}"),
+        )?;
+        require(
+            self.etcd_members.iter().all(|count| (1..=NODES_LIMIT).contains(count)),
+            &format!("--etcd-members must be from 1 to {NODES_LIMIT}"),
+        )?;
+        require(
+            [self.window, self.calm, self.step].iter().all(|time| time.as_secs() >= 2),
+            "--window, --calm and --step must be at least 2s",
+        )?;
+        require(self.set.iter().all(|setting| setting.contains('=')), "--set takes KEY=VALUE")?;
+        match &self.before {
+            None => require(!self.parts.contains(&Part::Mixed), "the part mixed needs --before DIR"),
+            Some(folder) => require(
+                ["scatter-node", "scatter-gateway"].iter().all(|program| folder.join(program).is_file()),
+                "the folder of --before must hold scatter-node and scatter-gateway",
+            ),
+        }
+    }
+
+    /// Reads are so cheap that nodes with a larger quota would outrun the generator on two cores.
+    pub(super) fn quota_for(&self, work: Work) -> u32 {
+        self.quota.unwrap_or(if work.put_percent() == 100 { 10 } else { 5 })
+    }
+
+    pub(super) fn generator_for(&self, work: Work) -> Generator {
+        self.generator.unwrap_or(if work.put_percent() == 100 { Generator::Gateway } else { Generator::Client })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::options::{Command, Options};
+    use clap::Parser;
+
+    #[test]
+    fn bad_options_are_rejected_before_anything_starts() {
+        let check =
+            |argument: &str| match Options::try_parse_from(["scatter-bench", "scale", argument]).unwrap().command {
+                Command::Scale(options) => options.check(),
+                other => panic!("{other:?}"),
+            };
+        assert_eq!(check("--nodes=3,9"), Ok(()));
+        for bad in [
+            "--nodes=6,9",
+            "--nodes=3,5",
+            "--nodes=3,9,6",
+            "--direct-nodes=3",
+            "--window=1s",
+            "--set=x",
+            "--parts=mixed",
+        ] {
+            assert!(check(bad).is_err(), "{bad}");
+        }
+    }
+}

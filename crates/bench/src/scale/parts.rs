@@ -1,0 +1,273 @@
+//! The experiments.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::ScaleOptions;
+use super::fleet::{Fleet, extras, plans};
+use super::read_back::Writer;
+use super::recorder::{Recorder, Until};
+use super::results::{Case, Generator, Load, Part, Phase, Results, Run, Work, name};
+use crate::cluster::{Cluster, Extras, NODES, Programs};
+use crate::interrupt;
+use crate::machine::Facts;
+use crate::quota::Quota;
+use crate::scans::Failure;
+
+const SCENARIO_NODES: usize = 6;
+const SCENARIO_HOLD: Duration = Duration::from_secs(30);
+/// Seconds that a new load gets to open its connections before its first window.
+const RAMP: usize = 2;
+const SMALL_CLIENTS: usize = 256;
+const OPEN_FILES: u64 = 65_536;
+const NO_SPLITS: &str = "policy.split=false";
+/// With the defaults, the first merge would take ten minutes.
+const QUICK_MERGES: [&str; 2] = ["policy.merge_damping_ms=10000", "policy.cool_down_ms=5000"];
+
+/// Runs the requested parts, and saves `results` after every run.
+pub(super) fn measure(
+    options: &ScaleOptions,
+    programs: &Programs,
+    folder: &Path,
+    results: &mut Results,
+) -> Result<(), Failure> {
+    // Missing rights and an unwritable file are reported before anything starts.
+    drop(Quota::new(100)?);
+    options.json.iter().try_for_each(|path| results.save(path))?;
+    rlimit::increase_nofile_limit(OPEN_FILES)?;
+    let etcd = options.parts.contains(&Part::Etcd).then_some(programs.etcd.as_path());
+    let facts = Facts::gather(options.tables.maker(), String::new(), etcd, folder)?;
+    if facts.etcd.as_deref() == Some("unknown") {
+        return Err(format!("{} does not run; pass --etcd \"$(scripts/etcd.sh)\"", programs.etcd.display()).into());
+    }
+    let mut bench = Bench { options, programs, folder, facts, results };
+    for &part in &options.parts {
+        let mut each_workload =
+            |counts: &[usize]| options.workloads.iter().try_for_each(|work| bench.growth(part, *work, counts));
+        match part {
+            Part::Steps => each_workload(&options.nodes)?,
+            Part::Direct => each_workload(&[NODES, options.direct_nodes])?,
+            Part::Control => bench.control()?,
+            Part::Etcd => bench.etcd()?,
+            Part::Hot => bench.hot()?,
+            Part::Share => bench.share()?,
+            Part::OneKey => bench.growth(part, Work::HotMix, &[NODES, SCENARIO_NODES])?,
+            Part::Unequal | Part::Requota | Part::Mixed | Part::Stop => {
+                bench.growth(part, Work::Put, &[NODES, SCENARIO_NODES])?
+            }
+        }
+    }
+    Ok(())
+}
+
+struct Bench<'a> {
+    options: &'a ScaleOptions,
+    programs: &'a Programs,
+    folder: &'a Path,
+    facts: Facts,
+    results: &'a mut Results,
+}
+
+fn seconds(time: Duration) -> usize {
+    usize::try_from(time.as_secs()).unwrap_or(usize::MAX)
+}
+
+impl Bench<'_> {
+    /// Saturates three nodes, then starts more under the same load. Scenarios add one disturbance to this.
+    fn growth(&mut self, part: Part, work: Work, counts: &[usize]) -> Result<(), Failure> {
+        let options = self.options;
+        let case = self.case(part, work, counts.last().copied().unwrap_or(NODES));
+        let settings = self.settings(if part == Part::Stop { &QUICK_MERGES } else { &[] });
+        let older = options.before.clone().filter(|_| part == Part::Mixed);
+        let mut fleet = self.fleet(&case.to_string());
+        fleet.add_scatter(
+            self.programs,
+            Extras { older, ..extras(case.nodes, case.load.quota, &settings) },
+            options.keys,
+        )?;
+        let halve = |quota: Option<&Quota>| quota.map_or(Ok(()), |quota| quota.set(case.load.quota / 2));
+        if part == Part::Unequal {
+            halve(fleet.spare[0].quota())?;
+        }
+        // In a run of reads alone, even a few writes would take a noticeable part of a small quota.
+        let gateway = fleet.clusters[0].gateway.as_ref().filter(|_| work.put_percent() > 0);
+        let writer = gateway.map(|gateway| Writer::start(gateway.endpoint));
+        let mut recorder = self.recorder(case, &fleet.clusters)?;
+        // The window of the first rate lies after the warm-up. A scenario is not about that rate.
+        let warm_up = if part.is_scenario() { Duration::ZERO } else { fleet.time_until(options.warm_up) };
+        recorder.stage(&mut fleet.clusters, Phase::Base, self.until_level(seconds(warm_up)))?;
+        for &nodes in &counts[1..] {
+            fleet.grow(nodes)?;
+            recorder.stage(&mut fleet.clusters, Phase::Grow, self.until_settled())?;
+        }
+        if part == Part::Requota {
+            halve(fleet.clusters[0].nodes[0].quota())?;
+            recorder.stage(&mut fleet.clusters, Phase::Change, self.until_settled())?;
+        } else if part == Part::Stop {
+            recorder.stop_load()?;
+            recorder.stage(&mut fleet.clusters, Phase::Change, Until { groups: 1, ..self.until_settled() })?;
+        }
+        self.hold(&mut recorder, &mut fleet.clusters, part)?;
+        let mut run = self.finish(case, &settings, recorder)?;
+        if let Some(writer) = writer {
+            let (read_back, failed) = writer.verify(&fleet.clusters[0].seeds, options.keys)?;
+            run.read_back = Some(read_back);
+            run.errors.extend((failed > 0).then(|| ("write of a known value".to_owned(), failed)));
+        }
+        self.keep(run)
+    }
+
+    /// All clusters start together and serve all workloads, so that they warm up only once.
+    fn control(&mut self) -> Result<(), Failure> {
+        let options = self.options;
+        let settings = self.settings(&[NO_SPLITS]);
+        let mut fleet = self.fleet(&name(Part::Control));
+        let quota = options.workloads.iter().map(|work| options.quota_for(*work)).max().unwrap_or(100);
+        for index in 0..options.nodes.last().map_or(0, |nodes| nodes / NODES) {
+            // A cluster is only ever loaded together with all earlier ones, which divide the keys with it.
+            let keys = options.keys.div_ceil(index as u64 + 1);
+            fleet.add_scatter(self.programs, extras(NODES, quota, &settings), keys)?;
+        }
+        interrupt::sleep(fleet.time_until(options.warm_up))?;
+        for &work in &options.workloads {
+            fleet.set_quota(options.quota_for(work))?;
+            for &nodes in &options.nodes {
+                self.level(self.case(Part::Control, work, nodes), &settings, &mut fleet.clusters[..nodes / NODES])?;
+            }
+        }
+        Ok(())
+    }
+
+    fn etcd(&mut self) -> Result<(), Failure> {
+        let options = self.options;
+        for &members in &options.etcd_members {
+            for &work in &options.workloads {
+                // A new cluster each time: an overloaded etcd carries a backlog into the next load.
+                let case = self.case(Part::Etcd, work, members);
+                let mut fleet = self.fleet(&case.to_string());
+                fleet.add_etcd(self.programs, members, options.keys)?;
+                fleet.set_quota(case.load.quota)?;
+                self.level(case, &[], &mut fleet.clusters)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn hot(&mut self) -> Result<(), Failure> {
+        let mut fleet = self.fleet(&name(Part::Hot));
+        let mut started = Vec::new();
+        for voters in [3, 5] {
+            for (before, programs, mut settings) in self.releases() {
+                settings.extend((voters != NODES).then(|| format!("policy.target_size={voters}")));
+                fleet.add_scatter(&programs, extras(voters, self.options.quota_for(Work::HotGet), &settings), 1)?;
+                fleet.grow(voters)?;
+                started.push((voters, before, settings));
+            }
+        }
+        (0..started.len()).try_for_each(|cluster| fleet.wait_for_voters(cluster))?;
+        interrupt::sleep(fleet.time_until(self.options.warm_up))?;
+        for work in [Work::HotGet, Work::HotMix] {
+            for clients in [1, SMALL_CLIENTS] {
+                for (index, (voters, before, settings)) in started.iter().enumerate() {
+                    let case = self.case(Part::Hot, work, *voters);
+                    let load = Load { generator: Generator::Client, clients, ..case.load };
+                    self.level(Case { load, before: *before, ..case }, settings, &mut fleet.clusters[index..=index])?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The cluster warms up without load, so that the first window shows it before the policies act.
+    fn share(&mut self) -> Result<(), Failure> {
+        for (before, programs, settings) in self.releases() {
+            let case = Case { before, ..self.case(Part::Share, Work::Put, NODES) };
+            let mut fleet = self.fleet(&case.to_string());
+            // Writing all keys would already be a load that the policies act on.
+            fleet.add_scatter(&programs, extras(NODES, case.load.quota, &settings), 1)?;
+            interrupt::sleep(fleet.time_until(self.options.warm_up))?;
+            let mut recorder = self.recorder(case, &fleet.clusters)?;
+            recorder.stage(&mut fleet.clusters, Phase::Base, Until::exactly(seconds(self.options.window) / 2))?;
+            recorder.stage(&mut fleet.clusters, Phase::Change, self.until_settled())?;
+            if !before {
+                self.hold(&mut recorder, &mut fleet.clusters, Part::Share)?;
+            }
+            let run = self.finish(case, &settings, recorder)?;
+            self.keep(run)?;
+        }
+        Ok(())
+    }
+
+    /// A run of one stage, which lasts until its rate is level.
+    fn level(&mut self, case: Case, settings: &[String], clusters: &mut [Cluster]) -> Result<(), Failure> {
+        let mut recorder = self.recorder(case, clusters)?;
+        recorder.stage(clusters, Phase::Base, self.until_level(0))?;
+        let run = self.finish(case, settings, recorder)?;
+        self.keep(run)
+    }
+
+    fn hold(&self, recorder: &mut Recorder, clusters: &mut [Cluster], part: Part) -> Result<(), Failure> {
+        match self.options.hold.or(part.is_scenario().then_some(SCENARIO_HOLD)).map_or(0, seconds) {
+            0 => Ok(()),
+            length => recorder.stage(clusters, Phase::Hold, Until::exactly(length)),
+        }
+    }
+
+    fn until_level(&self, warm_up: usize) -> Until {
+        let window = seconds(self.options.window);
+        let least = warm_up.max(RAMP) + window;
+        Until { least, first_move: 0, calm: window, groups: usize::MAX, most: least + 2 * window }
+    }
+
+    fn until_settled(&self) -> Until {
+        let ScaleOptions { window, first_move, calm, step, .. } = *self.options;
+        Until {
+            least: seconds(window),
+            first_move: seconds(first_move),
+            calm: seconds(calm),
+            groups: usize::MAX,
+            most: seconds(step),
+        }
+    }
+
+    /// For the current programs and those of `--before`: whether they are the latter, their folder and their settings.
+    fn releases(&self) -> Vec<(bool, Programs, Vec<String>)> {
+        let older = self
+            .options
+            .before
+            .clone()
+            .map(|scatter| (true, Programs { scatter, ..self.programs.clone() }, Vec::new()));
+        [(false, self.programs.clone(), self.settings(&[]))].into_iter().chain(older).collect()
+    }
+
+    fn settings(&self, own: &[&str]) -> Vec<String> {
+        own.iter().map(ToString::to_string).chain(self.options.set.iter().cloned()).collect()
+    }
+
+    fn case(&self, part: Part, work: Work, nodes: usize) -> Case {
+        let ScaleOptions { connections, keys, .. } = *self.options;
+        let (quota, generator) = (self.options.quota_for(work), self.options.generator_for(work));
+        Case { part, load: Load { work, connections, quota, keys, generator, clients: 1 }, nodes, before: false }
+    }
+
+    fn fleet(&self, name: &str) -> Fleet {
+        Fleet::new(name, self.folder, self.options.keep_logs.as_deref())
+    }
+
+    fn recorder(&self, case: Case, clusters: &[Cluster]) -> Result<Recorder, Failure> {
+        Recorder::start(case.to_string(), seconds(self.options.window), clusters, plans(clusters, case.load))
+    }
+
+    fn finish(&self, case: Case, settings: &[String], recorder: Recorder) -> Result<Run, Failure> {
+        let (stages, errors) = recorder.finish()?;
+        Ok(Run { case, facts: self.facts.clone(), settings: settings.to_vec(), stages, errors, read_back: None })
+    }
+
+    fn keep(&mut self, run: Run) -> Result<(), Failure> {
+        if run.failed() > 0 {
+            eprintln!("{}: failed requests: {:?}", run.case, run.errors);
+        }
+        self.results.add(run);
+        self.options.json.iter().try_for_each(|path| self.results.save(path))
+    }
+}

@@ -1,0 +1,237 @@
+//! Keeps a load running without a gap, and samples it once a second.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use super::analysis::{self, Headroom, tail};
+use super::layout::Watcher;
+use super::results::{Phase, Sample, Stage};
+use crate::cluster::{Cluster, System};
+use crate::load::{self, Plan, Running};
+use crate::scans::Failure;
+use crate::{interrupt, process};
+
+/// Samples between two progress lines.
+const PROGRESS_EVERY: usize = 5;
+
+/// The end of a stage. All times are in seconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Until {
+    /// It lasts at least this long.
+    pub least: usize,
+    /// It lasts at least this long if nothing moves.
+    pub first_move: usize,
+    /// It ends once it has been steady for this long.
+    pub calm: usize,
+    /// It does not end early while there are more groups than this.
+    pub groups: usize,
+    /// It ends after this long in any case.
+    pub most: usize,
+}
+
+impl Until {
+    /// A stage of a fixed length.
+    pub fn exactly(seconds: usize) -> Self {
+        Self { least: seconds, first_move: 0, calm: seconds, groups: usize::MAX, most: seconds }
+    }
+
+    fn is_reached(self, samples: &[Sample]) -> bool {
+        let early = samples.len() >= self.least
+            && (samples.len() >= self.first_move || analysis::moves(samples).total() > 0)
+            && samples.last().is_some_and(|sample| sample.groups <= self.groups)
+            && analysis::is_steady(samples, self.calm);
+        early || samples.len() >= self.most
+    }
+}
+
+/// Counters that only grow; a sample is the difference of two readings.
+struct Reading {
+    at: Instant,
+    done: u64,
+    failed: u64,
+    nodes: Vec<Duration>,
+    gateways: Duration,
+    generator: Duration,
+    /// The machine's idle and total clock ticks.
+    ticks: (u64, u64),
+}
+
+/// A run in progress.
+pub struct Recorder {
+    label: String,
+    window: usize,
+    loads: Vec<Running>,
+    watcher: Watcher,
+    stages: Vec<Stage>,
+    errors: BTreeMap<String, u64>,
+}
+
+impl Recorder {
+    /// Starts the loads. Rates are averaged over `window` seconds.
+    pub fn start(label: String, window: usize, clusters: &[Cluster], plans: Vec<Plan>) -> Result<Self, Failure> {
+        let watcher = Watcher::start(scatter_nodes(clusters));
+        let mut recorder =
+            Self { label, window, loads: Vec::new(), watcher, stages: Vec::new(), errors: BTreeMap::new() };
+        for plan in plans {
+            recorder.loads.push(load::start(plan)?);
+        }
+        Ok(recorder)
+    }
+
+    /// Records one stage on the same clusters, which may have grown.
+    pub fn stage(&mut self, clusters: &mut [Cluster], phase: Phase, until: Until) -> Result<(), Failure> {
+        self.watcher.follow(scatter_nodes(clusters));
+        let nodes = clusters.iter().flat_map(|cluster| &cluster.nodes);
+        let quotas = nodes.map(|node| node.quota().map_or(100, |quota| quota.percent())).collect();
+        let mut stage = Stage { phase, quotas, window: self.window, settled: false, samples: Vec::new() };
+        let mut last = self.read(clusters)?;
+        while !until.is_reached(&stage.samples) {
+            interrupt::sleep_until(last.at + Duration::from_secs(1))?;
+            if self.loads.iter().any(Running::is_finished) {
+                interrupt::check()?;
+                self.stop_load()?;
+                return Err("the load generator stopped early".into());
+            }
+            let next = self.read(clusters)?;
+            stage.samples.push(self.sample(&last, &next));
+            last = next;
+            if stage.samples.len().is_multiple_of(PROGRESS_EVERY) {
+                self.print_progress(&stage);
+            }
+        }
+        stage.settled = analysis::is_steady(&stage.samples, until.calm);
+        eprintln!(
+            "{} {phase:?} ends: {} nodes, {:.0}/s, {:.1} µs of node CPU each, {}{}",
+            self.label,
+            stage.nodes(),
+            analysis::rate(stage.end()),
+            stage.cpu_per_operation(),
+            if stage.settled { "steady" } else { "not steady" },
+            stage.problem().map(|problem| format!(", INVALID: {problem}")).unwrap_or_default(),
+        );
+        self.stages.push(stage);
+        Ok(())
+    }
+
+    /// Stops the load, and waits for the requests in flight.
+    pub fn stop_load(&mut self) -> Result<(), Failure> {
+        self.loads.iter().for_each(Running::cancel);
+        for load in self.loads.drain(..) {
+            for (kind, count) in load.finish()?.summary(Duration::from_secs(1)).errors {
+                *self.errors.entry(kind).or_default() += count;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops the load; returns the stages, and the failed requests by kind.
+    pub fn finish(mut self) -> Result<(Vec<Stage>, BTreeMap<String, u64>), Failure> {
+        self.stop_load()?;
+        Ok((std::mem::take(&mut self.stages), std::mem::take(&mut self.errors)))
+    }
+
+    fn read(&self, clusters: &mut [Cluster]) -> Result<Reading, Failure> {
+        for member in clusters.iter_mut().flat_map(|cluster| cluster.nodes.iter_mut().chain(&mut cluster.gateway)) {
+            if let Some(status) = member.server.ended() {
+                return Err(
+                    format!("{} exited ({status}):\n{}", member.server.name(), member.server.last_words()).into()
+                );
+            }
+        }
+        let gateways: Vec<u32> =
+            clusters.iter().flat_map(|cluster| &cluster.gateway).map(|gateway| gateway.server.pid()).collect();
+        Ok(Reading {
+            at: Instant::now(),
+            done: self.loads.iter().map(Running::progress).sum(),
+            failed: self.loads.iter().map(Running::failed).sum(),
+            nodes: clusters
+                .iter()
+                .flat_map(|cluster| cluster.pids(false))
+                .map(process::cpu_time)
+                .collect::<Result<_, _>>()?,
+            gateways: process::cpu_time_of(&gateways)?,
+            generator: process::cpu_time(std::process::id())?,
+            ticks: ticks(&std::fs::read_to_string("/proc/stat")?).ok_or("/proc/stat has no CPU times")?,
+        })
+    }
+
+    fn sample(&self, from: &Reading, to: &Reading) -> Sample {
+        let used = |from: Duration, to: Duration| to.saturating_sub(from).as_secs_f64();
+        let (groups, moves) = self.watcher.take();
+        Sample {
+            span: (to.at - from.at).as_secs_f64(),
+            done: to.done - from.done,
+            failed: to.failed - from.failed,
+            node_cpu: from.nodes.iter().zip(&to.nodes).map(|(from, to)| used(*from, *to)).collect(),
+            gateway_cpu: used(from.gateways, to.gateways),
+            generator_cpu: used(from.generator, to.generator),
+            idle: to.ticks.0.saturating_sub(from.ticks.0) as f64
+                / to.ticks.1.saturating_sub(from.ticks.1).max(1) as f64,
+            groups,
+            moves,
+        }
+    }
+
+    fn print_progress(&self, stage: &Stage) {
+        let recent = tail(&stage.samples, PROGRESS_EVERY);
+        let shares = analysis::utilization(recent, &stage.quotas);
+        let shares: Vec<String> = shares.iter().map(|share| format!("{:3.0}", share * 100.0)).collect();
+        let Headroom { idle, generator, gateway } = Headroom::of(recent);
+        eprintln!(
+            "{} {:?} {:3} s {:7.0}/s failed {} groups {:2} quota% [{}] {} | generator {generator:.2} gateway {gateway:.2} idle {:.0}%",
+            self.label,
+            stage.phase,
+            stage.samples.len(),
+            analysis::rate(recent),
+            analysis::failed(recent),
+            stage.groups(),
+            shares.join(" "),
+            analysis::moves(&stage.samples),
+            idle * 100.0,
+        );
+    }
+}
+
+impl Drop for Recorder {
+    fn drop(&mut self) {
+        self.loads.iter().for_each(Running::cancel);
+    }
+}
+
+fn scatter_nodes(clusters: &[Cluster]) -> Vec<Vec<SocketAddr>> {
+    clusters.iter().filter(|cluster| cluster.system == System::Scatter).map(Cluster::endpoints).collect()
+}
+
+/// The idle and the total ticks in `/proc/stat`. Waiting for a disk is idle time; time stolen by the host is not.
+fn ticks(stat: &str) -> Option<(u64, u64)> {
+    let fields = stat.lines().next()?.split_whitespace().skip(1).take(8);
+    let ticks: Vec<u64> = fields.map(|field| field.parse().ok()).collect::<Option<_>>()?;
+    Some((ticks.get(3)? + ticks.get(4)?, ticks.iter().sum()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scale::analysis::tests::stage;
+
+    #[test]
+    fn a_step_waits_for_the_first_move_and_then_for_calm() {
+        let until = Until { least: 0, first_move: 45, calm: 20, groups: usize::MAX, most: 90 };
+        let end = |until: Until, moves: &[usize]| {
+            let mut samples = stage(Phase::Grow, 3, &[(100, 100)]).samples;
+            moves.iter().for_each(|at| samples[*at].moves.splits = 1);
+            (0..100).find(|count| until.is_reached(&samples[..*count]))
+        };
+        assert_eq!(end(until, &[]), Some(45));
+        assert_eq!(end(until, &[4]), Some(25));
+        assert_eq!(end(until, &[4, 20, 39, 58, 77]), Some(90));
+        assert_eq!(end(Until { groups: 0, ..until }, &[4]), Some(90));
+    }
+
+    #[test]
+    fn idle_time_includes_iowait_and_not_steal() {
+        assert_eq!(ticks("cpu  10 0 5 70 5 0 0 10 3 0\ncpu0 1"), Some((75, 100)));
+        assert_eq!(ticks("cpu 1 2"), None);
+    }
+}

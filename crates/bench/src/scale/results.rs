@@ -1,0 +1,264 @@
+//! The raw results, which accumulate in one JSON file over several invocations.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+pub use super::layout::Moves;
+use crate::machine::Facts;
+use crate::scans::Failure;
+
+/// An experiment.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Part {
+    /// One cluster grows through all counts of --nodes.
+    Steps,
+    /// One cluster grows from 3 nodes to --direct-nodes at once.
+    Direct,
+    /// Independent three-node clusters that do not split.
+    Control,
+    /// etcd under the same quota.
+    Etcd,
+    /// Reads of one key, with 3 and 5 voters.
+    Hot,
+    /// Writes to three nodes, before and after the policies act.
+    Share,
+    /// Scenario: one of six nodes has half the quota.
+    Unequal,
+    /// Scenario: the quota of one of six nodes is halved under load.
+    Requota,
+    /// Scenario: one of six nodes and the gateway come from --before.
+    Mixed,
+    /// Scenario: all load is on one key.
+    OneKey,
+    /// Scenario: the load stops, and the groups merge again.
+    Stop,
+}
+
+impl Part {
+    /// Whether it must end calm and correct, whatever its rate.
+    pub fn is_scenario(self) -> bool {
+        matches!(self, Self::Unequal | Self::Requota | Self::Mixed | Self::OneKey | Self::Stop)
+    }
+}
+
+/// A workload.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Work {
+    /// Writes of uniformly chosen keys.
+    Put,
+    /// Reads of uniformly chosen keys.
+    Get,
+    /// 90 % reads and 10 % writes, of keys chosen by Zipf's law.
+    Mix,
+    /// Reads of one key.
+    HotGet,
+    /// 95 % reads and 5 % writes of one key.
+    HotMix,
+}
+
+impl Work {
+    /// The share of writes.
+    pub fn put_percent(self) -> u8 {
+        match self {
+            Self::Put => 100,
+            Self::Get | Self::HotGet => 0,
+            Self::Mix => 10,
+            Self::HotMix => 5,
+        }
+    }
+
+    /// Its name in tables and plots.
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::Put => "PUT",
+            Self::Get => "GET",
+            Self::Mix => "Zipf mix",
+            Self::HotGet => "GET of one key",
+            Self::HotMix => "one key, 5 % writes",
+        }
+    }
+}
+
+/// The way in which load reaches Scatter.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Generator {
+    /// HTTP through a gateway.
+    Gateway,
+    /// The client library.
+    Client,
+}
+
+/// The name of a value on the command line.
+pub(super) fn name(value: impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
+/// The conditions that two runs must share for their rates to be compared.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Load {
+    /// The workload.
+    pub work: Work,
+    /// Requests in flight.
+    pub connections: u16,
+    /// Each node's quota, in percent of a core.
+    pub quota: u32,
+    /// The number of keys.
+    pub keys: u64,
+    /// Scatter's generator. For etcd, which always gets gRPC, it is that of the run to compare with.
+    pub generator: Generator,
+    /// Instances of the client library, if that is the generator.
+    pub clients: usize,
+}
+
+/// The identity of a run: a later run of the same case replaces it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Case {
+    /// The experiment.
+    pub part: Part,
+    /// The load.
+    pub load: Load,
+    /// The node count at the end.
+    pub nodes: usize,
+    /// Whether the servers are those of `--before`.
+    pub before: bool,
+}
+
+impl std::fmt::Display for Case {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{}-{}-{}-c{}", name(self.part), name(self.load.work), self.nodes, self.load.connections)?;
+        if self.load.clients > 1 {
+            write!(out, "-{}clients", self.load.clients)?;
+        }
+        out.write_str(if self.before { "-before" } else { "" })
+    }
+}
+
+/// One sample, about a second long. CPU times are in seconds.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct Sample {
+    /// Its exact length in seconds.
+    pub span: f64,
+    /// Successful operations.
+    pub done: u64,
+    /// Failed requests.
+    pub failed: u64,
+    /// The CPU time of each node.
+    pub node_cpu: Vec<f64>,
+    /// The CPU time of the gateways.
+    pub gateway_cpu: f64,
+    /// The CPU time of this program.
+    pub generator_cpu: f64,
+    /// The share of the machine that was idle.
+    pub idle: f64,
+    /// The number of groups at the latest poll.
+    pub groups: usize,
+    /// The moves that were first seen in this sample.
+    pub moves: Moves,
+}
+
+/// The purpose of a stage.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Phase {
+    /// The cluster as it started.
+    Base,
+    /// Nodes have just started.
+    Grow,
+    /// A quota has just changed, or the load has just stopped.
+    Change,
+    /// The cluster should stay as it is.
+    Hold,
+}
+
+/// A stretch of a run with a fixed set of nodes.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Stage {
+    /// Its purpose.
+    pub phase: Phase,
+    /// Each node's quota, in percent of a core.
+    pub quotas: Vec<u32>,
+    /// The number of samples over which its rates are averaged.
+    pub window: usize,
+    /// Whether rate and layout were steady at its end.
+    pub settled: bool,
+    /// Its samples.
+    pub samples: Vec<Sample>,
+}
+
+/// The result of reading all acknowledged keys at the end of a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReadBack {
+    /// Keys read.
+    pub keys: usize,
+    /// Keys that were missing or unreadable, or had a wrong value.
+    pub wrong: usize,
+}
+
+/// One run.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Run {
+    /// Its identity.
+    pub case: Case,
+    /// The invocation that made it.
+    pub facts: Facts,
+    /// Node settings that are not defaults.
+    pub settings: Vec<String>,
+    /// Its stages, in order.
+    pub stages: Vec<Stage>,
+    /// Failed requests by kind.
+    pub errors: BTreeMap<String, u64>,
+    /// The final read-back, if it had one.
+    pub read_back: Option<ReadBack>,
+}
+
+/// All runs, ordered by case.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Results {
+    /// The runs.
+    pub runs: Vec<Run>,
+}
+
+impl Results {
+    /// Reads the file; a missing one holds no runs.
+    pub fn load(path: Option<&Path>) -> Result<Self, Failure> {
+        let Some(path) = path else { return Ok(Self::default()) };
+        let parsed = match std::fs::read(path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(Failure::from),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(error.into()),
+        };
+        parsed.map_err(|error| format!("{} is not a file of results: {error}", path.display()).into())
+    }
+
+    /// Replaces the file atomically.
+    pub fn save(&self, path: &Path) -> Result<(), Failure> {
+        let fresh = path.with_extension("new");
+        let written = std::fs::write(&fresh, serde_json::to_vec(self)?).and_then(|()| std::fs::rename(fresh, path));
+        written.map_err(|error| format!("writing {}: {error}", path.display()).into())
+    }
+
+    /// Adds a run in place of an earlier one of the same case.
+    pub fn add(&mut self, run: Run) {
+        match self.runs.binary_search_by_key(&run.case, |run| run.case) {
+            Ok(at) => self.runs[at] = run,
+            Err(at) => self.runs.insert(at, run),
+        }
+    }
+
+    /// The runs of these parts.
+    pub fn of<'a>(&'a self, parts: &'a [Part]) -> impl Iterator<Item = &'a Run> {
+        self.runs.iter().filter(|run| parts.contains(&run.case.part))
+    }
+
+    /// The final rate of a case, if it was measured and is valid.
+    pub fn rate(&self, case: Case) -> Option<f64> {
+        self.runs.iter().find(|run| run.case == case)?.stages.last()?.rate()
+    }
+}
