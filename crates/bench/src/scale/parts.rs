@@ -187,6 +187,8 @@ impl Bench<'_> {
             fleet.add_scatter(&programs, extras(NODES, case.load.quota, &settings), 1)?;
             interrupt::sleep(fleet.time_until(self.options.warm_up))?;
             let mut recorder = self.recorder(case, &fleet.clusters)?;
+            // Opening the connections would lower the first rate, and so overstate the gain.
+            interrupt::sleep(Duration::from_secs(RAMP as u64))?;
             recorder.stage(&mut fleet.clusters, Phase::Base, Until::exactly(seconds(self.options.window) / 2))?;
             recorder.stage(&mut fleet.clusters, Phase::Change, self.until_settled())?;
             if !before {

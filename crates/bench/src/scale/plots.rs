@@ -15,7 +15,7 @@ const SCATTER: &str = COLOURS[0];
 const ETCD: &str = COLOURS[1];
 const CONTROL: &str = "#888";
 /// Samples per point of the rate over time.
-const SMOOTHING: usize = 3;
+const SMOOTHING: usize = 5;
 
 pub(super) struct Plot {
     pub(super) file: &'static str,

@@ -179,7 +179,8 @@ impl Recorder {
         let shares: Vec<String> = shares.iter().map(|share| format!("{:3.0}", share * 100.0)).collect();
         let Headroom { idle, generator, gateway } = Headroom::of(recent);
         eprintln!(
-            "{} {:?} {:3} s {:7.0}/s failed {} groups {:2} quota% [{}] {} | generator {generator:.2} gateway {gateway:.2} idle {:.0}%",
+            "{} {:?} {:3} s {:7.0}/s failed {} groups {:2} quota% [{}] {} | \
+             generator {generator:.2} gateway {gateway:.2} idle {:.0}%",
             self.label,
             stage.phase,
             stage.samples.len(),

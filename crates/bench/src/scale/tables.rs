@@ -183,8 +183,8 @@ fn references(results: &Results) -> String {
             run.failed().to_string(),
         ])
     };
-    let columns =
-        "load | nodes | rate | node CPU, µs per operation | busiest node, of its quota | machine idle | failed";
+    let columns = "load | nodes | rate | node CPU, µs per operation | busiest node, of its quota | \
+                   machine idle | failed";
     table("Control and etcd", columns, results.of(&[Part::Control, Part::Etcd]).filter_map(row))
 }
 
