@@ -202,7 +202,7 @@ fn hot(results: &Results) -> String {
             run.failed().to_string(),
         ])
     };
-    let columns = "load | voters | clients | rate | earlier release | × earlier release | busiest node × mean | failed";
+    let columns = "load | voters | clients | rate | earlier release | × that | busiest node × mean | failed";
     table("One hot key", columns, results.of(&[Part::Hot]).filter(|run| !run.case.before).filter_map(row))
 }
 
