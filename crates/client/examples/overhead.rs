@@ -6,7 +6,7 @@ use scatter_core::group::{Configuration, Descriptor, Member, Role};
 use scatter_core::ring::KeyRange;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, Version};
 use scatter_wire::{
-    ClientBody, Description, Epoch, Identity, LocalNode, LocalReply, NodeInfo, NodeState, ReadPath, ReplyBody,
+    ClientBody, Description, Epoch, Identity, LocalNode, LocalReply, NodeInfo, NodeState, ReadSource, ReplyBody,
 };
 use std::sync::Arc;
 use std::time::Instant;
@@ -34,7 +34,7 @@ impl LocalNode for Instantly {
                 found: None,
                 group,
                 epoch: EPOCH,
-                path: ReadPath::Lease,
+                path: ReadSource::Lease,
                 staleness_ms: Some(0),
                 stamp,
             },

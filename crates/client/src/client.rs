@@ -40,6 +40,8 @@ pub struct Client {
     pub(crate) shared: Arc<Shared>,
     /// The request that this client is for, if somebody follows it.
     pub(crate) trace: Option<Trace>,
+    /// Whether linearizable reads may go to voters other than the leader.
+    pub(crate) member_reads: bool,
 }
 
 impl Client {
@@ -66,7 +68,7 @@ impl Client {
         }
         let shared = Arc::new(Shared::new(config, tls));
         tokio::spawn(keep_fresh(Arc::downgrade(&shared), shared.config.refresh));
-        Ok(Self { shared, trace: None })
+        Ok(Self { shared, trace: None, member_reads: true })
     }
 
     /// Reaches one node without a socket from now on: the node that the client is part of.
@@ -83,7 +85,20 @@ impl Client {
     /// of releases that know no traces are asked as ever.
     #[must_use]
     pub fn traced(&self, trace: &Trace) -> Self {
-        Self { shared: Arc::clone(&self.shared), trace: Some(trace.clone()) }
+        Self { shared: Arc::clone(&self.shared), trace: Some(trace.clone()), member_reads: self.member_reads }
+    }
+
+    /// Makes this client and all its clones send linearizable reads to a voter in `zone`, which is compared with the
+    /// nodes' setting `node.zone`. A group without such a voter, or whose leader reads by lease, is read as before. The
+    /// empty string means no zone.
+    pub fn set_zone(&self, zone: &str) {
+        self.shared.reads.set_zone(zone);
+    }
+
+    /// Returns a clone that sends all linearizable reads to the leader, even in a hot group or from another zone.
+    #[must_use]
+    pub fn with_leader_reads(&self) -> Self {
+        Self { member_reads: false, ..self.clone() }
     }
 
     /// Waits until the ring is known, for at most `limit`.
@@ -123,6 +138,7 @@ impl Client {
         let (shared, aim) = (&self.shared, Aim::of(options.consistency));
         let work = ReadWork { key: key.clone(), consistency: options.consistency };
         let reply = Drive::new(shared, Place::Key(key), aim, self.deadline(options.timeout), work)
+            .or_member(self.member_reads)
             .traced(self.trace.as_ref())
             .run()
             .await?;

@@ -9,12 +9,18 @@
 //!        ├─ refused without ──► a pause, cut short by any news of the group
 //!        └─ deadline ──► what may be said then (`Work::give_up`)
 //! ```
+//!
+//! A node that keeps answering other requests is busy, not stopped, and gets several periods of patience. The first
+//! attempt of a linearizable read may go to another voter ([`member`]).
+
+mod member;
 
 use crate::attempts::Certainty;
 use crate::cache::candidates;
 use crate::error::Reason;
 use crate::limits::backoff;
 use crate::nodes::Unreached;
+use crate::read_routing::OpenRead;
 use crate::search::Suspect;
 use crate::shared::{NO_FORWARDING, Shared};
 use crate::trace::Trace;
@@ -25,7 +31,7 @@ use scatter_core::group::Descriptor;
 use scatter_core::ring::{Key, Position};
 use scatter_core::types::{Ballot, GroupId, NodeId, Version};
 use scatter_wire::connection::Call;
-use scatter_wire::{CallError, ClientBody, Connection, Consistency, Refusal, ReplyBody};
+use scatter_wire::{CallError, ClientBody, Connection, Consistency, ReadSource, Refusal, ReplyBody};
 use smallvec::SmallVec;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -49,6 +55,10 @@ const PATIENT_PAUSES: u32 = 4;
 
 /// How often a write may take a new stamp.
 const MOST_RENEWALS: u32 = 8;
+
+/// How many more periods of patience a request grants to a node that answers other requests. Without them, overload
+/// would cause leader probes and duplicate attempts, which add to the overload.
+const MAX_EXTENSIONS: u32 = 9;
 
 /// How one attempt ended.
 pub(crate) enum Ended {
@@ -81,6 +91,10 @@ pub(crate) struct Failure {
 pub(crate) trait Work {
     type Output;
     fn body(&self) -> ClientBody;
+    /// The request for a voter other than the leader; see [`Drive::or_member`].
+    fn member_body(&self) -> ClientBody {
+        self.body()
+    }
     fn sent(&mut self);
     /// The connection of the attempt that was just sent.
     fn sent_over(&mut self, _link: &Connection) {}
@@ -130,6 +144,8 @@ struct Target {
     group: GroupId,
     node: NodeId,
     ballot: Ballot,
+    /// True for a linearizable read at a voter that is not believed to lead.
+    is_member: bool,
 }
 
 struct OpenCall {
@@ -159,6 +175,11 @@ pub(crate) struct Drive<'a, W> {
     place: Place<'a>,
     position: Option<Position>,
     aim: Aim,
+    may_use_member: bool,
+    /// The member that has the first attempt, until the read turns to the leader.
+    member: Option<Target>,
+    /// Counts the read as open at the voter that the router chose.
+    counted: Option<OpenRead<'a>>,
     deadline: Instant,
     work: W,
     trace: Option<&'a Trace>,
@@ -178,6 +199,7 @@ pub(crate) struct Drive<'a, W> {
     redirects: u32,
     overloaded: u32,
     renewals: u32,
+    extensions: u32,
 }
 
 impl<'a, W: Work> Drive<'a, W> {
@@ -187,6 +209,9 @@ impl<'a, W: Work> Drive<'a, W> {
             place,
             position: None,
             aim,
+may_use_member: false,
+member: None,
+counted: None,
             deadline,
             work,
             trace: None,
@@ -204,12 +229,19 @@ impl<'a, W: Work> Drive<'a, W> {
             redirects: 0,
             overloaded: 0,
             renewals: 0,
+extensions: 0,
         }
     }
 
     /// Has each attempt carry `trace`, where the node knows it.
     pub(crate) fn traced(mut self, trace: Option<&'a Trace>) -> Self {
         self.trace = trace;
+        self
+    }
+
+    /// Lets the first attempt of a read that aims at the leader go to another voter, if `allowed`.
+    pub(crate) fn or_member(mut self, allowed: bool) -> Self {
+        self.may_use_member = allowed && self.aim == Aim::Leader;
         self
     }
 
@@ -220,7 +252,9 @@ impl<'a, W: Work> Drive<'a, W> {
     }
 
     async fn finish(&mut self) -> Result<W::Output, Failure> {
-        self.send();
+        if !self.send_to_member() {
+            self.send();
+        }
         let metrics = &self.shared.metrics;
         if self.open.is_empty() {
             metrics.cache_misses.add()
@@ -311,9 +345,16 @@ impl<'a, W: Work> Drive<'a, W> {
         let now = Instant::now();
         let left = self.deadline.saturating_duration_since(now);
         let budget_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        self.asked = Some((target.group, target.node, target.ballot));
-        let mut body = self.work.body();
+        let mut body = if target.is_member {
+            self.work.member_body()
+        } else {
+            self.asked = Some((target.group, target.node, target.ballot));
+            self.work.body()
+        };
         if !link.speaks(body.since()) {
+            if target.is_member {
+                return self.fall_back_to_leader(None);
+            }
             let text = format!("node {} runs a release that knows no scans and waits; upgrade it", target.node);
             self.closed = Some(Reason::Unavailable(text));
             return;
@@ -333,6 +374,7 @@ impl<'a, W: Work> Drive<'a, W> {
                     }
                 }
                 self.attempts += 1;
+                self.extensions = 0;
                 self.work.sent();
                 self.work.sent_over(link);
                 self.open.push(OpenCall { call, target });
@@ -342,6 +384,10 @@ impl<'a, W: Work> Drive<'a, W> {
                 if !held_for.is_zero() {
                     self.watch();
                 }
+            }
+            Err(_) if target.is_member => {
+                self.shared.nodes.drop_closed(target.node);
+                self.fall_back_to_leader(None);
             }
             Err(CallError::TooLarge { limit, .. }) => {
                 self.closed = Some(Reason::TooLarge { limit: limit as u64 });
@@ -367,6 +413,7 @@ impl<'a, W: Work> Drive<'a, W> {
             Ok(link) => {
                 self.call(&link, target);
             }
+            Err(_) if target.is_member => self.fall_back_to_leader(None),
             Err(error) => {
                 if matches!(error, Unreached::WrongNode { .. }) {
                     self.shared.metrics.wrong_node.add();
@@ -380,7 +427,7 @@ impl<'a, W: Work> Drive<'a, W> {
     }
 
     fn on_news(&mut self) {
-        if self.is_better_known() {
+        if self.member.is_none() && self.is_better_known() {
             self.connecting = None;
             self.send();
         }
@@ -389,7 +436,7 @@ impl<'a, W: Work> Drive<'a, W> {
     fn on_woke(&mut self) -> Verdict<W::Output> {
         let now = Instant::now();
         if now >= self.deadline {
-            if !self.open.is_empty() && self.work.held_for().is_zero() {
+            if !self.open.is_empty() && self.member.is_none() && self.work.held_for().is_zero() {
                 // It is too late for this request, but others will want to know.
                 self.search();
             }
@@ -404,7 +451,15 @@ impl<'a, W: Work> Drive<'a, W> {
         }
         if self.impatient_at.is_some_and(|moment| moment <= now) {
             self.impatient_at = Some(now + self.shared.config.patience);
-            if self.closed.is_none() {
+            if self.extend_patience(now) {
+                // News of another leader still starts a second attempt.
+                self.watch();
+                if self.aim == Aim::Leader {
+                    self.on_news();
+                }
+            } else if self.member.is_some() {
+                self.fall_back_to_leader(None);
+            } else if self.closed.is_none() {
                 self.search();
                 self.watch();
                 match self.aim {
@@ -416,12 +471,31 @@ impl<'a, W: Work> Drive<'a, W> {
         Verdict::Again
     }
 
+    /// Returns true if the node with the only open attempt is busy but alive, and the request has time to wait for it.
+    fn extend_patience(&mut self, now: Instant) -> bool {
+        let [open] = &mut self.open[..] else { return false };
+        let has_time = self.extensions < MAX_EXTENSIONS && now + 3 * self.shared.config.patience < self.deadline;
+        let extends = has_time && self.work.held_for().is_zero() && open.call.take_progress();
+        // After one silent period the replies to this request's own probes must not count as progress.
+        self.extensions = if extends { self.extensions + 1 } else { MAX_EXTENSIONS };
+        extends
+    }
+
     fn on_ended(&mut self, target: Target, result: Result<ReplyBody, CallError>) -> Verdict<W::Output> {
         let result = match self.trace {
             Some(trace) => result.map(|reply| trace.answered(target.node, reply)),
             None => result,
         };
         let (ended, pace) = match result {
+            Ok(ReplyBody::Refused { descriptors, .. }) if target.is_member => {
+                self.on_member_refused(target, descriptors);
+                return Verdict::Again;
+            }
+            Err(_) if target.is_member => {
+                self.shared.nodes.drop_closed(target.node);
+                self.fall_back_to_leader(None);
+                return Verdict::Again;
+            }
             Ok(ReplyBody::Refused { refusal, retry_after_ms, descriptors, stamp }) => {
                 self.shared.lanes.heard(stamp);
                 self.shared.learn(&descriptors);
@@ -465,8 +539,8 @@ impl<'a, W: Work> Drive<'a, W> {
 
     fn learn_reply(&mut self, target: Target, reply: &ReplyBody) -> Pace {
         match reply {
-            ReplyBody::Value { group, epoch, stamp, .. } => {
-                self.note_led(*group);
+            ReplyBody::Value { group, epoch, stamp, path, .. } => {
+                self.note_read(*group, *path);
                 self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
             }
             ReplyBody::Outcome { outcome, group, epoch, stamp } => {
@@ -476,8 +550,8 @@ impl<'a, W: Work> Drive<'a, W> {
                     return self.pace_refused(target, &Refusal::NotOwner, Duration::ZERO);
                 }
             }
-            ReplyBody::Page { group, epoch, .. } => {
-                self.note_led(*group);
+            ReplyBody::Page { group, epoch, path, .. } => {
+                self.note_read(*group, *path);
                 self.shared.learn_epoch(target.node, *group, *epoch, Version(0));
             }
             ReplyBody::Refused { .. }
@@ -649,7 +723,7 @@ impl<'a, W: Work> Drive<'a, W> {
     fn target(&mut self) -> Option<Target> {
         let view = self.shared.cache.view();
         let route = self.route(&view)?;
-        let target = |node| Target { group: route.group, node, ballot: route.ballot };
+        let target = |node| Target { group: route.group, node, ballot: route.ballot, is_member: false };
         match self.aim {
             Aim::Leader => Some(target(route.leader?)),
             Aim::AnyMember | Aim::AnyMemberFirst => {
@@ -658,6 +732,15 @@ impl<'a, W: Work> Drive<'a, W> {
                 let member = others.choose(&mut rand::rng()).or_else(|| candidates(route).next())?;
                 Some(target(member.node))
             }
+        }
+    }
+
+    fn note_read(&self, group: GroupId, source: ReadSource) {
+        self.shared.reads.on_reply(group, source);
+        if matches!(source, ReadSource::Member | ReadSource::MemberInLeaseMode) {
+            self.shared.metrics.member_reads.add();
+        } else {
+            self.note_led(group);
         }
     }
 

@@ -17,6 +17,9 @@
 //!
 //! [`Client::scan`] lists keys; [`Client::get_when`] and [`Client::put_when`] wait for one.
 //!
+//! Any voter of a group can serve a linearizable read. The client asks the leader, spreads the reads of a hot group over
+//! all voters, and prefers its own zone after [`Client::set_zone`].
+//!
 //! What a failed write says is exact: [`WriteError::NotApplied`] means that every attempt was definitely refused,
 //! [`WriteError::Unknown`] that one may have been applied, or may still be.
 //!
@@ -37,6 +40,8 @@ mod lanes;
 mod limits;
 mod metrics;
 mod nodes;
+mod read_router;
+mod read_routing;
 mod requests;
 pub mod reshape;
 mod scan;

@@ -42,6 +42,10 @@ counters! {
     redirects,
     /// Retries sent while an earlier attempt was still open.
     hedges,
+    /// Linearizable reads and scan pages that a voter other than the leader answered.
+    member_reads,
+    /// Linearizable reads and scan pages that went to the leader because a member refused or did not answer.
+    member_fallbacks,
     /// Requests refused here because too many were under way.
     shed,
     /// Requests given up because retries were too many.

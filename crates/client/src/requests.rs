@@ -108,6 +108,10 @@ impl Work for ReadWork {
         ClientBody::Read { key: self.key.clone(), consistency: self.consistency }
     }
 
+    fn member_body(&self) -> ClientBody {
+        ClientBody::MemberRead { key: self.key.clone() }
+    }
+
     fn sent(&mut self) {}
 
     fn ended(&mut self, ended: Ended) -> Verdict<ReadReply> {
@@ -115,7 +119,7 @@ impl Work for ReadWork {
             Ended::NotSent | Ended::Lost | Ended::Refused(_) => Verdict::Again,
             Ended::Reply(ReplyBody::Value { found, group, epoch, path, staleness_ms, stamp: _ }) => {
                 let staleness = staleness_ms.map(Duration::from_millis);
-                Verdict::Done(ReadReply { found, served: Served { group, epoch }, path, staleness })
+                Verdict::Done(ReadReply { found, served: Served { group, epoch }, path: path.path(), staleness })
             }
             Ended::Reply(_) => Verdict::Failed(odd_reply(Certainty::NotApplied)),
         }

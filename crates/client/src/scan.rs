@@ -63,7 +63,7 @@ impl Client {
         let work = PageWork { scan, limits, consistency: options.consistency };
         let (edge, aim, deadline) = (scan.edge(), Aim::of(options.consistency), self.deadline(options.timeout));
         let drive = Drive::new(&self.shared, Place::Position(&edge), aim, deadline, work);
-        Ok(drive.traced(self.trace.as_ref()).run().await?)
+        Ok(drive.or_member(self.member_reads).traced(self.trace.as_ref()).run().await?)
     }
 
     /// All pages of a scan, each read when it is asked for. The stream goes on through splits, merges and changes of leaders, and ends
@@ -110,6 +110,10 @@ impl Work for PageWork<'_> {
         ClientBody::Scan { scan: self.scan.clone(), limits: self.limits, consistency: self.consistency }
     }
 
+    fn member_body(&self) -> ClientBody {
+        ClientBody::MemberScan { scan: self.scan.clone(), limits: self.limits }
+    }
+
     fn sent(&mut self) {}
 
     fn ended(&mut self, ended: Ended) -> Verdict<PageReply> {
@@ -117,7 +121,7 @@ impl Work for PageWork<'_> {
             Ended::NotSent | Ended::Lost | Ended::Refused(_) => Verdict::Again,
             Ended::Reply(ReplyBody::Page { page, group, epoch, path, staleness_ms }) => {
                 let (served, staleness) = (Served { group, epoch }, staleness_ms.map(Duration::from_millis));
-                Verdict::Done(PageReply { rows: page.rows, rest: page.rest, served, path, staleness })
+                Verdict::Done(PageReply { rows: page.rows, rest: page.rest, served, path: path.path(), staleness })
             }
             Ended::Reply(_) => Verdict::Failed(odd_reply(Certainty::NotApplied)),
         }

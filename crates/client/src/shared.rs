@@ -6,6 +6,7 @@ use crate::lanes::Lanes;
 use crate::limits::{InFlight, Leaderless, RetryBudget};
 use crate::metrics::ClientMetrics;
 use crate::nodes::{Nodes, Unreached};
+use crate::read_routing::ReadRouting;
 use crate::search::Searches;
 use crate::wait::MAX_WAITING;
 use scatter_core::group::Descriptor;
@@ -36,6 +37,7 @@ pub(crate) struct Shared {
     pub(crate) metrics: Arc<ClientMetrics>,
     pub(crate) connections: Arc<ConnectionMetrics>,
     pub(crate) searches: Searches,
+    pub(crate) reads: ReadRouting,
 }
 
 impl Shared {
@@ -62,6 +64,7 @@ impl Shared {
             metrics: Arc::default(),
             connections,
             searches: Searches::default(),
+reads: ReadRouting::default(),
             config,
         }
     }
@@ -80,6 +83,7 @@ impl Shared {
         for other in &description.nodes {
             self.nodes.heard(other.node, &other.peer_address);
         }
+        self.reads.learn_zones(description);
         self.learn(&description.descriptors);
         for replica in &description.node.replicas {
             if replica.role == ReplicaRole::Leader {

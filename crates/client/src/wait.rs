@@ -32,9 +32,11 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<ReadReply, ReadError> {
         let mut line = InLine::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
+        // The leader ends the wait, so it has already applied the change.
+        let leader = self.with_leader_reads();
         loop {
             let is_last = line.is_over();
-            let reply = match self.get(key, ReadOptions { timeout: Some(line.left()), ..ReadOptions::default() }).await
+            let reply = match leader.get(key, ReadOptions { timeout: Some(line.left()), ..ReadOptions::default() }).await
             {
                 Ok(reply) => reply,
                 Err(error) if line.outlasts(&error.reason).await => continue,

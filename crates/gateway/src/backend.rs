@@ -24,6 +24,12 @@ impl ClientBackend {
     pub const fn new(client: Client) -> Self {
         Self { client }
     }
+
+    /// A backend over the same client that sends all linearizable reads to the leader.
+    #[must_use]
+    pub fn with_leader_reads(&self) -> Self {
+        Self::new(self.client.with_leader_reads())
+    }
 }
 
 impl Backend for ClientBackend {

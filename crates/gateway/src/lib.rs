@@ -33,6 +33,7 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
     let guard = Guard::start(settings.guarded()).await?;
     let listener = bind(&settings.http.listen, "http.listen").await?.with_guard(guard.clone());
     let client = Client::start_with_tls(settings.client_config(), guard.tls().clone())?;
+    client.set_zone(&settings.client.zone);
     let registry = scatter_service::metrics::registry();
     guard.register(&registry)?;
     register_client(&registry, &client)?;

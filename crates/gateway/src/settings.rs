@@ -43,6 +43,7 @@ pub struct ClientSettings {
     pub patience_ms: u64,
     pub connect_timeout_ms: u64,
     pub refresh_ms: u64,
+    pub zone: String,
 }
 
 impl scatter_service::Settings for GatewaySettings {

@@ -217,6 +217,8 @@ struct Shared {
     state: Mutex<State>,
     /// Tells the connection's task that something waits to be written, or that the connection is to end.
     wake: Notify,
+    /// Frames of replies received so far.
+    frames: AtomicU64,
     stream: Stream,
     options: ConnectionOptions,
 }
@@ -271,6 +273,7 @@ impl Connection {
                 closed: None,
             }),
             wake: Notify::new(),
+frames: AtomicU64::new(0),
             stream,
             options,
         });
@@ -331,13 +334,14 @@ impl Connection {
     pub fn call(&self, body: ClientBody, budget_ms: u32, hops: u8) -> Result<Call, CallError> {
         match &self.place {
             Place::Remote(handle) => {
+                let frames = handle.shared.frames.load(Ordering::Relaxed);
                 let (ticket, receiver) = handle.shared.start(body, budget_ms, hops)?;
-                Ok(Call { remote: Some((Arc::clone(&handle.shared), ticket)), receiver })
+                Ok(Call { remote: Some((Arc::clone(&handle.shared), ticket)), receiver, frames })
             }
             Place::Local(node) => {
                 let (reply, receiver) = oneshot::channel();
                 node.serve(body, budget_ms, reply);
-                Ok(Call { remote: None, receiver })
+                Ok(Call { remote: None, receiver, frames: 0 })
             }
         }
     }
@@ -354,6 +358,18 @@ pub struct Call {
     /// Where the reply is waited for, if it comes over a socket.
     remote: Option<(Arc<Shared>, Ticket)>,
     receiver: oneshot::Receiver<Result<ReplyBody, CallError>>,
+    /// The connection's count of frames when the request was sent, or at the last [`Call::take_progress`].
+    frames: u64,
+}
+
+impl Call {
+    /// Whether the node has answered any request on this connection since this one was sent, or since the previous
+    /// call of this method. This distinguishes a busy node from a stopped one. Always false for a local node.
+    pub fn take_progress(&mut self) -> bool {
+        let Some((shared, _)) = &self.remote else { return false };
+        let frames = shared.frames.load(Ordering::Relaxed);
+        std::mem::replace(&mut self.frames, frames) != frames
+    }
 }
 
 impl Future for Call {
@@ -460,6 +476,7 @@ impl Shared {
     /// Hands replies to their callers. Replies nobody waits for are dropped: their callers gave up.
     fn deliver(&self, replies: Vec<ClientReply>) {
         count(&self.options.metrics.replies, replies.len());
+        count(&self.frames, 1);
         let mut found = Vec::with_capacity(replies.len());
         {
             let mut state = self.state.lock();

@@ -78,7 +78,7 @@ pub struct Versions {
 
 impl Versions {
     /// What this build speaks.
-    pub const OURS: Self = Self { lowest: 1, highest: 3 };
+    pub const OURS: Self = Self { lowest: 1, highest: 4 };
 
     /// The highest version both speak.
     pub fn agree(self, theirs: Self) -> Result<u16, FrameError> {

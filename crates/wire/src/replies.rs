@@ -113,7 +113,7 @@ impl Unsent {
 mod tests {
     use super::*;
     use crate::frame::{FrameBuffer, decode_batch};
-    use crate::reply::{Epoch, ReadPath};
+    use crate::reply::{Epoch, ReadSource};
     use proptest::prelude::*;
     use scatter_core::scan::{Page, RowsBuilder, Scan};
     use scatter_core::time::LogTime;
@@ -125,7 +125,7 @@ mod tests {
         let mut rows = RowsBuilder::new(false);
         rows.push(b"key", Version(1), LogTime(2), None, &vec![id as u8; bytes]);
         let page = Page { rows: rows.finish(), rest: id.is_multiple_of(2).then(Scan::all) };
-        let (group, epoch, path) = (GroupId(3), Epoch::default(), ReadPath::Quorum);
+        let (group, epoch, path) = (GroupId(3), Epoch::default(), ReadSource::Quorum);
         ClientReply {
             id: RequestId(id as u64),
             body: ReplyBody::Page { page, group, epoch, path, staleness_ms: Some(4) },

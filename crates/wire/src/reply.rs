@@ -40,13 +40,78 @@ codec_struct!(Epoch { configuration, range });
 pub enum ReadPath {
     /// By the leader, under its lease.
     Lease,
-    /// By the leader, after a round of heartbeats.
+    /// By the leader or another voter, after a majority confirmed the leader.
     Quorum,
     /// By any replica, from what it had.
     Stale,
 }
 
 codec_enum!(ReadPath { 1 => Lease, 2 => Quorum, 3 => Stale });
+
+/// How a read was served, with hints about where to send the group's next reads. The first three variants have the
+/// encoding of [`ReadPath`]; the others need wire version [`ReadSource::HINTS_SINCE`].
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum ReadSource {
+    /// By the leader, under its lease.
+    Lease,
+    /// By the leader, after a round of heartbeats.
+    Quorum,
+    /// By any replica, from the data it had.
+    Stale,
+    /// As [`ReadSource::Lease`], and the group is hot: the client should spread its reads over all voters.
+    HotLease,
+    /// As [`ReadSource::Quorum`], and the group is hot.
+    HotQuorum,
+    /// By a voting follower, after the leader vouched for it.
+    Member,
+    /// As [`ReadSource::Member`], on a node that is configured for leases: the leader needs no message for a read.
+    MemberInLeaseMode,
+}
+
+codec_enum!(ReadSource {
+    1 => Lease, 2 => Quorum, 3 => Stale, 4 => HotLease, 5 => HotQuorum, 6 => Member, 7 => MemberInLeaseMode,
+});
+
+impl ReadSource {
+    /// The first wire version with member reads and the hot mark.
+    pub const HINTS_SINCE: u16 = 4;
+
+    /// The path without the hints.
+    #[must_use]
+    pub const fn path(self) -> ReadPath {
+        match self {
+            Self::Lease | Self::HotLease => ReadPath::Lease,
+            Self::Quorum | Self::HotQuorum | Self::Member | Self::MemberInLeaseMode => ReadPath::Quorum,
+            Self::Stale => ReadPath::Stale,
+        }
+    }
+
+    /// Whether the leader marked the group hot.
+    #[must_use]
+    pub const fn is_hot(self) -> bool {
+        matches!(self, Self::HotLease | Self::HotQuorum)
+    }
+
+    /// Adds the hot mark if `hot` is true and the leader served the read.
+    #[must_use]
+    pub const fn marked(self, hot: bool) -> Self {
+        match self {
+            Self::Lease if hot => Self::HotLease,
+            Self::Quorum if hot => Self::HotQuorum,
+            other => other,
+        }
+    }
+}
+
+impl From<ReadPath> for ReadSource {
+    fn from(path: ReadPath) -> Self {
+        match path {
+            ReadPath::Lease => Self::Lease,
+            ReadPath::Quorum => Self::Quorum,
+            ReadPath::Stale => Self::Stale,
+        }
+    }
+}
 
 /// The answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,7 +125,7 @@ pub enum ReplyBody {
         /// The group's versions then.
         epoch: Epoch,
         /// How it was served.
-        path: ReadPath,
+        path: ReadSource,
         /// How old the answer may be at most, in milliseconds: 0 for linearizable reads, `None` if the replica cannot tell.
         staleness_ms: Option<u64>,
         /// The group's stamp then: what a client may carry into its next write's lane.
@@ -117,7 +182,7 @@ pub enum ReplyBody {
         /// The group's versions then.
         epoch: Epoch,
         /// How it was served.
-        path: ReadPath,
+        path: ReadSource,
         /// As of a [`ReplyBody::Value`].
         staleness_ms: Option<u64>,
     },
@@ -151,6 +216,22 @@ impl ReplyBody {
     #[must_use]
     pub const fn refused(refusal: Refusal) -> Self {
         Self::Refused { refusal, retry_after_ms: 0, descriptors: Vec::new(), stamp: Version(0) }
+    }
+
+    /// Removes the hints that a client of this wire version cannot decode.
+    pub fn downgrade(&mut self, version: u16) {
+        match self {
+            _ if version >= ReadSource::HINTS_SINCE => {}
+            Self::Value { path, .. } | Self::Page { path, .. } => *path = path.path().into(),
+            Self::Timed { reply } => reply.body.downgrade(version),
+            Self::Outcome { .. }
+            | Self::Refused { .. }
+            | Self::Description { .. }
+            | Self::Administered { .. }
+            | Self::Located { .. }
+            | Self::Woken { .. }
+            | Self::Left => {}
+        }
     }
 }
 

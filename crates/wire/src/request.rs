@@ -78,6 +78,18 @@ pub enum ClientBody {
         /// Its number, as in [`Ask::waiter`].
         waiter: u64,
     },
+    /// A linearizable read that any voter may serve. A follower refuses a linearizable [`ClientBody::Read`].
+    MemberRead {
+        /// The key.
+        key: Key,
+    },
+    /// The first page of a linearizable scan that any voter may serve.
+    MemberScan {
+        /// The keys that are yet to be listed.
+        scan: Scan,
+        /// How many of them.
+        limits: PageLimits,
+    },
 }
 
 codec_enum!(ClientBody {
@@ -90,6 +102,8 @@ codec_enum!(ClientBody {
     7 => Scan { scan, limits, consistency },
     8 => Wait { ask },
     9 => Leave { waiter },
+    10 => MemberRead { key },
+    11 => MemberScan { scan, limits },
 });
 
 impl ClientBody {
@@ -110,7 +124,9 @@ impl ClientBody {
             | Self::Locate { .. }
             | Self::Scan { .. }
             | Self::Wait { .. }
-            | Self::Leave { .. } => None,
+            | Self::Leave { .. }
+| Self::MemberRead { .. }
+| Self::MemberScan { .. } => None,
         }
     }
 
@@ -123,6 +139,7 @@ impl ClientBody {
             }
             Self::Traced { request } => request.body.since().max(crate::trace::SINCE),
             Self::Scan { .. } | Self::Wait { .. } | Self::Leave { .. } => 3,
+Self::MemberRead { .. } | Self::MemberScan { .. } => crate::ReadSource::HINTS_SINCE,
         }
     }
 }

@@ -18,11 +18,15 @@ use scatter_core::wait::{Ask, Until, Woken};
 use scatter_wire::frame::decode_batch;
 use scatter_wire::{
     AdminRequest, Answer, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch,
-    Hello, Identity, MAX_BOUNDARY_BYTES, NewMember, NodeInfo, NodeState, PeerHello, PendingInfo, ReadPath, Refusal,
+    Hello, Identity, MAX_BOUNDARY_BYTES, NewMember, NodeInfo, NodeState, PeerHello, PendingInfo, ReadPath, ReadSource, Refusal,
     Refused, RefusedReason, ReplicaInfo, ReplicaRole, ReplyBody, Side, SpanContext, Timed, Times, Trace, TraceId,
     Traced,
 };
 use std::time::Duration;
+
+const SOURCES: [ReadSource; 7] = [
+    ReadSource::Lease, ReadSource::Quorum, ReadSource::Stale, ReadSource::HotLease, ReadSource::HotQuorum, ReadSource::Member, ReadSource::MemberInLeaseMode,
+];
 
 fn bytes() -> impl Strategy<Value = Bytes> {
     prop::collection::vec(any::<u8>(), 0..60).prop_map(Bytes::from)
@@ -200,6 +204,8 @@ fn request() -> impl Strategy<Value = ClientRequest> {
         any::<u64>().prop_map(|waiter| ClientBody::Leave { waiter }),
         (key(), consistency).prop_map(|(key, consistency)| ClientBody::Read { key, consistency }),
         bytes().prop_map(|command| ClientBody::Write { command }),
+        key().prop_map(|key| ClientBody::MemberRead { key }),
+        scan().prop_map(|scan| ClientBody::MemberScan { scan, limits: PageLimits::default() }),
         Just(ClientBody::Describe),
         admin().prop_map(|request| ClientBody::Administer { request }),
         boundary().prop_map(|position| ClientBody::Locate { position }),
@@ -327,7 +333,7 @@ fn reply_body() -> impl Strategy<Value = ReplyBody> {
         modified: LogTime(modified),
         value,
     }));
-    let path = prop::sample::select(vec![ReadPath::Lease, ReadPath::Quorum, ReadPath::Stale]);
+    let path = prop::sample::select(SOURCES.to_vec());
     let outcome = prop_oneof![
         any::<(u64, bool)>().prop_map(|(version, created)| Outcome::Written { version: Version(version), created }),
         Just(Outcome::NotFound),
@@ -336,7 +342,7 @@ fn reply_body() -> impl Strategy<Value = ReplyBody> {
     ];
     let descriptors = || prop::collection::vec(descriptor(), 0..3);
     prop_oneof![
-        (found, any::<[u64; 2]>(), option::of(any::<u64>()), epoch(), path).prop_map(
+        (found, any::<[u64; 2]>(), option::of(any::<u64>()), epoch(), path.clone()).prop_map(
             |(found, [group, stamp], staleness_ms, epoch, path)| {
                 ReplyBody::Value { found, group: GroupId(group), epoch, path, staleness_ms, stamp: Version(stamp) }
             }
@@ -361,11 +367,11 @@ fn reply_body() -> impl Strategy<Value = ReplyBody> {
             }),
         ".{0,40}".prop_map(|json| ReplyBody::Administered { json }),
         descriptors().prop_map(|descriptors| ReplyBody::Located { descriptors }),
-        (bytes(), option::of(scan()), any::<(u64, Option<u64>)>()).prop_map(|(value, rest, (group, staleness_ms))| {
+        (bytes(), option::of(scan()), any::<(u64, Option<u64>)>(), path).prop_map(|(value, rest, (group, staleness_ms), path)| {
             let mut rows = RowsBuilder::new(false);
             rows.push(b"key", Version(group), Default::default(), staleness_ms, &value);
             let (page, epoch) = (Page { rows: rows.finish(), rest }, Default::default());
-            ReplyBody::Page { page, group: GroupId(group), epoch, path: ReadPath::Quorum, staleness_ms }
+            ReplyBody::Page { page, group: GroupId(group), epoch, path, staleness_ms }
         }),
         any::<(bool, u64)>()
             .prop_map(|(may_hold, ticket)| ReplyBody::Woken { woken: Woken { may_hold, ticket: Version(ticket) } }),
@@ -425,6 +431,20 @@ proptest! {
     }
 
     #[test]
+    fn a_downgraded_reply_has_a_path_that_version_3_decodes(reply in reply()) {
+        let (mut old, mut new) = (reply.body.clone(), reply.body.clone());
+        old.downgrade(3);
+        new.downgrade(4);
+        prop_assert_eq!(&new, &reply.body);
+        let source = |body| match if let ReplyBody::Timed { reply } = body { reply.body } else { body } {
+            ReplyBody::Value { path, .. } | ReplyBody::Page { path, .. } => Some(path),
+            _ => None,
+        };
+        let decoded = source(old).map(|path| ReadPath::from_all(path.to_bytes()).expect("a path of version 3"));
+        prop_assert_eq!(decoded, source(new).map(ReadSource::path));
+    }
+
+    #[test]
     fn any_bytes_are_a_message_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         decode_everything(&Bytes::from(bytes));
     }
@@ -445,6 +465,14 @@ proptest! {
             decode_everything(&bytes.freeze());
         }
     }
+}
+
+#[test]
+fn version_4_has_fixed_tags() {
+    assert_eq!(SOURCES.map(|source| source.to_bytes()[0]), [1, 2, 3, 4, 5, 6, 7]);
+    let read = ClientBody::MemberRead { key: Key::new("k").expect("a key") };
+    let scan = ClientBody::MemberScan { scan: Scan::all(), limits: PageLimits::default() };
+    assert_eq!([read, scan].map(|body| (body.to_bytes()[0], body.since())), [(10, 4), (11, 4)]);
 }
 
 #[test]

@@ -8,7 +8,8 @@ use scatter_core::codec::Decode as _;
 use scatter_core::command::{Command, Condition, Found, LaneUse, Operation, Outcome};
 use scatter_core::group::{Configuration, Descriptor, Member, Role};
 use scatter_core::ops::OperationId;
-use scatter_core::ring::{KeyRange, Position};
+use scatter_core::ring::{Key, KeyRange, Position};
+use scatter_core::scan::{Page, RowsBuilder};
 use scatter_core::time::LogTime;
 use scatter_core::types::{
     Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, SessionId, Slot,
@@ -18,10 +19,10 @@ use scatter_wire::frame::decode_batch;
 use scatter_wire::handshake;
 use scatter_wire::{
     AdminRequest, Answer, ClientBody, ClientReply, ClientRequest, Consistency, DEFAULT_FRAME_LIMIT, Description, Epoch,
-    Frame, FrameBatch, Hello, Identity, LocalNode, LocalReply, NodeInfo, NodeState, PendingInfo, ReadPath, Refusal,
+    Frame, FrameBatch, Hello, Identity, LocalNode, LocalReply, NodeInfo, NodeState, PendingInfo, ReadSource, Refusal,
     ReplicaInfo, ReplicaRole, ReplyBody, Timed, Times, Trace, Versions, trace,
 };
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 use std::time::Duration;
@@ -77,6 +78,14 @@ pub(crate) struct Group {
     pub(crate) reads_by: Vec<NodeId>,
     /// Followers serve bounded reads, not only the leader.
     pub(crate) bounded_anywhere: bool,
+    /// How the leader serves linearizable reads; `None` is by lease.
+    pub(crate) leader_source: Option<ReadSource>,
+    /// Nodes that know no leader and refuse member reads.
+    pub(crate) cut_off: BTreeSet<NodeId>,
+    /// The node that received each member read.
+    pub(crate) member_reads: Vec<NodeId>,
+    /// While true, reads of the key `slow` get no reply.
+    pub(crate) holds_slow: bool,
 }
 
 /// Another group of the same members, which owns the end of the ring.
@@ -114,6 +123,8 @@ pub(crate) struct Cluster {
     pub(crate) decisions: Mutex<BTreeMap<NodeId, String>>,
     /// What a node's status has beside that: members of a JSON object, each behind a comma.
     pub(crate) told: Mutex<BTreeMap<NodeId, String>>,
+    /// The zones of nodes that are not in zone `a`.
+    pub(crate) zones: Mutex<BTreeMap<NodeId, String>>,
     pub(crate) neighbour: Mutex<Option<Neighbour>>,
     /// The highest wire version that nodes speak to whoever connects from here on.
     pub(crate) speaks: AtomicU16,
@@ -134,6 +145,7 @@ impl Cluster {
             states: Mutex::default(),
             decisions: Mutex::default(),
             told: Mutex::default(),
+zones: Mutex::default(),
             neighbour: Mutex::default(),
             speaks: AtomicU16::new(Versions::OURS.highest),
             traces: Mutex::default(),
@@ -314,6 +326,12 @@ impl Cluster {
                             return;
                         }
                         let Some(body) = self.answer(id, &address, &request) else { return };
+                        if let ClientBody::Read { key, .. } | ClientBody::MemberRead { key } = &request.body
+                            && key.bytes() == "slow"
+                            && self.group.lock().holds_slow
+                        {
+                            continue;
+                        }
                         if replies.send(ClientReply { id: request.id, body }).is_err() {
                             return;
                         }
@@ -336,6 +354,7 @@ impl Cluster {
     fn answer(&self, id: NodeId, address: &str, request: &ClientRequest) -> Option<ReplyBody> {
         match &request.body {
             ClientBody::Describe => Some(ReplyBody::Description { description: self.describe(id, address) }),
+            ClientBody::MemberRead { .. } | ClientBody::MemberScan { .. } => self.member_read(id, &request.body),
             ClientBody::Scan { .. } | ClientBody::Wait { .. } | ClientBody::Leave { .. } => None,
             ClientBody::Locate { .. } => Some(ReplyBody::Located { descriptors: vec![self.descriptor()] }),
             ClientBody::Traced { request: traced } => {
@@ -357,20 +376,9 @@ impl Cluster {
                 if !stale && !self.leads(id) {
                     return Some(self.refuse(Refusal::NotLeader));
                 }
-                let mut group = self.group.lock();
-                group.reads_by.push(id);
-                let found = group.data.get(key.bytes()).map(|(value, version)| Found {
-                    version: *version,
-                    modified: LogTime(version.0),
-                    value: value.clone(),
-                });
-                let stamp = Version(group.version);
-                let (path, staleness_ms) = if *consistency == Consistency::Linearizable {
-                    (ReadPath::Lease, Some(0))
-                } else {
-                    (ReadPath::Stale, Some(7))
-                };
-                Some(ReplyBody::Value { found, group: GROUP, epoch: epoch(), path, staleness_ms, stamp })
+                let leader_source = self.group.lock().leader_source.unwrap_or(ReadSource::Lease);
+                let path = if *consistency == Consistency::Linearizable { leader_source } else { ReadSource::Stale };
+                Some(self.value(id, key, path))
             }
             ClientBody::Write { command } => {
                 let command = Command::from_all(command.clone()).expect("a command");
@@ -417,6 +425,40 @@ impl Cluster {
                 Some(ReplyBody::Administered { json: "{\"done\":true}".into() })
             }
         }
+    }
+
+    fn value(&self, id: NodeId, key: &Key, path: ReadSource) -> ReplyBody {
+        let mut group = self.group.lock();
+        group.reads_by.push(id);
+        let found = group.data.get(key.bytes()).map(|(value, version)| Found {
+            version: *version,
+            modified: LogTime(version.0),
+            value: value.clone(),
+        });
+        let staleness_ms = Some(if path == ReadSource::Stale { 7 } else { 0 });
+        ReplyBody::Value { found, group: GROUP, epoch: epoch(), path, staleness_ms, stamp: Version(group.version) }
+    }
+
+    fn member_read(&self, id: NodeId, body: &ClientBody) -> Option<ReplyBody> {
+        self.group.lock().member_reads.push(id);
+        if self.speaks.load(Ordering::Relaxed) < body.since() {
+            // An old node cannot decode the request and closes the connection.
+            return None;
+        }
+        if self.group.lock().cut_off.contains(&id) {
+            let mut own = Descriptor { leader: None, ..self.descriptor() };
+            own.ballot.round += 1;
+            let (refusal, descriptors) = (Refusal::NoLeader, vec![own]);
+            return Some(ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors, stamp: Version(0) });
+        }
+        let by_lease = self.group.lock().leader_source.is_none();
+        let path = if by_lease { ReadSource::MemberInLeaseMode } else { ReadSource::Member };
+        Some(if let ClientBody::MemberRead { key } = body {
+            self.value(id, key, path)
+        } else {
+            let page = Page { rows: RowsBuilder::new(false).finish(), rest: None };
+            ReplyBody::Page { page, group: GROUP, epoch: epoch(), path, staleness_ms: Some(0) }
+        })
     }
 
     fn write(&self, command: Command) -> Option<ReplyBody> {
@@ -523,7 +565,7 @@ impl Cluster {
                 node: id,
                 peer_address: address.to_owned(),
                 http_address: String::new(),
-                zone: "a".into(),
+                zone: self.zones.lock().get(&id).cloned().unwrap_or_else(|| "a".into()),
                 state: self.state(id),
                 replicas: if descriptor.configuration.member(id).is_none() {
                     Vec::new()
@@ -541,7 +583,7 @@ impl Cluster {
                     node,
                     peer_address,
                     http_address: String::new(),
-                    zone: String::new(),
+                    zone: self.zones.lock().get(&node).cloned().unwrap_or_default(),
                     state: self.state(node),
                     replicas: Vec::new(),
                 })

@@ -1,0 +1,50 @@
+//! The first attempt of a linearizable read, when it goes to a member instead of the leader.
+//!
+//! A read makes at most one such attempt. If the attempt fails, the read continues like any request to the leader. The
+//! failure says nothing about the leader, so it starts no search, costs no backoff and spends no retry budget.
+
+use super::{Drive, Target, Work};
+use scatter_core::group::Descriptor;
+use scatter_core::types::GroupId;
+
+impl<W: Work> Drive<'_, W> {
+    /// Sends the first attempt to the voter that the router chooses. Returns false if the leader is to be asked.
+    pub(super) fn send_to_member(&mut self) -> bool {
+        let shared = self.shared;
+        if !self.may_use_member || !shared.reads.is_active() {
+            return false;
+        }
+        let view = shared.cache.view();
+        let Some(route) = self.route(&view) else { return false };
+        self.counted = shared.reads.begin(route);
+        let Some(node) = self.counted.as_ref().map(|read| read.node).filter(|node| route.leader != Some(*node)) else {
+            return false;
+        };
+        let target = Target { group: route.group, node, ballot: route.ballot, is_member: true };
+        drop(view);
+        self.member = Some(target);
+        match shared.nodes.existing(node) {
+            Some(link) => self.call(&link, target),
+            None => self.connect(target),
+        }
+        true
+    }
+
+    /// Avoids the member, in one group or in all, and asks the leader. An open attempt stays open and may still win.
+    /// Does nothing if the read has already turned to the leader.
+    pub(super) fn fall_back_to_leader(&mut self, avoid_in: Option<GroupId>) {
+        let Some(member) = self.member.take() else { return };
+        self.shared.reads.avoid(member.node, avoid_in);
+        self.shared.metrics.member_fallbacks.add();
+        self.connecting = None;
+        self.send();
+    }
+
+    /// Learns the routes in a member's refusal, except a claim that the member's group has no leader: a member that
+    /// restarted or is partitioned knows none.
+    pub(super) fn on_member_refused(&mut self, member: Target, mut descriptors: Vec<Descriptor>) {
+        descriptors.retain(|descriptor| descriptor.group != member.group || descriptor.leader.is_some());
+        self.shared.learn(&descriptors);
+        self.fall_back_to_leader(Some(member.group));
+    }
+}

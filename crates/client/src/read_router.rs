@@ -1,0 +1,258 @@
+//! Chooses the voter that serves a linearizable read.
+//!
+//! | client | group | candidates |
+//! | --- | --- | --- |
+//! | no zone | not hot | the leader |
+//! | no zone | hot | all voters |
+//! | zone | not hot | the leader if it is in the zone, otherwise the zone's voters |
+//! | zone | hot | the zone's voters |
+//!
+//! The zone is ignored if it has no usable voter or if the leader reads by lease. The router draws two candidates and
+//! takes the one with fewer open reads. It is pure: the caller supplies the time and the randomness.
+
+use rand::Rng;
+use scatter_core::group::{Descriptor, Role};
+use scatter_core::types::{GroupId, NodeId};
+use scatter_wire::ReadSource;
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a group stays hot after the last reply that marked it.
+const HOT_FOR: Duration = Duration::from_secs(2);
+
+/// How long a member gets no reads after it refused one or did not answer.
+const AVOID_FOR: Duration = Duration::from_secs(1);
+
+/// The maximum size of each table. A full table is cleared, because all entries are hints that replies restore.
+const MAX_ENTRIES: usize = 1 << 16;
+
+/// Everything that the choice of a voter depends on.
+#[derive(Default, Debug)]
+pub(crate) struct ReadRouter {
+    zone: Option<String>,
+    zones: BTreeMap<NodeId, String>,
+    /// Open reads per node, across groups. Nodes without open reads have no entry.
+    open: BTreeMap<NodeId, usize>,
+    /// Hot groups, and when each mark expires.
+    hot: BTreeMap<GroupId, Instant>,
+    /// Groups whose leader reads by lease. Only a client with a zone tracks them.
+    leased: BTreeSet<GroupId>,
+    /// Members to avoid, in one group or in all (`None`), and until when.
+    avoided: BTreeMap<(NodeId, Option<GroupId>), Instant>,
+    /// When expired entries are removed next.
+    sweep_at: Option<Instant>,
+}
+
+impl ReadRouter {
+    /// True if every read goes to its leader until a reply marks a group hot.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.zone.is_none() && self.hot.is_empty()
+    }
+
+    /// Sets the client's zone. The empty string means none.
+    pub(crate) fn set_zone(&mut self, zone: &str) {
+        self.zone = (!zone.is_empty()).then(|| zone.to_owned());
+    }
+
+    /// Records a node's zone. The empty string means unknown and changes nothing.
+    pub(crate) fn learn_zone(&mut self, node: NodeId, zone: &str) {
+        if !zone.is_empty() && self.zones.get(&node).is_none_or(|known| known != zone) {
+            insert_bounded(&mut self.zones, node, zone.to_owned());
+        }
+    }
+
+    /// Returns the voter for the next read, which may be the leader, or `None` if no leader is known.
+    pub(crate) fn choose(&mut self, route: &Descriptor, now: Instant, rng: &mut impl Rng) -> Option<NodeId> {
+        self.sweep(now);
+        let is_hot = self.hot.get(&route.group).is_some_and(|until| now < *until);
+        let prefers_zone = self.zone.is_some() && !self.leased.contains(&route.group);
+        if !is_hot && !prefers_zone {
+            return route.leader;
+        }
+        let voters = route.configuration.members.iter().filter(|member| member.role == Role::Voter);
+        let usable = |node: &NodeId| route.leader == Some(*node) || !self.avoids(*node, route.group, now);
+        let mut candidates: SmallVec<[NodeId; 8]> = voters.map(|member| member.node).filter(usable).collect();
+        let is_near = |node: &NodeId| self.zones.get(node) == self.zone.as_ref();
+        if prefers_zone && candidates.iter().any(is_near) {
+            candidates.retain(|node| is_near(node));
+        }
+        if !is_hot && route.leader.is_some_and(|leader| candidates.contains(&leader)) {
+            return route.leader;
+        }
+        self.less_busy_of_two(&candidates, rng).or(route.leader)
+    }
+
+    fn less_busy_of_two(&self, candidates: &[NodeId], rng: &mut impl Rng) -> Option<NodeId> {
+        let count = candidates.len();
+        if count < 2 {
+            return candidates.first().copied();
+        }
+        let first = rng.random_range(0..count);
+        let second = (first + rng.random_range(1..count)) % count;
+        [candidates[first], candidates[second]].into_iter().min_by_key(|node| self.open.get(node))
+    }
+
+    /// Counts a read as open at a node.
+    pub(crate) fn open(&mut self, node: NodeId) {
+        *self.open.entry(node).or_default() += 1;
+    }
+
+    /// Reverts [`Self::open`].
+    pub(crate) fn close(&mut self, node: NodeId) {
+        match self.open.get_mut(&node) {
+            Some(count) if *count > 1 => *count -= 1,
+            Some(_) | None => drop(self.open.remove(&node)),
+        }
+    }
+
+    /// Records the hints in the reply to a read.
+    pub(crate) fn on_reply(&mut self, group: GroupId, source: ReadSource, now: Instant) {
+        if source.is_hot() {
+            insert_bounded(&mut self.hot, group, now + HOT_FOR);
+        }
+        match source {
+            _ if self.zone.is_none() => {}
+            ReadSource::Lease | ReadSource::HotLease | ReadSource::MemberInLeaseMode => {
+                if self.leased.len() >= MAX_ENTRIES {
+                    self.leased.clear();
+                }
+                self.leased.insert(group);
+            }
+            ReadSource::Quorum | ReadSource::HotQuorum | ReadSource::Member => drop(self.leased.remove(&group)),
+            ReadSource::Stale => {}
+        }
+    }
+
+    /// Avoids a member for [`AVOID_FOR`]: in one group after a refusal, or in all (`None`) after a timeout.
+    pub(crate) fn avoid(&mut self, node: NodeId, group: Option<GroupId>, now: Instant) {
+        insert_bounded(&mut self.avoided, (node, group), now + AVOID_FOR);
+    }
+
+    fn avoids(&self, node: NodeId, group: GroupId, now: Instant) -> bool {
+        [None, Some(group)].iter().any(|scope| self.avoided.get(&(node, *scope)).is_some_and(|until| now < *until))
+    }
+
+    fn sweep(&mut self, now: Instant) {
+        if self.sweep_at.is_none_or(|at| at <= now) {
+            self.sweep_at = Some(now + AVOID_FOR);
+            self.hot.retain(|_, until| now < *until);
+            self.avoided.retain(|_, until| now < *until);
+        }
+    }
+}
+
+fn insert_bounded<K: Ord, V>(table: &mut BTreeMap<K, V>, key: K, value: V) {
+    if table.len() >= MAX_ENTRIES {
+        table.clear();
+    }
+    table.insert(key, value);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::SeedableRng as _;
+    use rand::rngs::StdRng;
+    use scatter_core::group::{Configuration, Member};
+    use scatter_core::ring::KeyRange;
+    use scatter_core::types::{Ballot, ConfigurationVersion, Incarnation, RangeVersion};
+
+    const GROUP: GroupId = GroupId(7);
+
+    /// Node 1 leads, nodes 2 to 4 vote, and node 5 learns.
+    fn route() -> Descriptor {
+        let member = |node| Member {
+            node: NodeId(node),
+            incarnation: Incarnation(1),
+            role: if node == 5 { Role::Learner } else { Role::Voter },
+            address: String::new(),
+        };
+        Descriptor {
+            group: GROUP,
+            configuration: Configuration { version: ConfigurationVersion(1), members: (1..=5).map(member).collect() },
+            range_version: RangeVersion(1),
+            range: KeyRange::whole(),
+            leader: Some(NodeId(1)),
+            ballot: Ballot::ZERO,
+        }
+    }
+
+    fn in_zone(zone: &str) -> ReadRouter {
+        let mut router = ReadRouter::default();
+        router.set_zone(zone);
+        for (node, zone) in (1..).zip(["a", "a", "b", "b", "c"]) {
+            router.learn_zone(NodeId(node), zone);
+        }
+        router
+    }
+
+    /// All nodes that many reads go to.
+    fn chosen(router: &mut ReadRouter, now: Instant) -> Vec<u64> {
+        let mut rng = StdRng::seed_from_u64(1);
+        let nodes = (0..200).map(|_| router.choose(&route(), now, &mut rng).expect("a leader is known").0);
+        nodes.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    #[test]
+    fn reads_spread_over_voters_only_while_the_hot_mark_lasts() {
+        let (mut router, now) = (in_zone(""), Instant::now());
+        router.on_reply(GroupId(8), ReadSource::HotQuorum, now);
+        assert_eq!(chosen(&mut router, now), [1]);
+        router.on_reply(GROUP, ReadSource::HotQuorum, now);
+        assert_eq!(chosen(&mut router, now), [1, 2, 3, 4]);
+        let renewed = now + HOT_FOR / 2;
+        router.on_reply(GROUP, ReadSource::HotLease, renewed);
+        router.on_reply(GROUP, ReadSource::Member, now + HOT_FOR);
+        assert_eq!(chosen(&mut router, now + HOT_FOR), [1, 2, 3, 4]);
+        assert_eq!(chosen(&mut router, renewed + HOT_FOR), [1]);
+        assert!(router.is_idle());
+    }
+
+    #[test]
+    fn the_busiest_voter_gets_no_read() {
+        let (mut router, now) = (in_zone(""), Instant::now());
+        router.on_reply(GROUP, ReadSource::HotQuorum, now);
+        router.open(NodeId(3));
+        router.open(NodeId(3));
+        router.close(NodeId(3));
+        assert_eq!(chosen(&mut router, now), [1, 2, 4]);
+        router.close(NodeId(3));
+        assert_eq!(chosen(&mut router, now), [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn a_zone_limits_the_candidates_if_it_has_a_voter() {
+        let now = Instant::now();
+        let cases: [(_, &[u64], &[u64]); 3] = [("a", &[1], &[1, 2]), ("b", &[3, 4], &[3, 4]), ("c", &[1], &[1, 2, 3, 4])];
+        for (zone, cold, hot) in cases {
+            let mut router = in_zone(zone);
+            assert_eq!(chosen(&mut router, now), cold, "zone {zone}");
+            router.on_reply(GROUP, ReadSource::HotQuorum, now);
+            assert_eq!(chosen(&mut router, now), hot, "zone {zone}");
+        }
+    }
+
+    #[test]
+    fn a_leader_with_a_lease_is_preferred_to_the_zone() {
+        let (mut router, now) = (in_zone("b"), Instant::now());
+        router.on_reply(GROUP, ReadSource::MemberInLeaseMode, now);
+        assert_eq!(chosen(&mut router, now), [1]);
+        router.on_reply(GROUP, ReadSource::Quorum, now);
+        assert_eq!(chosen(&mut router, now), [3, 4]);
+    }
+
+    #[test]
+    fn a_failed_member_is_avoided_for_a_second() {
+        let (mut router, now) = (in_zone("b"), Instant::now());
+        router.avoid(NodeId(3), Some(GroupId(8)), now);
+        assert_eq!(chosen(&mut router, now), [3, 4], "the refusal came from another group");
+        router.avoid(NodeId(3), Some(GROUP), now);
+        assert_eq!(chosen(&mut router, now), [4]);
+        router.avoid(NodeId(4), None, now);
+        router.avoid(NodeId(1), None, now);
+        assert_eq!(chosen(&mut router, now), [1], "the leader is never avoided");
+        assert_eq!(chosen(&mut router, now + AVOID_FOR), [3, 4]);
+    }
+}
