@@ -118,7 +118,7 @@ impl Default for Config {
             look_around: Duration::from_secs(10),
             seal_patience: Duration::from_secs(5),
             order_patience: Duration::from_secs(60),
-            feature_level: FeatureLevel::CORRECTED,
+            feature_level: FeatureLevel::MEMBER_READS,
             max_replicas: 10_000,
             max_incoming: 2,
         }

@@ -226,6 +226,25 @@ pub enum Message {
         /// What the teller knows decided.
         decided: Slot,
     },
+    /// A voter asks its leader which slot it must apply before it serves the reads that wait. Sent only in groups at
+    /// [`FeatureLevel::MEMBER_READS`] or above.
+    ReadAsk {
+        /// The leader's ballot; the sender has promised no higher one.
+        ballot: Ballot,
+        /// A number that rises, and that no process of the sender uses twice.
+        ask: u64,
+        /// How many client reads arrived since the previous ask.
+        reads: u32,
+    },
+    /// The answer to an ask, and to all earlier asks of the same process.
+    ReadVouch {
+        /// The leader's ballot.
+        ballot: Ballot,
+        /// The number of the ask.
+        ask: u64,
+        /// A decided slot. Every write acknowledged before the ask was sent is at or below it.
+        slot: Slot,
+    },
 }
 
 codec_enum!(Message {
@@ -245,6 +264,8 @@ codec_enum!(Message {
     14 => AskMembership { configuration },
     15 => Membership { configuration },
     16 => Merged { decided },
+    17 => ReadAsk { ballot, ask, reads },
+    18 => ReadVouch { ballot, ask, slot },
 });
 
 /// A message with both full names.

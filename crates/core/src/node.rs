@@ -372,6 +372,20 @@ impl Node {
         !self.eager.is_empty()
     }
 
+    /// Whether an [`Input::MemberRead`] waits at this node's follower of the group. While one does, the shell must pass the
+    /// group's decided entries to the state machine at once, including those that it has held back.
+    #[must_use]
+    pub fn awaits_apply_for_read(&self, group: GroupId) -> bool {
+        self.replicas.get(&group).is_some_and(|replica| !replica.member_reads.is_empty())
+    }
+
+    /// How many reads other members have reported to this node's replica while it led the group. The count never falls during
+    /// the replica's life in this process; it is zero without a replica.
+    #[must_use]
+    pub fn member_reads(&self, group: GroupId) -> u64 {
+        self.replicas.get(&group).map_or(0, |replica| replica.reported_reads)
+    }
+
     /// One thing happened.
     pub fn step(&mut self, now: Now, input: Input, effects: &mut Effects) {
         self.now = now;
@@ -408,6 +422,9 @@ impl Node {
             }
             Input::Read { request, group } => {
                 self.request(now, group, request, effects, |replica, cx| replica.on_read(request, cx));
+            }
+            Input::MemberRead { request, group, reads } => {
+                self.request(now, group, request, effects, |replica, cx| replica.on_member_read(request, reads, cx));
             }
             Input::ChangeMembers { request, group, add, remove, version } => {
                 self.request(now, group, request, effects, |replica, cx| {
@@ -825,6 +842,7 @@ fn from_outside(input: &Input) -> bool {
         | Input::Answered { .. }
         | Input::Propose { .. }
         | Input::Read { .. }
+        | Input::MemberRead { .. }
         | Input::ChangeMembers { .. }
         | Input::HandOver { .. }
         | Input::Reshape { .. }
@@ -854,6 +872,7 @@ fn from_outside(input: &Input) -> bool {
 fn refuse_request(input: &Input, effects: &mut Effects) {
     if let Input::Propose { request, .. }
     | Input::Read { request, .. }
+    | Input::MemberRead { request, .. }
     | Input::ChangeMembers { request, .. }
     | Input::HandOver { request, .. }
     | Input::Reshape { request, .. }

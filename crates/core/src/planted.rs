@@ -231,6 +231,28 @@ bugs! {
     TicketForgotten => "ticket-forgotten",
     /// A leader that is deposed keeps those who wait.
     DeposedKeepsWaiters => "deposed-keeps-waiters",
+    /// A member read joins an ask that was sent before the read arrived.
+    ReadJoinsSentAsk => "read-joins-sent-ask",
+    /// A member's ask confirms the leader for reads that arrived after the ask was sent.
+    AskConfirmsOtherReads => "ask-confirms-other-reads",
+    /// Every process numbers its asks from one, so it accepts a vouch meant for an earlier process.
+    AskNumbersRepeat => "ask-numbers-repeat",
+    /// A new leader vouches before its barrier is decided.
+    VouchBeforeBarrier => "vouch-before-barrier",
+    /// A leader vouches on the word of the asker alone, however many voters there are.
+    VouchWithoutMajority => "vouch-without-majority",
+    /// A learner asks, and counts towards the majority.
+    LearnerAskCounts => "learner-ask-counts",
+    /// A member keeps asking a leader after it has promised a higher ballot.
+    AskAfterPromise => "ask-after-promise",
+    /// A leader that adopted a change of members vouches on a majority of the old members.
+    VouchUnderAdopted => "vouch-under-adopted",
+    /// A member takes the vouched slot as decided for entries of another ballot.
+    VouchDecidesOtherBallot => "vouch-decides-other-ballot",
+    /// A member reads before it has applied the vouched slot.
+    MemberReadUnapplied => "member-read-unapplied",
+    /// A member asks although the group's feature level does not allow it.
+    AskBelowLevel => "ask-below-level",
     /// A group takes over from one with other members, led elsewhere.
     UnalignedTakeover => "unaligned-takeover",
     /// A Prepare is not checked against what has become of the range (hazard 4).

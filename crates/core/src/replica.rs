@@ -21,6 +21,7 @@ use crate::paxos::freshness::Freshness;
 use crate::paxos::hand_over::HandingOver;
 use crate::paxos::leader::Leader;
 use crate::paxos::log::Log;
+use crate::paxos::member_reads::MemberReads;
 use crate::paxos::retirement::{Removal, Retired};
 use crate::planted::{self, Bug};
 use crate::policy::Busy;
@@ -191,6 +192,9 @@ pub struct Replica {
     pub(crate) report: Option<MachineReport>,
     pub(crate) word: Arc<ReadWord>,
     pub(crate) freshness: Freshness,
+    pub(crate) member_reads: MemberReads,
+    /// How many reads members have reported in their asks while this replica led.
+    pub(crate) reported_reads: u64,
     /// The log on disk knows of this replica, and that an earlier one of its group here is gone.
     pub(crate) on_disk: bool,
     /// Who spoke to it first, if it came to be by that.
@@ -255,6 +259,8 @@ impl Replica {
             report: None,
             word: Arc::new(ReadWord::default()),
             freshness: Freshness::default(),
+            member_reads: MemberReads::default(),
+            reported_reads: 0,
             ask_at: cx.now.instant.after(cx.config.membership_patience),
             on_disk: false,
             inviter: None,
@@ -389,6 +395,8 @@ impl Replica {
             | Message::HandOver { .. }
             | Message::AskMembership { .. }
             | Message::Membership { .. }
+            | Message::ReadAsk { .. }
+            | Message::ReadVouch { .. }
             | Message::Merged { .. } => false,
         };
         let envelope = Envelope { from: self.name, to, message };
@@ -448,6 +456,8 @@ impl Replica {
             Message::AskMembership { configuration } => self.on_ask_membership(from, configuration, cx),
             Message::Membership { configuration } => self.on_membership(from, configuration, cx),
             Message::Merged { decided } => self.on_merged_away(from, decided, cx),
+            Message::ReadAsk { ballot, ask, reads } => self.on_read_ask(from, ballot, ask, reads),
+            Message::ReadVouch { ballot, ask, slot } => self.on_read_vouch(ballot, ask, slot, cx),
         }
     }
 
@@ -550,7 +560,7 @@ impl Replica {
     /// Whether something waits for the machine, beside those who are answered by it.
     pub(crate) fn waits_for_machine(&self) -> bool {
         match &self.role {
-            Role::Follower(_) => self.report.is_none() || self.fetch.is_some(),
+            Role::Follower(_) => self.report.is_none() || self.fetch.is_some() || self.member_reads.waits_for_machine(),
             Role::Leader(leader) => leader.waits_for_machine(self.applied),
             Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => true,
         }
@@ -644,7 +654,13 @@ impl Replica {
         let stalled = self.stalled.filter(|_| self.fetch.is_none()).map(|(_, until)| until);
         let recovery = self.recovery.as_ref().map(Recovery::deadline);
         let handed = self.handed_over.map(|handed| handed.deadline);
-        role.into_iter().chain(fetch).chain(stalled).chain(recovery).chain(handed).min()
+        role.into_iter()
+            .chain(fetch)
+            .chain(stalled)
+            .chain(recovery)
+            .chain(handed)
+            .chain(self.member_reads.deadline())
+            .min()
     }
 
     /// Something that a deadline announced may be due.
@@ -675,6 +691,7 @@ impl Replica {
         if matches!(self.role, Role::Leader(_)) {
             self.flush_leader(cx);
         }
+        self.flush_member_reads(cx);
         self.flush_hard(cx);
         self.flush_owed(cx);
         // Before anything leaves that shows a slot as decided, readers beside the loop must wait for that slot.

@@ -113,6 +113,8 @@ impl FeatureLevel {
     /// What applying an entry comes to was corrected: a write of a lane that is known is *forgotten* like others, estimates below zero
     /// are halved as such, a group forgets only gains of its own operations, and clocks that are a moment apart count as one.
     pub const CORRECTED: Self = Self(2);
+    /// Every voter serves linearizable reads: members send `ReadAsk`, and leaders answer with `ReadVouch`.
+    pub const MEMBER_READS: Self = Self(3);
 }
 
 number! {

@@ -823,6 +823,7 @@ fn kind_of(input: &Input) -> u64 {
         Input::Congested { .. } => 27,
         Input::Propose { .. } => 5,
         Input::Read { .. } => 6,
+        Input::MemberRead { .. } => 28,
         Input::Applied { .. } => 7,
         Input::Installed { .. } => 8,
         Input::Flushed { .. } => 9,

@@ -694,6 +694,8 @@ impl Observer {
             | Message::HandOver { .. }
             | Message::AskMembership { .. }
             | Message::Membership { .. }
+            | Message::ReadAsk { .. }
+            | Message::ReadVouch { .. }
             | Message::Merged { .. } => None,
         };
         let Some(ballot) = needs else { return Ok(()) };

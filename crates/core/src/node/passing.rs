@@ -2,7 +2,7 @@
 
 use super::{AfterSync, MAX_MERGERS, Node};
 use crate::durable::{Merger, Tombstone, Write};
-use crate::effects::{Effects, MachineOrder, Outgoing};
+use crate::effects::{Effects, MachineOrder, Outgoing, Refused};
 use crate::group::Configuration;
 use crate::input::MachineReport;
 use crate::message::{Envelope, Message, PeerMessage, Refusal};
@@ -113,7 +113,8 @@ impl Node {
     }
 
     pub(super) fn bury(&mut self, group: GroupId, effects: &mut Effects) {
-        let Some(replica) = self.replicas.remove(&group) else { return };
+        let Some(mut replica) = self.replicas.remove(&group) else { return };
+        replica.member_reads.refuse_all(&Refused::NoReplica, effects);
         self.eager.remove(&group);
         self.merged.remove(&group);
         if planted::on(Bug::TombstoneForgotten) {

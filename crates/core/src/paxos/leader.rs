@@ -18,6 +18,7 @@ mod peer;
 mod reads;
 mod streaming;
 mod tally;
+mod vouching;
 
 pub(crate) use peer::Peer;
 pub(crate) use streaming::Accepted;
@@ -207,7 +208,12 @@ impl Leader {
     /// Whether nobody waits for anything here.
     pub(crate) fn is_quiet(&self) -> bool {
         let changes = self.structural.is_some() || self.change.is_some() || self.hand_over.is_some();
-        !changes && self.queue.is_empty() && self.own.is_empty() && self.reads.is_empty() && !self.rounds.wanted
+        !changes && self.queue.is_empty() && self.own.is_empty() && !self.has_readers() && !self.rounds.wanted
+    }
+
+    /// Whether a read of its own or an ask of a member waits.
+    pub(crate) fn has_readers(&self) -> bool {
+        !self.reads.is_empty() || self.has_asks()
     }
 
     /// What members granted so far counts no more: only what they grant to later stamps.

@@ -9,6 +9,7 @@ pub(crate) mod hand_over;
 pub(crate) mod leader;
 pub(crate) mod lease;
 pub mod log;
+pub(crate) mod member_reads;
 pub(crate) mod membership;
 mod present_set;
 pub(crate) mod progress;

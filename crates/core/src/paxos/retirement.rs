@@ -357,6 +357,8 @@ impl Replica {
             | Message::SnapshotChunk { .. }
             | Message::HandOver { .. }
             | Message::Membership { .. }
+            | Message::ReadAsk { .. }
+            | Message::ReadVouch { .. }
             | Message::Merged { .. } => {}
         }
     }

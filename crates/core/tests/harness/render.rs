@@ -249,6 +249,8 @@ pub(crate) fn kind(message: &PeerMessage) -> &'static str {
             Message::AskMembership { .. } => "AskMembership",
             Message::Membership { .. } => "Membership",
             Message::Merged { .. } => "Merged",
+            Message::ReadAsk { .. } => "ReadAsk",
+            Message::ReadVouch { .. } => "ReadVouch",
         },
         PeerMessage::Group { envelope } => match &envelope.message {
             GroupMessage::Inspect => "Inspect",
@@ -425,7 +427,15 @@ fn between_replicas(names: &Names, message: &Message) -> String {
         Message::AskMembership { configuration } => format!("c{configuration}"),
         Message::Membership { configuration: it } => configuration(it),
         Message::Merged { decided } => format!("d{decided}"),
+        Message::ReadAsk { ballot: it, ask, reads } => format!("{} ask {} for {reads}", ballot(*it), ask_number(*ask)),
+        Message::ReadVouch { ballot: it, ask, slot } => format!("{} ask {} d{slot}", ballot(*it), ask_number(*ask)),
     }
+}
+
+/// An ask number as the boot of its process and a count.
+fn ask_number(ask: u64) -> String {
+    const COUNT_BITS: u32 = 44;
+    format!("{}.{}", ask >> COUNT_BITS, ask % (1 << COUNT_BITS))
 }
 
 fn node_record(record: &NodeRecord) -> String {

@@ -1,5 +1,6 @@
 //! A member as its leader knows it.
 
+use super::vouching::PendingAsk;
 use crate::config::ReadMode;
 use crate::durable::{BOOT_BITS, FIRST_BOOT_BITS};
 use crate::entry::{Entry, Room};
@@ -39,6 +40,9 @@ pub(crate) struct Peer {
     pub(crate) ask: u64,
     pub(crate) asked_at: Instant,
     pub(crate) vouched: u64,
+    /// Its asks for member reads that wait, oldest first, and the highest number heard.
+    pub(super) read_asks: VecDeque<PendingAsk>,
+    pub(super) last_read_ask: u64,
     /// Sent and not acknowledged: last slot and bytes of each message.
     in_flight: VecDeque<(Slot, usize)>,
     pub(super) in_flight_bytes: usize,
@@ -79,6 +83,8 @@ impl Peer {
             ask: 0,
             asked_at: Instant(0),
             vouched: 0,
+            read_asks: VecDeque::new(),
+            last_read_ask: 0,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             rewound: Instant(0),

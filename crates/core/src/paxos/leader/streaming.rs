@@ -66,7 +66,7 @@ impl Replica {
         }
         let Role::Leader(leader) = &self.role else { return };
         // Entries are answered once they are on disk, and readers need not wait for that.
-        let read_for = round && !leader.reads.is_empty();
+        let read_for = round && leader.has_readers();
         if beat && !sent || read_for {
             let Some(peer) = leader.peers.get(&node) else { return };
             if !round && self.decided == last && peer.is_spared(self.decided, cx.now.instant) {

@@ -1,0 +1,185 @@
+//! Linearizable reads at a voter that does not lead: the member's side. The leader's side is in `leader/vouching.rs`.
+//!
+//! ```text
+//! reads     member                              leader
+//!   | x, y --> | -- ReadAsk(ballot, 17) ---------> |  a majority confirms the leader; the asker is part of it
+//!   | z -----> | [z needs a later ask]             |
+//!   |          | <----- ReadVouch(ballot, 17, 40)  |  every write acknowledged before ask 17 left is at or below slot 40
+//!   | <- x, y  | [once slot 40 is applied]         |
+//! ```
+//!
+//! An ask serves only the reads that arrived before it was sent, and no process of a node repeats an ask number. No clock
+//! takes part in the argument: timers only pace the asks and end the wait.
+
+use crate::effects::{Effects, Refused, Reply};
+use crate::message::Message;
+use crate::planted::{self, Bug};
+use crate::replica::{Context, Replica, Role};
+use crate::time::Instant;
+use crate::types::{Ballot, FeatureLevel, ReplicaName, RequestId, Slot};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The most asks that a member has open, and that a leader keeps for one member.
+pub(crate) const MAX_OPEN_ASKS: usize = 32;
+
+/// New reads wait at most this long for the answer to the previous ask before they get their own.
+const ASK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A read that waits at a member.
+#[derive(Clone, Copy, Debug)]
+struct WaitingRead {
+    request: RequestId,
+    /// The first ask that is sent after the read arrived. A vouch for it or for a later one serves the read.
+    ask: u64,
+    expires_at: Instant,
+}
+
+/// The reads that wait at a member, in order of arrival.
+#[derive(Debug, Default)]
+pub(crate) struct MemberReads {
+    unvouched: VecDeque<WaitingRead>,
+    /// Each with the slot that must be applied first.
+    vouched: VecDeque<(Slot, WaitingRead)>,
+    /// How many asks this replica has sent in this process.
+    asks: u64,
+    /// The leader and ballot of the last ask.
+    asked: Option<(ReplicaName, Ballot)>,
+    asked_at: Instant,
+    /// When the next ask is due, if a read needs one.
+    next_ask_at: Option<Instant>,
+    /// Client reads that no ask has reported yet.
+    unreported: u32,
+}
+
+impl MemberReads {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.unvouched.is_empty() && self.vouched.is_empty()
+    }
+
+    /// Whether a read has its vouch and waits only for the state machine.
+    pub(crate) fn waits_for_machine(&self) -> bool {
+        !self.vouched.is_empty()
+    }
+
+    /// When the oldest read expires or the next ask is due.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let oldest = self.vouched.front().map(|(_, read)| read).or(self.unvouched.front())?;
+        Some(self.next_ask_at.map_or(oldest.expires_at, |at| at.min(oldest.expires_at)))
+    }
+
+    /// Refuses the reads that expire at or before `until`.
+    fn refuse_until(&mut self, until: Instant, refused: &Refused, effects: &mut Effects) {
+        while let Some((_, read)) = self.vouched.pop_front_if(|(_, read)| read.expires_at <= until) {
+            effects.replies.push((read.request, Reply::Refused(refused.clone())));
+        }
+        while let Some(read) = self.unvouched.pop_front_if(|read| read.expires_at <= until) {
+            effects.replies.push((read.request, Reply::Refused(refused.clone())));
+        }
+    }
+
+    /// Refuses every read.
+    pub(crate) fn refuse_all(&mut self, refused: &Refused, effects: &mut Effects) {
+        self.refuse_until(Instant(u64::MAX), refused, effects);
+    }
+
+    /// The number of the last ask. Numbers of earlier processes are lower than all of this one.
+    fn last_ask(&self, cx: &Context<'_>) -> u64 {
+        let base = if planted::on(Bug::AskNumbersRepeat) { 0 } else { cx.record.numbers_after() };
+        base + self.asks
+    }
+
+    /// When the next ask to `leader` is due; `None` if no read needs one, or too many are open.
+    fn ask_due(&self, leader: (ReplicaName, Ballot), cx: &Context<'_>) -> Option<Instant> {
+        let (oldest, newest) = (self.unvouched.front()?, self.unvouched.back()?);
+        let last = self.last_ask(cx);
+        let open = last + 1 - oldest.ask;
+        if open == 0 || self.asked != Some(leader) {
+            return Some(cx.now.instant);
+        }
+        // Without new reads, a further ask only replaces a message that may be lost.
+        let wait = if newest.ask > last { ASK_INTERVAL } else { cx.config.heartbeat };
+        (open < MAX_OPEN_ASKS as u64).then(|| self.asked_at.after(wait))
+    }
+}
+
+impl Replica {
+    /// See [`crate::Input::MemberRead`].
+    pub(crate) fn on_member_read(&mut self, request: RequestId, reads: u32, cx: &mut Context<'_>) {
+        if self.leader_to_ask().is_none() {
+            // A leader serves it as its own read, and any other replica refuses.
+            return self.on_read(request, cx);
+        }
+        let waiting = &mut self.member_reads;
+        if waiting.unvouched.len() + waiting.vouched.len() >= cx.config.queue_reads {
+            return cx.reply(request, Reply::Refused(Refused::Overloaded));
+        }
+        let joins_sent = planted::on(Bug::ReadJoinsSentAsk) && !waiting.unvouched.is_empty();
+        let ask = waiting.unvouched.back().filter(|_| joins_sent).map_or(waiting.last_ask(cx) + 1, |read| read.ask);
+        let expires_at = cx.now.instant.after(cx.config.election_min);
+        waiting.unvouched.push_back(WaitingRead { request, ask, expires_at });
+        waiting.unreported = waiting.unreported.saturating_add(reads);
+    }
+
+    /// The leader of the promised ballot, if this replica may serve member reads.
+    fn leader_to_ask(&self) -> Option<(ReplicaName, Ballot)> {
+        let Role::Follower(follower) = &self.role else { return None };
+        let level = self.report.as_ref()?.feature_level;
+        let is_enabled = level >= FeatureLevel::MEMBER_READS || planted::on(Bug::AskBelowLevel);
+        let votes = self.votes() || planted::on(Bug::LearnerAskCounts);
+        if !is_enabled || !votes || self.fetch.is_some() || self.recovery.is_some() {
+            return None;
+        }
+        if planted::on(Bug::AskAfterPromise) && self.member_reads.asked.is_some() {
+            return self.member_reads.asked;
+        }
+        // After a hand-over the successor is known before its ballot is.
+        follower.leader.filter(|leader| leader.node == self.promised.node).map(|leader| (leader, self.promised))
+    }
+
+    /// The leader of `ballot` vouches that `slot` is decided and covers every write acknowledged before `ask` was sent.
+    pub(crate) fn on_read_vouch(&mut self, ballot: Ballot, ask: u64, slot: Slot, cx: &mut Context<'_>) {
+        if ask > self.member_reads.last_ask(cx) {
+            return;
+        }
+        // The vouch holds whichever ballot is promised by now.
+        let waiting = &mut self.member_reads;
+        while let Some(read) = waiting.unvouched.pop_front_if(|read| read.ask <= ask) {
+            waiting.vouched.push_back((slot, read));
+        }
+        // Only entries that this leader sent are known to be the decided ones.
+        if matches!(self.role, Role::Follower(_)) && ballot == self.cursor.ballot {
+            self.heard_decided = self.heard_decided.max(slot);
+            let held = if planted::on(Bug::VouchDecidesOtherBallot) { slot } else { self.cursor.through };
+            self.advance_decided(slot.min(held), cx);
+        }
+    }
+
+    /// Ends a burst: answers the reads whose slot is applied, refuses those that cannot be served, and sends the next ask.
+    pub(crate) fn flush_member_reads(&mut self, cx: &mut Context<'_>) {
+        if self.member_reads.is_empty() {
+            return;
+        }
+        let (now, group) = (cx.now.instant, self.name.group);
+        let Some((leader, ballot)) = self.leader_to_ask() else {
+            let refused = self.refused_not_leader();
+            return self.member_reads.refuse_all(&refused, cx.effects);
+        };
+        let applied = if planted::on(Bug::MemberReadUnapplied) { Slot(u64::MAX) } else { self.applied };
+        while let Some((_, read)) = self.member_reads.vouched.pop_front_if(|(slot, _)| *slot <= applied) {
+            cx.reply(read.request, Reply::ReadNow { group });
+        }
+        if self.member_reads.deadline().is_some_and(|at| at <= now) {
+            let refused = self.refused_not_leader();
+            self.member_reads.refuse_until(now, &refused, cx.effects);
+        }
+        let waiting = &mut self.member_reads;
+        if waiting.ask_due((leader, ballot), cx).is_some_and(|at| at <= now) {
+            waiting.asks += 1;
+            (waiting.asked, waiting.asked_at) = (Some((leader, ballot)), now);
+            let (ask, reads) = (waiting.last_ask(cx), std::mem::take(&mut waiting.unreported));
+            self.send(leader, Message::ReadAsk { ballot, ask, reads }, cx);
+        }
+        self.member_reads.next_ask_at = self.member_reads.ask_due((leader, ballot), cx);
+    }
+}
