@@ -209,9 +209,9 @@ impl<'a, W: Work> Drive<'a, W> {
             place,
             position: None,
             aim,
-may_use_member: false,
-member: None,
-counted: None,
+            may_use_member: false,
+            member: None,
+            counted: None,
             deadline,
             work,
             trace: None,
@@ -229,7 +229,7 @@ counted: None,
             redirects: 0,
             overloaded: 0,
             renewals: 0,
-extensions: 0,
+            extensions: 0,
         }
     }
 

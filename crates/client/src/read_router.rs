@@ -154,7 +154,7 @@ fn insert_bounded<K: Ord, V>(table: &mut BTreeMap<K, V>, key: K, value: V) {
 mod tests {
     use super::*;
     use rand::SeedableRng as _;
-    use rand::rngs::StdRng;
+    use rand::rngs::SmallRng;
     use scatter_core::group::{Configuration, Member};
     use scatter_core::ring::KeyRange;
     use scatter_core::types::{Ballot, ConfigurationVersion, Incarnation, RangeVersion};
@@ -190,7 +190,7 @@ mod tests {
 
     /// All nodes that many reads go to.
     fn chosen(router: &mut ReadRouter, now: Instant) -> Vec<u64> {
-        let mut rng = StdRng::seed_from_u64(1);
+        let mut rng = SmallRng::seed_from_u64(1);
         let nodes = (0..200).map(|_| router.choose(&route(), now, &mut rng).expect("a leader is known").0);
         nodes.collect::<BTreeSet<_>>().into_iter().collect()
     }
@@ -225,7 +225,8 @@ mod tests {
     #[test]
     fn a_zone_limits_the_candidates_if_it_has_a_voter() {
         let now = Instant::now();
-        let cases: [(_, &[u64], &[u64]); 3] = [("a", &[1], &[1, 2]), ("b", &[3, 4], &[3, 4]), ("c", &[1], &[1, 2, 3, 4])];
+        let cases: [(_, &[u64], &[u64]); 3] =
+            [("a", &[1], &[1, 2]), ("b", &[3, 4], &[3, 4]), ("c", &[1], &[1, 2, 3, 4])];
         for (zone, cold, hot) in cases {
             let mut router = in_zone(zone);
             assert_eq!(chosen(&mut router, now), cold, "zone {zone}");

@@ -64,7 +64,7 @@ impl Shared {
             metrics: Arc::default(),
             connections,
             searches: Searches::default(),
-reads: ReadRouting::default(),
+            reads: ReadRouting::default(),
             config,
         }
     }

@@ -36,12 +36,12 @@ impl Client {
         let leader = self.with_leader_reads();
         loop {
             let is_last = line.is_over();
-            let reply = match leader.get(key, ReadOptions { timeout: Some(line.left()), ..ReadOptions::default() }).await
-            {
-                Ok(reply) => reply,
-                Err(error) if line.outlasts(&error.reason).await => continue,
-                Err(error) => return Err(error),
-            };
+            let reply =
+                match leader.get(key, ReadOptions { timeout: Some(line.left()), ..ReadOptions::default() }).await {
+                    Ok(reply) => reply,
+                    Err(error) if line.outlasts(&error.reason).await => continue,
+                    Err(error) => return Err(error),
+                };
             let seen = reply.found.as_ref().map(|found| found.version);
             if is_last || is_wanted(seen) {
                 return Ok(reply);

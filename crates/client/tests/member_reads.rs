@@ -27,7 +27,8 @@ async fn cluster() -> Arc<Cluster> {
 /// A client that is connected to all nodes and does not refresh its routes again.
 async fn client(cluster: &Cluster, zone: &str, patience: Duration) -> Client {
     let (cluster_name, seeds) = ("fake".into(), vec![cluster.address(1)]);
-    let config = ClientConfig { cluster_name, seeds, patience, timeout: LONG, refresh: LONG, ..ClientConfig::default() };
+    let config =
+        ClientConfig { cluster_name, seeds, patience, timeout: LONG, refresh: LONG, ..ClientConfig::default() };
     let client = Client::connect(config).await.expect("a ring");
     client.set_zone(zone);
     client.survey(LONG).await;

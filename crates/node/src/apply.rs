@@ -11,7 +11,6 @@ mod waits;
 pub use waits::{Asker, WaitJob};
 
 use crate::events::{Event, Inbox, Waiter};
-use crate::metrics::ServedRead;
 use crate::serving::{Figures, Held, Served, Serving, Table};
 use crate::storage::rocks::RocksStore;
 use reader::Reader;
@@ -28,7 +27,7 @@ use scatter_core::stage::{Answered, Done, Stage};
 use scatter_core::store::{Store, StoreError};
 use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot, Version};
 use scatter_core::wait::Waits;
-use scatter_wire::{ReadPath, Refusal, ReplyBody};
+use scatter_wire::{ReadSource, Refusal, ReplyBody};
 use slices::Slices;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -625,12 +624,12 @@ impl Worker {
         let stamp = state.stamp;
         match self.stage.read(group, key) {
             Ok(found) => {
-                self.serving.counts.on_read(ServedRead::Quorum);
+                let path = if self.leads(group) { ReadSource::Quorum } else { ReadSource::Member };
+                self.serving.counts.on_read(path.into());
                 if let Some(figures) = self.figures.get(&group) {
                     figures.on_read(key);
                 }
-                let (path, staleness_ms) = (ReadPath::Quorum, Some(0));
-                waiter.answer(ReplyBody::Value { found, group, epoch, path, staleness_ms, stamp });
+                waiter.answer(ReplyBody::Value { found, group, epoch, path, staleness_ms: Some(0), stamp });
             }
             Err(error) => waiter.answer(refused(Refusal::Unavailable { text: error.to_string() })),
         }

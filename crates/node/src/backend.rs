@@ -1,4 +1,4 @@
-//! The data API over this node: a read that this node may answer at once it does; all else goes through the gateway's
+//! The data API over this node: a read that its replica can serve is served here; all else goes through the gateway's
 //! backend, over a client that reaches this very node without a socket. It finds the owner, repeats what fails and keeps
 //! the lanes.
 
@@ -28,13 +28,15 @@ fn patience(deadline: Instant) -> Duration {
 pub struct NodeBackend {
     service: NodeService,
     elsewhere: ClientBackend,
+    /// Takes the linearizable reads that this node's own voter has failed to serve.
+    leader: ClientBackend,
 }
 
 impl NodeBackend {
     /// A backend over the node and, for the rest, a client that knows it.
     #[must_use]
     pub fn new(service: NodeService, elsewhere: ClientBackend) -> Self {
-        Self { service, elsewhere }
+        Self { service, leader: elsewhere.with_leader_reads(), elsewhere }
     }
 
     /// A page from this node's replica, if it has one that is young enough.
@@ -46,7 +48,8 @@ impl NodeBackend {
             return None;
         };
         self.note_answered(group, begun);
-        let staleness = staleness_ms.map(Duration::from_millis);
+        let staleness =
+            staleness_ms.map(Duration::from_millis).filter(|_| request.consistency != Consistency::Linearizable);
         Some(ScanReply { rows: page.rows, rest: page.rest, group, epoch: epoch(versions), staleness })
     }
 
@@ -63,15 +66,19 @@ impl NodeBackend {
 impl Backend for NodeBackend {
     async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
         let (within, begun) = (patience(request.deadline), Instant::now());
-        let here = self.service.read_here(&request.key, consistency(request.consistency), within).await;
-        let Some(here) = here else { return self.elsewhere.read(request).await };
+        let here =
+            self.service.read_here(&request.key, consistency(request.consistency), within, request.deadline).await;
+        let Some(here) = here else {
+            let next = if self.service.votes_for(&request.key) { &self.leader } else { &self.elsewhere };
+            return next.read(request).await;
+        };
         self.note_answered(here.served.group, begun);
         Ok(ReadReply {
             found: here.found,
             group: here.served.group,
             epoch: epoch(here.served.epoch()),
             staleness: here.staleness.filter(|_| request.consistency != Consistency::Linearizable),
-            path: read_path(here.path),
+            path: read_path(here.path.path()),
         })
     }
 
@@ -80,18 +87,18 @@ impl Backend for NodeBackend {
     }
 
     async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
-        // The client finds the leader, also where that is this node. Any member would do for the rest, but this one is nearest.
-        if request.consistency == Consistency::Linearizable {
+        // Unless this node follows, the client finds a voter for a linearizable page, also where this node leads.
+        if request.consistency == Consistency::Linearizable && !self.service.follows_at(&request.scan.edge()) {
             return self.elsewhere.scan(request).await;
         }
         let mut here = pin!(self.scan_here(ScanRequest::clone(&request)));
         match tokio::time::timeout(patience(request.deadline), &mut here).await {
             Ok(Some(page)) => Ok(page),
-            Ok(None) => self.elsewhere.scan(request).await,
+            Ok(None) => self.leader.scan(request).await,
             // The page is read all the same, and may still be the first.
             Err(_) => tokio::select! {
                 Some(page) = here => Ok(page),
-                reply = self.elsewhere.scan(request) => reply,
+                reply = self.leader.scan(request) => reply,
             },
         }
     }

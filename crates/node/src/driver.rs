@@ -443,7 +443,8 @@ impl Driver {
         applies.iter().for_each(|apply| self.serving.counts.on_decided(apply));
         let (own, serves) = (self.node.id(), self.stage == Stage::Serves);
         let follows = |group| serves && self.leadership.get(&group).is_some_and(|known| known.leader != Some(own));
-        let applies = self.behind.pass(applies, follows, crate::clock::instant());
+        let may_defer = |group| follows(group) && !self.node.awaits_apply_for_read(group);
+        let applies = self.behind.pass(applies, may_defer, crate::clock::instant());
         if applies.is_empty() {
             return;
         }
@@ -672,7 +673,7 @@ impl Driver {
                 let request = self.request(Pending::Write(waiter, group));
                 self.gathered.push(Gathered { request, group, command, is_followed });
             }
-            Event::Read { group, reader } => self.gather_reader(group, reader),
+            Event::Read { group, at, reader } => self.gather_reader(group, at, reader),
             Event::Wait(job) => self.push_job(Job::Wait(job)),
             Event::ChangeMembers { group, add, remove, version, waiter } => {
                 let request = self.request(Pending::Order(waiter, group));

@@ -12,7 +12,7 @@ use scatter_core::ops::order::Order;
 use scatter_core::policy::Outcome;
 use scatter_core::ring::Key;
 use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
-use scatter_wire::{LocalReply, NewMember, ReplyBody};
+use scatter_wire::{LocalReply, NewMember, ReadSource, ReplyBody};
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 
@@ -82,7 +82,16 @@ pub enum Reader {
     /// Somebody who wants to hear what the key holds.
     Asks(Key, Waiter),
     /// A task that reads a page of a scan once it may, and passes a refusal on.
-    Lists(oneshot::Sender<Result<(), ReplyBody>>),
+    Lists(oneshot::Sender<Result<ReadSource, ReplyBody>>),
+}
+
+/// Which replica may serve a linearizable read.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum ReadAt {
+    /// Only the leader.
+    Leader,
+    /// The leader or a voting follower.
+    Voter,
 }
 
 impl Reader {
@@ -123,6 +132,8 @@ pub enum Event {
     Read {
         /// The group.
         group: GroupId,
+        /// Whether a follower may serve it.
+        at: ReadAt,
         /// Who waits.
         reader: Reader,
     },

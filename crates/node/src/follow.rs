@@ -38,11 +38,11 @@ impl Follower {
     /// The request has arrived.
     pub(crate) fn new(trace: Trace, body: &ClientBody, asker: Waiter) -> Self {
         let what = match body {
-            ClientBody::Read { .. } => "read",
+            ClientBody::Read { .. } | ClientBody::MemberRead { .. } => "read",
             ClientBody::Write { .. } => "write",
             ClientBody::Describe | ClientBody::Locate { .. } => "look up",
             ClientBody::Administer { .. } => "order",
-            ClientBody::Scan { .. } => "scan",
+            ClientBody::Scan { .. } | ClientBody::MemberScan { .. } => "scan",
             ClientBody::Wait { .. } | ClientBody::Leave { .. } => "wait",
             ClientBody::Traced { .. } => "request",
         };

@@ -124,6 +124,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
         ..ClientConfig::default()
     };
     let client = Client::start_with_tls(config, guard.tls().clone())?;
+    client.set_zone(&identity.zone);
     metrics::register_transport(&registry, transport)?;
     register_client(&registry, &client)?;
     client.register_local(Arc::new(service.clone()));

@@ -5,19 +5,22 @@
 
 mod drain_mark;
 mod pages;
+mod reads;
+
+pub use reads::Here;
 
 use crate::apply::{Asker, WaitJob};
 use crate::courier::Courier;
-use crate::events::{Event, Inbox, Reader, Waiter};
+use crate::events::{Event, Inbox, ReadAt, Reader, Waiter};
 use crate::follow::Follower;
 use crate::orders;
-use crate::serving::{Depth, Held, Served, Serving, Unread};
+use crate::serving::{Depth, Held, Served, Serving};
 use crate::transport::{ClientService, Incoming};
 use bytes::Bytes;
 use drain_mark::DrainMark;
 use pages::PageReaders;
 use scatter_core::codec::Decode;
-use scatter_core::command::{Command, Found};
+use scatter_core::command::Command;
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ops::order::{Order, Side};
 use scatter_core::ring::{Key, Position};
@@ -26,7 +29,7 @@ use scatter_core::types::{GroupId, NodeId, RangeVersion};
 use scatter_core::wait::{Ask, MAX_WAITERS};
 use scatter_wire::{
     AdminRequest, Boundary, ClientBody, Consistency, Description, Identity, LocalNode, LocalReply, NodeInfo, NodeState,
-    ReadPath, Refusal, ReplicaInfo, ReplicaRole, ReplyBody, Traced,
+    Refusal, ReplicaInfo, ReplicaRole, ReplyBody, Traced,
 };
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -70,33 +73,6 @@ struct TakeOverOrder {
     range_version: Option<RangeVersion>,
     loser: Option<(GroupId, RangeVersion)>,
     dry_run: bool,
-}
-
-/// A read that was answered where it arrived.
-#[derive(Debug)]
-pub struct Here {
-    /// The group that answered.
-    pub served: Arc<Served>,
-    /// What the key holds.
-    pub found: Option<Found>,
-    /// How it was answered.
-    pub path: ReadPath,
-    /// How old the answer may be; `None` if that is not known.
-    pub staleness: Option<Duration>,
-}
-
-impl Here {
-    /// An answer by leave of a majority.
-    pub(crate) fn confirmed(served: Arc<Served>, found: Option<Found>) -> Self {
-        Self { served, found, path: ReadPath::Quorum, staleness: Some(Duration::ZERO) }
-    }
-
-    /// For those who asked over the network.
-    pub(crate) fn into_reply(self) -> ReplyBody {
-        let Self { served, found, path, staleness } = self;
-        let (group, epoch, stamp) = (served.group, served.epoch(), served.stamp());
-        ReplyBody::Value { found, group, epoch, path, staleness_ms: staleness.map(whole_milliseconds), stamp }
-    }
 }
 
 impl std::fmt::Debug for NodeService {
@@ -143,86 +119,25 @@ impl NodeService {
         &self.serving
     }
 
-    /// A read, if it can be answered here: at once, or as soon as a majority has confirmed that this node leads.
-    pub async fn read_here(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<Here> {
-        let served = self.serving.find(key)?;
-        match self.look(&served, key, consistency, Depth::Memory) {
-            Ok(here) => return Some(here),
-            Err(Unread::Barred) => {}
-            Err(Unread::NotInMemory) => {
-                let (service, served, key) = (self.clone(), served.clone(), key.clone());
-                let read = move || service.look(&served, &key, consistency, Depth::Disk);
-                match self.unhurried(read, within).await? {
-                    Ok(here) => return Some(here),
-                    Err(Unread::Barred) => {}
-                    Err(Unread::Failed(_) | Unread::NotInMemory) => return None,
-                }
-            }
-            // What failed here fails again on the long way, which says why.
-            Err(Unread::Failed(_)) => return None,
-        }
-        if !self.serving.leads(self.identity.node, served.group) {
-            return None;
-        }
-        let (reader, leave) = oneshot::channel();
-        self.courier.send(Event::Read { group: served.group, reader: Reader::Beside(reader) });
-        // Others may wait for it to be passed on, which need not wait for the store.
-        drop(tokio::time::timeout(within, leave).await.ok()?.ok()?);
-        let found = match self.serving.read_confirmed(&served, key, Depth::Memory) {
-            Err(Unread::NotInMemory) => {
-                let (serving, served, key) = (self.serving.clone(), served.clone(), key.clone());
-                self.unhurried(move || serving.read_confirmed(&served, &key, Depth::Disk), within).await?
-            }
-            found => found,
-        };
-        Some(Here::confirmed(served, found.ok()?))
-    }
-
-    /// Reads the disk, which may take as long as it likes. Nothing if that is too long.
-    async fn unhurried<T: Send + 'static>(
-        &self,
-        read: impl FnOnce() -> T + Send + 'static,
-        within: Duration,
-    ) -> Option<T> {
-        let (answer, answered) = oneshot::channel();
-        self.serving.disk_reads.read(move || {
-            if !answer.is_closed() {
-                drop(answer.send(read()));
-            }
-        });
-        tokio::time::timeout(within, answered).await.ok()?.ok()
-    }
-
-    /// A read beside the loop, as up to date as possible.
-    fn look(&self, served: &Arc<Served>, key: &Key, consistency: Consistency, depth: Depth) -> Result<Here, Unread> {
-        match self.serving.read(served, key, depth) {
-            Ok(found) => {
-                let (served, staleness) = (served.clone(), Some(Duration::ZERO));
-                return Ok(Here { served, found, path: ReadPath::Lease, staleness });
-            }
-            Err(Unread::Barred) => {}
-            Err(other) => return Err(other),
-        }
-        let most = match consistency {
-            Consistency::Linearizable => return Err(Unread::Barred),
-            Consistency::Bounded { max_staleness_ms } => Some(Duration::from_millis(max_staleness_ms)),
-            Consistency::Any => None,
-        };
-        let (found, staleness) = self.serving.read_aged(served, key, most, depth)?;
-        Ok(Here { served: served.clone(), found, path: ReadPath::Stale, staleness })
-    }
-
     /// Answers, now or later.
     pub fn take(&self, body: ClientBody, waiter: Waiter) {
         match body {
-            ClientBody::Read { key, consistency } => self.read(key, consistency, Depth::Memory, waiter),
+            ClientBody::Read { key, consistency } => self.read(key, consistency, ReadAt::Leader, Depth::Memory, waiter),
+            ClientBody::MemberRead { key } => {
+                self.read(key, Consistency::Linearizable, ReadAt::Voter, Depth::Memory, waiter)
+            }
             ClientBody::Write { command } => self.write(command, waiter),
             ClientBody::Describe => waiter.answer(ReplyBody::Description { description: self.describe() }),
             ClientBody::Administer { request } => self.administer(request, waiter),
             ClientBody::Locate { position } => {
                 waiter.answer(ReplyBody::Located { descriptors: self.serving.hints(position.position()) });
             }
-            ClientBody::Scan { scan, limits, consistency } => self.scan(scan, limits, consistency, waiter),
+            ClientBody::Scan { scan, limits, consistency } => {
+                self.scan(scan, limits, consistency, ReadAt::Leader, waiter)
+            }
+            ClientBody::MemberScan { scan, limits } => {
+                self.scan(scan, limits, Consistency::Linearizable, ReadAt::Voter, waiter)
+            }
             ClientBody::Wait { ask } => self.wait(ask, waiter),
             ClientBody::Leave { waiter: number } => {
                 self.inbox.push(Event::Wait(Box::new(WaitJob::Leave(number, waiter))))
@@ -232,22 +147,6 @@ impl NodeService {
                 let follower = Follower::new(trace, &body, waiter);
                 self.take(body, Waiter::Followed(Box::new(follower)));
             }
-        }
-    }
-
-    /// Often called on the loop's thread, which waits for no disk.
-    fn read(&self, key: Key, consistency: Consistency, depth: Depth, waiter: Waiter) {
-        let Some(served) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
-        match self.look(&served, &key, consistency, depth) {
-            Ok(here) => waiter.answer(here.into_reply()),
-            Err(Unread::Barred) => {
-                self.inbox.push(Event::Read { group: served.group, reader: Reader::Asks(key, waiter) });
-            }
-            Err(Unread::NotInMemory) => {
-                let service = self.clone();
-                self.serving.disk_reads.read(move || service.read(key, consistency, Depth::Disk, waiter));
-            }
-            Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
         }
     }
 
@@ -289,7 +188,7 @@ impl NodeService {
     /// A batch with keys that the group does not own, as far as its leader knows. That is final once a majority has confirmed that it still leads.
     async fn write_spanning(&self, group: GroupId, bytes: Bytes, waiter: Waiter) {
         let (reader, leave) = oneshot::channel();
-        self.inbox.push(Event::Read { group, reader: Reader::Beside(reader) });
+        self.inbox.push(Event::Read { group, at: ReadAt::Leader, reader: Reader::Beside(reader) });
         let confirmed = leave.await.is_ok();
         let Ok(command) = Command::from_all(bytes.clone()) else { return };
         let keys = command.operation.keys();

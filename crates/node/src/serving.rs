@@ -26,7 +26,7 @@ use scatter_core::store::StoreError;
 use scatter_core::types::{Ballot, ClusterId, GroupId, NodeId, RangeVersion, Version};
 use scatter_gossip::Counters;
 use scatter_service::Guard;
-use scatter_wire::{Epoch, NodeInfo, PendingInfo};
+use scatter_wire::{Epoch, NodeInfo, PendingInfo, ReadSource};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -204,6 +204,18 @@ impl Served {
         usize::from(predecessor.range.end != self.range.start) + usize::from(successor.range.start != self.range.end)
     }
 
+    /// Whether a node is a voter of the group.
+    #[must_use]
+    pub fn has_voter(&self, node: NodeId) -> bool {
+        self.configuration.voters().any(|voter| voter.node == node)
+    }
+
+    /// Adds the hot mark to the source of a leader's reply while the group is hot.
+    #[must_use]
+    pub fn marked(&self, source: ReadSource) -> ReadSource {
+        source.marked(self.figures.read_hot.load(Ordering::Relaxed))
+    }
+
     /// The group's last stamp.
     #[must_use]
     pub fn stamp(&self) -> Version {
@@ -367,10 +379,17 @@ impl Serving {
 
     /// A linearizable read that the core has let go: a majority has confirmed the leader after it came, and all that was
     /// acknowledged by then is applied. Whoever was let go may sleep before it reads: what it finds is then younger.
-    pub fn read_confirmed(&self, served: &Served, key: &Key, depth: Depth) -> Result<Option<Found>, Unread> {
+    /// `source` says whether this replica leads or follows, for the metrics.
+    pub fn read_confirmed(
+        &self,
+        served: &Served,
+        key: &Key,
+        source: ReadSource,
+        depth: Depth,
+    ) -> Result<Option<Found>, Unread> {
         let glance = served.word.glance_at_rest().ok_or(Unread::Barred)?;
         let found = self.look_up(served, key, depth, glance)?;
-        self.on_read(served, key, ServedRead::Quorum);
+        self.on_read(served, key, source.into());
         Ok(found)
     }
 

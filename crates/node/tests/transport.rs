@@ -10,11 +10,11 @@ use scatter_core::ring::Key;
 use scatter_core::types::{ClusterId, NodeId};
 use scatter_core::wait::{Ask, Until};
 use scatter_node::transport::{QueueLimits, Sent, TransportConfig};
-use scatter_wire::frame::{MAGIC, Versions};
+use scatter_wire::frame::{MAGIC, PREAMBLE_BYTES, Versions, decode_batch};
 use scatter_wire::handshake::{self, HandshakeError};
 use scatter_wire::{
-    CallError, Channel, ClientBody, ConnectError, Connection, ConnectionOptions, Dialler, Frame, FrameBatch, Hello,
-    LookUp, PeerHello, Refusal, RefusedReason, ReplyBody, Resolver,
+    CallError, Channel, ClientBody, ClientReply, ConnectError, Connection, ConnectionOptions, Dialler, Frame,
+    FrameBatch, Hello, LookUp, PeerHello, ReadSource, Refusal, RefusedReason, ReplyBody, Resolver,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -620,6 +620,36 @@ fn requests_that_wait_for_keys_leave_room_for_others() {
         }
         node.service.answer_at_once();
         assert_eq!(connection.request(write("other"), 1000, 0).await, answered("other"));
+    });
+}
+
+#[test]
+fn only_a_client_of_wire_version_4_gets_the_hot_mark() {
+    local(async {
+        let node = Node::start(ALICE, config());
+        node.service.hold();
+        let value = |path| {
+            let (group, epoch, stamp) = Default::default();
+            ReplyBody::Value { found: None, group, epoch, path, staleness_ms: Some(0), stamp }
+        };
+        for (highest, expected) in [(3, ReadSource::Quorum), (4, ReadSource::HotQuorum)] {
+            let mut stream = TcpStream::connect(node.address()).await.expect("connected");
+            let hello = Frame::encode(&Hello::Client { cluster_name: "test".into(), agent: "test".into() }).to_bytes();
+            let request = Frame::encode(&bytes(1, 1)).to_bytes();
+            let preamble = Versions { lowest: 1, highest }.preamble();
+            stream.write_all(&[&preamble[..], &hello, &request].concat()).await.expect("written");
+            until(|| node.service.held() == 1).await;
+            node.service.release().remove(0).responder.send(value(ReadSource::HotQuorum));
+            stream.read_exact(&mut [0; PREAMBLE_BYTES]).await.expect("a preamble");
+            // The first frame is the welcome.
+            let mut frame = Vec::new();
+            for _ in 0..2 {
+                frame = vec![0; stream.read_u32_le().await.expect("a length") as usize];
+                stream.read_exact(&mut frame).await.expect("a frame");
+            }
+            let replies: Vec<ClientReply> = decode_batch(frame.into()).expect("replies");
+            assert_eq!(replies[0].body, value(expected));
+        }
     });
 }
 

@@ -273,7 +273,7 @@ impl Connection {
                 closed: None,
             }),
             wake: Notify::new(),
-frames: AtomicU64::new(0),
+            frames: AtomicU64::new(0),
             stream,
             options,
         });

@@ -23,7 +23,7 @@
 //! | 1, since f889bf5 | all that is not named below |
 //! | 2, since d1cb03c | `ClientBody::Traced` and `ReplyBody::Timed`: requests that somebody follows ([`trace`]) |
 //! | 3, since d1cb03c | `ClientBody::Scan`, `Wait` and `Leave`, and their replies |
-//! | 4, since WIRE4 | `ClientBody::MemberRead` and `MemberScan`; the hot and member variants of [`ReadSource`] |
+//! | 4, since b409e51 | `ClientBody::MemberRead` and `MemberScan`; the hot and member variants of [`ReadSource`] |
 //!
 //! * [`frame`]: lengths, limits, buffers.
 //! * [`hello`] and [`handshake`]: who is there.
@@ -53,8 +53,8 @@ pub use hello::{Answer, Channel, Hello, Identity, PeerHello, Refused, RefusedRea
 pub use pool::Pool;
 pub use replies::{Replies, Unsent};
 pub use reply::{
-    ClientReply, Description, Epoch, FORBIDDEN, NodeInfo, NodeState, PendingInfo, ReadPath, ReadSource, Refusal, ReplicaInfo,
-    ReplicaRole, ReplyBody,
+    ClientReply, Description, Epoch, FORBIDDEN, NodeInfo, NodeState, PendingInfo, ReadPath, ReadSource, Refusal,
+    ReplicaInfo, ReplicaRole, ReplyBody,
 };
 pub use request::{AdminRequest, Boundary, ClientBody, ClientRequest, Consistency, MAX_BOUNDARY_BYTES, NewMember};
 pub use scatter_core::ops::order::Side;

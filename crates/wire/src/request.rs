@@ -125,8 +125,8 @@ impl ClientBody {
             | Self::Scan { .. }
             | Self::Wait { .. }
             | Self::Leave { .. }
-| Self::MemberRead { .. }
-| Self::MemberScan { .. } => None,
+            | Self::MemberRead { .. }
+            | Self::MemberScan { .. } => None,
         }
     }
 
@@ -139,7 +139,7 @@ impl ClientBody {
             }
             Self::Traced { request } => request.body.since().max(crate::trace::SINCE),
             Self::Scan { .. } | Self::Wait { .. } | Self::Leave { .. } => 3,
-Self::MemberRead { .. } | Self::MemberScan { .. } => crate::ReadSource::HINTS_SINCE,
+            Self::MemberRead { .. } | Self::MemberScan { .. } => crate::ReadSource::HINTS_SINCE,
         }
     }
 }

@@ -96,6 +96,8 @@ fn text(body: &ClientBody) -> String {
         | ClientBody::Scan { .. }
         | ClientBody::Wait { .. }
         | ClientBody::Leave { .. }
+        | ClientBody::MemberRead { .. }
+        | ClientBody::MemberScan { .. }
         | ClientBody::Traced { .. } => panic!("not a write"),
     }
 }

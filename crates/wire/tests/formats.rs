@@ -18,14 +18,20 @@ use scatter_core::wait::{Ask, Until, Woken};
 use scatter_wire::frame::decode_batch;
 use scatter_wire::{
     AdminRequest, Answer, Boundary, Channel, ClientBody, ClientReply, ClientRequest, Consistency, Description, Epoch,
-    Hello, Identity, MAX_BOUNDARY_BYTES, NewMember, NodeInfo, NodeState, PeerHello, PendingInfo, ReadPath, ReadSource, Refusal,
-    Refused, RefusedReason, ReplicaInfo, ReplicaRole, ReplyBody, Side, SpanContext, Timed, Times, Trace, TraceId,
-    Traced,
+    Hello, Identity, MAX_BOUNDARY_BYTES, NewMember, NodeInfo, NodeState, PeerHello, PendingInfo, ReadPath, ReadSource,
+    Refusal, Refused, RefusedReason, ReplicaInfo, ReplicaRole, ReplyBody, Side, SpanContext, Timed, Times, Trace,
+    TraceId, Traced,
 };
 use std::time::Duration;
 
 const SOURCES: [ReadSource; 7] = [
-    ReadSource::Lease, ReadSource::Quorum, ReadSource::Stale, ReadSource::HotLease, ReadSource::HotQuorum, ReadSource::Member, ReadSource::MemberInLeaseMode,
+    ReadSource::Lease,
+    ReadSource::Quorum,
+    ReadSource::Stale,
+    ReadSource::HotLease,
+    ReadSource::HotQuorum,
+    ReadSource::Member,
+    ReadSource::MemberInLeaseMode,
 ];
 
 fn bytes() -> impl Strategy<Value = Bytes> {
@@ -367,12 +373,14 @@ fn reply_body() -> impl Strategy<Value = ReplyBody> {
             }),
         ".{0,40}".prop_map(|json| ReplyBody::Administered { json }),
         descriptors().prop_map(|descriptors| ReplyBody::Located { descriptors }),
-        (bytes(), option::of(scan()), any::<(u64, Option<u64>)>(), path).prop_map(|(value, rest, (group, staleness_ms), path)| {
-            let mut rows = RowsBuilder::new(false);
-            rows.push(b"key", Version(group), Default::default(), staleness_ms, &value);
-            let (page, epoch) = (Page { rows: rows.finish(), rest }, Default::default());
-            ReplyBody::Page { page, group: GroupId(group), epoch, path, staleness_ms }
-        }),
+        (bytes(), option::of(scan()), any::<(u64, Option<u64>)>(), path).prop_map(
+            |(value, rest, (group, staleness_ms), path)| {
+                let mut rows = RowsBuilder::new(false);
+                rows.push(b"key", Version(group), Default::default(), staleness_ms, &value);
+                let (page, epoch) = (Page { rows: rows.finish(), rest }, Default::default());
+                ReplyBody::Page { page, group: GroupId(group), epoch, path, staleness_ms }
+            }
+        ),
         any::<(bool, u64)>()
             .prop_map(|(may_hold, ticket)| ReplyBody::Woken { woken: Woken { may_hold, ticket: Version(ticket) } }),
         Just(ReplyBody::Left),

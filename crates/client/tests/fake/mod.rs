@@ -145,7 +145,7 @@ impl Cluster {
             states: Mutex::default(),
             decisions: Mutex::default(),
             told: Mutex::default(),
-zones: Mutex::default(),
+            zones: Mutex::default(),
             neighbour: Mutex::default(),
             speaks: AtomicU16::new(Versions::OURS.highest),
             traces: Mutex::default(),

@@ -2,7 +2,7 @@
 //!
 //! Nobody here waits for the commands of a group that another node leads. Applied together they cost one wake of the apply thread, and one
 //! batch with one applied mark for each group. Commands of different groups have nothing to do with each other. Everything else may, so all
-//! that is held goes before it.
+//! that is held goes before it. Nothing is held for a group while a member read waits for it.
 
 use scatter_core::effects::Apply;
 use scatter_core::entry::EntryKind;
@@ -27,12 +27,18 @@ pub(super) struct Behind {
 }
 
 impl Behind {
-    /// Takes what is decided; `follows` tells whether another node leads a group. Returns what is to be applied now, in order.
-    pub(super) fn pass(&mut self, applies: Vec<Apply>, follows: impl Fn(GroupId) -> bool, now: Instant) -> Vec<Apply> {
+    /// Takes what is decided; `may_defer` is true for groups that nobody here waits for.
+    /// Returns what is to be applied now, in order.
+    pub(super) fn pass(
+        &mut self,
+        applies: Vec<Apply>,
+        may_defer: impl Fn(GroupId) -> bool,
+        now: Instant,
+    ) -> Vec<Apply> {
         let mut passed = Vec::new();
         for apply in applies {
             let are_commands = apply.entries.iter().all(|(_, entry)| entry.kind == EntryKind::Commands);
-            if are_commands && apply.waiting.is_empty() && follows(apply.group) {
+            if are_commands && apply.waiting.is_empty() && may_defer(apply.group) {
                 self.hold(apply);
                 continue;
             }
@@ -54,6 +60,11 @@ impl Behind {
             Entry::Occupied(held) => held.into_mut().entries.extend(apply.entries),
             Entry::Vacant(place) => drop(place.insert(apply)),
         }
+    }
+
+    /// Whether entries of a group are held.
+    pub(super) fn holds(&self, group: GroupId) -> bool {
+        self.held.contains_key(&group)
     }
 
     /// All that is held.

@@ -11,17 +11,20 @@
 //!
 //! All who ask during one turn of the loop are one read to the core. Who stands beside the loop reads by himself when he may; for
 //! those who asked over the network the loop reads, as far as memory goes.
+//!
+//! Member reads take the same path at a voting follower. The core then asks the leader instead of running a round.
 
 use super::{Driver, Pending};
 use crate::apply::{ApplyHandle, Job};
-use crate::events::{Leave, Reader, Waiter};
+use crate::events::{Leave, ReadAt, Reader, Waiter};
 use crate::follow::Step;
 use crate::service::{Here, failed};
 use crate::serving::{Depth, Served, Serving, Unread};
 use scatter_core::Input;
+use scatter_core::config::ReadMode;
 use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
-use scatter_wire::{Refusal, ReplyBody};
+use scatter_wire::{ReadSource, Refusal, ReplyBody};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -29,44 +32,57 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(super) struct Readers {
     /// Those who came in the burst under way.
-    gathered: BTreeMap<GroupId, Vec<Reader>>,
+    gathered: BTreeMap<(GroupId, ReadAt), Vec<Reader>>,
     /// How many wait in all.
     waiting: usize,
 }
 
 impl Driver {
     /// Somebody wants to read.
-    pub(super) fn gather_reader(&mut self, group: GroupId, mut reader: Reader) {
+    pub(super) fn gather_reader(&mut self, group: GroupId, at: ReadAt, mut reader: Reader) {
         reader.reach(Step::Handed);
         if self.readers.waiting >= self.node.config().queue_reads {
             return reader.refuse(|| ReplyBody::refused(Refusal::Overloaded));
         }
         self.readers.waiting += 1;
-        self.readers.gathered.entry(group).or_default().push(reader);
+        self.readers.gathered.entry((group, at)).or_default().push(reader);
     }
 
     /// Asks the core for all who came in this burst.
     pub(super) fn ask_for_readers(&mut self) {
-        for (group, readers) in std::mem::take(&mut self.readers.gathered) {
+        for ((group, at), readers) in std::mem::take(&mut self.readers.gathered) {
+            let reads = u32::try_from(readers.len()).unwrap_or(u32::MAX);
             let request = self.request(Pending::Read(readers, group));
-            self.step(Input::Read { request, group });
+            self.step(match at {
+                ReadAt::Leader => Input::Read { request, group },
+                ReadAt::Voter => Input::MemberRead { request, group, reads },
+            });
+            if self.behind.holds(group) && self.node.awaits_apply_for_read(group) {
+                self.release_behind();
+            }
         }
     }
 
     /// They may read.
     pub(super) fn let_read(&mut self, group: GroupId, readers: Vec<Reader>) {
         self.readers.waiting -= readers.len();
+        let leads = self.leadership.get(&group).is_some_and(|known| known.leader == Some(self.node.id()));
+        let source = match self.node.config().read_mode {
+            _ if leads => ReadSource::Quorum,
+            ReadMode::Quorum => ReadSource::Member,
+            ReadMode::Lease => ReadSource::MemberInLeaseMode,
+        };
         let (mut served, mut beside) = (None, Vec::new());
         for mut reader in readers {
             reader.reach(Step::Decided);
             match reader {
                 Reader::Beside(reader) => beside.push(reader),
-                Reader::Lists(told) => drop(told.send(Ok(()))),
+                Reader::Lists(told) => drop(told.send(Ok(source))),
                 Reader::Asks(key, waiter) => {
                     let served = served.get_or_insert_with(|| self.serving.group(group));
                     match served {
                         Some(served) => {
-                            read_for(&self.serving, &self.apply, served.clone(), Depth::Memory, key, waiter);
+                            read_for(&self.serving, &self.apply, served.clone(), source, Depth::Memory, key, waiter);
                         }
                         None => self.apply.push(Job::Read(group, key, waiter)),
                     }
@@ -87,14 +103,22 @@ impl Driver {
 
 /// Tells somebody what a key holds that he may read. The disk is left to threads that nobody else waits for, and data that moves to the
 /// thread that moves it.
-fn read_for(serving: &Arc<Serving>, apply: &ApplyHandle, served: Arc<Served>, depth: Depth, key: Key, waiter: Waiter) {
-    match serving.read_confirmed(&served, &key, depth) {
-        Ok(found) => waiter.answer(Here::confirmed(served, found).into_reply()),
+fn read_for(
+    serving: &Arc<Serving>,
+    apply: &ApplyHandle,
+    served: Arc<Served>,
+    source: ReadSource,
+    depth: Depth,
+    key: Key,
+    waiter: Waiter,
+) {
+    match serving.read_confirmed(&served, &key, source, depth) {
+        Ok(found) => waiter.answer(Here::confirmed(served, found, source).into_reply()),
         Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
         Err(Unread::Barred) => apply.push(Job::Read(served.group, key, waiter)),
         Err(Unread::NotInMemory) => {
             let (shared, apply) = (serving.clone(), apply.clone());
-            serving.disk_reads.read(move || read_for(&shared, &apply, served, Depth::Disk, key, waiter));
+            serving.disk_reads.read(move || read_for(&shared, &apply, served, source, Depth::Disk, key, waiter));
         }
     }
 }

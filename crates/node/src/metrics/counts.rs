@@ -8,6 +8,7 @@ use scatter_core::message::Piece;
 use scatter_core::policy::Outcome as PolicyOutcome;
 use scatter_core::stage::Done;
 use scatter_service::metrics::{Counters, Durations, Sizes};
+use scatter_wire::ReadSource;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -37,10 +38,23 @@ pub enum ServedRead {
     Quorum,
     /// From whatever was applied.
     Stale,
+    /// By a voting follower, linearizably.
+    Member,
 }
 
 impl ServedRead {
-    const NAMES: [&str; 3] = ["lease", "quorum", "stale"];
+    const NAMES: [&str; 4] = ["lease", "quorum", "stale", "member"];
+}
+
+impl From<ReadSource> for ServedRead {
+    fn from(source: ReadSource) -> Self {
+        match source {
+            ReadSource::Lease | ReadSource::HotLease => Self::Lease,
+            ReadSource::Quorum | ReadSource::HotQuorum => Self::Quorum,
+            ReadSource::Stale => Self::Stale,
+            ReadSource::Member | ReadSource::MemberInLeaseMode => Self::Member,
+        }
+    }
 }
 
 /// Group operations by kind; the index of their counters.

@@ -1,9 +1,8 @@
 //! Pages of scans. One is allowed as a read of a key is, and read on threads that let everybody else go first.
 
 use super::{NodeService, failed, whole_milliseconds};
-use crate::events::{Event, Reader, Waiter};
+use crate::events::{Event, ReadAt, Reader, Waiter};
 use crate::follow::Step;
-use crate::metrics::ServedRead;
 use crate::serving::{Served, Serving, Unread};
 use parking_lot::Mutex;
 use scatter_core::group::read_page;
@@ -11,7 +10,7 @@ use scatter_core::group::read_word::Glance;
 use scatter_core::scan::{Page, PageLimits, Scan};
 use scatter_core::store::Store as _;
 use scatter_core::types::GroupId;
-use scatter_wire::{Consistency, ReadPath, Refusal, ReplyBody};
+use scatter_wire::{Consistency, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
@@ -61,7 +60,7 @@ enum Right {
     /// The read word has let it through.
     Lease(Glance),
     /// A majority has confirmed the leader since it came.
-    Confirmed,
+    Confirmed(ReadSource),
     /// It may be so old, or of any age.
     Aged(Option<Duration>),
 }
@@ -70,19 +69,27 @@ impl NodeService {
     /// This node's own answer to a scan: a page or a refusal.
     pub async fn page_here(&self, scan: Scan, limits: PageLimits, consistency: Consistency) -> Option<ReplyBody> {
         let (answer, answered) = oneshot::channel();
-        self.scan(scan, limits, consistency, Waiter::Task(answer));
+        let at = if consistency == Consistency::Linearizable { ReadAt::Voter } else { ReadAt::Leader };
+        self.scan(scan, limits, consistency, at, Waiter::Task(answer));
         answered.await.ok()?.ok()
     }
 
     /// Answers with the next page of a scan, later.
-    pub(super) fn scan(&self, scan: Scan, limits: PageLimits, consistency: Consistency, mut waiter: Waiter) {
+    pub(super) fn scan(
+        &self,
+        scan: Scan,
+        limits: PageLimits,
+        consistency: Consistency,
+        at: ReadAt,
+        mut waiter: Waiter,
+    ) {
         let Ok(place) = self.page_readers.room.clone().try_acquire_owned() else {
             return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
         };
         let service = self.clone();
         tokio::spawn(async move {
             waiter.reach(Step::Handed);
-            let reply = service.page(&scan, limits, consistency, &mut waiter).await;
+            let reply = service.page(&scan, limits, consistency, at, &mut waiter).await;
             waiter.answer(reply.unwrap_or_else(|refused| refused));
             drop(place);
         });
@@ -93,6 +100,7 @@ impl NodeService {
         scan: &Scan,
         limits: PageLimits,
         consistency: Consistency,
+        at: ReadAt,
         waiter: &mut Waiter,
     ) -> Result<ReplyBody, ReplyBody> {
         let edge = scan.edge();
@@ -111,18 +119,20 @@ impl NodeService {
         {
             return Ok(page);
         }
-        self.confirm(group).await?;
+        let source = self.confirm(group, at).await?;
         waiter.reach(Step::Decided);
         // The group may have changed while it was confirmed.
         let served = self.serving.group(group).filter(|served| served.range.contains(&edge)).ok_or_else(not_owner)?;
         // The edge is sealed, or the data moved under the reader: the client comes again in a moment.
-        self.read_by(Right::Confirmed, served, scan, limits).await?.ok_or_else(|| ReplyBody::refused(Refusal::Sealed))
+        self.read_by(Right::Confirmed(source), served, scan, limits)
+            .await?
+            .ok_or_else(|| ReplyBody::refused(Refusal::Sealed))
     }
 
-    /// Waits until a majority has confirmed that this node leads the group.
-    async fn confirm(&self, group: GroupId) -> Result<(), ReplyBody> {
+    /// Waits until a majority has confirmed the group's leader, and this replica may read.
+    async fn confirm(&self, group: GroupId, at: ReadAt) -> Result<ReadSource, ReplyBody> {
         let (reader, told) = oneshot::channel();
-        self.inbox.push(Event::Read { group, reader: Reader::Lists(reader) });
+        self.inbox.push(Event::Read { group, at, reader: Reader::Lists(reader) });
         told.await.unwrap_or_else(|_| Err(ReplyBody::refused(Refusal::Draining)))
     }
 
@@ -140,12 +150,12 @@ impl NodeService {
             Some(Err(Unread::Failed(error))) => return Err(failed(&error)),
             Some(Err(Unread::Barred | Unread::NotInMemory)) | None => return Ok(None),
         };
-        let (path, way) = match right {
-            Right::Lease(_) => (ReadPath::Lease, ServedRead::Lease),
-            Right::Confirmed => (ReadPath::Quorum, ServedRead::Quorum),
-            Right::Aged(_) => (ReadPath::Stale, ServedRead::Stale),
-        };
-        self.serving.counts.on_page(way, page.rows.len());
+        let path = served.marked(match right {
+            Right::Lease(_) => ReadSource::Lease,
+            Right::Confirmed(source) => source,
+            Right::Aged(_) => ReadSource::Stale,
+        });
+        self.serving.counts.on_page(path.into(), page.rows.len());
         let (group, epoch, staleness_ms) = (served.group, served.epoch(), age.map(whole_milliseconds));
         Ok(Some(ReplyBody::Page { page, group, epoch, path, staleness_ms }))
     }
@@ -162,11 +172,11 @@ impl Serving {
     ) -> Result<(Page, Option<Duration>), Unread> {
         let glance = match right {
             Right::Lease(glance) => glance,
-            Right::Confirmed | Right::Aged(_) => served.word.glance_at_rest().ok_or(Unread::Barred)?,
+            Right::Confirmed(_) | Right::Aged(_) => served.word.glance_at_rest().ok_or(Unread::Barred)?,
         };
         let fresh = served.word.fresh();
         let age = || match right {
-            Right::Lease(_) | Right::Confirmed => Ok(Some(Duration::ZERO)),
+            Right::Lease(_) | Right::Confirmed(_) => Ok(Some(Duration::ZERO)),
             Right::Aged(most) => {
                 let age = fresh.map(|at| crate::clock::instant().since(at));
                 if most.is_some_and(|most| age.is_none_or(|age| age > most)) { Err(Unread::Barred) } else { Ok(age) }

@@ -72,6 +72,8 @@ impl Drop for Responder {
 struct Client {
     state: Mutex<State>,
     wake: Notify,
+    /// The wire version of the connection.
+    version: u16,
     max_reply_bytes: usize,
     metrics: Arc<TransportMetrics>,
 }
@@ -91,7 +93,8 @@ struct State {
 }
 
 impl Client {
-    fn reply(&self, id: RequestId, weight: usize, body: ReplyBody) {
+    fn reply(&self, id: RequestId, weight: usize, mut body: ReplyBody) {
+        body.downgrade(self.version);
         let mut state = self.state.lock();
         state.requests -= usize::from(weight > 0);
         state.request_bytes -= weight;
@@ -181,7 +184,13 @@ impl Client {
 }
 
 /// Serves a connection until it ends.
-pub(super) async fn serve(inner: &Inner, stream: Stream, buffer: FrameBuffer, from: IpAddr) -> io::Result<()> {
+pub(super) async fn serve(
+    inner: &Inner,
+    stream: Stream,
+    buffer: FrameBuffer,
+    version: u16,
+    from: IpAddr,
+) -> io::Result<()> {
     let client = Arc::new(Client {
         state: Mutex::new(State {
             replies: Replies::new(inner.config.frame_limit),
@@ -193,6 +202,7 @@ pub(super) async fn serve(inner: &Inner, stream: Stream, buffer: FrameBuffer, fr
             closed: false,
         }),
         wake: Notify::new(),
+        version,
         max_reply_bytes: inner.config.max_client_reply_bytes,
         metrics: Arc::clone(&inner.metrics),
     });
@@ -325,7 +335,7 @@ fn weight(request: &ClientRequest) -> usize {
     };
     REQUEST_WEIGHT
         + match body {
-            ClientBody::Read { key, .. } => key.bytes().len(),
+            ClientBody::Read { key, .. } | ClientBody::MemberRead { key } => key.bytes().len(),
             ClientBody::Write { command } => command.len(),
             ClientBody::Locate { position } => position.position().0.len(),
             ClientBody::Wait { .. } => return 0,
@@ -333,6 +343,7 @@ fn weight(request: &ClientRequest) -> usize {
             | ClientBody::Administer { .. }
             | ClientBody::Traced { .. }
             | ClientBody::Scan { .. }
+            | ClientBody::MemberScan { .. }
             | ClientBody::Leave { .. } => 0,
         }
 }

@@ -187,7 +187,7 @@ async fn established(inner: &Rc<Inner>, readers: &Readers, stream: Stream, intro
             remember(inner, &hello, from);
             Ok(())
         }
-        Hello::Client { .. } => clients::serve(inner, stream, buffer, from.ip()).await,
+        Hello::Client { .. } => clients::serve(inner, stream, buffer, introduced.version, from.ip()).await,
     };
     if let Err(error) = result {
         if error.kind() == io::ErrorKind::InvalidData {

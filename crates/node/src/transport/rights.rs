@@ -19,7 +19,7 @@ impl Needs for Asked {
 
 fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Need<'_>) -> Result<(), E>) -> Result<(), E> {
     match body {
-        ClientBody::Read { key, consistency: _ } => need(Need::Read(key.bytes())),
+        ClientBody::Read { key, consistency: _ } | ClientBody::MemberRead { key } => need(Need::Read(key.bytes())),
         ClientBody::Write { command } => match Command::from_all(command.clone()) {
             Ok(Command { lane: _, idempotency: _, operation }) => scatter_api::needs_of(&operation, need),
             // The service reads the same bytes, and refuses them.
@@ -32,7 +32,9 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Need<'_>) -> Result<(), E>)
             let Traced { trace: _, body } = &**request;
             needs(body, need)
         }
-        ClientBody::Scan { scan, limits: _, consistency: _ } => need(Need::List(scan.bounds().into())),
+        ClientBody::Scan { scan, limits: _, consistency: _ } | ClientBody::MemberScan { scan, limits: _ } => {
+            need(Need::List(scan.bounds().into()))
+        }
         ClientBody::Wait { ask: Ask { waiter: _, key, until, ticket: _, patience_ms: _ } } => match until {
             Until::Differs { seen: _ } => need(Need::Read(key.bytes())),
             Until::Holds { condition: _, idempotency: _ } => need(Need::Write(key.bytes())),

@@ -1,0 +1,176 @@
+//! Reads of one key, from this node's HTTP port and from clients.
+
+use super::{NodeService, failed, whole_milliseconds};
+use crate::events::{Event, Leave, ReadAt, Reader, Waiter};
+use crate::serving::{Depth, Served, Unread};
+use scatter_core::command::Found;
+use scatter_core::ring::{Key, Position};
+use scatter_wire::{Consistency, ReadSource, ReplyBody};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// How many more periods of patience a read waits for a replica that answers other reads. Under overload, a second
+/// attempt elsewhere would only add work.
+const MAX_EXTENSIONS: u32 = 9;
+
+/// A read that was answered where it arrived.
+#[derive(Debug)]
+pub struct Here {
+    /// The group that answered.
+    pub served: Arc<Served>,
+    /// What the key holds.
+    pub found: Option<Found>,
+    /// How it was answered.
+    pub path: ReadSource,
+    /// How old the answer may be; `None` if that is not known.
+    pub staleness: Option<Duration>,
+}
+
+impl Here {
+    /// An answer by leave of a majority.
+    pub(crate) fn confirmed(served: Arc<Served>, found: Option<Found>, path: ReadSource) -> Self {
+        Self { served, found, path, staleness: Some(Duration::ZERO) }
+    }
+
+    /// For those who asked over the network.
+    pub(crate) fn into_reply(self) -> ReplyBody {
+        let Self { served, found, path, staleness } = self;
+        let (group, epoch, stamp) = (served.group, served.epoch(), served.stamp());
+        let path = served.marked(path);
+        ReplyBody::Value { found, group, epoch, path, staleness_ms: staleness.map(whole_milliseconds), stamp }
+    }
+}
+
+impl NodeService {
+    /// Whether this node is a voting follower of the group that owns a position.
+    #[must_use]
+    pub fn follows_at(&self, position: &Position) -> bool {
+        let groups = self.serving.groups.load();
+        groups
+            .owner_at(position)
+            .is_some_and(|served| served.has_voter(self.node()) && !self.serving.leads(self.node(), served.group))
+    }
+
+    /// Whether this node is a voter of the group that owns a key.
+    #[must_use]
+    pub fn votes_for(&self, key: &Key) -> bool {
+        self.serving.find(key).is_some_and(|served| served.has_voter(self.node()))
+    }
+
+    /// Serves a read from this node's replica: at once, or as soon as a majority has confirmed the leader. Returns
+    /// `None` if the replica cannot serve it, or makes no progress for `within`.
+    pub async fn read_here(
+        &self,
+        key: &Key,
+        consistency: Consistency,
+        within: Duration,
+        deadline: Instant,
+    ) -> Option<Here> {
+        let served = self.serving.find(key)?;
+        match self.look(&served, key, consistency, Depth::Memory) {
+            Ok(here) => return Some(here),
+            Err(Unread::Barred) => {}
+            Err(Unread::NotInMemory) => {
+                let (service, served, key) = (self.clone(), served.clone(), key.clone());
+                let read = move || service.look(&served, &key, consistency, Depth::Disk);
+                match self.unhurried(read, within).await? {
+                    Ok(here) => return Some(here),
+                    Err(Unread::Barred) => {}
+                    Err(Unread::Failed(_) | Unread::NotInMemory) => return None,
+                }
+            }
+            // What failed here fails again on the long way, which says why.
+            Err(Unread::Failed(_)) => return None,
+        }
+        let (at, source) = if self.serving.leads(self.node(), served.group) {
+            (ReadAt::Leader, ReadSource::Quorum)
+        } else if consistency == Consistency::Linearizable && served.has_voter(self.node()) {
+            (ReadAt::Voter, ReadSource::Member)
+        } else {
+            return None;
+        };
+        let (reader, leave) = oneshot::channel();
+        self.courier.send(Event::Read { group: served.group, at, reader: Reader::Beside(reader) });
+        // Others may wait for it to be passed on, which need not wait for the store.
+        drop(await_leave(&served, leave, within, deadline).await?);
+        let found = match self.serving.read_confirmed(&served, key, source, Depth::Memory) {
+            Err(Unread::NotInMemory) => {
+                let (serving, served, key) = (self.serving.clone(), served.clone(), key.clone());
+                self.unhurried(move || serving.read_confirmed(&served, &key, source, Depth::Disk), within).await?
+            }
+            found => found,
+        };
+        Some(Here::confirmed(served, found.ok()?, source))
+    }
+
+    /// Reads the disk, which may take as long as it likes. Nothing if that is too long.
+    async fn unhurried<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+        within: Duration,
+    ) -> Option<T> {
+        let (answer, answered) = oneshot::channel();
+        self.serving.disk_reads.read(move || {
+            if !answer.is_closed() {
+                drop(answer.send(read()));
+            }
+        });
+        tokio::time::timeout(within, answered).await.ok()?.ok()
+    }
+
+    /// A read beside the loop, as up to date as possible.
+    fn look(&self, served: &Arc<Served>, key: &Key, consistency: Consistency, depth: Depth) -> Result<Here, Unread> {
+        match self.serving.read(served, key, depth) {
+            Ok(found) => {
+                let (served, staleness) = (served.clone(), Some(Duration::ZERO));
+                return Ok(Here { served, found, path: ReadSource::Lease, staleness });
+            }
+            Err(Unread::Barred) => {}
+            Err(other) => return Err(other),
+        }
+        let most = match consistency {
+            Consistency::Linearizable => return Err(Unread::Barred),
+            Consistency::Bounded { max_staleness_ms } => Some(Duration::from_millis(max_staleness_ms)),
+            Consistency::Any => None,
+        };
+        let (found, staleness) = self.serving.read_aged(served, key, most, depth)?;
+        Ok(Here { served: served.clone(), found, path: ReadSource::Stale, staleness })
+    }
+
+    /// Often called on the loop's thread, which waits for no disk.
+    pub(super) fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: Depth, waiter: Waiter) {
+        let Some(served) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
+        match self.look(&served, &key, consistency, depth) {
+            Ok(here) => waiter.answer(here.into_reply()),
+            Err(Unread::Barred) => {
+                self.inbox.push(Event::Read { group: served.group, at, reader: Reader::Asks(key, waiter) });
+            }
+            Err(Unread::NotInMemory) => {
+                let service = self.clone();
+                self.serving.disk_reads.read(move || service.read(key, consistency, at, Depth::Disk, waiter));
+            }
+            Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
+        }
+    }
+}
+
+/// Waits for permission to read: for `within`, and for longer while the replica is busy with other reads.
+async fn await_leave(
+    served: &Served,
+    mut leave: oneshot::Receiver<Leave>,
+    within: Duration,
+    deadline: Instant,
+) -> Option<Leave> {
+    let answered = || served.figures.reads.load(Ordering::Relaxed);
+    for _ in 0..=MAX_EXTENSIONS {
+        let before = answered();
+        match tokio::time::timeout(within, &mut leave).await {
+            Ok(leave) => return leave.ok(),
+            Err(_) if answered() != before && Instant::now() + 3 * within < deadline => {}
+            Err(_) => break,
+        }
+    }
+    None
+}
