@@ -4,6 +4,7 @@
 
 use crate::events::Events;
 use crate::lifetime;
+use crate::member_reads;
 use crate::missing::Missing;
 use crate::options::{Options, Replace};
 use crate::ring::Ring;
@@ -94,9 +95,19 @@ impl<'a> Fleet<'a> {
         for _ in options.group_size..options.nodes {
             cluster.push_node(&settings);
         }
+        if options.member_reads {
+            for (number, node) in (0..).zip(&mut cluster.nodes) {
+                member_reads::assign_zone(node, number, options);
+            }
+        }
         cluster.start_nodes();
         cluster.wait_ready();
-        cluster.start_gateway();
+        let gateway = cluster.prepare_gateway();
+        if options.member_reads {
+            gateway.set("client.zone", &member_reads::zone(0));
+        }
+        gateway.start();
+        gateway.wait_ready();
         // An order that cannot be carried out soon is of no use: the members may be dead by then.
         cluster.start_admin_with(&[("admin.order_ms", "10000"), ("admin.survey_ms", "1000")]);
         let began = Instant::now();
@@ -229,6 +240,9 @@ impl<'a> Fleet<'a> {
                 settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
             let index = self.cluster.push_node(&settings);
             let node = &mut self.cluster.nodes[index];
+            if self.options.member_reads {
+                member_reads::assign_zone(node, self.counts.arrivals, self.options);
+            }
             node.start();
             self.events.tell(&format!("{} comes", node.name));
             let ends = now + lifetime::draw(self.options.median_lifetime, &mut self.random);

@@ -7,6 +7,7 @@
 //!
 //! ```text
 //! fleet      nodes are killed and come; mercy for groups that could not spare one
+//! member_reads  zones for nodes and gateway, so that followers serve reads
 //! missing    how long the dead stay voters
 //! orders     reshaping at random; members that are dead are replaced, if the nodes' policies are not to
 //! client     one of many: reads, puts, deletes and conditional writes, each within a time limit
@@ -23,6 +24,7 @@ mod fleet;
 mod interrupt;
 mod judge;
 mod lifetime;
+mod member_reads;
 mod missing;
 mod options;
 mod orders;
@@ -108,6 +110,10 @@ fn run(options: &Options) -> Result<bool, Error> {
         options.nodes,
         fleet.cluster.folder().display()
     ));
+    if options.member_reads && options.group_size > 1 {
+        events.show("waiting until followers serve reads");
+        member_reads::wait_until_served(&fleet.cluster);
+    }
     let findings = churn(options, &events, &mut fleet, &mut random);
     let failures = findings.failures();
     fleet.cluster.keep_folder(options.keep || !failures.is_empty());
@@ -201,6 +207,7 @@ fn churn(options: &Options, events: &Events, fleet: &mut Fleet<'_>, random: &mut
         odd: shared.odd.into_inner().unwrap_or_else(PoisonError::into_inner),
         rest,
         unread,
+        member_reads: member_reads::served(fleet.gateway()),
     }
 }
 

@@ -104,6 +104,10 @@ pub(crate) struct Options {
     /// then their data is lost, as in the paper's system.
     #[arg(long, default_value_t = true, action = ArgAction::Set, value_name = "BOOL")]
     pub mercy: bool,
+    /// Whether followers serve reads too. Nodes and gateway then have zones, and the churn starts once the cluster's
+    /// feature level allows such reads, about 30 s after the nodes.
+    #[arg(long, default_value_t = true, action = ArgAction::Set, value_name = "BOOL")]
+    pub member_reads: bool,
     /// A further setting of every node, as `key=value`.
     #[arg(long, value_parser = parse_setting)]
     pub node_set: Vec<(String, String)>,

@@ -34,6 +34,8 @@ pub(crate) struct Findings {
     pub rest: Result<f64, String>,
     /// Keys that nobody answered for at the end.
     pub unread: u64,
+    /// The gateway's reads that a follower served.
+    pub member_reads: u64,
 }
 
 impl Findings {
@@ -183,6 +185,7 @@ fn rows(options: &Options, findings: &Findings) -> Vec<(String, String)> {
             ),
         );
     }
+    row("reads served by followers", findings.member_reads.to_string());
     for ((kind, outcome), count) in &findings.orders {
         row(&format!("orders: {kind}"), format!("{count} {outcome}"));
     }
@@ -221,6 +224,9 @@ fn command(options: &Options) -> String {
     }
     if !options.mercy {
         words.push("--mercy false".into());
+    }
+    if !options.member_reads {
+        words.push("--member-reads false".into());
     }
     words.extend(options.node_set.iter().map(|(key, value)| format!("--node-set {key}={value}")));
     words.push(format!("--seed {} --write", options.seed));
@@ -289,6 +295,7 @@ pub(crate) fn json(options: &Options, findings: &Findings) -> Value {
         "dead_voters_replaced_after_seconds": nodes.missing.replaced,
         "dead_voters_left_for_seconds": nodes.missing.open().collect::<Vec<_>>(),
         "reads": tally(&figures.reads),
+        "member_reads": findings.member_reads,
         "writes": tally(&figures.writes),
         "kills": nodes.kills, "kills_of_leaders": nodes.leaders, "kills_before_ready": nodes.unready_kills, "arrivals": nodes.arrivals,
         "kills_postponed": nodes.postponed, "postponed_seconds": nodes.waited.as_secs_f64(), "lived_seconds": nodes.lived,
@@ -325,6 +332,7 @@ mod tests {
             odd: Vec::new(),
             rest: Ok(1.0),
             unread: 0,
+            member_reads: 0,
         }
     }
 

@@ -17,6 +17,7 @@ mod idle;
 mod lagging;
 mod leaving;
 mod logs;
+mod member_reads;
 mod memory;
 mod moving;
 mod pauses;

@@ -1,0 +1,40 @@
+//! Makes followers serve reads: nodes take turns in a few zones, and the gateway prefers the first zone.
+
+use crate::options::Options;
+use scatter_e2e::cluster::{Cluster, Member};
+use scatter_e2e::{http, wait};
+use std::net::SocketAddr;
+
+const ZONES: u64 = 3;
+
+/// The zone of the node with this number.
+pub(crate) fn zone(number: u64) -> String {
+    format!("zone-{}", number % ZONES)
+}
+
+/// Gives a node its zone, without any effect on placement. `--node-set` takes precedence.
+pub(crate) fn assign_zone(node: &mut Member, number: u64, options: &Options) {
+    node.set("node.zone", &zone(number));
+    node.set("policy.zones", "false");
+    for (key, value) in options.node_set.iter().filter(|(key, _)| key == "node.zone" || key == "policy.zones") {
+        node.set(key, value);
+    }
+}
+
+/// Waits until a follower has served a linearizable read. Groups that split later inherit the feature level.
+///
+/// # Panics
+/// If that does not happen in time.
+pub(crate) fn wait_until_served(cluster: &Cluster) {
+    wait::until_true("a follower serves a linearizable read", || {
+        cluster.nodes.iter().any(|node| {
+            http::get(node.http, "/v1/kv/member-read-probe").is_ok()
+                && http::metric(node.http, "scatter_replica_reads_total{path=\"member\"}") > Some(0)
+        })
+    });
+}
+
+/// How many of a gateway's reads followers have served since it started.
+pub(crate) fn served(gateway: SocketAddr) -> u64 {
+    http::metric(gateway, "scatter_client_member_reads_total").unwrap_or(0)
+}
