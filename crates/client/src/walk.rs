@@ -8,60 +8,46 @@
 //!   |-- who owns p? ---------------->  hosts C: here, and this node leads it
 //! ```
 //!
-//! The cache mostly knows the owner. When it does not, or whoever it names refuses, this finds it: each group knows its
-//! neighbours for certain, so each answer names a group that is closer. No node is asked twice, so a walk ends.
+//! The cache usually knows the owner. When it does not, or the node that it names refuses, a walk finds the owner. The
+//! core's [`Search`] decides which node to ask and when to stop; this module adds the network and the timeout.
 
-use crate::cache::{RingView, candidates};
+use crate::cache::RingView;
 use crate::shared::Shared;
-use scatter_core::ring::Position;
+use scatter_core::ring::routing::Search;
 use scatter_core::types::NodeId;
 use scatter_wire::Boundary;
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most nodes asked in one walk.
-const MOST_STEPS: usize = 64;
-
-/// How long one walk lasts. Whoever still needs an answer begins another.
+/// The timeout of one walk. A request that still needs an owner starts another.
 const WALK_FOR: Duration = Duration::from_secs(2);
-
-/// How many of the groups that start before the position are considered at each step.
-const MOST_CANDIDATES: usize = 16;
 
 /// Asks along the ring until the owner of `goal` and its leader are known, or nobody is left to ask.
 pub(crate) async fn walk(shared: &Arc<Shared>, goal: &Boundary) {
     let end = Instant::now() + WALK_FOR;
-    let mut asked = HashSet::new();
-    while asked.len() < MOST_STEPS && Instant::now() < end {
-        let Some(node) = next(&shared.cache.view(), goal.position(), &asked) else { return };
-        asked.insert(node);
+    let mut search = Search::new(goal.position().clone());
+    while Instant::now() < end {
+        let Some(node) = next(&mut search, &shared.cache.view()) else { return };
         shared.metrics.walk_steps.add();
-        let told = match shared.locate(node, goal).await {
-            Ok(told) => told,
+        let answer = match shared.locate(node, goal).await {
+            Ok(answer) => answer,
             Err(error) => {
                 tracing::debug!(%node, %error, "no answer on a walk");
                 continue;
             }
         };
-        let view = shared.cache.view();
-        let owner = view.owner(goal.position()).map(|owner| owner.group);
-        // Only who hosts a group tells of its leader.
-        if told.iter().any(|descriptor| Some(descriptor.group) == owner && descriptor.leader.is_some()) {
+        if shared.cache.view().owner(goal.position()).is_some_and(|owner| search.is_resolved_by(&answer, owner)) {
             return;
         }
     }
 }
 
-/// Whom to ask next: a member of the group that is thought to own the position, or of the one that starts closest before.
-fn next(view: &RingView, goal: &Position, asked: &HashSet<NodeId>) -> Option<NodeId> {
+/// Offers the cached routes to the search, beginning with the one that starts closest before the position.
+fn next(search: &mut Search, view: &RingView) -> Option<NodeId> {
     let routes = view.routes();
-    let after = routes.partition_point(|route| route.range.start <= *goal);
-    let before =
-        (1..=routes.len().min(MOST_CANDIDATES)).map(|step| &routes[(after + routes.len() - step) % routes.len()]);
-    let whom = before.flat_map(|route| route.leader.into_iter().chain(candidates(route).map(|member| member.node)));
-    whom.into_iter().find(|node| !asked.contains(node))
+    let (before, after) = routes.split_at(routes.partition_point(|route| route.range.start <= *search.position()));
+    search.ask(before.iter().rev().chain(after.iter().rev()).map(Arc::as_ref))
 }
 
 #[cfg(test)]
@@ -70,7 +56,7 @@ mod tests {
     use crate::cache::RingCache;
     use bytes::Bytes;
     use scatter_core::group::{Configuration, Descriptor, Member, Role};
-    use scatter_core::ring::KeyRange;
+    use scatter_core::ring::{KeyRange, Position};
     use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, Incarnation, RangeVersion};
 
     fn position(byte: u8) -> Position {
@@ -96,15 +82,12 @@ mod tests {
         let cache = RingCache::default();
         // Of five groups these are known; who owns 60 is not.
         cache.learn(&[descriptor(1, 0, 10), descriptor(2, 10, 20), descriptor(3, 30, 50), descriptor(5, 80, 0)]);
-        let mut asked = HashSet::new();
-        let mut order = Vec::new();
-        while let Some(node) = next(&cache.view(), &position(60), &asked) {
-            asked.insert(node);
-            order.push(node.0);
-        }
-        assert_eq!(order, [3, 2, 1, 5]);
-        // Round the ring, past the first position.
-        assert_eq!(next(&cache.view(), &position(25), &HashSet::new()), Some(NodeId(2)));
-        assert_eq!(next(&RingCache::default().view(), &position(60), &HashSet::new()), None);
+        let order = |cache: &RingCache, goal| -> Vec<u64> {
+            let mut search = Search::new(position(goal));
+            std::iter::from_fn(|| next(&mut search, &cache.view())).map(|node| node.0).collect()
+        };
+        assert_eq!(order(&cache, 60), [3, 2, 1, 5]);
+        assert_eq!(order(&cache, 10), [2, 1, 5, 3]);
+        assert!(order(&RingCache::default(), 60).is_empty());
     }
 }

@@ -1,17 +1,19 @@
-//! How many groups are asked until the owner of a position is found.
+//! How many nodes a client asks until it reaches the leader of a position's owner.
+//!
+//! The client drives the core's [`Search`] and the nodes answer with [`best_hints`], as the shipped programs do. The routes
+//! of a modelled node are only the far links of the groups that it leads. A real node also has routes from gossip, which
+//! shorten a lookup further.
 
 use crate::world::{Shape, below, index, led, position, ring};
 use scatter_core::group::Descriptor;
-use scatter_core::ring::routing::{FarLinks, RoutingTable, Search, best_hints};
+use scatter_core::ring::routing::{FarLinks, HINTS_ASIDE, RoutingTable, Search, around, best_hints, closeness};
+pub(crate) use scatter_core::ring::routing::{MAX_CLIENT_ROUTES as TABLE, MAX_HINTS as HINTS};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::rng::Rng;
-use scatter_core::types::{GroupId, RangeVersion};
+use scatter_core::types::{Ballot, GroupId, NodeId, RangeVersion};
+use std::borrow::Cow;
 use std::sync::Arc;
 
-/// How many groups a gateway's table holds.
-pub(crate) const TABLE: usize = 1 << 16;
-/// How many hints an answer carries beside the successor.
-pub(crate) const HINTS: usize = 3;
 const LOOKUPS: usize = 20_000;
 /// How many look-ups warm a table, for each group of the ring.
 const WARM_LOOKUPS: usize = 10;
@@ -109,52 +111,115 @@ fn fill(groups: &[Arc<Descriptor>]) -> (Vec<FarLinks>, usize) {
     }
 }
 
-/// Asks until the owner answers: how many were asked, and who it is. `truth` are the groups as they are.
-fn search(
-    truth: &[Arc<Descriptor>],
-    links: &[FarLinks],
-    known: Vec<Arc<Descriptor>>,
-    goal: Position,
-) -> (usize, usize) {
-    let mut search = Search::new(goal, known);
-    while let Some(asked) = search.ask() {
-        let at = index(asked.group.0);
-        if truth[at].range.contains(search.position()) {
-            return (search.hops(), at);
+/// The nodes of a ring, as far as they answer lookups.
+struct Cluster<'a> {
+    /// The groups as they are, and their far links, by id.
+    groups: &'a [Arc<Descriptor>],
+    links: &'a [FarLinks],
+    /// The groups in ring order.
+    order: Vec<usize>,
+    /// For each node, the places in `order` of the groups that it hosts, ascending.
+    hosted: Vec<Vec<usize>>,
+    /// For each node, the groups that it leads.
+    led: Vec<Vec<usize>>,
+}
+
+impl<'a> Cluster<'a> {
+    fn new(shape: &Shape, groups: &'a [Arc<Descriptor>], links: &'a [FarLinks]) -> Self {
+        let mut order: Vec<usize> = (0..groups.len()).collect();
+        order.sort_by_key(|group| &groups[*group].range.start);
+        let mut hosted = vec![Vec::new(); shape.nodes];
+        for (place, group) in order.iter().enumerate() {
+            for member in &groups[*group].configuration.members {
+                hosted[index(member.node.0)].push(place);
+            }
         }
-        let hints = best_hints(search.position(), links[at].links(), HINTS);
-        search.answered(truth[at].group, hints.into_iter().chain(links[at].level(0).cloned()));
+        Self { groups, links, order, hosted, led: led(shape, groups) }
     }
-    unreachable!("every group here knows its successor, so a search ends at the owner")
+
+    /// The group at a place in ring order, which wraps.
+    fn at(&self, place: usize) -> &'a Descriptor {
+        &self.groups[self.order[place % self.order.len()]]
+    }
+
+    fn owner(&self, goal: &Position) -> &'a Descriptor {
+        let after = self.order.partition_point(|group| self.groups[*group].range.start <= *goal);
+        self.at(after + self.order.len() - 1)
+    }
+
+    /// Adds the answer of `node` about `goal` to a client's table.
+    fn answer(&self, node: NodeId, goal: &Position, table: &mut RoutingTable) {
+        // The replicated link to a neighbour names no leader.
+        let link = |place| Cow::Owned(Descriptor { leader: None, ballot: Ballot::ZERO, ..self.at(place).clone() });
+        let near = around(&self.hosted[index(node.0)], goal, |place| self.at(*place).range.start.clone());
+        let hosted = near
+            .into_iter()
+            .flat_map(|place| [Cow::Borrowed(self.at(*place)), link(place + self.order.len() - 1), link(place + 1)]);
+        // This selection stands in for the node's routing table, which would not fit into memory for every node.
+        let mut routes: Vec<&Descriptor> = Vec::with_capacity(HINTS_ASIDE + 1);
+        for far in self.led[index(node.0)].iter().flat_map(|group| self.links[*group].links()) {
+            let rank = closeness(goal, &far.range.start);
+            let place = routes.partition_point(|route| closeness(goal, &route.range.start) > rank);
+            if routes.get(place).is_none_or(|route| route.group != far.group) {
+                routes.insert(place, far);
+                routes.truncate(HINTS_ASIDE);
+            }
+        }
+        for hint in best_hints(goal, hosted, routes.into_iter().map(Cow::Borrowed)) {
+            table.learn(&hint);
+        }
+    }
+
+    /// Counts the nodes that a client with `table` asks, up to and including the leader of the owner of `goal`.
+    fn hops(&self, table: &mut RoutingTable, goal: &Position) -> usize {
+        let (owner, mut hops) = (self.owner(goal), 0);
+        // A client starts another search when one reaches its bounds. Each gets at least one group further.
+        for _ in 0..self.groups.len() {
+            let mut search = Search::new(goal.clone());
+            loop {
+                let Some(node) = search.ask(table.closest_before(goal).map(Arc::as_ref)) else { break };
+                hops += 1;
+                if Some(node) == owner.leader {
+                    table.learn(owner);
+                    return hops;
+                }
+                self.answer(node, goal, table);
+            }
+        }
+        unreachable!("every group here knows its successor, so a search ends at the owner")
+    }
+
+    /// Lookups that start at a node which leads some group. The node itself is not counted.
+    fn hops_from_nodes(&self, rng: &mut Rng) -> Hops {
+        let leaders: Vec<usize> = (0..self.led.len()).filter(|node| !self.led[*node].is_empty()).collect();
+        let hops = (0..LOOKUPS).map(|_| {
+            let (node, goal) = (NodeId(leaders[below(rng, leaders.len())] as u64), position(rng.next()));
+            if self.owner(&goal).leader == Some(node) {
+                return 0;
+            }
+            let mut table = RoutingTable::new(TABLE);
+            self.answer(node, &goal, &mut table);
+            self.hops(&mut table, &goal)
+        });
+        Hops::of(hops.collect())
+    }
 }
 
 fn one_ring(shape: &Shape, count: usize) -> Ring {
     let groups = ring(shape, count, shape.size.min(3));
     let (mut links, rounds) = fill(&groups);
-    let led = led(shape, &groups);
-    let leaders: Vec<usize> = (0..shape.nodes).filter(|node| !led[*node].is_empty()).collect();
     let mut rng = Rng::new(shape.seed ^ 1);
     let links_per_group = links.iter().map(|links| links.links().count()).sum::<usize>() as f64 / groups.len() as f64;
+    let cluster = Cluster::new(shape, &groups, &links);
     let stranger = (0..LOOKUPS).map(|_| {
-        let known = Arc::clone(&groups[below(&mut rng, groups.len())]);
-        search(&groups, &links, vec![known], position(rng.next())).0
+        let mut table = RoutingTable::new(TABLE);
+        table.learn(&groups[below(&mut rng, groups.len())]);
+        cluster.hops(&mut table, &position(rng.next()))
     });
     let stranger = Hops::of(stranger.collect());
-    let from_nodes = |truth: &[Arc<Descriptor>], links: &[FarLinks], rng: &mut Rng| {
-        let hops = (0..LOOKUPS).map(|_| {
-            let node = leaders[below(rng, leaders.len())];
-            let goal = position(rng.next());
-            if led[node].iter().any(|group| truth[*group].range.contains(&goal)) {
-                return 0;
-            }
-            let known = led[node].iter().flat_map(|group| links[*group].links());
-            search(truth, links, best_hints(&goal, known, HINTS), goal).0
-        });
-        Hops::of(hops.collect())
-    };
-    let node = from_nodes(&groups, &links, &mut rng);
+    let node = cluster.hops_from_nodes(&mut rng);
     let split = split_some(&groups, &mut links);
-    let stale = from_nodes(&split, &links, &mut rng);
+    let stale = Cluster::new(shape, &split, &links).hops_from_nodes(&mut rng);
     Ring { groups: groups.len(), rounds, links_per_group, stranger, node, stale }
 }
 
@@ -187,28 +252,30 @@ fn middle(range: &KeyRange) -> Option<Position> {
     (middle != start).then(|| position(middle))
 }
 
-/// Look-ups of a gateway with a table of bounded size, over the ring of the shape.
+/// Lookups of a gateway with a ring cache of bounded size, over the ring of the shape.
+///
+/// The shipped cache evicts at random. The table here evicts the oldest entry, which has the same hit rate for independent
+/// requests.
 fn cached(shape: &Shape) -> Vec<Cached> {
     let groups = ring(shape, shape.groups, shape.size.min(3));
     let (links, _) = fill(&groups);
+    let cluster = Cluster::new(shape, &groups, &links);
     let mut rng = Rng::new(shape.seed ^ 2);
-    // A table filled by gossip with as much as fits, in no particular order.
-    let mut gossiped = RoutingTable::new(TABLE);
+    let mut full = RoutingTable::new(TABLE);
     for i in shuffled(groups.len(), &mut rng).into_iter().take(TABLE) {
-        gossiped.learn(&groups[i]);
+        full.learn(&groups[i]);
     }
     let zipf = Zipf::new(groups.len(), shape.seed);
     let uniform = |rng: &mut Rng| position(rng.next());
     let skewed = |rng: &mut Rng| groups[zipf.draw(rng)].range.start.clone();
-    let mut cold = |name, draw: &dyn Fn(&mut Rng) -> Position| {
-        through(name, &groups, &links, &mut gossiped.clone(), LOOKUPS, &mut rng, draw)
-    };
-    let mut found = vec![cold("cold, a table filled by gossip", &uniform)];
+    let mut cold =
+        |name, draw: &dyn Fn(&mut Rng) -> Position| through(name, &cluster, &mut full.clone(), LOOKUPS, &mut rng, draw);
+    let mut found = vec![cold("cold, a table full of random groups", &uniform)];
     let mut warm = |name, draw: &dyn Fn(&mut Rng) -> Position| {
         let mut table = RoutingTable::new(TABLE);
         table.learn(&groups[0]);
-        through(name, &groups, &links, &mut table, WARM_LOOKUPS * groups.len(), &mut rng, draw);
-        through(name, &groups, &links, &mut table, LOOKUPS, &mut rng, draw)
+        through(name, &cluster, &mut table, WARM_LOOKUPS * groups.len(), &mut rng, draw);
+        through(name, &cluster, &mut table, LOOKUPS, &mut rng, draw)
     };
     found.push(warm("warm, positions alike", &uniform));
     found.push(warm("warm, popularity by Zipf's law", &skewed));
@@ -217,8 +284,7 @@ fn cached(shape: &Shape) -> Vec<Cached> {
 
 fn through(
     name: &'static str,
-    groups: &[Arc<Descriptor>],
-    links: &[FarLinks],
+    cluster: &Cluster<'_>,
     table: &mut RoutingTable,
     lookups: usize,
     rng: &mut Rng,
@@ -227,16 +293,8 @@ fn through(
     let (mut hits, mut hops) = (0, Vec::with_capacity(lookups));
     for _ in 0..lookups {
         let goal = draw(rng);
-        if let Some(group) = table.owner(&goal).map(|owner| owner.group) {
-            table.touch(group);
-            hits += 1;
-            hops.push(1);
-            continue;
-        }
-        let known = table.closest_before(&goal).take(HINTS).cloned().collect();
-        let (asked, owner) = search(groups, links, known, goal);
-        table.learn(&groups[owner]);
-        hops.push(asked);
+        hits += usize::from(table.owner(&goal).is_some());
+        hops.push(cluster.hops(table, &goal));
     }
     Cached { name, hit_permille: hits as f64 * 1000.0 / lookups as f64, hops: Hops::of(hops) }
 }

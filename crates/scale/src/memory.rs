@@ -1,11 +1,10 @@
 //! Bytes that routing and policies take on a node, counted by the allocator around the structures themselves.
 
 use crate::allocator::measured;
-use crate::lookups::TABLE;
 use crate::world::{Shape, address, position, ring, zone_name};
 use scatter_core::group::Descriptor;
 use scatter_core::policy::{Health, Memory, NodeHint, Nodes, SAMPLES, Sampler};
-use scatter_core::ring::routing::{FarLinks, RoutingTable};
+use scatter_core::ring::routing::{FarLinks, MAX_NODE_ROUTES, RoutingTable};
 use scatter_core::rng::Rng;
 use scatter_core::time::Instant;
 use scatter_core::types::NodeId;
@@ -59,9 +58,9 @@ pub(crate) fn run(shape: &Shape) -> Vec<Part> {
             })
             .collect::<Vec<_>>()
     });
-    let known = TABLE.min(groups.len());
+    let known = MAX_NODE_ROUTES.min(groups.len());
     let (_table, table_bytes) = measured(|| {
-        let mut table = RoutingTable::new(TABLE);
+        let mut table = RoutingTable::new(MAX_NODE_ROUTES);
         groups.iter().take(known).for_each(|group| {
             table.learn(group);
         });

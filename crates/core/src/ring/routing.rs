@@ -15,20 +15,28 @@
 //!   |-- the request ----------------------> E   checks again, at the entry that carries it out
 //! ```
 //!
-//! All of it is hints. A link that is stale costs a hop and is corrected by the answer; a [`Search`] ends whatever
-//! the hints say, and it ends at the owner if the successor links are right.
+//! The client library drives a [`Search`], and nodes answer with [`best_hints`]. All of it is hints: a stale link costs a
+//! hop and is corrected by the answer.
 
 mod claims;
 mod far_links;
+mod hints;
 mod search;
 mod table;
 
 pub use claims::{merged, standing};
 pub use far_links::{FarLinks, Hop, MAX_LEVELS, Question};
-pub use search::{Search, best_hints};
+pub use hints::{HINTS_ASIDE, MAX_HINTS, around, best_hints, hint_rank, newest_per_group};
+pub use search::{MAX_CANDIDATES, MAX_HOPS, Search};
 pub use table::{MAX_SHADOWED, RoutingTable};
 
 use super::Position;
+
+/// The most groups in the routing table of a node.
+pub const MAX_NODE_ROUTES: usize = 1 << 14;
+
+/// The most groups in the ring cache of a client.
+pub const MAX_CLIENT_ROUTES: usize = 1 << 16;
 
 /// How far along the ring `position` lies for somebody who walks up from `origin`: a key to compare by.
 #[must_use]

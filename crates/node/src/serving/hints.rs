@@ -3,30 +3,19 @@
 use super::{Served, Serving, Table, descriptor};
 use scatter_core::group::Descriptor;
 use scatter_core::ring::Position;
+use scatter_core::ring::routing::{around, best_hints, newest_per_group};
 use scatter_core::types::GroupId;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The most descriptors that an answer about one position carries.
-const MOST_HINTS: usize = 8;
-
-/// The most descriptors that a client which knows nothing is told.
+/// The most routes in the description that a new client gets.
 const MOST_TOLD: usize = 4096;
-
-/// How many groups on each side of a position are looked at for hints about it.
-const HINTS_ASIDE: usize = 2;
 
 impl Table {
     /// The groups that claim a position, and those that start next to it on either side.
     fn around(&self, position: &Position) -> impl Iterator<Item = &Arc<Served>> {
-        let count = self.by_start.len();
-        let after = self.by_start.partition_point(|served| served.range.start <= *position);
-        let aside = (2 * HINTS_ASIDE).min(count);
-        let nearest =
-            (0..aside).map(move |step| &self.by_start[(after + count + step - HINTS_ASIDE.min(count)) % count]);
-        let overlaps = self.overlaps;
-        let claims = self.by_start.iter().filter(move |served| overlaps && served.range.contains(position));
-        claims.chain(nearest)
+        let overlapping = if self.overlaps { &self.by_start[..] } else { &[] };
+        let claims = overlapping.iter().filter(move |served| served.range.contains(position));
+        claims.chain(around(&self.by_start, position, |served| served.range.start.clone()))
     }
 
     /// The group here that a group was merged into.
@@ -36,63 +25,37 @@ impl Table {
 }
 
 impl Serving {
-    /// What this node knows of the groups it has replicas of, of their neighbours, and of others.
+    /// The descriptors of the hosted groups, of their neighbours, and of the routes.
     #[must_use]
     pub fn known_descriptors(&self) -> Vec<Descriptor> {
-        let mut found = self.gathered(self.groups.load().iter());
-        for route in self.routes.read().routes().take(MOST_TOLD) {
-            keep_newer(&mut found, Descriptor::clone(route));
-        }
-        found.into_values().collect()
+        let mut found = self.with_neighbours(self.groups.load().iter());
+        found.extend(self.routes.read().routes().take(MOST_TOLD).map(|route| Descriptor::clone(route)));
+        newest_per_group(found)
     }
 
-    /// The few groups, here or next to one here, that most likely own a position, the likeliest first. A walk along the ring
-    /// ends with these alone: the successor of the group that starts closest before the position is nearer to it.
+    /// The groups that most likely own a position, the likeliest first.
     #[must_use]
     pub fn hints(&self, position: &Position) -> Vec<Descriptor> {
-        let mut found = self.gathered(self.groups.load().around(position));
-        for route in self.routes.read().closest_before(position).take(HINTS_ASIDE) {
-            keep_newer(&mut found, Descriptor::clone(route));
-        }
-        let mut hints: Vec<Descriptor> = found.into_values().collect();
-        // Of several claims the latest stands; of the rest, whoever starts closest before the position.
-        let rank = |hint: &Descriptor| {
-            let claim = hint.range.contains(position).then_some(hint.range_version);
-            (claim, hint.range.start <= *position, hint.range.start.clone())
-        };
-        hints.sort_by_cached_key(|hint| std::cmp::Reverse(rank(hint)));
-        hints.truncate(MOST_HINTS);
-        hints
+        let hosted = self.with_neighbours(self.groups.load().around(position));
+        best_hints(position, hosted, self.routes.read().closest_before(position).map(|route| Descriptor::clone(route)))
     }
 
-    /// What became of a group: itself and its neighbours, or those of the group here that it was merged into.
+    /// The descriptors of a group and its neighbours, or those of the hosted group that it was merged into.
     #[must_use]
     pub fn hints_of(&self, group: GroupId) -> Vec<Descriptor> {
         let groups = self.groups.load();
-        let mut found = self.gathered(groups.group(group).or_else(|| groups.heir(group)).into_iter());
-        if let Some(route) = self.routes.read().group(group) {
-            keep_newer(&mut found, Descriptor::clone(route));
-        }
-        found.into_values().collect()
+        let mut found = self.with_neighbours(groups.group(group).or_else(|| groups.heir(group)).into_iter());
+        found.extend(self.routes.read().group(group).map(|route| Descriptor::clone(route)));
+        newest_per_group(found)
     }
 
-    /// The descriptors of these groups and of their neighbours, of each group the newest.
-    fn gathered<'a>(&self, groups: impl Iterator<Item = &'a Arc<Served>>) -> BTreeMap<GroupId, Descriptor> {
+    /// The descriptors of these groups and of their neighbours. A group may occur more than once.
+    fn with_neighbours<'a>(&self, groups: impl Iterator<Item = &'a Arc<Served>>) -> Vec<Descriptor> {
         let leadership = self.leadership.load();
-        let mut found: BTreeMap<GroupId, Descriptor> = BTreeMap::new();
-        for served in groups {
-            keep_newer(&mut found, descriptor(served, leadership.get(&served.group)));
-            keep_newer(&mut found, served.links.predecessor.descriptor());
-            keep_newer(&mut found, served.links.successor.descriptor());
-        }
-        found
-    }
-}
-
-/// Adds a descriptor, unless what is there tells more.
-fn keep_newer(found: &mut BTreeMap<GroupId, Descriptor>, heard: Descriptor) {
-    let rank = |known: &Descriptor| (known.range_version, known.configuration.version, known.leader.is_some());
-    if found.get(&heard.group).is_none_or(|known| rank(known) < rank(&heard)) {
-        found.insert(heard.group, heard);
+        let described = groups.flat_map(|served| {
+            let own = descriptor(served, leadership.get(&served.group));
+            [own, served.links.predecessor.descriptor(), served.links.successor.descriptor()]
+        });
+        described.collect()
     }
 }

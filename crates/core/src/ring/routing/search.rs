@@ -1,96 +1,70 @@
-//! One look-up, carried on by whoever asks: a client, a gateway, or a node on behalf of one.
+//! The asking side of a lookup: which node to ask next, and when to stop.
 
-use super::closeness;
-use crate::group::Descriptor;
+use crate::group::{Descriptor, Role};
 use crate::ring::Position;
-use crate::types::{ConfigurationVersion, GroupId, RangeVersion};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use crate::types::NodeId;
+use std::collections::BTreeSet;
 
-/// The search for a position's owner.
+/// The most nodes that one search asks.
+pub const MAX_HOPS: usize = 64;
+
+/// How many of the groups that start before the position are considered at each hop.
+pub const MAX_CANDIDATES: usize = 16;
+
+/// The search for the owner of a position.
 ///
-/// Of all groups heard of and not yet asked, the one that starts closest before the position is asked next. No group is
-/// asked twice, unless newer members or a newer arc of one that did not answer are heard of. So the search ends whatever it
-/// is told, and it ends at the owner if the answers name true successors: of the groups that answered, take the one that
-/// truly starts closest before the position. Either it is the owner, or its successor is closer, and has not answered.
+/// The caller keeps the routes and adds every answer to them. The search picks a member of the group that starts closest
+/// before the position, and falls back to other members and earlier groups when nodes are silent. No node is asked twice,
+/// so a search ends whatever the answers say. It makes progress because a member of a group that does not own the position
+/// names the group's successor, which starts closer.
 #[derive(Clone, Debug)]
 pub struct Search {
     position: Position,
-    /// Heard of and not asked.
-    candidates: BTreeMap<GroupId, Arc<Descriptor>>,
-    /// Asked, and what was believed of them then.
-    asked: BTreeMap<GroupId, Versions>,
-    /// Of those, the ones that answered.
-    answered: BTreeSet<GroupId>,
-    hops: usize,
-}
-
-type Versions = (RangeVersion, ConfigurationVersion);
-
-fn versions(descriptor: &Descriptor) -> Versions {
-    (descriptor.range_version, descriptor.configuration.version)
+    asked: BTreeSet<NodeId>,
 }
 
 impl Search {
-    /// A search that begins at the groups known.
+    /// A search that has asked nobody yet.
     #[must_use]
-    pub fn new(position: Position, known: impl IntoIterator<Item = Arc<Descriptor>>) -> Self {
-        let (candidates, asked, answered) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        let mut search = Self { position, candidates, asked, answered, hops: 0 };
-        search.hear(known);
-        search
+    pub const fn new(position: Position) -> Self {
+        Self { position, asked: BTreeSet::new() }
     }
 
-    /// What is sought.
+    /// The position whose owner is sought.
     #[must_use]
-    pub fn position(&self) -> &Position {
+    pub const fn position(&self) -> &Position {
         &self.position
     }
 
-    /// How many times somebody was asked. The caller's bound on it is its patience.
+    /// How many nodes were asked.
     #[must_use]
     pub fn hops(&self) -> usize {
-        self.hops
+        self.asked.len()
     }
 
-    /// Whom to ask next; `None` if everybody heard of has been asked. It counts as asked.
-    pub fn ask(&mut self) -> Option<Arc<Descriptor>> {
-        let closest = self.candidates.values().max_by_key(|link| closeness(&self.position, &link.range.start))?;
-        let group = closest.group;
-        self.asked.insert(group, versions(closest));
-        self.hops += 1;
-        self.candidates.remove(&group)
-    }
-
-    /// Takes the answer of a group that does not own the position. Its successor must be among the links.
-    pub fn answered(&mut self, by: GroupId, links: impl IntoIterator<Item = Arc<Descriptor>>) {
-        self.answered.insert(by);
-        self.hear(links);
-    }
-
-    /// Takes links from elsewhere.
-    pub fn hear(&mut self, links: impl IntoIterator<Item = Arc<Descriptor>>) {
-        for link in links {
-            let (group, heard) = (link.group, versions(&link));
-            let newer = |known: Versions| heard.0 > known.0 || heard.1 > known.1;
-            let asked_already = self.asked.get(&group).is_some_and(|asked| !newer(*asked));
-            let known_already = self.candidates.get(&group).is_some_and(|known| !newer(versions(known)));
-            if !self.answered.contains(&group) && !asked_already && !known_already {
-                self.candidates.insert(group, link);
-            }
+    /// Picks the next node and counts it as asked. Returns `None` when no candidate is left or [`MAX_HOPS`] is reached.
+    ///
+    /// `routes` are the caller's standing claims, beginning with the one that starts closest before the position.
+    pub fn ask<'a>(&mut self, routes: impl IntoIterator<Item = &'a Descriptor>) -> Option<NodeId> {
+        if self.hops() >= MAX_HOPS {
+            return None;
         }
+        let node =
+            routes.into_iter().take(MAX_CANDIDATES).flat_map(contacts).find(|node| !self.asked.contains(node))?;
+        self.asked.insert(node);
+        Some(node)
+    }
+
+    /// Whether `answer` ends the search: it names a leader for `owner`, the caller's best route after adding the answer.
+    #[must_use]
+    pub fn is_resolved_by(&self, answer: &[Descriptor], owner: &Descriptor) -> bool {
+        owner.range.contains(&self.position)
+            && answer.iter().any(|hint| hint.group == owner.group && hint.leader.is_some())
     }
 }
 
-/// What a group or a table answers about a position it does not own: the `most` links that start closest before it.
-#[must_use]
-pub fn best_hints<'a>(
-    position: &Position,
-    links: impl IntoIterator<Item = &'a Arc<Descriptor>>,
-    most: usize,
-) -> Vec<Arc<Descriptor>> {
-    let mut links: Vec<_> = links.into_iter().collect();
-    links.sort_by_key(|link| std::cmp::Reverse((closeness(position, &link.range.start), link.group)));
-    links.dedup_by_key(|link| link.group);
-    links.into_iter().take(most).cloned().collect()
+/// The nodes of a group in the order of asking: the leader, which alone has the far links, then voters, then learners.
+fn contacts(group: &Descriptor) -> impl Iterator<Item = NodeId> {
+    let with_role = move |role| group.configuration.members.iter().filter(move |member| member.role == role);
+    group.leader.into_iter().chain(with_role(Role::Voter).chain(with_role(Role::Learner)).map(|member| member.node))
 }

@@ -270,45 +270,126 @@ proptest! {
         pass_on(&groups, &links, 0, &position(goal));
     }
 
-    /// The true ring is cut anew; far links and caches show another one with the same groups elsewhere, some of them gone.
+    /// The ring was cut anew. The client's routes and the far links show the old ring, with the same groups elsewhere and
+    /// some that are gone. Both rings are small enough for the bounds of one search.
     #[test]
     fn a_search_ends_at_the_owner_whatever_the_hints_say(
         old in starts(), new in starts(), goal in any::<u16>(), seed in any::<u64>(),
     ) {
-        let stale = ring(&old, 1);
+        let stale = ring(&old[..old.len().min(MAX_CANDIDATES - 1)], 1);
         let (stale_links, _) = fill(&stale);
-        let groups = ring(&new, 2);
+        let groups = ring(&new[..new.len().min(MAX_HOPS - MAX_CANDIDATES)], 2);
         let goal = position(goal);
         let mut rng = Rng::new(seed);
-        let first = (rng.next() % groups.len() as u64) as usize;
-        let cached = stale.iter().filter(|_| rng.next().is_multiple_of(4)).cloned().collect::<Vec<_>>();
-        let mut search = Search::new(goal.clone(), cached.into_iter().chain([Arc::clone(&groups[first])]));
+        let first = &groups[(rng.next() % groups.len() as u64) as usize];
+        let mut routes = table(stale.iter().filter(|_| rng.next().is_multiple_of(4)).chain([first]));
+        let mut search = Search::new(goal.clone());
         let found = loop {
-            let asked = search.ask().expect("the search goes on until the owner is found");
-            prop_assert!(search.hops() <= 2 * groups.len() + stale.len());
-            let Some(group) = groups.get(usize::try_from(asked.group.0).unwrap()) else { continue };
+            let node = ask(&mut search, &routes).expect("the search goes on until the owner is found");
+            let index = usize::try_from(node.0).unwrap();
+            let Some(group) = groups.get(index) else { continue };
             if group.range.contains(&goal) {
                 break group.group;
             }
-            let index = usize::try_from(group.group.0).unwrap();
-            let hints = stale_links.get(index).map(|links| best_hints(&goal, links.links(), 3)).unwrap_or_default();
-            let successor = Arc::clone(&groups[(index + 1) % groups.len()]);
-            search.answered(group.group, hints.into_iter().chain([successor]));
+            let far = table(stale_links.get(index).into_iter().flat_map(FarLinks::links));
+            let hosted = [group, &groups[(index + 1) % groups.len()]].map(Arc::clone);
+            for hint in best_hints(&goal, hosted, far.closest_before(&goal).cloned()) {
+                routes.learn(&hint);
+            }
         };
         prop_assert_eq!(found, groups[owner_of(&groups, &goal)].group);
     }
+}
 
-    #[test]
-    fn a_search_ends_even_if_the_successors_are_wrong(starts in starts(), goal in any::<u16>(), seed in any::<u64>()) {
-        let groups = ring(&starts, 1);
-        let mut rng = Rng::new(seed);
-        let mut search = Search::new(position(goal), [Arc::clone(&groups[0])]);
-        while let Some(asked) = search.ask() {
-            prop_assert!(search.hops() <= groups.len());
-            if !rng.next().is_multiple_of(3) {
-                let wrong = Arc::clone(&groups[(rng.next() % groups.len() as u64) as usize]);
-                search.answered(asked.group, [wrong]);
-            }
-        }
+fn table<'a>(known: impl IntoIterator<Item = &'a Arc<Descriptor>>) -> RoutingTable {
+    let mut table = RoutingTable::new(MAX_CLIENT_ROUTES);
+    for descriptor in known {
+        table.learn(descriptor);
     }
+    table
+}
+
+fn ask(search: &mut Search, routes: &RoutingTable) -> Option<NodeId> {
+    let closest = routes.closest_before(&search.position().clone()).cloned().collect::<Vec<_>>();
+    search.ask(closest.iter().map(Arc::as_ref))
+}
+
+/// The nodes that a search for `goal` asks if none of them answers.
+fn asked_in_vain(known: impl IntoIterator<Item = Descriptor>, goal: u16) -> Vec<u64> {
+    let routes = table(&known.into_iter().map(Arc::new).collect::<Vec<_>>());
+    let mut search = Search::new(position(goal));
+    std::iter::from_fn(|| ask(&mut search, &routes)).map(|node| node.0).collect()
+}
+
+fn with_members(mut group: Descriptor, leader: Option<u64>, members: &[(u64, Role)]) -> Descriptor {
+    let member = |(node, role): &(u64, Role)| Member {
+        node: NodeId(*node),
+        incarnation: Incarnation(1),
+        role: *role,
+        address: String::new(),
+    };
+    group.configuration.members = members.iter().map(member).collect();
+    Descriptor { leader: leader.map(NodeId), ..group }
+}
+
+#[test]
+fn a_search_asks_leader_voters_learners_then_earlier_groups_and_no_node_twice() {
+    let members = [(1, Role::Learner), (2, Role::Voter), (3, Role::Voter)];
+    let closest = with_members(descriptor(1, 30, 50, 1), Some(3), &members);
+    let earlier = with_members(descriptor(2, 10, 20, 1), None, &[(2, Role::Voter), (4, Role::Voter)]);
+    assert_eq!(asked_in_vain([closest, earlier, descriptor(5, 80, 0, 1)], 60), [3, 2, 1, 4, 5]);
+}
+
+#[test]
+fn a_search_is_bounded_in_candidates_and_in_hops() {
+    let many = (0..100).map(|group| descriptor(group.into(), group, group + 1, 1));
+    assert_eq!(asked_in_vain(many, 500).len(), MAX_CANDIDATES);
+    let members: Vec<_> = (0..100).map(|node| (node, Role::Voter)).collect();
+    assert_eq!(asked_in_vain([with_members(descriptor(1, 0, 10, 1), None, &members)], 500).len(), MAX_HOPS);
+}
+
+#[test]
+fn only_an_answer_that_names_the_leader_of_the_owner_resolves_a_search() {
+    let (search, owner, other) = (Search::new(position(15)), descriptor(1, 10, 20, 1), descriptor(2, 0, 10, 1));
+    let answer = [other.clone(), Descriptor { leader: None, ..owner.clone() }];
+    assert!(!search.is_resolved_by(&answer, &owner));
+    assert!(!search.is_resolved_by(&answer, &other));
+    assert!(search.is_resolved_by(&[other, owner.clone()], &owner));
+}
+
+fn hinted(goal: u16, hosted: Vec<Descriptor>, routes: Vec<Descriptor>) -> Vec<u64> {
+    best_hints(&position(goal), hosted, routes).iter().map(|hint| hint.group.0).collect()
+}
+
+#[test]
+fn hints_begin_with_the_latest_claim_and_go_on_down_the_ring() {
+    // Group 1 took over group 2, whose replica here lags. Group 2 starts closer before the position.
+    let hosted =
+        vec![descriptor(2, 40, 60, 1), descriptor(4, 60, 10, 1), descriptor(1, 20, 60, 2), descriptor(3, 10, 20, 1)];
+    assert_eq!(hinted(50, hosted, Vec::new()), [1, 2, 3, 4]);
+}
+
+#[test]
+fn hints_are_bounded_and_take_the_closest_routes_only() {
+    let groups = |ids: std::ops::Range<u16>| ids.rev().map(|id| descriptor(id.into(), id, id + 1, 1)).collect();
+    assert_eq!(hinted(500, groups(0..20), groups(30..40)), [39, 38, 19, 18, 17, 16, 15, 14]);
+}
+
+#[test]
+fn the_newest_descriptor_of_a_group_is_kept() {
+    let (old, new) = (descriptor(1, 0, 50, 1), descriptor(1, 0, 20, 2));
+    let leaderless = Descriptor { leader: None, ..new.clone() };
+    assert_eq!(newest_per_group([&old, &leaderless]), [&leaderless]);
+    assert_eq!(newest_per_group([&leaderless, &new, &leaderless, &old]), [&new]);
+}
+
+#[test]
+fn groups_around_a_position_wrap_at_the_ends_of_the_ring() {
+    let near = |starts: &[u16], goal| -> Vec<u16> {
+        around(starts, &position(goal), |start| position(*start)).into_iter().copied().collect()
+    };
+    assert_eq!(near(&[10, 20, 30, 40, 50], 30), [20, 30, 40, 50]);
+    assert_eq!(near(&[10, 20, 30, 40, 50], 5), [40, 50, 10, 20]);
+    assert_eq!(near(&[10], 5), [10]);
+    assert!(near(&[], 5).is_empty());
 }

@@ -1,0 +1,57 @@
+//! The answering side of a lookup: which descriptors a node returns for a position.
+
+use super::closeness;
+use crate::group::Descriptor;
+use crate::ring::Position;
+use crate::types::{GroupId, RangeVersion};
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+
+/// The most descriptors in an answer about one position.
+pub const MAX_HINTS: usize = 8;
+
+/// How many hosted groups on each side of a position, and how many routes before it, an answer is chosen from.
+pub const HINTS_ASIDE: usize = 2;
+
+/// The answer of a node about `position`: at most [`MAX_HINTS`] descriptors, the likeliest owner first.
+///
+/// `hosted` are the node's groups [`around`] the position, each with both neighbours. `routes` are the node's routes, far
+/// links included, beginning with the one that starts closest before the position.
+pub fn best_hints<T: Borrow<Descriptor>>(
+    position: &Position,
+    hosted: impl IntoIterator<Item = T>,
+    routes: impl IntoIterator<Item = T>,
+) -> Vec<T> {
+    let mut hints = newest_per_group(hosted.into_iter().chain(routes.into_iter().take(HINTS_ASIDE)));
+    hints.sort_by(|a, b| hint_rank(position, b.borrow()).cmp(&hint_rank(position, a.borrow())));
+    hints.truncate(MAX_HINTS);
+    hints
+}
+
+/// A sort key, greatest for the likeliest owner of `position`: claims to the position by range version, then the other
+/// groups by how close before it they start.
+#[must_use]
+pub fn hint_rank<'a>(position: &Position, hint: &'a Descriptor) -> (Option<RangeVersion>, (bool, &'a Position)) {
+    (hint.range.contains(position).then_some(hint.range_version), closeness(position, &hint.range.start))
+}
+
+/// The [`HINTS_ASIDE`] items that start next to `position` on each side, of a list that is sorted by `start`.
+pub fn around<'a, T>(by_start: &'a [T], position: &Position, start: impl Fn(&T) -> Position) -> Vec<&'a T> {
+    let count = by_start.len();
+    let after = by_start.partition_point(|item| start(item) <= *position);
+    let first = after + count - HINTS_ASIDE.min(count);
+    (first..first + (2 * HINTS_ASIDE).min(count)).map(|index| &by_start[index % count]).collect()
+}
+
+/// Keeps the newest descriptor of each group, in the order of group ids. At equal versions one with a leader wins.
+pub fn newest_per_group<T: Borrow<Descriptor>>(descriptors: impl IntoIterator<Item = T>) -> Vec<T> {
+    let rank = |known: &Descriptor| (known.range_version, known.configuration.version, known.leader.is_some());
+    let mut found: BTreeMap<GroupId, T> = BTreeMap::new();
+    for descriptor in descriptors {
+        let group = descriptor.borrow().group;
+        if found.get(&group).is_none_or(|known| rank(known.borrow()) < rank(descriptor.borrow())) {
+            found.insert(group, descriptor);
+        }
+    }
+    found.into_values().collect()
+}
