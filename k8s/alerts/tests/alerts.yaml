@@ -464,3 +464,28 @@ tests:
       - eval_time: 11m
         alertname: ScatterAdminBlind
         exp_alerts: []
+  - name: "ScatterNodeSaturated: one node stays saturated, apart from a short dip"
+    interval: 15s
+    input_series:
+      - {series: 'scatter_node_saturated{scatter_cluster="a", instance="node-1"}', values: '1x30 0x1 1x60'}
+      - {series: 'scatter_node_saturated{scatter_cluster="a", instance="node-2"}', values: '0x92'}
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: ScatterNodeSaturated
+        exp_alerts: []
+      - eval_time: 17m
+        alertname: ScatterNodeSaturated
+        exp_alerts:
+          - exp_labels: {scatter_cluster: a, instance: node-1, severity: warning}
+            exp_annotations:
+              summary: "a: node-1 has been saturated for 15 minutes"
+              description: Requests queue at this node, and the policies have not relieved it. Add nodes, or remove a hot key.
+              runbook_url: "docs/runbooks.md#node-saturated"
+  - name: "ScatterNodeSaturated does not fire: the load spreads within ten minutes"
+    interval: 15s
+    input_series:
+      - {series: 'scatter_node_saturated{scatter_cluster="a", instance="node-1"}', values: '1x40 0x60'}
+    alert_rule_test:
+      - eval_time: 16m
+        alertname: ScatterNodeSaturated
+        exp_alerts: []

@@ -129,6 +129,16 @@ groups:
           description: There is more work than gateways or nodes take on at once. Refused requests did nothing and may be sent again.
           runbook_url: docs/runbooks.md#shedding
 
+      - alert: ScatterNodeSaturated
+        # The average keeps a short dip from resetting the alert.
+        expr: avg_over_time(scatter_node_saturated[5m]) > 0.8
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.scatter_cluster }}: {{ $labels.instance }} has been saturated for 15 minutes"
+          description: Requests queue at this node, and the policies have not relieved it. Add nodes, or remove a hot key.
+          runbook_url: docs/runbooks.md#node-saturated
+
       - alert: ScatterDiskFull
         expr: scatter_disk_full == 1
         for: 1m

@@ -130,6 +130,15 @@ spec:
           for: 5m
           labels:
             severity: warning
+        - alert: ScatterNodeSaturated
+          annotations:
+            description: Requests queue at this node, and the policies have not relieved it. Add nodes, or remove a hot key.
+            runbook_url: docs/runbooks.md#node-saturated
+            summary: '{{ $labels.scatter_cluster }}: {{ $labels.instance }} has been saturated for 15 minutes'
+          expr: avg_over_time(scatter_node_saturated[5m]) > 0.8
+          for: 15m
+          labels:
+            severity: warning
         - alert: ScatterDiskFull
           annotations:
             description: The node refuses writes. Reads and deletes go on. If a majority of a group has no room, nobody can write to it.
