@@ -116,12 +116,12 @@ def made_up() -> Iterator[Callable[[int], Front]]:
 
 
 class Real:
-    """Five nodes, a gateway and the admin program, and the page of this source tree in front of it."""
+    """Some nodes, a gateway and the admin program, and the page of this source tree in front of it."""
 
     def __init__(self, programs: Path, folder: Path, *flags: str):
-        self.folder = folder
+        self.folder, self.scatterctl = folder, programs / "scatterctl"
         offset = int(subprocess.check_output([TOP / "scripts/free-offset.py"]))
-        command = [programs / "scatterctl", "dev", "--nodes", "5", "--data", folder, "--ports", str(offset), *flags]
+        command = [self.scatterctl, "dev", "--data", folder, "--ports", str(offset), *flags]
         log = folder.parent / "dev.log"
         with log.open("w") as out:
             self.process = subprocess.Popen(command, stdout=out, stderr=out, start_new_session=True)
@@ -149,9 +149,14 @@ def running(tmp_path_factory: pytest.TempPathFactory, *flags: str) -> Iterator[R
 
 @pytest.fixture(scope="module")
 def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Real]:
-    yield from running(tmp_path_factory)
+    yield from running(tmp_path_factory, "--nodes", "5")
 
 
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Real]:
-    yield from running(tmp_path_factory, "--secure")
+    yield from running(tmp_path_factory, "--nodes", "5", "--secure")
+
+
+@pytest.fixture
+def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Real]:
+    yield from running(tmp_path_factory, "--nodes", "3")

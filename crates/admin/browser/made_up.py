@@ -30,6 +30,9 @@ class Node:
     zone: str
     state: str = "alive"
     is_full: bool = False
+    # None stands for a release that does not measure load.
+    load_permille: int | None = 240
+    blocked: str | None = None
 
 
 @dataclass
@@ -189,6 +192,20 @@ class Cluster:
             problem["since_ms"] = self.since.setdefault(key, now_ms())
         return found
 
+    def load(self, node: Node) -> dict | None:
+        if node.load_permille is None or not self.answers(node.id):
+            return None
+        return {
+            "permille": node.load_permille,
+            "resource": "cpu",
+            "cpu_permille": node.load_permille,
+            "disk_time_permille": 120,
+            "disk_space_permille": 350,
+            "cpu_millicores": 2000,
+            "saturated": node.load_permille >= 850,
+            "blocked": node.blocked and {"reason": "no_idle_node", "text": node.blocked},
+        }
+
     def all_nodes(self) -> dict:
         hosted: dict[str, list] = {id: [] for id in self.nodes}
         for group in self.groups:
@@ -202,6 +219,7 @@ class Cluster:
                     "http": node.host + ":7100",
                     "zone": node.zone,
                     "state": node.state,
+                    "load": self.load(node),
                     "replicas": hosted[node.id],
                 }
                 for node in self.nodes.values()

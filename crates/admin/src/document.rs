@@ -51,13 +51,15 @@ pub(crate) fn paths() -> Value {
         "type": "integer", "minimum": 1, "description": "The version that the group's range must have.",
     });
     let nodes = json!({ "type": "array", "items": { "type": "string", "description": "A node's id." } });
+    let mut all_nodes = question("All known nodes, with their load.", json!([]), &[]);
+    all_nodes["get"]["responses"]["200"]["content"]["application/json"]["schema"] = crate::load::nodes_schema();
     json!({
         "/": { "get": {
             "summary": "The web page.",
             "responses": { "200": { "description": "The page.", "content": { "text/html": {} } } },
         } },
         "/v1/ring": question("All groups in ring order, and what is wrong.", json!([]), &[]),
-        "/v1/nodes": question("All nodes that are known.", json!([]), &[]),
+        "/v1/nodes": all_nodes,
         "/v1/health": question("Release, disk and clock of each node that answers.", json!([]), &[]),
         "/v1/lookup": question("Where a key lies.", json!([key]), &[]),
         "/v1/keys": scatter_api::scan_path(),

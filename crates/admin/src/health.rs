@@ -1,6 +1,7 @@
 //! `GET /v1/health`: what each node that answers tells of its release, its disk and its clock.
 
 use crate::history::now_ms;
+use crate::load::{Load, NodeLoad, ReplicaLoad, or_unknown};
 use crate::orders::digits;
 use crate::picture::Range;
 use crate::routes::{ASKED_AT_ONCE, Admin, conflict_for_now, document, parameters};
@@ -66,6 +67,8 @@ pub(crate) struct Told {
     disk_full: Option<bool>,
     min_size: Option<u64>,
     problem: Option<String>,
+    #[serde(deserialize_with = "or_unknown")]
+    load: Option<Load>,
     replicas: Vec<ToldReplica>,
     pub(crate) security: Vec<scatter_service::guard::SecurityProblem>,
 }
@@ -76,6 +79,8 @@ struct ToldReplica {
     group: String,
     range: Option<Range>,
     range_version: Option<u64>,
+    #[serde(flatten)]
+    load: ReplicaLoad,
 }
 
 impl ToldReplica {
@@ -86,6 +91,12 @@ impl ToldReplica {
 }
 
 impl Told {
+    /// The load of the node and its replicas, unless its release does not measure load.
+    pub(crate) fn load(&self) -> Option<NodeLoad> {
+        let replicas = self.replicas.iter().map(|replica| (replica.group.clone(), replica.load.clone()));
+        Some(NodeLoad { node: self.load.clone()?, replicas: replicas.collect() })
+    }
+
     /// What the node takes for the range of a group that it has a replica of.
     pub(crate) fn range(&self, group: GroupId) -> Option<(KeyRange, RangeVersion)> {
         let name = group.to_string();

@@ -5,6 +5,7 @@ mod document;
 mod events;
 mod health;
 mod history;
+mod load;
 mod node_orders;
 mod orders;
 mod page;
@@ -12,8 +13,8 @@ mod picture;
 mod recover;
 mod request;
 mod routes;
-mod security;
 mod settings;
+mod statuses;
 mod watch;
 
 pub use picture::{NODE_STATES, PROBLEM_KINDS, Picture};

@@ -18,6 +18,7 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
         "words.js",
         "troubles.js",
         "ring.js",
+        "load.js",
         "tables.js",
         "timeline.js",
         "orders.js",

@@ -1,9 +1,11 @@
 //! The ring as all nodes together tell it, in the shapes that the API shows, and what is wrong with it.
 
+use crate::load::{Load, NodeLoad, ReplicaLoad};
 use scatter_client::cache::{RingCache, RingView};
 use scatter_client::{Key, Survey};
 use scatter_core::group::{Descriptor, Role};
 use scatter_core::ops::claims::Claim;
+use scatter_core::ring::routing::{Search, hint_rank};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::{GroupId, NodeId, RangeVersion, ReplicaName, Slot};
 use scatter_service::guard::SECURITY_PROBLEM_KINDS;
@@ -20,9 +22,6 @@ const LAGGING_SLOTS: u64 = 100_000;
 
 /// How long a group operation may hold a group before that is worth a word.
 const STUCK_MS: u64 = 30_000;
-
-/// The most nodes that a look-up from one start is followed through.
-const MOST_HOPS: u32 = 64;
 
 /// Every kind of problem.
 pub const PROBLEM_KINDS: [&str; 13] = [
@@ -155,6 +154,8 @@ pub struct Node {
     pub zone: String,
     /// One of [`NODE_STATES`]: `unreachable` if it did not answer here.
     pub state: &'static str,
+    /// `None` if the node does not answer or does not measure its load.
+    pub load: Option<Load>,
     pub replicas: Vec<Replica>,
 }
 
@@ -170,6 +171,8 @@ pub struct Replica {
     pub applied: u64,
     /// The version of the group's range that the replica has applied.
     pub range_version: u64,
+    #[serde(flatten)]
+    pub load: ReplicaLoad,
 }
 
 /// `GET /v1/groups/{id}`: the group with its replicas and its problems.
@@ -213,6 +216,7 @@ pub struct Picture {
     members: BTreeSet<NodeId>,
     /// Where each group's replicas are found: who told of them, and their place in what it told.
     places: BTreeMap<GroupId, Vec<(NodeId, usize)>>,
+    loads: Arc<BTreeMap<NodeId, NodeLoad>>,
     ring: Ring,
 }
 
@@ -238,7 +242,7 @@ impl Picture {
                 places.entry(replica.group).or_default().push((*node, place));
             }
         }
-        let mut picture = Self { survey, view, descriptors, members, places, ring };
+        let mut picture = Self { survey, view, descriptors, members, places, loads: Arc::default(), ring };
         picture.ring.groups = picture.in_ring_order().into_iter().map(|descriptor| picture.group(descriptor)).collect();
         picture.ring.problems = picture.problems();
         picture
@@ -249,6 +253,11 @@ impl Picture {
     pub fn with_problems(mut self, problems: Vec<Problem>) -> Self {
         self.ring.problems.extend(problems);
         self
+    }
+
+    /// The same with the load of the nodes that report it.
+    pub(crate) fn with_loads(self, loads: Arc<BTreeMap<NodeId, NodeLoad>>) -> Self {
+        Self { loads, ..self }
     }
 
     /// Says of each problem since when it is known: what was wrong in the picture before as well keeps its time.
@@ -473,7 +482,7 @@ impl Picture {
         let problems = self.ring.problems.iter().filter(|problem| problem.group.as_ref() == Some(&id));
         Some(GroupDetail {
             group: self.group(descriptor),
-            replicas: self.replicas(group).map(|(node, replica)| shown(node, replica)).collect(),
+            replicas: self.replicas(group).map(|(node, replica)| shown(node, replica, self.loads.get(&node))).collect(),
             problems: problems.cloned().collect(),
         })
     }
@@ -502,12 +511,12 @@ impl Picture {
     }
 
     fn hops_from(&self, start: NodeId, leader: Option<NodeId>, position: &Position) -> u32 {
-        let (mut hops, mut node, mut asked) = (1, start, BTreeSet::new());
-        while Some(node) != leader && hops < MOST_HOPS {
-            asked.insert(node);
-            let Some(next) = self.survey.descriptions.get(&node).and_then(|told| pointed_to(told, position, &asked))
-            else {
-                return hops;
+        let (mut hops, mut node, mut search) = (1, start, Search::new(position.clone()));
+        while Some(node) != leader {
+            let Some(told) = self.survey.descriptions.get(&node) else { break };
+            // The search does not know that the start was asked.
+            let Some(next) = std::iter::from_fn(|| pointed_to(told, &mut search)).find(|next| *next != start) else {
+                break;
             };
             node = next;
             hops += 1;
@@ -569,7 +578,7 @@ impl Picture {
 
     fn node(&self, id: NodeId) -> Node {
         let answered = self.survey.descriptions.get(&id);
-        let info = self.info(id);
+        let (info, load) = (self.info(id), self.loads.get(&id));
         Node {
             id: id.to_string(),
             peer: self.peer_address(id).unwrap_or_default(),
@@ -580,8 +589,9 @@ impl Picture {
                 (None, _) => "unreachable",
                 (Some(description), _) => state(description.node.state),
             },
+            load: load.map(|load| load.node.clone()),
             replicas: answered
-                .map(|description| description.node.replicas.iter().map(|replica| shown(id, replica)).collect())
+                .map(|description| description.node.replicas.iter().map(|replica| shown(id, replica, load)).collect())
                 .unwrap_or_default(),
         }
     }
@@ -689,20 +699,11 @@ fn shown_groups(view: &RingView, survey: &Survey) -> BTreeMap<GroupId, Arc<Descr
     view.routes().iter().chain(others).map(|descriptor| (descriptor.group, Arc::clone(descriptor))).collect()
 }
 
-/// Whom a node's word leads to on the way to a position: the leader or a member of the group that owns it or starts closest
-/// before it.
-fn pointed_to(told: &Description, position: &Position, asked: &BTreeSet<NodeId>) -> Option<NodeId> {
-    let rank = |descriptor: &&Descriptor| {
-        let claim = descriptor.range.contains(position).then_some(descriptor.range_version);
-        (claim, descriptor.range.start <= *position, descriptor.range.start.clone())
-    };
+/// The next node of a search that goes by one node's description.
+fn pointed_to(told: &Description, search: &mut Search) -> Option<NodeId> {
     let mut descriptors: Vec<&Descriptor> = told.descriptors.iter().collect();
-    descriptors.sort_by_cached_key(|descriptor| std::cmp::Reverse(rank(descriptor)));
-    let members = descriptors.into_iter().flat_map(|descriptor| {
-        let members = descriptor.configuration.members.iter().map(|member| member.node);
-        descriptor.leader.into_iter().chain(members)
-    });
-    members.into_iter().find(|node| !asked.contains(node))
+    descriptors.sort_by_key(|descriptor| std::cmp::Reverse(hint_rank(search.position(), descriptor)));
+    search.ask(descriptors)
 }
 
 fn shown_operation(pending: &PendingInfo) -> Operation {
@@ -729,9 +730,11 @@ pub(crate) fn shown_range(range: &KeyRange) -> Range {
     Range { start: range.start.to_string(), end: range.end.to_string() }
 }
 
-fn shown(node: NodeId, replica: &ReplicaInfo) -> Replica {
+fn shown(node: NodeId, replica: &ReplicaInfo, load: Option<&NodeLoad>) -> Replica {
+    let group = replica.group.to_string();
     Replica {
-        group: replica.group.to_string(),
+        load: load.and_then(|load| load.replicas.get(&group)).cloned().unwrap_or_default(),
+        group,
         node: node.to_string(),
         role: match replica.role {
             ReplicaRole::Leader => "leader",

@@ -6,10 +6,11 @@ use crate::health::Health;
 use crate::history::{Decision, History, now_ms};
 use crate::node_orders;
 use crate::orders;
+use crate::page;
 use crate::picture::Picture;
 use crate::recover;
 use crate::settings::AdminProgramSettings;
-use crate::{page, security};
+use crate::statuses::Statuses;
 use axum::Extension;
 use axum::extract::{Path, RawQuery, State};
 use axum::response::{IntoResponse, Response};
@@ -49,7 +50,7 @@ pub struct Admin {
     /// The nodes' last word on their health, and when it came.
     pub(crate) health: Mutex<Option<(Instant, Health)>>,
     pub(crate) guard: Guard,
-    pub(crate) security: Mutex<security::Heard>,
+    pub(crate) statuses: Mutex<Statuses>,
     pub(crate) order: Duration,
     history: std::sync::Mutex<History>,
     feed: std::sync::Mutex<Feed>,
@@ -98,7 +99,7 @@ impl Admin {
             sparing: Mutex::default(),
             health: Mutex::default(),
             guard,
-            security: Mutex::default(),
+            statuses: Mutex::default(),
             policies_asked: Mutex::default(),
             last: Mutex::default(),
         }
@@ -144,8 +145,7 @@ impl Admin {
         }
         let began = Instant::now();
         let picture = Picture::new(&self.cluster, self.client.survey(self.survey).await);
-        let problems = self.security_problems(&picture).await;
-        let (picture, at_ms) = (picture.with_problems(problems), now_ms());
+        let (picture, at_ms) = (self.with_statuses(picture).await, now_ms());
         let picture = Arc::new(picture.dated(last.as_ref().map(|before| &*before.picture), at_ms));
         {
             let mut history = self.history();

@@ -688,6 +688,45 @@ async fn many_pages_share_one_question_for_the_health_of_nodes() {
     assert_eq!(admin.get("/v1/health").await, first);
 }
 
+fn saturated() -> Value {
+    json!({
+        "permille": 1130, "resource": "cpu", "cpu_permille": 1130, "disk_time_permille": 120,
+        "disk_space_permille": 300, "cpu_millicores": 100, "saturated": true,
+        "blocked": { "reason": "of_a_later_release", "text": "one key takes most operations" },
+    })
+}
+
+#[tokio::test]
+async fn shows_the_load_of_nodes_and_replicas_and_does_not_count_it_as_a_problem() {
+    let admin = Admin::start().await;
+    let hot_spot = json!({ "kind": "key", "share_permille": 950 });
+    let replicas = json!([{ "group": GROUP, "load_permille": 410, "hot_spot": hot_spot }]);
+    admin.cluster.told.lock().insert(NodeId(1), format!(r#","load":{},"replicas":{replicas}"#, saturated()));
+    // Node 2 runs a release without load. The load of node 3 is unreadable, but the rest of its status counts.
+    admin.cluster.told.lock().insert(NodeId(3), r#","load":{"permille":"high"},"disk_full":true"#.to_owned());
+    let (_, nodes) = admin.get("/v1/nodes").await;
+    assert_eq!(nodes["nodes"][0]["load"], saturated());
+    let replica = &nodes["nodes"][0]["replicas"][0];
+    assert_eq!((&replica["load_permille"], &replica["hot_spot"]), (&json!(410), &hot_spot));
+    for unknown in [&nodes["nodes"][1], &nodes["nodes"][2]] {
+        assert_eq!(unknown.get("load"), Some(&Value::Null));
+        assert_eq!(unknown["replicas"][0].get("load_permille"), Some(&Value::Null));
+    }
+    assert_eq!(admin.get("/v1/health").await.1["nodes"][2]["disk_full"], true);
+    assert_eq!(admin.get("/v1/ring").await.1["problems"], json!([]));
+
+    let (_, document) = admin.get("/openapi.json").await;
+    let schema = &document["paths"]["/v1/nodes"]["get"]["responses"]["200"]["content"]["application/json"]["schema"];
+    let described = &schema["properties"]["nodes"]["items"]["properties"]["load"]["properties"];
+    let names = |object: &Value| {
+        object.as_object().expect("an object").keys().cloned().collect::<std::collections::BTreeSet<_>>()
+    };
+    assert_eq!(names(described), names(&saturated()));
+
+    admin.cluster.kill(1).await;
+    assert_eq!(admin.get("/v1/nodes").await.1["nodes"][0]["load"], Value::Null, "a silent node has no stale load");
+}
+
 #[tokio::test]
 async fn a_mended_problem_of_security_is_gone_from_the_next_picture() {
     let admin = Admin::start_with("admin.keep_ms=60000").await;

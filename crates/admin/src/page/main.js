@@ -46,6 +46,7 @@ function showAll() {
   performance.mark("show");
   showTroubles(Boolean(goneSince));
   drawRing();
+  showLoad();
   showLine();
   showTable("nodes");
   showTable("groups");
@@ -88,6 +89,7 @@ async function refresh() {
   isAsking = false;
   // Events say when to ask again; without them the clock does.
   if (!isLive || goneSince) refreshSoon(WITHOUT_EVENTS_MS);
+  if (!document.hidden && known.nodes.some((node) => node.load)) refreshSoon(loadEveryMs());
   return undefined;
 }
 // Disks, releases and clocks: each node is asked for them, so seldom.
@@ -150,7 +152,7 @@ by("again").addEventListener("click", () => {
   refresh();
 });
 document.addEventListener("visibilitychange", () => {
-  if (!document.hidden && now() - known.at > HEALTH_MS) refreshSoon(0);
+  if (!document.hidden && now() - known.at > PAUSE_MS) refreshSoon(0);
 });
 // What waited for a selection to end is shown then.
 let wasSelected = false;

@@ -189,6 +189,9 @@ function nodeFacts(node) {
           ? bytes(health.disk.available_bytes) + " free of " + bytes(health.disk.bytes) + (health.disk_full ? ", full" : "")
           : "–",
       ),
+      fact("Load", loadText(node)),
+      node.load && fact("CPU", permille(node.load.cpu_permille) + " of " + node.load.cpu_millicores / 1000 + " cores"),
+      node.load && fact("Disk time", permille(node.load.disk_time_permille)),
       fact("Release", health.version || "–"),
       fact(
         "Clock",

@@ -15,6 +15,7 @@ const TABLES = {
       ["Node", (node) => node.name, (node) => make("a", { href: "#node/" + node.id, title: "Node " + node.id }, node.name)],
       ["State", (node) => nodeState(node)[1], (node) => badge(...nodeState(node))],
       ["Zone", (node) => node.zone, (node) => node.zone || "–"],
+      ["Load", (node) => -loadOf(node), loadText, true],
       ["Groups", (node) => -node.holds, (node) => count(node.holds), true],
       ["Leads", (node) => -node.leads, (node) => count(node.leads), true],
       ["Data", (node) => -node.bytes, (node) => bytes(node.bytes), true],

@@ -1,0 +1,101 @@
+//! The load that a node reports in its status, as `GET /v1/nodes` shows it.
+//!
+//! Resources, reasons and kinds are strings, so that values of a later release pass through.
+
+use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// The load of a node. [`nodes_schema`] describes the fields.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Load {
+    permille: u32,
+    resource: String,
+    cpu_permille: Option<u32>,
+    disk_time_permille: Option<u32>,
+    disk_space_permille: Option<u32>,
+    cpu_millicores: Option<u64>,
+    saturated: bool,
+    blocked: Option<Blocked>,
+}
+
+/// The reason why a saturated node cannot shed load.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Blocked {
+    reason: String,
+    text: String,
+}
+
+/// The part of a node's load that one replica causes.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplicaLoad {
+    #[serde(default, deserialize_with = "or_unknown")]
+    load_permille: Option<u32>,
+    #[serde(default, deserialize_with = "or_unknown")]
+    hot_spot: Option<HotSpot>,
+}
+
+/// A key or partition that takes most operations of a group.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct HotSpot {
+    kind: String,
+    share_permille: u32,
+}
+
+/// The load of a node and of its replicas.
+#[derive(Debug)]
+pub(crate) struct NodeLoad {
+    pub(crate) node: Load,
+    /// By group id.
+    pub(crate) replicas: BTreeMap<String, ReplicaLoad>,
+}
+
+/// Reads a field of an unexpected shape as unknown, so that the rest of the status stays usable.
+pub(crate) fn or_unknown<'de, D: Deserializer<'de>, T: DeserializeOwned>(field: D) -> Result<Option<T>, D::Error> {
+    Ok(serde_json::from_value(Value::deserialize(field)?).ok())
+}
+
+/// The OpenAPI schema of `GET /v1/nodes`, as far as it concerns load.
+pub(crate) fn nodes_schema() -> Value {
+    let figure = |description: &str| json!({ "type": ["integer", "null"], "minimum": 0, "description": description });
+    let text = |description: &str| json!({ "type": "string", "description": description });
+    let load = json!({
+        "type": ["object", "null"],
+        "description": "Null if unknown: the node does not answer, or its release does not measure load.",
+        "required": ["permille", "resource", "saturated"],
+        "properties": {
+            "permille": {
+                "type": "integer", "minimum": 0,
+                "description": "Use of the busiest resource, smoothed over a few seconds. May exceed 1000.",
+            },
+            "resource": text("The busiest resource: `cpu`, `disk_time` or `operations`."),
+            "cpu_permille": figure("Use of the CPU that the node may use."),
+            "disk_time_permille": figure("Use of the disk's time."),
+            "disk_space_permille": figure("Use of the disk's space."),
+            "cpu_millicores": figure("The CPU that the node may use."),
+            "saturated": { "type": "boolean", "description": "`permille` has been 850 or more for several seconds." },
+            "blocked": {
+                "type": ["object", "null"],
+                "description": "The reason why a saturated node cannot shed load at the moment.",
+                "properties": {
+                    "reason": text("For example `hot_key`, `policy_off`, `no_idle_node` or `in_progress`."),
+                    "text": text("The reason as a sentence."),
+                },
+            },
+        },
+    });
+    let replica = json!({ "type": "object", "properties": {
+        "load_permille": figure("The replica's share of the node's load, follower work included. Null if unknown."),
+        "hot_spot": {
+            "type": ["object", "null"],
+            "description": "At the leader: one key or partition takes most operations of the group.",
+            "properties": {
+                "kind": text("`key` or `partition`."),
+                "share_permille": figure("Its share of the group's operations."),
+            },
+        },
+    } });
+    let replicas = json!({ "type": "array", "items": replica });
+    let node = json!({ "type": "object", "properties": { "load": load, "replicas": replicas } });
+    json!({ "type": "object", "properties": { "nodes": { "type": "array", "items": node } } })
+}

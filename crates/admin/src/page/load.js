@@ -1,0 +1,55 @@
+// The load of each node as a bar, and beside it the ranges of the ring that the node holds.
+const MOST_BARS = 12,
+  RESOURCES = { cpu: "CPU", disk_time: "disk time" };
+const permille = (value) => (Number.isFinite(value) ? Math.round(value / 10) + " %" : "unknown");
+const loadOf = (node) => (node.load ? node.load.permille : -1);
+const loadText = ({ load }) => (load ? permille(load.permille) + " " + (RESOURCES[load.resource] || load.resource) : "unknown");
+// Load changes without an event. A large ring is fetched less often.
+const loadEveryMs = () => Math.max(2000, known.groups.length * 10);
+
+// A horizontal strip. Each layer is a class and its spans, as [start, width] in fractions of the strip.
+function strip(name, layers) {
+  const drawn = shape("svg", { class: name, viewBox: "0 0 1 1", preserveAspectRatio: "none", "aria-hidden": "true" });
+  for (const [kind, spans] of Object.entries(layers))
+    drawn.append(shape("path", { class: kind, d: spans.map(([x, w]) => `M${x} 0h${w}v1H${x}z`).join("") }));
+  return drawn;
+}
+// A range may wrap around the end of the ring. A gap sets it apart from the next one.
+const spansOf = (groups) => groups.flatMap(({ from, width }) => [from, from - 1].map((x) => [x, Math.max(width - 0.006, width / 2)]));
+
+function loadRow(node) {
+  const { load } = node,
+    held = known.groups.filter((group) => group.members.some((member) => member.node === node.id)),
+    level = load && load.saturated ? "saturated" : loadOf(node) > 700 ? "busy" : "calm",
+    hot = node.replicas.find((replica) => replica.hot_spot),
+    why = level === "saturated" && [
+      "Saturated. ",
+      load.blocked ? named(capital(load.blocked.text)) : hot && ["Group ", groupLink(hot.group), " has a hot " + hot.hot_spot.kind + "."],
+    ];
+  return make(
+    "li",
+    null,
+    nodeLink(node.id, true),
+    strip("bar", load ? { [level]: [[0, load.permille / 1000]] } : {}),
+    make("span", null, loadText(node)),
+    strip("held", { follows: spansOf(held), leads: spansOf(held.filter((group) => group.leader === node.id)) }),
+    make("small", null, many(held.length, "group")),
+    why && make("p", null, why),
+  );
+}
+function showLoad() {
+  const measured = known.nodes.filter((node) => node.load),
+    busiest = [...known.nodes].sort((a, b) => loadOf(b) - loadOf(a)),
+    mean = measured.reduce((sum, node) => sum + loadOf(node), 0) / measured.length;
+  // The order is by name, so that rows stay in place while their load changes.
+  const rows = busiest.slice(0, MOST_BARS).sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  show(
+    by("bars"),
+    rows.map((node) => {
+      const row = loadRow(node);
+      return { key: node.id, sign: row.outerHTML, build: () => row };
+    }),
+  );
+  const some = busiest.length > MOST_BARS ? "The " + MOST_BARS + " busiest of " + count(busiest.length) + " nodes · " : "";
+  put(by("load-sum"), measured.length ? some + "highest " + permille(loadOf(busiest[0])) + ", mean " + permille(mean) : "No node reports its load.");
+}
