@@ -3,6 +3,7 @@
 # on 127.0.0.1. It is `scatterctl dev`, which says more.
 #
 #   scripts/run.sh           all of them, until Ctrl-C or SIGTERM; `make run` builds first
+#   scripts/run.sh add 3     three more nodes for the running cluster; they stop with it
 #   scripts/run.sh node 2    node 2 alone, in the foreground: to start again one that was killed
 #
 # Node i listens on 7000+i for peers and on 7100+i for HTTP, the gateway on 8080, the admin page on 8081. Data, logs and
@@ -20,6 +21,7 @@ command=("$scatterctl" dev --data "${RUN_DATA:-data}" --ports "${RUN_PORT_OFFSET
 [ "${SECURE:-0}" = 0 ] || command+=(--secure)
 case ${1:-all} in
     all) exec "${command[@]}" ;;
+    add) exec "${command[@]}" --add "${2:-3}" ;;
     node) exec "${command[@]}" --only "${2:?usage: scripts/run.sh node NUMBER}" ;;
-    *) echo "run: usage: scripts/run.sh [node NUMBER]" >&2; exit 2 ;;
+    *) echo "run: usage: scripts/run.sh [add COUNT | node NUMBER]" >&2; exit 2 ;;
 esac

@@ -29,6 +29,8 @@ struct Cluster {
     problems: Vec<Value>,
     /// What `/v1/health` says of nodes; nothing as in an earlier release.
     health: Option<Value>,
+    /// Further fields of nodes in `/v1/nodes`, by id.
+    loads: BTreeMap<&'static str, Value>,
     /// Refusals, by the path of the order.
     refusals: BTreeMap<String, &'static str>,
     /// Paths and bodies, but for dry runs.
@@ -119,10 +121,13 @@ impl Cluster {
                 }
             }
         }
-        let nodes = self
-            .nodes
-            .iter()
-            .map(|node| json!({ "id": node.id, "peer": format!("{}:7000", node.host), "state": node.state }));
+        let nodes = self.nodes.iter().map(|node| {
+            let mut shown = self.loads.get(node.id).cloned().unwrap_or_default();
+            shown["id"] = node.id.into();
+            shown["peer"] = format!("{}:7000", node.host).into();
+            shown["state"] = node.state.into();
+            shown
+        });
         json!({ "nodes": nodes.collect::<Vec<_>>() })
     }
 }
@@ -297,4 +302,105 @@ async fn the_doctor_says_what_it_could_not_look_at() {
     let run = scatterctl(&["doctor", "--admin", &url, "-o", "json"]).await;
     let printed: Value = serde_json::from_slice(&run.stdout).expect("JSON");
     assert_eq!((run.status.code(), &printed["findings"][0]["kind"]), (Some(1), &json!("no_admin")), "{run:?}");
+}
+
+/// The fields of a node at this CPU load.
+fn loaded(permille: u32) -> Value {
+    let load = json!({
+        "permille": permille, "resource": "cpu", "cpu_permille": permille, "disk_time_permille": 120,
+        "disk_space_permille": 300, "cpu_millicores": 250, "saturated": permille >= 850, "blocked": null,
+    });
+    json!({ "load": load, "replicas": [{ "group": "abc", "role": "leader", "load_permille": permille }] })
+}
+
+impl Admin {
+    fn set_loads(&self, loads: impl IntoIterator<Item = Value>) {
+        self.cluster.lock().loads = ["1", "2", "3", "4"].into_iter().zip(loads).collect();
+    }
+
+    /// The doctor's exit code, the kinds of its notes, and its text.
+    async fn notes(&self) -> (Option<i32>, Vec<String>, String) {
+        let run = self.run(&["doctor", "-o", "json"]).await;
+        let printed: Value = serde_json::from_slice(&run.stdout).expect("JSON");
+        assert_eq!(printed["healthy"], run.status.success());
+        let notes = printed["notes"].as_array().into_iter().flatten();
+        let kinds = notes.map(|note| note["kind"].as_str().expect("a kind").to_owned()).collect();
+        (run.status.code(), kinds, text(&self.run(&["doctor"]).await.stdout))
+    }
+}
+
+#[tokio::test]
+async fn the_doctor_asks_for_more_nodes_when_all_are_saturated_and_does_not_fail() {
+    let admin = Admin::start(&FOUR).await;
+    admin.set_loads([800, 10, 10, 10].map(loaded));
+    assert_eq!(admin.notes().await, (Some(0), Vec::new(), "nothing is wrong: 4 nodes, 1 group\n".to_owned()));
+    admin.set_loads([930, 900, 1100, 750].map(loaded));
+    let (code, kinds, told) = admin.notes().await;
+    assert_eq!((code, kinds), (Some(0), vec!["all_saturated".to_owned()]), "{told}");
+    assert!(told.contains("Node 1 is saturated, at 93% of its CPU.") && told.contains("Add nodes"), "{told}");
+}
+
+#[tokio::test]
+async fn the_doctor_says_why_nodes_idle_beside_a_saturated_one() {
+    let admin = Admin::start(&FOUR).await;
+    let mut blocked = loaded(930);
+    blocked["load"]["blocked"] = json!({ "reason": "policy_off", "text": "the split policy is off" });
+    admin.set_loads([blocked.clone(), loaded(20), loaded(20), loaded(20)]);
+    let (code, kinds, told) = admin.notes().await;
+    assert_eq!((code, kinds.join(" ").as_str()), (Some(0), "saturated spare_node"), "{told}");
+    for line in ["of its CPU: the split policy is off.", "Node 2 has spare capacity: load 2%, 1 replica."] {
+        assert!(told.contains(line), "`{line}` is missing in:\n{told}");
+    }
+    admin.set_loads([blocked, loaded(20), loaded(20)]);
+    {
+        let mut cluster = admin.cluster.lock();
+        (cluster.nodes[1].state, cluster.nodes[1].looks) = ("draining", u32::MAX);
+        cluster.health = Some(json!([{ "id": "3", "disk_full": true }]));
+    }
+    let (_, kinds, told) = admin.notes().await;
+    assert_eq!(kinds, ["all_saturated", "unusable_node"], "{told}");
+    for (node, reason) in [(2, "it is draining"), (3, "its disk is full"), (4, "its load is unknown")] {
+        assert!(told.contains(&format!("Node {node} takes no load from others: {reason}")), "{told}");
+    }
+}
+
+#[tokio::test]
+async fn the_doctor_names_a_hot_spot_only_if_it_is_the_limit() {
+    let admin = Admin::start(&FOUR).await;
+    for (kind, replica_load, expected) in
+        [("key", 900, "hot_key"), ("partition", 900, "hot_partition"), ("key", 50, "saturated spare_node")]
+    {
+        let mut hot = loaded(930);
+        hot["replicas"][0]["load_permille"] = replica_load.into();
+        hot["replicas"][0]["hot_spot"] = json!({ "kind": kind, "share_permille": 950 });
+        admin.set_loads([hot, loaded(200), loaded(200), loaded(0)]);
+        let (code, kinds, told) = admin.notes().await;
+        assert_eq!((code, kinds.join(" ").as_str()), (Some(0), expected), "{told}");
+        let named = told.contains(&format!("A single {kind} takes 95% of the operations of group abc"));
+        assert_eq!(named, replica_load == 900, "{told}");
+    }
+}
+
+#[tokio::test]
+async fn nodes_are_listed_with_their_load_on_request() {
+    let admin = Admin::start(&FOUR[..2]).await;
+    admin.set_loads([loaded(930)]);
+    let rows = async |line: &[&str]| -> Vec<String> {
+        let printed = text(&admin.run(line).await.stdout);
+        printed.lines().map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+    };
+    assert_eq!(rows(&["nodes"]).await[0], "NODE STATE ZONE PEER HTTP REPLICAS");
+    let expected = [
+        "1 scatter-0.peers.ns.svc:7000 93% cpu 93% 12% 30% 0.25 1 1 saturated",
+        "2 scatter-1.peers.ns.svc:7000 unknown - unknown unknown unknown unknown 0 0 -",
+    ];
+    assert_eq!(rows(&["nodes", "--load"]).await[1..], expected);
+}
+
+#[tokio::test]
+async fn nodes_are_added_to_a_running_cluster_only() {
+    let folder = format!("{}/no-cluster", env!("CARGO_TARGET_TMPDIR"));
+    let run = scatterctl(&["dev", "--add", "3", "--data", &folder]).await;
+    assert_eq!(run.status.code(), Some(6), "{run:?}");
+    assert!(text(&run.stderr).contains("no cluster runs on"), "{run:?}");
 }

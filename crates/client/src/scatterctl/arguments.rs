@@ -117,7 +117,7 @@ pub(crate) enum Command {
     /// Shows all groups, or one with its replicas
     Groups(Groups),
     /// Shows all nodes
-    Nodes,
+    Nodes(Nodes),
     /// Shows where a key lies
     Lookup(Lookup),
     /// Gives the upper part of a group's range to a new group
@@ -486,8 +486,15 @@ pub(crate) struct Drain {
     pub(crate) yes: bool,
 }
 
+#[derive(Args, Debug)]
+pub(crate) struct Nodes {
+    /// Shows the load of each node; JSON output always includes it
+    #[arg(long)]
+    pub(crate) load: bool,
+}
+
 /// The most nodes on one machine, so that their ports do not meet those of others.
-const MOST_NODES: u16 = 99;
+pub(crate) const MOST_NODES: u16 = 99;
 
 #[derive(Args, Debug)]
 pub(crate) struct Dev {
@@ -506,6 +513,10 @@ pub(crate) struct Dev {
     /// Runs this node alone, in the foreground: to start one again that has ended
     #[arg(long, value_name = "NUMBER", conflicts_with = "nodes", value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_NODES)))]
     pub(crate) only: Option<u16>,
+    /// Adds this many nodes to the cluster that runs on --data, and returns when they are ready
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["nodes", "only"])]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..i64::from(MOST_NODES)))]
+    pub(crate) add: Option<u16>,
 }
 
 #[derive(Args, Debug)]
@@ -710,6 +721,8 @@ mod tests {
             "scatterctl drain abc --if-reachable",
             "scatterctl drain abc --dry-run --wait",
             "scatterctl dev --nodes 0",
+            "scatterctl dev --add 0",
+            "scatterctl dev --add 3 --nodes 6",
             "scatterctl dev --nodes 100",
             "scatterctl dev --nodes 2 --only 1",
             "scatterctl bench -c 0",

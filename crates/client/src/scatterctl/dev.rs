@@ -5,6 +5,7 @@
 //! always.
 
 mod folder;
+mod grow;
 mod layout;
 mod process;
 mod secure;
@@ -37,7 +38,12 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
     if let Some(number) = arguments.only {
         return run_alone(&folder, &arguments, number);
     }
+    if let Some(count) = arguments.add {
+        return grow::add(&folder, output, count).await;
+    }
     let _lock = folder.lock()?;
+    // A request to an earlier run must not grow this one.
+    grow::requested(&folder);
     let layout = Layout::settle(&folder, arguments.nodes, arguments.ports)?;
     if arguments.secure {
         secure::prepare(&folder)?;
@@ -55,7 +61,7 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
     let mut signals = Signals::new()?;
     folder.write_pid("run", std::process::id())?;
     talk(&format!("starting {} nodes, a gateway and the admin page on {}", layout.nodes, folder.shown()));
-    let mut cluster = Cluster { folder: &folder, members: &members, running: Vec::new() };
+    let mut cluster = Cluster { folder: &folder, layout, members, running: Vec::new() };
     let ended = tokio::select! {
         ended = cluster.serve(output, &arguments) => ended,
         () = signals.next() => Ok(()),
@@ -101,18 +107,19 @@ impl Signals {
 
 struct Cluster<'a> {
     folder: &'a Folder,
-    members: &'a [Member],
+    layout: Layout,
+    members: Vec<Member>,
     running: Vec<Running>,
 }
 
 impl Cluster<'_> {
     /// Starts everything and looks after it until nothing is left running, which is a failure.
     async fn serve(&mut self, output: &Output, arguments: &Dev) -> Result<(), Failure> {
-        for member in self.members {
+        for member in &self.members {
             self.running.push(Running::start(self.folder, member)?);
         }
         self.wait_ready().await?;
-        self.tell(output)?;
+        self.tell(output, arguments)?;
         self.watch(arguments).await
     }
 
@@ -149,7 +156,7 @@ impl Cluster<'_> {
     }
 
     /// Where everything is.
-    fn tell(&self, output: &Output) -> Result<(), Failure> {
+    fn tell(&self, output: &Output, arguments: &Dev) -> Result<(), Failure> {
         let url = Member::url;
         let pid = |member: &Member| living(self.folder, &member.name);
         if output.is_json() {
@@ -160,7 +167,7 @@ impl Cluster<'_> {
         }
         let mut text = "\nScatter is ready. Ctrl-C stops it.\n".to_owned();
         let (mut gateway, mut admin) = (String::new(), String::new());
-        for member in self.members {
+        for member in &self.members {
             match member.name.as_str() {
                 layout::GATEWAY => gateway = url(member),
                 layout::ADMIN => admin = url(member),
@@ -184,13 +191,25 @@ impl Cluster<'_> {
             ));
         }
         text.push_str(&format!("  command   {own}{flags} ring\n  logs      {}/*.log\n", self.folder.shown()));
+        text.push_str(&format!("  grow      {own} dev --add 3 --data {}\n", arguments.data.display()));
         text.push_str(&format!(
             "Try:  {curl} -X PUT --data hello {gateway}/v1/kv/greeting\n      {curl} {gateway}/v1/kv/greeting"
         ));
         output.line(&text)
     }
 
-    /// Reports processes that end, until nothing is left.
+    /// Starts `count` more nodes and returns them.
+    fn grow(&mut self, count: u16, is_secure: bool) -> Result<&[Member], Failure> {
+        let first = self.members.len();
+        for member in self.layout.grow(count, is_secure)? {
+            self.running.push(Running::start(self.folder, &member)?);
+            talk(&format!("added {}: {}", member.name, member.url()));
+            self.members.push(member);
+        }
+        Ok(&self.members[first..])
+    }
+
+    /// Adds nodes on request and reports processes that exit, until none is left.
     async fn watch(&mut self, arguments: &Dev) -> Result<(), Failure> {
         loop {
             while let Some((name, how)) = self.running.iter_mut().find_map(Running::ended) {
@@ -199,6 +218,11 @@ impl Cluster<'_> {
                 if let Some(number) = layout::node_number(&name) {
                     talk(&format!("start it again with: {}", again(arguments, number)));
                 }
+            }
+            if let Some(count) = grow::requested(self.folder)
+                && let Err(error) = grow::reply(self.folder, self.grow(count, arguments.secure))
+            {
+                talk(&format!("cannot reply to `scatterctl dev --add`: {error}"));
             }
             // None of this program's own may be left; nodes started again by hand may be.
             let is_over = self.running.is_empty()

@@ -1,6 +1,7 @@
 //! What is wrong with the whole cluster, why it matters, and what to do next.
 
 mod advice;
+mod load;
 
 use crate::arguments::Connections;
 use crate::output::{Output, cell};
@@ -60,15 +61,15 @@ impl Findings {
 
 pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result<(), Failure> {
     let remote = connections.admin()?;
-    let (mut findings, mut seen) = (Findings::default(), String::new());
-    match examine(&remote, &mut findings).await {
+    let (mut findings, mut notes, mut seen) = (Findings::default(), Findings::default(), String::new());
+    match examine(&remote, &mut findings, &mut notes).await {
         Ok(counts) => seen = counts,
         Err(failure) if failure.exit == Exit::Refused => return Err(failure),
         Err(failure) => findings.add("no_admin", failure.text, None, None),
     }
     let findings = findings.in_order();
     let count = findings.len();
-    tell(output, findings, &connections.same_admin(), &seen)?;
+    tell(output, &findings, &notes.in_order(), &connections.same_admin(), &seen)?;
     match count {
         0 => Ok(()),
         1 => Err(Failure::new(Exit::Error, "1 thing is wrong")),
@@ -77,7 +78,7 @@ pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result
 }
 
 /// Looks at everything; then how much there was to look at, in words.
-async fn examine(remote: &Remote, findings: &mut Findings) -> Result<String, Failure> {
+async fn examine(remote: &Remote, findings: &mut Findings, notes: &mut Findings) -> Result<String, Failure> {
     let ring = ask(remote, remote.question("/v1/ring"), "groups").await?;
     let nodes = ask(remote, remote.question("/v1/nodes"), "nodes").await?;
     let (groups, nodes) = (list(&ring, "groups"), list(&nodes, "nodes"));
@@ -101,6 +102,7 @@ async fn examine(remote: &Remote, findings: &mut Findings) -> Result<String, Fai
     releases(told, findings);
     clocks(told, findings);
     sizes(groups, told, findings);
+    *notes = load::notes(nodes, told);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     Ok(format!("{}, {}", counted(nodes.len(), "node"), counted(groups.len(), "group")))
 }
@@ -201,28 +203,39 @@ fn sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings) {
     }
 }
 
+/// Prints the findings, which make the cluster unhealthy, and the notes, which do not.
 fn tell(
     output: &Output,
-    findings: Vec<(Advice, String, Finding)>,
+    findings: &[(Advice, String, Finding)],
+    notes: &[(Advice, String, Finding)],
     scatterctl: &str,
     seen: &str,
 ) -> Result<(), Failure> {
     let is_healthy = findings.is_empty();
     if output.is_json() {
-        let shown = findings.iter().map(|(advice, kind, finding)| {
+        let shown = |(advice, kind, finding): &(Advice, String, Finding)| {
             json!({
                 "kind": kind, "what": finding.what, "why": advice.why, "next": advice.next,
                 "command": command(advice, finding, scatterctl),
                 "groups": distinct(&finding.groups), "nodes": distinct(&finding.nodes),
             })
-        });
-        return output.json(&json!({ "healthy": is_healthy, "findings": shown.collect::<Vec<_>>() }));
+        };
+        let mut report = json!({ "healthy": is_healthy, "findings": findings.iter().map(shown).collect::<Vec<_>>() });
+        if !notes.is_empty() {
+            report["notes"] = notes.iter().map(shown).collect();
+        }
+        return output.json(&report);
     }
-    if is_healthy {
-        return output.line(&format!("nothing is wrong: {seen}"));
+    let mut text = if is_healthy { format!("nothing is wrong: {seen}\n\n") } else { paragraphs(findings, scatterctl) };
+    if !notes.is_empty() {
+        text.push_str(&format!("Notes on load:\n\n{}", paragraphs(notes, scatterctl)));
     }
+    output.line(text.trim_end())
+}
+
+fn paragraphs(findings: &[(Advice, String, Finding)], scatterctl: &str) -> String {
     let mut text = String::new();
-    for (advice, _, finding) in &findings {
+    for (advice, _, finding) in findings {
         for what in finding.what.iter().take(MOST_TOLD) {
             text.push_str(&format!("{}\n", sentence(what)));
         }
@@ -232,7 +245,7 @@ fn tell(
         let command = command(advice, finding, scatterctl);
         text.push_str(&format!("  {}\n  {}\n      {command}\n\n", advice.why, advice.next));
     }
-    output.line(text.trim_end())
+    text
 }
 
 fn distinct(ids: &[String]) -> BTreeSet<&String> {

@@ -11,6 +11,7 @@ mod dev;
 mod doctor;
 mod drain;
 mod keys;
+mod load;
 mod manual;
 mod output;
 mod remote;
@@ -109,7 +110,7 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Import(import) => keys::import(&connections.gateway()?, &output, import).await,
         Command::Ring(ring) => ring::ring(&connections.admin()?, &output, ring).await,
         Command::Groups(groups) => ring::groups(&connections.admin()?, &output, groups).await,
-        Command::Nodes => ring::nodes(&connections.admin()?, &output).await,
+        Command::Nodes(arguments) => ring::nodes(&connections.admin()?, &output, arguments).await,
         Command::Lookup(lookup) => ring::lookup(&connections.admin()?, &output, lookup).await,
         Command::Split(split) => reshape::split(&connections.admin()?, &output, split).await,
         Command::Merge(merge) => reshape::merge(&connections.admin()?, &output, merge).await,

@@ -1,6 +1,6 @@
 //! ring, groups, nodes, lookup; members and transfer-leader.
 
-use crate::arguments::{Groups, Lookup, Members, NodeOrder, Recover, Ring, TransferLeader};
+use crate::arguments::{Groups, Lookup, Members, NodeOrder, Nodes, Recover, Ring, TransferLeader};
 use crate::output::{Output, cell, talk};
 use crate::remote::{Effect, Remote, encoded};
 use crate::reshape::{for_version, members_body};
@@ -61,10 +61,13 @@ pub(crate) async fn groups(remote: &Remote, output: &Output, arguments: Groups) 
     Ok(())
 }
 
-pub(crate) async fn nodes(remote: &Remote, output: &Output) -> Result<(), Failure> {
+pub(crate) async fn nodes(remote: &Remote, output: &Output, arguments: Nodes) -> Result<(), Failure> {
     let nodes = ask(remote, remote.question("/v1/nodes"), "nodes").await?;
     if output.is_json() {
         return output.json(&nodes);
+    }
+    if arguments.load {
+        return crate::load::table(output, list(&nodes, "nodes"));
     }
     let row = |node: &Value| {
         let replicas = list(node, "replicas").iter();

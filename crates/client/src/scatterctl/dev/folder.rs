@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 /// How many of the last lines of a log are shown of a process that ended too early.
 const LAST_LINES: usize = 15;
 
+/// The file that the process which runs the cluster keeps locked.
+pub(super) const RUN_LOCK: &str = "run.lock";
+
 pub(super) struct Folder(PathBuf);
 
 impl Folder {
@@ -46,13 +49,17 @@ impl Folder {
 
     /// One cluster at a time; as long as what is returned is kept.
     pub(super) fn lock(&self) -> Result<File, Failure> {
-        let file = File::options().create(true).append(true).open(self.0.join("run.lock"))?;
+        let taken = || Failure::new(Exit::Error, format!("a cluster already runs on {}", self.shown()));
+        self.try_lock(RUN_LOCK)?.ok_or_else(taken)
+    }
+
+    /// Locks a file of the folder until the result is dropped. Returns `None` if another process holds the lock.
+    pub(super) fn try_lock(&self, name: &str) -> std::io::Result<Option<File>> {
+        let file = File::options().create(true).append(true).open(self.path(name))?;
         match file.try_lock() {
-            Ok(()) => Ok(file),
-            Err(TryLockError::WouldBlock) => {
-                Err(Failure::new(Exit::Error, format!("a cluster already runs on {}", self.shown())))
-            }
-            Err(TryLockError::Error(error)) => Err(error.into()),
+            Ok(()) => Ok(Some(file)),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Which programs make up a cluster on this machine, and what each is told.
 
 use super::folder::Folder;
+use crate::arguments::MOST_NODES;
 use crate::{Exit, Failure};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -79,6 +80,17 @@ impl Layout {
             Err(error) => return Err(error.into()),
         };
         Ok(Self { nodes: nodes.unwrap_or(founders), founders, offset })
+    }
+
+    /// Adds `count` nodes to the layout and returns them.
+    pub(super) fn grow(&mut self, count: u16, is_secure: bool) -> Result<Vec<Member>, Failure> {
+        let (before, after) = (self.nodes, self.nodes.saturating_add(count));
+        if after > MOST_NODES {
+            let text = format!("the cluster has {before} nodes, and a local cluster has at most {MOST_NODES}");
+            return Err(Failure::new(Exit::Usage, text));
+        }
+        self.nodes = after;
+        Ok((before + 1..=after).map(|number| Member { is_secure, ..self.node(number) }).collect())
     }
 
     /// Every program of the cluster, nodes first.

@@ -12,7 +12,7 @@ pub(super) struct Advice {
 }
 
 /// Kind, why, what next, and the command; the gravest first.
-const ALL: [(&str, &str, &str, &str); 23] = [
+const ALL: [(&str, &str, &str, &str); 29] = [
     (
         "no_admin",
         "Without the admin program nobody sees what is wrong with the ring, and no order reaches it. Reads and writes need it not.",
@@ -150,6 +150,42 @@ const ALL: [(&str, &str, &str, &str); 23] = [
         "Disks, releases and clocks of the nodes were not looked at.",
         "An admin program of an earlier release cannot: upgrade it, and look again:",
         "scatterctl doctor",
+    ),
+    (
+        "all_saturated",
+        "Requests queue, and no node has capacity to take over load.",
+        "Add nodes, best three at a time, or give the nodes more of that resource. Watch the load spread:",
+        "scatterctl nodes --load",
+    ),
+    (
+        "hot_key",
+        "A single key is the limit. One leader orders all its writes, so more nodes do not help.",
+        "Spread the requests over more keys, or give the nodes more CPU. See the load:",
+        "scatterctl nodes --load",
+    ),
+    (
+        "hot_partition",
+        "A single partition is the limit. Its keys are adjacent on the ring, so one group serves them.",
+        "Spread the keys over more partitions: vary the part before the first `/`. See the group:",
+        "scatterctl groups {group}",
+    ),
+    (
+        "saturated",
+        "Requests queue at a saturated node although other nodes have spare capacity.",
+        "The policies usually move load within seconds. If it lasts, see their decisions:",
+        "scatterctl operations",
+    ),
+    (
+        "spare_node",
+        "A node takes load only through the replicas that it hosts.",
+        "A group needs three nodes, so add nodes in multiples of three. Watch the load spread:",
+        "scatterctl nodes --load",
+    ),
+    (
+        "unusable_node",
+        "Its capacity is unused while other nodes are saturated.",
+        "Undrain it, free disk space or finish the upgrade, as the reason requires. See all nodes:",
+        "scatterctl nodes --load",
     ),
 ];
 

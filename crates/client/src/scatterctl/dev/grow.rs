@@ -1,0 +1,107 @@
+//! `scatterctl dev --add`: adds nodes to the cluster that runs on a folder.
+//!
+//! The command leaves a request in the folder. The process that runs the cluster starts the nodes and writes a reply, so
+//! the new nodes share its ports, security and environment, and stop with it.
+
+use super::folder::{Folder, RUN_LOCK};
+use super::layout::Member;
+use super::process::{is_ready, living};
+use super::{LOOK_EVERY, READY_LIMIT};
+use crate::output::{Output, cell};
+use crate::ring::list;
+use crate::{Exit, Failure};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const REQUEST: &str = "add.request";
+const REPLY: &str = "add.reply";
+
+/// How long the running cluster may take to reply.
+const REPLY_LIMIT: Duration = Duration::from_secs(30);
+
+/// Asks the running cluster for `count` more nodes, and waits until they are ready.
+pub(super) async fn add(folder: &Folder, output: &Output, count: u16) -> Result<(), Failure> {
+    if folder.try_lock(RUN_LOCK)?.is_some() {
+        let text = format!("no cluster runs on {}; start one with `make run` or `scatterctl dev`", folder.shown());
+        return Err(Failure::new(Exit::Unavailable, text));
+    }
+    let Some(_lock) = folder.try_lock("add.lock")? else {
+        return Err(Failure::new(Exit::Error, "another command is adding nodes to this cluster"));
+    };
+    let reply = request(folder, count).await?;
+    if let Some(error) = reply["error"].as_str() {
+        return Err(Failure::new(Exit::Error, error));
+    }
+    let (nodes, deadline) = (list(&reply, "nodes"), Instant::now() + READY_LIMIT);
+    for node in nodes {
+        wait_ready(folder, node, deadline).await?;
+    }
+    let added: Vec<_> =
+        nodes.iter().map(|node| format!("{} is ready: {}", cell(&node["name"]), cell(&node["http"]))).collect();
+    if output.is_json() { output.json(&reply) } else { output.line(&added.join("\n")) }
+}
+
+async fn request(folder: &Folder, count: u16) -> Result<Value, Failure> {
+    // An interrupted command may have left its reply.
+    take(folder, REPLY);
+    put(folder, REQUEST, &count.into())?;
+    let deadline = Instant::now() + REPLY_LIMIT;
+    while Instant::now() < deadline {
+        if let Some(reply) = take(folder, REPLY) {
+            return Ok(reply);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    take(folder, REQUEST);
+    let text = format!("the cluster on {} does not reply: it is not ready, or of an earlier release", folder.shown());
+    Err(Failure::new(Exit::Unavailable, text))
+}
+
+async fn wait_ready(folder: &Folder, node: &Value, deadline: Instant) -> Result<(), Failure> {
+    let name = cell(&node["name"]);
+    let port = node["port"].as_u64().and_then(|port| u16::try_from(port).ok());
+    let port = port.ok_or_else(|| Failure::new(Exit::Error, format!("the reply has no port for {name}")))?;
+    loop {
+        let readiness = is_ready(port).await;
+        let text = match readiness {
+            _ if living(folder, &name).is_none() => format!("{name} exited; its log:\n{}", folder.last_words(&name)),
+            Ok(()) => return Ok(()),
+            Err(why) if Instant::now() >= deadline => format!("{name} is not ready: {why}"),
+            Err(_) => {
+                tokio::time::sleep(LOOK_EVERY).await;
+                continue;
+            }
+        };
+        return Err(Failure::new(Exit::Error, text));
+    }
+}
+
+/// Takes the number of nodes to add, if there is a request.
+pub(super) fn requested(folder: &Folder) -> Option<u16> {
+    take(folder, REQUEST)?.as_u64()?.try_into().ok()
+}
+
+/// Replies to a request with the nodes that were started.
+pub(super) fn reply(folder: &Folder, started: Result<&[Member], Failure>) -> std::io::Result<()> {
+    let shown = |node: &Member| json!({ "name": node.name, "http": node.url(), "port": node.port, "peer": node.peer });
+    let reply = match started {
+        Ok(nodes) => json!({ "nodes": nodes.iter().map(shown).collect::<Vec<_>>() }),
+        Err(failure) => json!({ "error": failure.text }),
+    };
+    put(folder, REPLY, &reply)
+}
+
+/// Writes a message by renaming, so that the reader never sees a part of it.
+fn put(folder: &Folder, name: &str, message: &Value) -> std::io::Result<()> {
+    let draft = folder.path(&format!("{name}.new"));
+    std::fs::write(&draft, message.to_string())?;
+    std::fs::rename(draft, folder.path(name))
+}
+
+/// Reads and removes a message.
+fn take(folder: &Folder, name: &str) -> Option<Value> {
+    let message = std::fs::read(folder.path(name)).ok()?;
+    std::fs::remove_file(folder.path(name)).ok()?;
+    serde_json::from_slice(&message).ok()
+}

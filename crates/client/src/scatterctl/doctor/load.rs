@@ -1,0 +1,99 @@
+//! Notes about load: saturated nodes, the reasons why other nodes idle, and hot keys.
+//!
+//! A saturated cluster still works, so these notes do not change the exit code.
+
+use super::Findings;
+use crate::load::percent;
+use crate::output::cell;
+use crate::ring::list;
+use serde_json::Value;
+
+/// A node above this load is busy and has no capacity to spare.
+const BUSY_PERMILLE: u64 = 700;
+
+/// Examines the `nodes` of `/v1/nodes` together with the `health` of `/v1/health`.
+pub(super) fn notes(nodes: &[Value], health: &[Value]) -> Findings {
+    let mut notes = Findings::default();
+    let running = nodes.iter().filter(|node| node["state"] != "dead" && node["state"] != "unreachable");
+    let (saturated, others): (Vec<&Value>, Vec<&Value>) = running.partition(|node| node["load"]["saturated"] == true);
+    // Spare capacity elsewhere does not help a node that a hot spot limits.
+    let mut overloaded = Vec::new();
+    for node in saturated {
+        if !note_hot_spot(node, &mut notes) {
+            overloaded.push(node);
+        }
+    }
+    if overloaded.is_empty() {
+        return notes;
+    }
+    let mut has_spare_capacity = false;
+    for node in others {
+        let (id, permille) = (cell(&node["id"]), &node["load"]["permille"]);
+        if permille.as_u64().is_some_and(|permille| permille > BUSY_PERMILLE) {
+            continue;
+        }
+        let obstacle = obstacle(node, health.iter().find(|health| health["id"] == node["id"]));
+        has_spare_capacity |= obstacle.is_none();
+        let (kind, text) = match obstacle {
+            Some(obstacle) => ("unusable_node", format!("node {id} takes no load from others: {obstacle}")),
+            None => {
+                let replicas = list(node, "replicas").len();
+                let replicas = format!("{replicas} replica{}", if replicas == 1 { "" } else { "s" });
+                ("spare_node", format!("node {id} has spare capacity: load {}, {replicas}", percent(permille)))
+            }
+        };
+        notes.add(kind, text, None, Some(&id));
+    }
+    let kind = if has_spare_capacity { "saturated" } else { "all_saturated" };
+    for node in overloaded {
+        notes.add(kind, saturation(node), None, Some(&cell(&node["id"])));
+    }
+    notes
+}
+
+fn saturation(node: &Value) -> String {
+    let load = &node["load"];
+    let resource = match load["resource"].as_str() {
+        Some("cpu") => "its CPU".to_owned(),
+        Some("disk_time") => "its disk's time".to_owned(),
+        Some("operations") => "`policy.node_operations_per_second`".to_owned(),
+        _ => cell(&load["resource"]),
+    };
+    let text = format!("node {} is saturated, at {} of {resource}", cell(&node["id"]), percent(&load["permille"]));
+    load["blocked"]["text"].as_str().map_or_else(|| text.clone(), |blocked| format!("{text}: {blocked}"))
+}
+
+/// Adds a note and returns true if a single key or partition is the limit of a saturated node.
+fn note_hot_spot(node: &Value, notes: &mut Findings) -> bool {
+    let (id, load) = (cell(&node["id"]), &node["load"]);
+    let is_blocked = load["blocked"]["reason"] == "hot_key";
+    let share = |replica: &Value| replica["load_permille"].as_u64().unwrap_or(0);
+    let hot = list(node, "replicas").iter().filter(|replica| replica["hot_spot"].is_object());
+    // A hot spot in a group that causes little of the node's load is not the limit.
+    let dominates = |replica: &&Value| share(replica) >= load["permille"].as_u64().unwrap_or(0) / 2;
+    match hot.max_by_key(|replica| share(replica)).filter(|replica| is_blocked || dominates(replica)) {
+        Some(replica) => {
+            let (group, spot) = (cell(&replica["group"]), &replica["hot_spot"]);
+            let (what, share) = (cell(&spot["kind"]), percent(&spot["share_permille"]));
+            let text =
+                format!("a single {what} takes {share} of the operations of group {group}; {}", saturation(node));
+            notes.add(if what == "partition" { "hot_partition" } else { "hot_key" }, text, Some(&group), Some(&id));
+        }
+        None if is_blocked => notes.add("hot_key", saturation(node), None, Some(&id)),
+        None => return false,
+    }
+    true
+}
+
+/// The reason why a node that is not busy cannot take load.
+fn obstacle(node: &Value, health: Option<&Value>) -> Option<String> {
+    if node["state"] != "alive" {
+        Some(format!("it is {}", cell(&node["state"])))
+    } else if health.is_some_and(|health| health["disk_full"] == true) {
+        Some("its disk is full".to_owned())
+    } else if node["load"].is_null() {
+        Some("its load is unknown, probably because it runs an earlier release".to_owned())
+    } else {
+        None
+    }
+}
