@@ -176,8 +176,7 @@ impl<'a> Cluster<'a> {
         // A client starts another search when one reaches its bounds. Each gets at least one group further.
         for _ in 0..self.groups.len() {
             let mut search = Search::new(goal.clone());
-            loop {
-                let Some(node) = search.ask(table.closest_before(goal).map(Arc::as_ref)) else { break };
+            while let Some(node) = search.ask(table.closest_before(goal).map(Arc::as_ref)) {
                 hops += 1;
                 if Some(node) == owner.leader {
                     table.learn(owner);
