@@ -21,6 +21,18 @@ const FOUNDERS: &str = "founders";
 /// The memory that each node shares out.
 const MEMORY_BYTES: &str = "1073741824";
 
+/// The machine's cores are shared among at least this many nodes, so that three more can be added without a restart.
+const PLANNED_NODES: u16 = 6;
+
+/// The gateway and a load generator get a share of the cores too.
+const OTHER_SHARES: u16 = 2;
+
+/// The largest CPU share of a node. With more, the default `scatterctl bench` would not make a node busy.
+const MOST_MILLICORES: usize = 500;
+
+/// The smallest CPU share of a node. With less, an idle node could count as busy.
+const LEAST_MILLICORES: usize = 100;
+
 /// How many nodes there are, who founded the cluster, and where all listen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Layout {
@@ -47,6 +59,12 @@ pub(super) fn node_name(number: u16) -> String {
 
 pub(super) fn node_number(name: &str) -> Option<u16> {
     name.strip_prefix("node-")?.parse().ok()
+}
+
+/// The CPU that each of `nodes` nodes counts as its own. The node measures its load against it and is not throttled.
+fn cpu_millicores(cores: usize, nodes: u16) -> usize {
+    let shares = usize::from(nodes.max(PLANNED_NODES) + OTHER_SHARES);
+    (cores * 1000 / shares).clamp(LEAST_MILLICORES, MOST_MILLICORES)
 }
 
 impl Layout {
@@ -121,6 +139,10 @@ impl Layout {
             // By itself each node would count on all of the machine's memory.
             settings.push(("node.memory_bytes", MEMORY_BYTES.into()));
         }
+        if std::env::var_os("SCATTER_NODE__CPU_MILLICORES").is_none() {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            settings.push(("node.cpu_millicores", cpu_millicores(cores, self.nodes).to_string().into()));
+        }
         if number <= self.founders {
             settings.push(("cluster.founders", self.peers(self.founders)));
         }
@@ -176,4 +198,15 @@ fn find(program: &str) -> Result<PathBuf, Failure> {
         let text = format!("{program} is neither in {beside} nor on PATH: install it, or in a checkout: make run");
         Failure::new(Exit::Error, text)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn three_added_nodes_get_the_same_bounded_cpu_share_as_the_first_three() {
+        assert_eq!([3, 6, 8, 99].map(|nodes| cpu_millicores(2, nodes)), [250, 250, 200, LEAST_MILLICORES]);
+        assert_eq!(cpu_millicores(64, 3), MOST_MILLICORES);
+    }
 }
