@@ -1,6 +1,7 @@
 //! Which programs make up a cluster on this machine, and what each is told.
 
 use super::folder::Folder;
+use crate::arguments::MOST_NODES;
 use crate::{Exit, Failure};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -19,6 +20,18 @@ const FOUNDERS: &str = "founders";
 
 /// The memory that each node shares out.
 const MEMORY_BYTES: &str = "1073741824";
+
+/// The machine's cores are shared among at least this many nodes, so that three more can be added without a restart.
+const PLANNED_NODES: u16 = 6;
+
+/// The gateway and a load generator get a share of the cores too.
+const OTHER_SHARES: u16 = 2;
+
+/// The largest CPU share of a node. With more, the default `scatterctl bench` would not make a node busy.
+const MOST_MILLICORES: usize = 500;
+
+/// The smallest CPU share of a node. With less, an idle node could count as busy.
+const LEAST_MILLICORES: usize = 100;
 
 /// How many nodes there are, who founded the cluster, and where all listen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,6 +59,12 @@ pub(super) fn node_name(number: u16) -> String {
 
 pub(super) fn node_number(name: &str) -> Option<u16> {
     name.strip_prefix("node-")?.parse().ok()
+}
+
+/// The CPU that each of `nodes` nodes counts as its own. The node measures its load against it and is not throttled.
+fn cpu_millicores(cores: usize, nodes: u16) -> usize {
+    let shares = usize::from(nodes.max(PLANNED_NODES) + OTHER_SHARES);
+    (cores * 1000 / shares).clamp(LEAST_MILLICORES, MOST_MILLICORES)
 }
 
 impl Layout {
@@ -81,6 +100,17 @@ impl Layout {
         Ok(Self { nodes: nodes.unwrap_or(founders), founders, offset })
     }
 
+    /// Adds `count` nodes to the layout and returns them.
+    pub(super) fn grow(&mut self, count: u16, is_secure: bool) -> Result<Vec<Member>, Failure> {
+        let (before, after) = (self.nodes, self.nodes.saturating_add(count));
+        if after > MOST_NODES {
+            let text = format!("the cluster has {before} nodes, and a local cluster has at most {MOST_NODES}");
+            return Err(Failure::new(Exit::Usage, text));
+        }
+        self.nodes = after;
+        Ok((before + 1..=after).map(|number| Member { is_secure, ..self.node(number) }).collect())
+    }
+
     /// Every program of the cluster, nodes first.
     pub(super) fn members(&self, is_secure: bool) -> Vec<Member> {
         let nodes = (1..=self.nodes).map(|number| self.node(number));
@@ -108,6 +138,10 @@ impl Layout {
         if std::env::var_os("SCATTER_NODE__MEMORY_BYTES").is_none() {
             // By itself each node would count on all of the machine's memory.
             settings.push(("node.memory_bytes", MEMORY_BYTES.into()));
+        }
+        if std::env::var_os("SCATTER_NODE__CPU_MILLICORES").is_none() {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            settings.push(("node.cpu_millicores", cpu_millicores(cores, self.nodes).to_string().into()));
         }
         if number <= self.founders {
             settings.push(("cluster.founders", self.peers(self.founders)));
@@ -164,4 +198,15 @@ fn find(program: &str) -> Result<PathBuf, Failure> {
         let text = format!("{program} is neither in {beside} nor on PATH: install it, or in a checkout: make run");
         Failure::new(Exit::Error, text)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn three_added_nodes_get_the_same_bounded_cpu_share_as_the_first_three() {
+        assert_eq!([3, 6, 8, 99].map(|nodes| cpu_millicores(2, nodes)), [250, 250, 200, LEAST_MILLICORES]);
+        assert_eq!(cpu_millicores(64, 3), MOST_MILLICORES);
+    }
 }
