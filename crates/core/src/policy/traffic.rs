@@ -14,6 +14,8 @@ const WRITE_WORK: u64 = 100;
 const LEADER_WRITE_WORK: u64 = 30;
 /// The work of answering one read.
 const READ_WORK: u64 = 40;
+/// The work of reading one row of a scan.
+const ROW_WORK: u64 = 10;
 /// Written bytes that make one unit of work. The leader pays half as much again for sending them.
 const BYTES_PER_WORK: u64 = 16;
 
@@ -29,6 +31,8 @@ pub struct Traffic {
     pub write_bytes: u64,
     /// Reads answered by this replica.
     pub reads: u64,
+    /// Rows in the pages of scans that this replica answered. Each page also counts as a read.
+    pub rows: u64,
     /// At the leader: reads that the other voters answered.
     pub member_reads: u64,
 }
@@ -39,6 +43,7 @@ impl Traffic {
             writes: combine(self.writes, other.writes),
             write_bytes: combine(self.write_bytes, other.write_bytes),
             reads: combine(self.reads, other.reads),
+            rows: combine(self.rows, other.rows),
             member_reads: combine(self.member_reads, other.member_reads),
         }
     }
@@ -49,20 +54,26 @@ impl Traffic {
 
     /// The work of the whole group's reads, wherever they are answered.
     pub(super) fn read_work(self) -> u64 {
-        self.reads.saturating_add(self.member_reads).saturating_mul(READ_WORK)
+        self.reads.saturating_add(self.member_reads).saturating_mul(self.work_per_read())
+    }
+
+    /// Members report only how many reads they answer. Those are taken to be like the reads here.
+    fn work_per_read(self) -> u64 {
+        READ_WORK + self.rows.saturating_mul(ROW_WORK) / self.reads.max(1)
     }
 
     /// The work of this replica.
     fn work(self, leads: bool) -> u64 {
         let leading = self.writes.saturating_mul(LEADER_WRITE_WORK) + self.write_bytes / BYTES_PER_WORK / 2;
-        let own = self.write_work().saturating_add(self.reads.saturating_mul(READ_WORK));
+        let own = self.write_work().saturating_add(self.reads.saturating_mul(self.work_per_read()));
         own.saturating_add(if leads { leading } else { 0 })
     }
 
     /// The work of a group with `voters` voters, given the rates at its leader.
     pub(super) fn group_work(self, voters: usize) -> GroupWork {
         let followers = (voters as u64).saturating_sub(1).max(1);
-        let follower = self.write_work().saturating_add(self.member_reads.saturating_mul(READ_WORK) / followers);
+        let reading = self.member_reads.saturating_mul(self.work_per_read()) / followers;
+        let follower = self.write_work().saturating_add(reading);
         GroupWork { follower, leadership: self.work(true).saturating_sub(follower) }
     }
 }

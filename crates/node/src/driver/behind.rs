@@ -12,8 +12,13 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-/// The least time between two batches, and so the longest that an entry is held.
+/// The time between two batches, and so the longest that an entry is held, while few groups are written.
 const INTERVAL: Duration = Duration::from_millis(10);
+
+/// Each group in a batch costs a store write, an applied mark and a lane record, however few commands it has. So the
+/// interval grows with the number of groups in the last batch, up to a limit.
+const INTERVAL_PER_GROUP: Duration = Duration::from_micros(2500);
+const MAX_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Bytes of entries beyond which none is held.
 const MOST_BYTES: usize = 256 << 10;
@@ -48,7 +53,8 @@ impl Behind {
             passed.push(apply);
         }
         if self.bytes > MOST_BYTES || self.deadline().is_some_and(|due| due <= now) {
-            self.due = now.after(INTERVAL);
+            let groups = u32::try_from(self.held.len()).unwrap_or(u32::MAX);
+            self.due = now.after(INTERVAL_PER_GROUP.saturating_mul(groups).clamp(INTERVAL, MAX_INTERVAL));
             passed.extend(self.take());
         }
         passed
@@ -108,6 +114,17 @@ mod tests {
         assert_eq!(pass(2, 1, start), (vec![], Some(due)));
         assert_eq!(pass(3, 1, due), (vec![vec![2, 3]], None));
         assert_eq!(pass(4, MOST_BYTES + 1, due), (vec![vec![4]], None));
+    }
+
+    #[test]
+    fn the_more_groups_are_written_the_longer_commands_are_held() {
+        for (groups, millis) in [(2, 10), (8, 20), (500, 50)] {
+            let (mut behind, start) = (Behind::default(), Instant(1_000_000_000));
+            let applies = |slot| (0..groups).map(|group| apply(group, slot, EntryKind::Commands, 1)).collect();
+            assert_eq!(behind.pass(applies(1), |_| true, start).len() as u64, groups);
+            assert!(behind.pass(applies(2), |_| true, start).is_empty());
+            assert_eq!(behind.deadline(), Some(start.after(Duration::from_millis(millis))));
+        }
     }
 
     proptest! {

@@ -35,7 +35,7 @@ impl Driver {
             group: served.group,
             leads: self.serving.leads(own, served.group),
             voters: served.configuration.voters().count(),
-            total: served.figures.traffic(0),
+            total: served.figures.traffic(self.node.member_reads(served.group)),
         });
         let runner = &mut self.organiser.runner;
         if !runner.meter.update(now, counters) {

@@ -144,6 +144,7 @@ impl NodeService {
         scan: &Scan,
         limits: PageLimits,
     ) -> Result<Option<ReplyBody>, ReplyBody> {
+        let edge = scan.edge();
         let (serving, read, scan) = (self.serving.clone(), served.clone(), scan.clone());
         let (page, age) = match self.page_readers.read(move || serving.page(&read, &scan, limits, right)).await {
             Some(Ok(found)) => found,
@@ -155,6 +156,7 @@ impl NodeService {
             Right::Confirmed(source) => source,
             Right::Aged(_) => ReadSource::Stale,
         });
+        served.figures.on_page(&edge, page.rows.len());
         self.serving.counts.on_page(path.into(), page.rows.len());
         let (group, epoch, staleness_ms) = (served.group, served.epoch(), age.map(whole_milliseconds));
         Ok(Some(ReplyBody::Page { page, group, epoch, path, staleness_ms }))

@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use scatter_core::entry::{Entry, EntryKind};
 use scatter_core::policy::{Sampler, Traffic};
-use scatter_core::ring::Key;
+use scatter_core::ring::{Key, Position};
 use scatter_core::rng::Rng;
 use scatter_core::time::{Instant, LogTime};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,6 +24,8 @@ pub struct Figures {
     write_bytes: AtomicU64,
     /// Reads answered since the process started.
     reads: AtomicU64,
+    /// Rows in the pages of scans among them.
+    rows: AtomicU64,
     /// Commands and reads answered in the last full second.
     pub per_second: AtomicU64,
     /// This replica's share of the node's measured load, in thousandths of the node's capacity.
@@ -63,6 +65,13 @@ impl Figures {
         self.sample(key, count);
     }
 
+    /// Counts a page of a scan that began at `position`.
+    pub fn on_page(&self, position: &Position, rows: usize) {
+        let count = self.reads.fetch_add(1, Ordering::Relaxed);
+        self.rows.fetch_add(rows as u64, Ordering::Relaxed);
+        self.sample.lock().record(position, &mut Rng::new(count));
+    }
+
     /// A write of `key` was asked for.
     pub fn on_write(&self, key: &Key) {
         let count = self.asked.fetch_add(1, Ordering::Relaxed);
@@ -81,9 +90,9 @@ impl Figures {
     /// The requests since the process started, given the reads that the other voters reported.
     #[must_use]
     pub fn traffic(&self, member_reads: u64) -> Traffic {
-        let [writes, write_bytes, reads] =
-            [&self.writes, &self.write_bytes, &self.reads].map(|counter| counter.load(Ordering::Relaxed));
-        Traffic { writes, write_bytes, reads, member_reads }
+        let [writes, write_bytes, reads, rows] =
+            [&self.writes, &self.write_bytes, &self.reads, &self.rows].map(|counter| counter.load(Ordering::Relaxed));
+        Traffic { writes, write_bytes, reads, rows, member_reads }
     }
 
     fn sample(&self, key: &Key, count: u64) {

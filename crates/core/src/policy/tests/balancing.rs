@@ -221,7 +221,7 @@ impl Cluster {
                 let totals = node.totals.entry(group.id).or_default();
                 totals.iter_mut().zip(traffic).for_each(|(total, part)| *total += part * served);
                 let [writes, reads, member_reads] = totals.map(|total| total as u64);
-                let total = Traffic { writes, write_bytes: writes * 300, reads, member_reads };
+                let total = Traffic { writes, write_bytes: writes * 300, reads, rows: 0, member_reads };
                 ReplicaCounters { group: group.id, leads: group.leader == id, voters: 3, total }
             });
             node.runner.meter.update(self.now, counters.collect::<Vec<_>>().into_iter());
