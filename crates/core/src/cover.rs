@@ -18,6 +18,10 @@
 //!
 //! A leader leaves out its own heartbeat to a member while beats are answered and the member holds and has applied everything.
 //! What it has to say it says as ever: a group may be busy under a cover.
+//!
+//! Reads of covered groups share their confirmation as well: see `cover/read_beats.rs`.
+
+mod read_beats;
 
 use crate::codec_struct;
 use crate::config::{Config, ReadMode};
@@ -30,6 +34,7 @@ use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::{Instant, Now, nanos};
 use crate::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName};
+use read_beats::{ReadBeats, is_read_stamp, periodic_stamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -92,6 +97,7 @@ struct Given {
     asked_at: Instant,
     /// The newest stamp that it has answered.
     echoed: Instant,
+    reads: ReadBeats,
 }
 
 impl Given {
@@ -110,6 +116,8 @@ struct Held {
     groups: Vec<Covered>,
     /// The ask under way, and when it was made: everything acknowledged before is to be vouched for.
     asked: (u64, Instant),
+    /// When a beat last found that all groups follow; `None` if any replica here has promised a ballot since.
+    checked_at: Option<Instant>,
 }
 
 /// All covers of a node.
@@ -117,6 +125,8 @@ struct Held {
 pub(crate) struct Covers {
     given: BTreeMap<NodeId, Given>,
     held: BTreeMap<NodeId, Held>,
+    /// The nodes for which groups wait to send a read beat.
+    awaited: BTreeSet<NodeId>,
     /// How many numbers this process has given away.
     numbers: u64,
     look_at: Instant,
@@ -173,7 +183,7 @@ impl Node {
         let generation = self.covers.number(&self.record);
         let asked = self.covers.next_ask(&self.record, now.instant);
         let generation = if planted::on(Bug::CoverNamedByProposal) { proposal } else { generation };
-        self.covers.held.insert(from, Held { proposal, generation, groups, asked });
+        self.covers.held.insert(from, Held { proposal, generation, groups, asked, checked_at: None });
         say(effects, from, PeerMessage::Covered { proposal, generation, without });
     }
 
@@ -196,6 +206,9 @@ impl Node {
 
     /// Another node speaks for the groups of a generation.
     pub(crate) fn on_beat(&mut self, now: Now, from: NodeId, beat: &Beat, effects: &mut Effects) {
+        if self.answer_read_beat(now, from, beat, effects) {
+            return;
+        }
         // A lease longer than the disk knows of is granted to messages that can wait for it.
         let leased = beat.lease_nanos <= self.lease_on_disk.min(nanos(self.config.lease_limit));
         let known = self.covers.held.get(&from).is_some_and(|held| held.generation == beat.generation);
@@ -220,6 +233,7 @@ impl Node {
                     held.asked = self.covers.next_ask(&self.record, now.instant);
                 }
                 let ask = held.asked.0;
+                held.checked_at = Some(now.instant);
                 self.covers.held.insert(from, held);
                 PeerMessage::Beaten { generation, stamp, lease_nanos, ask }
             }
@@ -233,6 +247,12 @@ impl Node {
         let known = self.covers.given.get(&from).is_some_and(|given| given.generation == Some(beaten.generation));
         if !known {
             return;
+        }
+        if is_read_stamp(beaten.stamp) {
+            self.on_read_beaten(now, from, beaten.stamp, effects);
+            if !planted::on(Bug::ReadBeatConfirmsAll) {
+                return;
+            }
         }
         let Some(mut given) = self.covers.given.remove(&from) else { return };
         given.echoed = beaten.stamp;
@@ -278,7 +298,7 @@ impl Covers {
     }
 
     fn beat(&mut self, replicas: &mut BTreeMap<GroupId, Box<Replica>>, cx: &mut Context<'_>) {
-        let now = cx.now.instant;
+        let (now, stamp) = (cx.now.instant, periodic_stamp(cx.now.instant));
         if cx.disk_stalled {
             self.given.clear();
         }
@@ -294,12 +314,12 @@ impl Covers {
                 if vouches != 0 && !replica.vouches(node, generation, asked_at, cx) {
                     except.push(covered.group);
                 }
-                replica.beats(node, covered, now)
+                replica.beats(node, covered, stamp)
             });
             if holds {
                 given.beat_at = now.after(cx.config.heartbeat);
                 let lease_nanos = if cx.config.read_mode == ReadMode::Lease { nanos(cx.config.lease) } else { 0 };
-                say(cx.effects, node, PeerMessage::Beat { generation, stamp: now, lease_nanos, vouches, except });
+                say(cx.effects, node, PeerMessage::Beat { generation, stamp, lease_nanos, vouches, except });
             } else {
                 self.given.remove(&node);
                 self.look_at = now;
@@ -334,8 +354,16 @@ impl Covers {
             let proposal = self.number(cx.record);
             let list = groups.iter().copied().collect();
             let (now, none) = (cx.now.instant, Instant(0));
-            let given =
-                Given { proposal, generation: None, groups, beat_at: now, ask: 0, asked_at: none, echoed: none };
+            let given = Given {
+                proposal,
+                generation: None,
+                groups,
+                beat_at: now,
+                ask: 0,
+                asked_at: none,
+                echoed: none,
+                reads: ReadBeats::default(),
+            };
             self.given.insert(node, given);
             say(cx.effects, node, PeerMessage::Cover { proposal, groups: list });
         }
@@ -433,7 +461,8 @@ impl Replica {
     /// Whether a member needs nothing but to be told now and then that its leader is there.
     fn is_idle(&self, peer: &Peer, cx: &Context<'_>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let settled = leader.is_quiet() && self.applied >= leader.barrier && self.decided == self.cursor.through;
+        let settled =
+            leader.is_quiet_but_for_reads() && self.applied >= leader.barrier && self.decided == self.cursor.through;
         let answers = match cx.config.read_mode {
             ReadMode::Lease => peer.granted_until > cx.now.instant,
             ReadMode::Quorum => cx.now.instant.since(peer.answered_at) < spared_for(cx.config),

@@ -91,14 +91,15 @@ pub enum Input {
     ///   [`Reply::ReadNow`](crate::effects::Reply::ReadNow) once it has applied the slot that the leader vouched for.
     /// - The reply is [`Refused::NotLeader`](crate::effects::Refused::NotLeader) at once at a learner, without a known
     ///   leader, during a snapshot or an unsafe recovery, and while the group's feature level is below
-    ///   [`FeatureLevel::MEMBER_READS`]. A waiting read gets the same reply when one of these begins, and at the latest after
-    ///   `election_min`. The reply is `NoReplica` if the replica is deleted, and `Overloaded` if `queue_reads` inputs wait.
+    ///   [`FeatureLevel::MEMBER_READS`]. A waiting read gets the same reply when one of these begins, and at the latest
+    ///   after `election_min`. The reply is `NoReplica` if the replica is deleted, and `Overloaded` if `queue_reads`
+    ///   inputs wait.
     ///
-    /// Every client read that the input stands for must have arrived before the input is stepped. After `ReadNow` the shell
-    /// has the same duties as after a leader's: it reads from *this group* only, checks that the group still serves the key,
-    /// and checks the generation of the read word. A key that has moved, even to a child on this node, needs a new input.
-    /// The shell must not delay applying while [`Node::awaits_apply_for_read`](crate::node::Node::awaits_apply_for_read)
-    /// holds.
+    /// Every client read that the input stands for must have arrived before the input is stepped. After `ReadNow` the
+    /// shell has the same duties as after a leader's: it reads from *this group* only, checks that the group still
+    /// serves the key, and checks the generation of the read word. A key that has moved, even to a child on this node,
+    /// needs a new input. The shell must not delay applying while
+    /// [`Node::awaits_apply_for_read`](crate::node::Node::awaits_apply_for_read) holds.
     MemberRead {
         /// Names the answer.
         request: RequestId,

@@ -372,15 +372,15 @@ impl Node {
         !self.eager.is_empty()
     }
 
-    /// Whether an [`Input::MemberRead`] waits at this node's follower of the group. While one does, the shell must pass the
-    /// group's decided entries to the state machine at once, including those that it has held back.
+    /// Whether an [`Input::MemberRead`] waits at this node's follower of the group. While one does, the shell must pass
+    /// the group's decided entries to the state machine at once, including those that it has held back.
     #[must_use]
     pub fn awaits_apply_for_read(&self, group: GroupId) -> bool {
         self.replicas.get(&group).is_some_and(|replica| !replica.member_reads.is_empty())
     }
 
-    /// How many reads other members have reported to this node's replica while it led the group. The count never falls during
-    /// the replica's life in this process; it is zero without a replica.
+    /// How many reads other members have reported to this node's replica while it led the group. The count never falls
+    /// during the replica's life in this process; it is zero without a replica.
     #[must_use]
     pub fn member_reads(&self, group: GroupId) -> u64 {
         self.replicas.get(&group).map_or(0, |replica| replica.reported_reads)
@@ -529,6 +529,7 @@ impl Node {
             }
         }
         self.flush_touched(now, effects);
+        self.send_read_beats(now, effects);
         // More of them than any exchange takes: whoever waits for an answer asks again.
         let own = self.record.node;
         effects.messages.retain(|outgoing| outgoing.to != own);
@@ -615,6 +616,7 @@ impl Node {
             tombstones: &self.tombstones,
             wanted: &mut self.wanted,
             looking: &mut self.looking,
+            covers: &mut self.covers,
         }
     }
 

@@ -253,6 +253,14 @@ bugs! {
     MemberReadUnapplied => "member-read-unapplied",
     /// A member asks although the group's feature level does not allow it.
     AskBelowLevel => "ask-below-level",
+    /// A member reads a key that has moved from the key's new group, on the vouch of the old one.
+    VouchServesOtherGroup => "vouch-serves-other-group",
+    /// A replica that can no longer serve member reads drops the waiting ones without a reply.
+    MemberReadsDropped => "member-reads-dropped",
+    /// The answer to a read beat counts for every group of the cover.
+    ReadBeatConfirmsAll => "read-beat-confirms-all",
+    /// A read beat is answered without a check although a replica has promised another ballot since the last one.
+    ReadBeatIgnoresPromise => "read-beat-ignores-promise",
     /// A group takes over from one with other members, led elsewhere.
     UnalignedTakeover => "unaligned-takeover",
     /// A Prepare is not checked against what has become of the range (hazard 4).

@@ -5,6 +5,7 @@
 
 use crate::codec::Decode;
 use crate::config::Config;
+use crate::cover::Covers;
 use crate::durable::{HardState, Merger, NodeRecord, RecoveredReplica, Tombstones, Write};
 use crate::effects::{Apply, Effects, LogRead, Outgoing, Refused, Reply};
 use crate::entry::{Entry, EntryKind, Room};
@@ -66,6 +67,8 @@ pub(crate) struct Context<'a> {
     pub(crate) wanted: &'a mut Vec<(ReplicaName, ReplicaName)>,
     /// How far leaders look around.
     pub(crate) looking: &'a mut Looking,
+    /// The covers that this node has agreed with others.
+    pub(crate) covers: &'a mut Covers,
 }
 
 impl Context<'_> {

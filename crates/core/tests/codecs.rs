@@ -147,6 +147,8 @@ fn stream() -> impl Strategy<Value = Message> {
             }
         }),
         slot().prop_map(|first| Message::CatchUp { first }),
+        (ballot(), any::<(u64, u32)>()).prop_map(|(ballot, (ask, reads))| Message::ReadAsk { ballot, ask, reads }),
+        (ballot(), any::<u64>(), slot()).prop_map(|(ballot, ask, slot)| Message::ReadVouch { ballot, ask, slot }),
         (slot(), vec(entry(), 0..4), slot()).prop_map(|(first, entries, decided)| Message::Decided {
             first,
             entries,

@@ -14,6 +14,8 @@
 //! pause A, resume A            a process stands still
 //! run MS, quiet MS             time passes; quietly
 //! propose A [G] x=1 y=2, read A [G] x  clients, all at once, at the group G
+//! member-read A [G] x          a linearizable read at any voter
+//! reported A [G]               how many reads members have reported to A
 //! fill A [G] x BYTES           a client writes a value of that size
 //! hand-over A [G] B, change A [G] +D -B    an operator's orders to the leader A of G
 //! split A [G] POSITION         gives the part of G from there on to a new group
@@ -233,7 +235,7 @@ impl Story {
             }
             [
                 "propose" | "fill" | "read" | "hand-over" | "change" | "split" | "merge" | "shift" | "recover" | "load"
-                | "around" | "hear",
+                | "around" | "hear" | "member-read" | "reported",
                 node,
                 rest @ ..,
             ] => {
@@ -263,6 +265,11 @@ impl Story {
                 cluster.put_in(node, group, key, &"v".repeat(bytes.parse().unwrap()));
             }
             ("read", [key]) => cluster.read(node, group, key),
+            ("member-read", [key]) => cluster.member_read(node, group, key),
+            ("reported", []) => {
+                let reads = cluster.process(node).node.member_reads(group);
+                cluster.say_of(node, group, format!("members have reported {reads} reads"));
+            }
             ("hand-over", [to]) => {
                 cluster.hand_over_in(node, group, only(to));
             }

@@ -39,7 +39,9 @@ impl World {
 
     /// I24: what shows a slot as decided leaves only when readers wait for that slot.
     pub(crate) fn check_floor(&self, host: usize, envelope: &Envelope) -> Checked {
-        let Message::Accept { decided, .. } = &envelope.message else { return Ok(()) };
+        let (Message::Accept { decided, .. } | Message::ReadVouch { slot: decided, .. }) = &envelope.message else {
+            return Ok(());
+        };
         let process = self.hosts[host].process.as_ref();
         let covered = process
             .and_then(|process| process.node.read_word(envelope.from.group))

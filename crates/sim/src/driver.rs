@@ -330,6 +330,7 @@ impl World {
                 self.check_told_splits(host, envelope)?;
                 self.check_ticket(host, envelope)?;
             }
+            self.check_read_message(host, &outgoing)?;
             if let PeerMessage::Beaten { lease_nanos, .. } = &outgoing.message {
                 Observer::grants(&self.hosts[host].disk.log, *lease_nanos)?;
             }
@@ -755,11 +756,13 @@ impl World {
     fn reply(&mut self, host: usize, request: RequestId, reply: Reply) -> Checked {
         let Some(process) = &mut self.hosts[host].process else { return Ok(()) };
         let Some(asked) = process.requests.remove(&request) else { return Ok(()) };
+        self.check_read_allowed(host, &asked, &reply)?;
         match asked {
+            Asked::Probe { .. } | Asked::ProbedWrite => Ok(()),
             Asked::Write { worker, attempt, .. } => self.write_refused(host, worker, attempt, reply),
-            Asked::Read { reader } => self.read_answered(host, reader, reply),
-            Asked::Page(number) => {
-                self.page_answered(host, number, &reply);
+            Asked::Read { reader, .. } => self.read_answered(host, reader, reply),
+            Asked::Page { page, .. } => {
+                self.page_answered(host, page, &reply);
                 Ok(())
             }
             Asked::Lock(caller) => {

@@ -73,9 +73,23 @@ pub enum Asked {
     Read {
         /// Which reader.
         reader: u64,
+        /// When the loop was asked.
+        since: Time,
     },
     /// A page that the word did not let through.
-    Page(u64),
+    Page {
+        /// Which page.
+        page: u64,
+        /// When the loop was asked.
+        since: Time,
+    },
+    /// A read that only the invariants wait for.
+    Probe {
+        /// When the loop was asked.
+        since: Time,
+    },
+    /// A write after which every replica is probed.
+    ProbedWrite,
     /// The write of a client that has waited.
     Lock(Caller),
     /// An operator.
@@ -118,6 +132,17 @@ pub enum Asked {
     },
 }
 
+impl Asked {
+    /// When the loop was asked, if this is a read.
+    #[must_use]
+    pub fn read_since(&self) -> Option<Time> {
+        match self {
+            Self::Read { since, .. } | Self::Page { since, .. } | Self::Probe { since } => Some(*since),
+            _ => None,
+        }
+    }
+}
+
 /// One attempt to read, on a thread of its own.
 #[derive(Debug)]
 pub struct Reader {
@@ -131,6 +156,8 @@ pub struct Reader {
     pub key: Key,
     /// When it came here, unless any state of this replica will do.
     pub since: Option<Time>,
+    /// The loop has allowed it. If the data moves now, it reads at the apply stage.
+    pub is_confirmed: bool,
     /// How far it is.
     pub stage: Stage,
 }
@@ -162,6 +189,8 @@ pub enum Stage {
     Pinned(Served, Glance, MapView, bool),
     /// The loop was asked.
     Asked,
+    /// The loop has allowed the read.
+    Confirmed,
 }
 
 /// A connection that this process dialled.

@@ -652,14 +652,20 @@ impl Observer {
         })
     }
 
+    /// The newest slot of a group that was acknowledged before `since`.
+    #[must_use]
+    pub fn acknowledged_before(&self, group: GroupId, since: Time) -> Slot {
+        let Some(record) = self.groups.get(&group) else { return Slot(0) };
+        let before = record.acknowledgements.partition_point(|(at, _)| *at < since);
+        before.checked_sub(1).map_or(Slot(0), |index| record.acknowledgements[index].1)
+    }
+
     /// I23: a view with everything up to `applied` is said to hold all that was acknowledged before `since`.
     ///
     /// # Errors
     /// It does not.
     pub fn fresh(&self, group: GroupId, applied: Slot, since: Time) -> Checked {
-        let Some(record) = self.groups.get(&group) else { return Ok(()) };
-        let before = record.acknowledgements.partition_point(|(at, _)| *at < since);
-        let newest = before.checked_sub(1).map_or(Slot(0), |index| record.acknowledgements[index].1);
+        let newest = self.acknowledged_before(group, since);
         require(23, applied >= newest, || {
             format!(
                 "a view of group {group} at slot {applied} passes for newer than slot {newest}, acknowledged before"

@@ -10,6 +10,7 @@ pub mod history;
 pub mod host;
 pub mod invariants;
 pub mod linearizability;
+pub mod member_reads;
 pub mod nemesis;
 pub mod network;
 pub mod plan;

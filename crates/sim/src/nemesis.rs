@@ -175,6 +175,8 @@ pub struct Nemesis {
     pub(crate) unfed: Option<usize>,
     /// Proposals of covers are lost.
     pub(crate) uncovers: bool,
+    /// This host exchanges only asks and vouches with other nodes.
+    pub(crate) asks_only: Option<usize>,
     /// While counting takes long: what it has come to on each host, which the loop has yet to hear.
     pub(crate) counts: Option<Vec<(usize, Input)>>,
     /// The highest feature level that all nodes ever understood.
@@ -222,6 +224,7 @@ impl Nemesis {
             starved: None,
             unfed: None,
             uncovers: false,
+            asks_only: None,
             counts: None,
             level_told: FeatureLevel::default(),
         }

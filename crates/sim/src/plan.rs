@@ -288,6 +288,8 @@ pub struct Plan {
     pub misses_one: bool,
     /// Chance in a thousand that a write is on its way for so long that its client asks again.
     pub late_permille: u32,
+    /// All replicas are asked for a read right after each acknowledged write whose slot is a multiple of this.
+    pub probes_every: Option<u64>,
 }
 
 impl Plan {
@@ -357,6 +359,7 @@ impl Plan {
             trial: None,
             misses_one: false,
             late_permille: 0,
+            probes_every: None,
         };
         // Nothing is drawn for it: all else would be drawn otherwise.
         plan.config.max_incoming = 1 + usize::try_from(seed % 4).unwrap_or_default();
@@ -365,6 +368,7 @@ impl Plan {
         plan.draw_misfits();
         crate::releases::draw(&mut plan);
         crate::trials::draw(&mut plan);
+        crate::member_reads::draw(&mut plan);
         plan.patience = plan.patience.max(plan.longest_queue());
         plan
     }

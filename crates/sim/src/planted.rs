@@ -48,7 +48,14 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::LoserNotSought
         | Bug::LeftoversKeepEachOther
         | Bug::MergedGainerNeedsNothing => Some(Profile::Membership),
-        Bug::SeedsAskedAlone | Bug::OvertakenLeads => Some(Profile::Ring),
+        Bug::SeedsAskedAlone
+        | Bug::VouchServesOtherGroup
+        | Bug::AskAfterPromise
+        | Bug::LearnerAskCounts
+        | Bug::VouchUnderAdopted
+        | Bug::ReadBeatConfirmsAll
+        | Bug::ReadBeatIgnoresPromise
+        | Bug::OvertakenLeads => Some(Profile::Ring),
         Bug::FullDiskHeldUp
         | Bug::ShortKeepsNothing
         | Bug::ReserveEstimated
@@ -73,7 +80,7 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::DeadHoldMembers
         | Bug::OffsetsExact
         | Bug::AppliedAsBefore => Some(Profile::Busy),
-        Bug::TooNewTakenIn => Some(Profile::Releases),
+        Bug::TooNewTakenIn | Bug::AskBelowLevel => Some(Profile::Releases),
         // It takes a leader whose lease is longer than others grant, or whose clock is slower than theirs.
         Bug::LeaseToldUngranted | Bug::LeaseNotCut => Some(Profile::Clocks),
         Bug::FreshBeforeReplay => Some(Profile::Crashes),

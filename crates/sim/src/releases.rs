@@ -24,16 +24,15 @@ pub struct Releases {
 
 impl Releases {
     /// All hosts run the same one.
-    pub const ONE: Self = Self { oldest: FeatureLevel::CORRECTED, newest: FeatureLevel::CORRECTED, lasting: false };
+    pub const ONE: Self =
+        Self { oldest: FeatureLevel::MEMBER_READS, newest: FeatureLevel::MEMBER_READS, lasting: false };
 
     fn draw(random: &mut Random) -> Self {
-        // One that is to come understands more.
-        let next = FeatureLevel(FeatureLevel::CORRECTED.0 + 1);
         let (oldest, newest) = *random.pick(&[
             (FeatureLevel::FIRST, FeatureLevel::CORRECTED),
             (FeatureLevel::FIRST, FeatureLevel::CORRECTED),
-            (FeatureLevel::CORRECTED, next),
-            (FeatureLevel::FIRST, next),
+            (FeatureLevel::CORRECTED, FeatureLevel::MEMBER_READS),
+            (FeatureLevel::FIRST, FeatureLevel::MEMBER_READS),
         ]);
         Self { oldest, newest, lasting: random.permille(500) }
     }

@@ -107,6 +107,7 @@ fn live(world: &mut World) -> Checked {
     quiesce(world)?;
     converge(world)?;
     look_around(world)?;
+    world.check_reads_answered()?;
     judge(world)
 }
 

@@ -123,7 +123,8 @@ impl World {
                 process.next_reader += 1;
                 let position = key.position();
                 let since = (!stale).then_some(self.now);
-                let reader = Reader { worker, attempt, group, key, since, stage: Stage::Fresh { stale } };
+                let reader =
+                    Reader { worker, attempt, group, key, since, is_confirmed: false, stage: Stage::Fresh { stale } };
                 process.readers.insert(number, reader);
                 self.is_used(host, group, Some(position));
                 self.reader(host, number)
@@ -182,13 +183,17 @@ impl World {
         if let Some(Asked::Lock(caller)) = asked {
             self.tell_visitor(host, caller, Heard::Locked(matches!(outcome, Outcome::Written { .. })));
         }
+        if asked == Some(Asked::ProbedWrite) {
+            self.acknowledged(group, slot)?;
+            return self.probe_all(group);
+        }
         let Some(Asked::Write { worker, attempt, since, position }) = asked else { return Ok(()) };
         self.acknowledged(group, slot)?;
         if let Some(position) = position.filter(|_| is_recorded(&outcome)) {
             self.observer.answers(host, group, &position, since)?;
         }
         self.tell(host, worker, attempt, Answer::Outcome(outcome));
-        Ok(())
+        self.probe_after_write(group, slot)
     }
 
     /// The loop did not take a write, or lost it.
@@ -214,8 +219,11 @@ impl World {
     pub fn read_answered(&mut self, host: usize, reader: u64, reply: Reply) -> Checked {
         match reply {
             Reply::ReadNow { .. } => {
-                self.queue_work(host, Work::Read(reader));
-                Ok(())
+                let process = self.hosts[host].process.as_mut();
+                if let Some(waiting) = process.and_then(|process| process.readers.get_mut(&reader)) {
+                    (waiting.is_confirmed, waiting.stage) = (true, Stage::Confirmed);
+                }
+                self.reader(host, reader)
             }
             Reply::Refused(refused) => self.read_refused(host, reader, refused),
             Reply::Lost | Reply::Done | Reply::Born { .. } => {
@@ -256,10 +264,16 @@ impl World {
         let clock = target.clock.instant(self.now);
         let store = &target.disk.store;
         let Some(process) = &mut target.process else { return Ok(Progress::Gone) };
+        let confirmed = process.readers.get(&number).filter(|reader| matches!(reader.stage, Stage::Confirmed));
+        let owner = confirmed.filter(|_| planted::on(Bug::VouchServesOtherGroup)).and_then(|it| process.find(&it.key));
         let Some(reader) = process.readers.get_mut(&number) else { return Ok(Progress::Gone) };
+        reader.group = owner.unwrap_or(reader.group);
         let group = reader.group;
         let next = match std::mem::replace(&mut reader.stage, Stage::Asked) {
             Stage::Asked => return Ok(Progress::Gone),
+            Stage::Confirmed => process.served.get(&group).and_then(|served| {
+                served.word.glance_at_rest().map(|glance| Stage::Settled(served.clone(), glance, None))
+            }),
             Stage::Fresh { stale } => match process.served.get(&group).cloned() {
                 Some(served) => Some(Stage::Found { served, stale }),
                 None => {
@@ -304,9 +318,17 @@ impl World {
             reader.stage = stage;
             return Ok(Progress::On);
         }
-        // The word did not let it through: the loop decides.
-        let Some(request) = self.ask(host, Asked::Read { reader: number }) else { return Ok(Progress::Gone) };
-        self.input(host, Input::Read { request, group })?;
+        if reader.is_confirmed {
+            self.queue_work(host, Work::Read(number));
+            return Ok(Progress::Gone);
+        }
+        // The word did not let it through: the loop decides. A stale read that gets here is left to the leader.
+        let is_stale = reader.since.is_none();
+        let asked = Asked::Read { reader: number, since: self.now };
+        let Some(request) = self.ask(host, asked) else { return Ok(Progress::Gone) };
+        let input =
+            if is_stale { Input::Read { request, group } } else { Input::MemberRead { request, group, reads: 1 } };
+        self.input(host, input)?;
         Ok(Progress::Gone)
     }
 

@@ -4,6 +4,7 @@
 use crate::history::Time;
 use crate::host::Connection;
 use crate::invariants::{Checked, require};
+use crate::member_reads::is_ask_or_vouch;
 use crate::network::Fate;
 use crate::plan::MILLISECOND;
 use crate::visitors::{Heard, Question};
@@ -192,6 +193,11 @@ impl World {
         if self.nemesis.uncovers && matches!(packet, Packet::Peer { message: PeerMessage::Cover { .. }, .. }) {
             return;
         }
+        if self.nemesis.asks_only.is_some_and(|host| host == from || host == to)
+            && matches!(&packet, Packet::Peer { message, .. } if !is_ask_or_vouch(message))
+        {
+            return;
+        }
         if self.is_hushed(from)
             && let Packet::Peer { message: PeerMessage::Replica { envelope }, .. } = &packet
             && matches!(envelope.message, Message::Accepted { .. })
@@ -309,6 +315,7 @@ impl World {
                     return Ok(());
                 }
                 self.check_codec(message)?;
+                self.check_understood(to, message)?;
                 if let PeerMessage::Gossip { datagram } = message {
                     self.gossip_hears(to, node, datagram.clone());
                     return Ok(());

@@ -2,6 +2,7 @@
 
 mod crowd;
 mod debts;
+mod deposed;
 mod full;
 mod hung;
 mod missed;
@@ -39,6 +40,9 @@ const OTHERS: u64 = 0x7e1a_2000;
 
 /// Sets the draw of trials apart that make their own groups and keys.
 const STAGED: u64 = 0x7e1a_3000;
+
+/// Separates the draw of the trials of member reads.
+const READS: u64 = 0x7e1a_4000;
 
 /// For how long clients do not pause.
 const HURRY: Time = 8 * SECOND;
@@ -174,6 +178,12 @@ pub enum Trial {
     LeftOutLane,
     /// Scans come to their end, and several wait for a lock while its leader is lost.
     Queue,
+    /// A deposed leader exchanges only asks and vouches with the members that have elected another.
+    AskAfterPromise,
+    /// A leader is cut off together with a learner, which gets reads.
+    LearnerAsks,
+    /// Removed members that missed the decision elect each other and get reads, while the new member decides writes.
+    FormerMembersAsk,
 }
 
 /// Some plans have a trial.
@@ -187,7 +197,7 @@ pub(crate) fn draw(plan: &mut Plan) {
         Profile::Snapshots if random.permille(300) => Some(Trial::Laggard),
         _ => None,
     };
-    plan.trial = plan.trial.or_else(|| draw_other(plan)).or_else(|| draw_staged(plan));
+    plan.trial = plan.trial.or_else(|| draw_other(plan)).or_else(|| draw_staged(plan)).or_else(|| draw_reads(plan));
     let may_miss =
         !matches!(plan.profile, Profile::Birth | Profile::Disaster | Profile::Churn) && plan.policies.is_none();
     plan.misses_one = may_miss && !plan.birth && random.permille(200);
@@ -209,6 +219,13 @@ fn draw_other(plan: &Plan) -> Option<Trial> {
         _ => return None,
     };
     (plan.policies.is_none() && random.permille(300)).then_some(trial)
+}
+
+fn draw_reads(plan: &Plan) -> Option<Trial> {
+    let mut random = Random::new(plan.seed ^ READS);
+    let fits = plan.profile == Profile::Ring && plan.policies.is_none();
+    let trials = [Trial::AskAfterPromise, Trial::LearnerAsks, Trial::FormerMembersAsk];
+    (fits && random.permille(600)).then(|| *random.pick(&trials))
 }
 
 fn draw_staged(plan: &Plan) -> Option<Trial> {
@@ -338,6 +355,9 @@ impl World {
             Some(Trial::FullGainer) => self.with_trio(Self::shift_to_a_full_leader),
             Some(Trial::BusyLoser) => self.with_trio(Self::keep_a_loser_busy),
             Some(Trial::LeftOutLane) => self.with_trio(Self::repeat_after_a_full_commit),
+            Some(Trial::AskAfterPromise) => self.with_trio(Self::ask_after_a_promise),
+            Some(Trial::LearnerAsks) => self.with_trio(Self::ask_as_a_learner),
+            Some(Trial::FormerMembersAsk) => self.with_trio(Self::ask_among_former_members),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),
         }

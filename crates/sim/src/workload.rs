@@ -338,7 +338,9 @@ impl Workload {
         let (session, key) = (self.workers[worker].session, current.key);
         let request = self.request_of(worker);
         let hint = self.sessions[session].leaders.get(&key).copied();
-        let stray = self.random.permille(150);
+        // Any voter serves a read, so half of them ignore the known leader at first.
+        let any_member = current.write.is_none() && current.attempts == 0;
+        let stray = self.random.permille(if any_member { 500 } else { 150 });
         let host = hint.filter(|_| !stray).unwrap_or_else(|| self.random.index(self.hosts));
         let worker = &mut self.workers[worker];
         worker.token += 1;

@@ -11,6 +11,7 @@ use crate::history::Time;
 use crate::host::Host;
 use crate::invariants::{Broken, Checked, Observer};
 use crate::linearizability::Applied;
+use crate::member_reads::ReadMessages;
 use crate::nemesis::{Nemesis, Undo};
 use crate::network::Network;
 use crate::plan::{Plan, SECOND};
@@ -172,6 +173,8 @@ pub struct World {
     pub applied_puts: Vec<Applied>,
     /// Writes that are on their way for longer than their clients wait, each with where it comes from.
     pub late_writes: Vec<(usize, Packet)>,
+    /// The asks and covers that were sent.
+    pub read_messages: ReadMessages,
     /// The faults.
     pub nemesis: Nemesis,
     /// Chance for disks and processes.
@@ -212,6 +215,7 @@ impl World {
             visitors: Visitors::new(plan.seed),
             applied_puts: Vec::new(),
             late_writes: Vec::new(),
+            read_messages: ReadMessages::default(),
             nemesis,
             random,
             limits,

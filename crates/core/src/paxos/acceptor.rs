@@ -100,6 +100,7 @@ impl Replica {
     pub(crate) fn promise(&mut self, ballot: Ballot, cx: &mut Context<'_>) {
         assert!(ballot > self.promised, "a promise never falls (invariant I3)");
         self.promised = ballot;
+        cx.covers.on_promise();
         // An answer to the ballot before would go out as one to this.
         self.owed = None;
         self.fruitless = self.fruitless.saturating_add(1);

@@ -207,8 +207,13 @@ impl Leader {
 
     /// Whether nobody waits for anything here.
     pub(crate) fn is_quiet(&self) -> bool {
+        self.is_quiet_but_for_reads() && !self.has_readers()
+    }
+
+    /// Whether at most reads wait here.
+    pub(crate) fn is_quiet_but_for_reads(&self) -> bool {
         let changes = self.structural.is_some() || self.change.is_some() || self.hand_over.is_some();
-        !changes && self.queue.is_empty() && self.own.is_empty() && !self.has_readers() && !self.rounds.wanted
+        !changes && self.queue.is_empty() && self.own.is_empty() && !self.rounds.wanted
     }
 
     /// Whether a read of its own or an ask of a member waits.
@@ -392,8 +397,10 @@ impl Replica {
         }
         let nodes: Vec<NodeId> = leader.peers.keys().copied().collect();
         let round = self.begin_round(Due { heartbeat: due, widens }, cx);
+        let asks_few = matches!(&self.role, Role::Leader(leader) if leader.rounds.widens_at.is_some());
         for node in nodes {
             let is_asked = round.as_ref().is_some_and(|asked| asked.contains(&node));
+            let is_asked = is_asked && !(asks_few && self.join_read_beat(node, cx));
             self.stream_to(node, due || is_asked, is_asked, cx);
         }
         if (due || round.is_some()) && matches!(&self.role, Role::Leader(leader) if leader.peers.is_empty()) {

@@ -4,12 +4,12 @@
 //! reads     member                              leader
 //!   | x, y --> | -- ReadAsk(ballot, 17) ---------> |  a majority confirms the leader; the asker is part of it
 //!   | z -----> | [z needs a later ask]             |
-//!   |          | <----- ReadVouch(ballot, 17, 40)  |  every write acknowledged before ask 17 left is at or below slot 40
+//!   |          | <----- ReadVouch(ballot, 17, 40)  |  slot 40 covers all writes acknowledged before the ask
 //!   | <- x, y  | [once slot 40 is applied]         |
 //! ```
 //!
-//! An ask serves only the reads that arrived before it was sent, and no process of a node repeats an ask number. No clock
-//! takes part in the argument: timers only pace the asks and end the wait.
+//! An ask serves only the reads that arrived before it was sent, and no process of a node repeats an ask number. No
+//! clock takes part in the argument: timers only pace the asks and end the wait.
 
 use crate::effects::{Effects, Refused, Reply};
 use crate::message::Message;
@@ -155,13 +155,17 @@ impl Replica {
         }
     }
 
-    /// Ends a burst: answers the reads whose slot is applied, refuses those that cannot be served, and sends the next ask.
+    /// Ends a burst: answers the reads whose slot is applied, refuses those that cannot be served, and sends the next
+    /// ask.
     pub(crate) fn flush_member_reads(&mut self, cx: &mut Context<'_>) {
         if self.member_reads.is_empty() {
             return;
         }
         let (now, group) = (cx.now.instant, self.name.group);
         let Some((leader, ballot)) = self.leader_to_ask() else {
+            if planted::on(Bug::MemberReadsDropped) {
+                self.member_reads.unvouched.clear();
+            }
             let refused = self.refused_not_leader();
             return self.member_reads.refuse_all(&refused, cx.effects);
         };

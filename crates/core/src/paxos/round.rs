@@ -11,13 +11,17 @@
 //! One round for reads is under way at a time, and all who come meanwhile share the next. For reads only as many are asked as make a majority:
 //! the others would answer for nothing. If those do not answer soon, everybody is asked.
 
+use crate::config::Config;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
 use crate::types::NodeId;
+use std::time::Duration;
 
-/// Everybody is asked once a few have not answered for this part of a heartbeat's interval.
-const PATIENCE: u32 = 8;
+/// Everybody is asked once a few have not answered for this long.
+pub(crate) fn patience(config: &Config) -> Duration {
+    config.heartbeat / 8
+}
 
 /// What a leader has asked, and who wants more.
 #[derive(Clone, Copy, Default, Debug)]
@@ -72,7 +76,7 @@ impl Replica {
         let few = if asks_all { None } else { self.soonest_majority() };
         let Role::Leader(leader) = &mut self.role else { return None };
         let awaited = few.as_ref().filter(|few| !few.is_empty());
-        let widens_at = awaited.map(|_| now.after(cx.config.heartbeat / PATIENCE));
+        let widens_at = awaited.map(|_| now.after(patience(cx.config)));
         leader.rounds = Rounds { before: leader.last_stamp, began: now, widens_at, ..Rounds::default() };
         if planted::on(Bug::RoundsPutOffClock) {
             leader.heartbeat_at = now.after(cx.config.heartbeat);

@@ -338,6 +338,13 @@ impl Cluster {
         }
     }
 
+    /// A client reads a key linearizably at a node that need not lead.
+    pub(crate) fn member_read(&mut self, letter: char, group: GroupId, key: &str) {
+        let request = self.request(format!("member read {key}"));
+        self.reads.insert(request, Key::new(key.as_bytes().to_vec()).unwrap());
+        self.input(letter, Input::MemberRead { request, group, reads: 1 });
+    }
+
     /// What a read that allows for some age sees at a node, and how old that may be, as the node says.
     pub(crate) fn bounded_read(&mut self, letter: char, group: GroupId, key: &str) {
         let now = self.clock(letter).instant;

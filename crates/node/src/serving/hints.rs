@@ -46,8 +46,8 @@ impl Serving {
         found.into_values().collect()
     }
 
-    /// The few groups, here or next to one here, that most likely own a position, the likeliest first. A walk along the ring
-    /// ends with these alone: the successor of the group that starts closest before the position is nearer to it.
+    /// The few groups, here or next to one here, that most likely own a position, the likeliest first. A walk along the
+    /// ring ends with these alone: the successor of the group that starts closest before the position is nearer to it.
     #[must_use]
     pub fn hints(&self, position: &Position) -> Vec<Descriptor> {
         let mut found = self.gathered(self.groups.load().around(position));

@@ -88,8 +88,8 @@ impl World {
                 process.visits.pages.insert(number, Paging { caller, group, scan, limits, allowed });
                 if is_leased {
                     self.read_page_later(host, number);
-                } else if let Some(request) = self.ask(host, Asked::Page(number)) {
-                    return self.input(host, Input::Read { request, group });
+                } else if let Some(request) = self.ask(host, Asked::Page { page: number, since: self.now }) {
+                    return self.input(host, Input::MemberRead { request, group, reads: 1 });
                 }
             }
         }

@@ -59,7 +59,7 @@ pub(crate) struct Peer {
     /// The last that it refused so, and since when.
     pub(super) refused: (Slot, Instant),
     /// How long it took for its newest answer.
-    pub(in crate::paxos) trip: Duration,
+    pub(crate) trip: Duration,
     /// Whether it comes nearer.
     pub(in crate::paxos) progress: Progress,
 }

@@ -39,7 +39,7 @@ impl Replica {
     }
 
     /// Lets reads go that a majority has confirmed and the machine has reached, and answers the asks of members.
-    pub(super) fn release_reads(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn release_reads(&mut self, cx: &mut Context<'_>) {
         self.release_asks(cx);
         if !matches!(&self.role, Role::Leader(leader) if !leader.reads.is_empty()) {
             return;

@@ -1,4 +1,5 @@
-//! The leader's side of member reads ([`crate::paxos::member_reads`]): it vouches for a slot once a majority confirms it.
+//! The leader's side of member reads ([`crate::paxos::member_reads`]): it vouches for a slot once a majority confirms
+//! it.
 //!
 //! An ask states that its sender had promised no higher ballot after the reads of that ask arrived. It therefore counts
 //! towards the majority for those reads, and for no others. With three voters the asker and the leader are a majority.
@@ -68,7 +69,8 @@ impl Replica {
         if !leader.has_asks() {
             return;
         }
-        // Earlier leaders may have decided slots up to the barrier, and other members anything past an adopted configuration.
+        // Earlier leaders may have decided slots up to the barrier, and other members anything past an adopted
+        // configuration.
         let is_adopted = leader.structural.is_some_and(|structural| structural.adopted);
         let skips_barrier = planted::on(if is_adopted { Bug::VouchUnderAdopted } else { Bug::VouchBeforeBarrier });
         let barrier = if skips_barrier { Slot(0) } else { leader.barrier };

@@ -1,0 +1,160 @@
+//! Read beats: one `Beat` confirms the leaders of all covered groups whose reads wait for the same node.
+//!
+//! ```text
+//! node that leads g1, g2, g3                      node that follows
+//!   | [g1 and g2 begin a round]                       |
+//!   | -- Beat(7, stamp 101) ------------------------> |  no promise since the cover was last checked
+//!   | [g3 begins a round, and waits for the answer]   |
+//!   | <---------------------- Beaten(7, stamp 101) -- |  counts for g1 and g2 only
+//!   | -- Beat(7, stamp 103) ------------------------> |  for g3, and all that began a round since
+//! ```
+//!
+//! Neither node walks the whole cover for a read beat, so its cost depends only on the groups with reads. Read beats
+//! have odd stamps and periodic beats even ones. An answer to a read beat must never count for the other groups of the
+//! cover: their last stamp was not raised, so it would confirm reads that arrived after the beat was sent.
+//!
+//! A lost beat needs no timer here. Each group widens its round after [`patience`], with messages of its own.
+
+use super::{Beat, Covered, Covers, say};
+use crate::config::ReadMode;
+use crate::effects::Effects;
+use crate::message::PeerMessage;
+use crate::node::Node;
+use crate::paxos::round::patience;
+use crate::planted::{self, Bug};
+use crate::replica::{Context, Replica, Role};
+use crate::time::{Instant, Now};
+use crate::types::{FeatureLevel, NodeId};
+use std::collections::BTreeSet;
+
+/// The read beats to one node. Both collections are subsets of the cover.
+#[derive(Debug, Default)]
+pub(super) struct ReadBeats {
+    /// The groups that wait for the next beat.
+    next: BTreeSet<Covered>,
+    /// The groups that the last beat was sent for, until it is answered.
+    open: Vec<Covered>,
+    stamp: Instant,
+    sent_at: Instant,
+}
+
+/// Whether a stamp belongs to a read beat.
+pub(super) fn is_read_stamp(stamp: Instant) -> bool {
+    stamp.0 % 2 == 1
+}
+
+/// The stamp of a periodic beat that is sent now.
+pub(super) fn periodic_stamp(now: Instant) -> Instant {
+    Instant(now.0 & !1)
+}
+
+impl Covers {
+    /// A replica here promises a ballot, so the next beat of each cover must check all its groups again.
+    pub(crate) fn on_promise(&mut self) {
+        if !planted::on(Bug::ReadBeatIgnoresPromise) {
+            self.held.values_mut().for_each(|held| held.checked_at = None);
+        }
+    }
+}
+
+impl Node {
+    /// Ends a burst: sends a read beat to each node for which groups wait, unless the previous beat may be answered
+    /// soon.
+    pub(crate) fn send_read_beats(&mut self, now: Now, effects: &mut Effects) {
+        let mut waiting = std::mem::take(&mut self.covers.awaited);
+        waiting.retain(|node| {
+            let Some(given) = self.covers.given.get_mut(node) else { return false };
+            let (Some(generation), beats) = (given.generation, &mut given.reads) else { return false };
+            if !beats.open.is_empty() && now.instant.since(beats.sent_at) < patience(&self.config) {
+                return true;
+            }
+            let last_stamp = |covered: &Covered| match &self.replicas.get(&covered.group)?.role {
+                Role::Leader(leader) => Some(leader.last_stamp),
+                Role::Follower(_) | Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => None,
+            };
+            let latest = beats.next.iter().filter_map(last_stamp).fold(beats.stamp, Instant::max);
+            let stamp = Instant(now.instant.0.max(latest.0 + 1) | 1);
+            let leads = |covered: &Covered| {
+                self.replicas.get_mut(&covered.group).is_some_and(|replica| replica.beats(*node, covered, stamp))
+            };
+            beats.open = std::mem::take(&mut beats.next).into_iter().filter(leads).collect();
+            (beats.stamp, beats.sent_at) = (stamp, now.instant);
+            if !beats.open.is_empty() {
+                say(
+                    effects,
+                    *node,
+                    PeerMessage::Beat { generation, stamp, lease_nanos: 0, vouches: 0, except: Vec::new() },
+                );
+            }
+            false
+        });
+        self.covers.awaited = waiting;
+    }
+
+    /// Answers a read beat without visiting the groups, if they were checked recently and none has promised since. True
+    /// if it did.
+    pub(super) fn answer_read_beat(&self, now: Now, from: NodeId, beat: &Beat, effects: &mut Effects) -> bool {
+        let Beat { generation, stamp, lease_nanos, vouches, .. } = *beat;
+        let Some(held) = self.covers.held.get(&from).filter(|held| held.generation == generation) else { return false };
+        // Older releases send periodic beats with odd stamps too. Those must still reach the groups, to delay
+        // elections.
+        let is_checked = held.checked_at.is_some_and(|at| now.instant.since(at) < self.config.heartbeat / 2);
+        let answers = is_checked && is_read_stamp(stamp) && lease_nanos == 0 && vouches == 0;
+        if answers {
+            say(effects, from, PeerMessage::Beaten { generation, stamp, lease_nanos, ask: held.asked.0 });
+        }
+        answers
+    }
+
+    /// Another node has answered a read beat of the current generation.
+    pub(super) fn on_read_beaten(&mut self, now: Now, from: NodeId, stamp: Instant, effects: &mut Effects) {
+        let Some(given) = self.covers.given.get_mut(&from).filter(|given| given.reads.stamp == stamp) else { return };
+        let mut groups = std::mem::take(&mut given.reads.open);
+        let mut replicas = std::mem::take(&mut self.replicas);
+        let mut cx = self.context(now, effects);
+        groups.retain(|covered| {
+            replicas
+                .get_mut(&covered.group)
+                .is_some_and(|replica| replica.on_read_beaten(from, covered, stamp, &mut cx))
+        });
+        self.replicas = replicas;
+        self.touched.extend(groups.iter().map(|covered| covered.group));
+    }
+}
+
+impl Replica {
+    /// Leaves this round's message to `node` to the next read beat, if a cover allows it. True if it did.
+    pub(crate) fn join_read_beat(&self, node: NodeId, cx: &mut Context<'_>) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let Some(peer) = leader.peers.get(&node) else { return false };
+        // An older release would walk the whole cover for each beat, and a distant node would answer after the round
+        // has widened.
+        let is_cheap = peer.level >= FeatureLevel::MEMBER_READS && peer.trip < patience(cx.config);
+        if !is_cheap || cx.config.read_mode != ReadMode::Quorum || leader.hand_over.is_some() {
+            return false;
+        }
+        let covered = Covered { group: self.name.group, incarnation: peer.name.incarnation, ballot: leader.ballot };
+        let given = cx.covers.given.get_mut(&node);
+        let Some(given) = given.filter(|given| given.generation.is_some() && given.groups.contains(&covered)) else {
+            return false;
+        };
+        given.reads.next.insert(covered);
+        cx.covers.awaited.insert(node);
+        true
+    }
+
+    /// Counts the answer to a read beat, and releases the reads that it confirms. True if other reads still wait.
+    fn on_read_beaten(&mut self, from: NodeId, covered: &Covered, stamp: Instant, cx: &mut Context<'_>) -> bool {
+        let Some(leader) = self.role.leader_mut().filter(|leader| leader.ballot == covered.ballot) else {
+            return false;
+        };
+        if self.gone || leader.peers.get(&from).is_none_or(|peer| peer.name.incarnation != covered.incarnation) {
+            return false;
+        }
+        leader.granted(from, stamp, 0, cx);
+        self.release_reads(cx);
+        let Some(leader) = self.role.leader_mut() else { return false };
+        leader.rounds.wanted_by_reads &= leader.has_readers();
+        leader.has_readers()
+    }
+}

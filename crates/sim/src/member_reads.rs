@@ -1,0 +1,138 @@
+//! Checks of linearizable reads that pass through the loop, and probes that make such reads at the worst moment.
+
+use crate::driver::status_of;
+use crate::history::Time;
+use crate::host::Asked;
+use crate::invariants::{Checked, require};
+use crate::plan::{Plan, SECOND};
+use crate::random::Random;
+use crate::world::World;
+use scatter_core::config::ReadMode;
+use scatter_core::cover::Covered;
+use scatter_core::effects::{Outgoing, Reply};
+use scatter_core::input::Input;
+use scatter_core::message::{Envelope, Message, PeerMessage};
+use scatter_core::types::{FeatureLevel, GroupId, NodeId, ReplicaName, Slot};
+use std::collections::BTreeMap;
+
+/// Separates the random stream of this module from the others.
+const STREAM: u64 = 0x3e3b_e44e;
+
+/// No read waits this long in a healed cluster.
+const LONGEST_WAIT: Time = 10 * SECOND;
+
+/// A third of the plans have probes. The others keep their groups as quiet as their clients do.
+pub(crate) fn draw(plan: &mut Plan) {
+    let mut random = Random::new(plan.seed ^ STREAM);
+    plan.probes_every = random.permille(333).then(|| random.between(1, 8));
+}
+
+/// Whether a message belongs to member reads.
+pub(crate) fn is_ask_or_vouch(message: &PeerMessage) -> bool {
+    let PeerMessage::Replica { envelope } = message else { return false };
+    matches!(envelope.message, Message::ReadAsk { .. } | Message::ReadVouch { .. })
+}
+
+/// The messages that later ones are checked against.
+#[derive(Debug, Default)]
+pub struct ReadMessages {
+    /// The number of each replica's last ask.
+    last_asks: BTreeMap<ReplicaName, u64>,
+    /// The proposed covers, by proposer and number.
+    proposed: BTreeMap<(NodeId, u64), Vec<Covered>>,
+    /// The last cover that the first node has accepted from the second.
+    agreed: BTreeMap<(NodeId, NodeId), Vec<Covered>>,
+}
+
+impl World {
+    /// A write was just acknowledged. Now and then every replica of the group, in any role, is asked for a read at
+    /// once.
+    pub(crate) fn probe_after_write(&mut self, group: GroupId, slot: Slot) -> Checked {
+        if self.plan.probes_every.is_none_or(|every| !slot.0.is_multiple_of(every)) {
+            return Ok(());
+        }
+        self.probe_all(group)
+    }
+
+    /// Asks every replica of a group for a read.
+    pub(crate) fn probe_all(&mut self, group: GroupId) -> Checked {
+        (0..self.hosts.len()).try_for_each(|host| self.probe(host, group))
+    }
+
+    /// Asks a host's replica for a read that no client waits for. Only I74 and I75 judge it.
+    pub(crate) fn probe(&mut self, host: usize, group: GroupId) -> Checked {
+        if self.hosts[host].process.as_ref().is_none_or(|process| process.node.leadership(group).is_none()) {
+            return Ok(());
+        }
+        // The probe follows the acknowledgements of this very instant.
+        let Some(request) = self.ask(host, Asked::Probe { since: self.now + 1 }) else { return Ok(()) };
+        self.input(host, Input::MemberRead { request, group, reads: 1 })
+    }
+
+    /// I74: a replica that lets a read proceed has applied every write that was acknowledged before the read arrived.
+    /// Without leases, and with several voters, it cannot know that in less than a round trip.
+    pub(crate) fn check_read_allowed(&self, host: usize, asked: &Asked, reply: &Reply) -> Checked {
+        let (Some(since), Reply::ReadNow { group }) = (asked.read_since(), reply) else { return Ok(()) };
+        let Some(process) = &self.hosts[host].process else { return Ok(()) };
+        let Some(state) = process.stage.state(*group) else { return Ok(()) };
+        let is_early = self.now + 1 < since + 2 * self.plan.quality.delay_least;
+        if is_early && self.plan.config.read_mode == ReadMode::Quorum {
+            let configuration = status_of(&process.node, *group).and_then(|status| status.configuration);
+            require(74, configuration.is_none_or(|it| it.majority() == 1), || {
+                format!("host {host} allows a read of group {group} in less than a round trip")
+            })?;
+        }
+        let (applied, needed) = (state.applied, self.observer.acknowledged_before(*group, since));
+        require(74, applied >= needed, || {
+            format!("host {host} allows a read of group {group} at slot {applied}; {needed} was acknowledged before")
+        })
+    }
+
+    /// I75: every read gets a reply.
+    pub(crate) fn check_reads_answered(&self) -> Checked {
+        for (host, target) in self.hosts.iter().enumerate() {
+            let mut requests = target.process.iter().flat_map(|process| process.requests.values());
+            let lost = requests
+                .find(|asked| asked.read_since().is_some_and(|since| self.now.saturating_sub(since) > LONGEST_WAIT));
+            require(75, lost.is_none(), || format!("host {host} never answers {lost:?}"))?;
+        }
+        Ok(())
+    }
+
+    /// I76: no replica uses an ask number twice, even across restarts. I77: a node answers a beat only if no group of
+    /// the cover has a higher promise on its disk.
+    pub(crate) fn check_read_message(&mut self, host: usize, outgoing: &Outgoing) -> Checked {
+        let Some(own) = self.hosts[host].node_id() else { return Ok(()) };
+        let (seen, other) = (&mut self.read_messages, outgoing.to);
+        match &outgoing.message {
+            PeerMessage::Replica { envelope: Envelope { from, message: Message::ReadAsk { ask, .. }, .. } } => {
+                let last = seen.last_asks.insert(*from, *ask).unwrap_or_default();
+                return require(76, *ask > last, || format!("{from} sends ask {ask} after ask {last}"));
+            }
+            PeerMessage::Cover { proposal, groups } => drop(seen.proposed.insert((own, *proposal), groups.clone())),
+            PeerMessage::Covered { proposal, without, .. } => {
+                let mut groups = seen.proposed.get(&(other, *proposal)).cloned().unwrap_or_default();
+                groups.retain(|covered| !without.contains(&covered.group));
+                seen.agreed.insert((own, other), groups);
+            }
+            PeerMessage::Beaten { .. } => {
+                let log = &self.hosts[host].disk.log;
+                let is_outbid = |covered: &&Covered| {
+                    log.replicas.get(&covered.group).is_some_and(|it| it.hard.promised > covered.ballot)
+                };
+                let outbid = seen.agreed.get(&(own, other)).into_iter().flatten().find(is_outbid);
+                return require(77, outbid.is_none(), || format!("host {host} answers a beat for {outbid:?}"));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// I40: a release without member reads never receives their messages, which it could not decode.
+    pub(crate) fn check_understood(&self, host: usize, message: &PeerMessage) -> Checked {
+        let level = self.hosts[host].config.feature_level;
+        require(40, !is_ask_or_vouch(message) || level >= FeatureLevel::MEMBER_READS, || {
+            format!("host {host} knows level {level} and receives {message:?}")
+        })
+    }
+}
