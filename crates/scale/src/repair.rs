@@ -295,6 +295,7 @@ impl Cluster {
         let facts = GroupFacts {
             descriptor: &of.descriptor,
             load,
+            work_permille: 0,
             busy: of.under_way.as_ref().map(|_| Busy::ChangingMembers),
             predecessor: neighbour(group + count - 1),
             successor: neighbour(group + 1),

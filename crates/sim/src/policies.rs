@@ -143,7 +143,9 @@ impl SimulatedHost<'_> {
     fn counters(&self) -> impl Iterator<Item = ReplicaCounters> {
         self.process.stage.marks().into_iter().filter_map(|(group, applied)| {
             let voters = self.process.stage.state(group)?.configuration.voters().count();
-            let total = Traffic { writes: applied.0, ..self.requests(group).map(|it| it.1).unwrap_or_default() };
+            let member_reads = self.process.node.member_reads(group);
+            let total =
+                Traffic { writes: applied.0, member_reads, ..self.requests(group).map(|it| it.1).unwrap_or_default() };
             Some(ReplicaCounters { group, leads: self.leads(group), voters, total })
         })
     }

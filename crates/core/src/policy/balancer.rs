@@ -7,9 +7,10 @@
 //! A plan lives only in memory. If the node crashes or a step fails, ordinary groups remain and the next plan starts
 //! from them.
 
-use super::capacity::estimate;
+use super::capacity::{estimate, leadership_weight};
 use super::median::HotSpot;
 use super::nodes::{BUSY_PERMILLE, NodeHint, Nodes};
+use super::place::{has_room, incoming_limit};
 use super::plan::{Assignment, Movable, Plan, Planner};
 use super::runner::{Host, LedGroup};
 use super::{Action, Measure, Outcome, Proposal, Settings};
@@ -181,21 +182,25 @@ impl Balancer {
         if now.since(self.settled_at) > settings.merge_damping {
             self.streak = 0;
         }
-        let (plan, groups) = match groups {
+        let (plan, no_groups) = match groups {
             Ok(groups) => {
-                let estimates = estimate(nodes, &host.member_sets());
+                let weight = leadership_weight(nodes);
+                let estimates = estimate(nodes, weight, &host.member_sets());
                 let known = |group: &Movable| group.voters.iter().all(|node| estimates.contains_key(node));
-                let groups: Vec<Movable> = groups.into_iter().filter(known).collect();
+                let mut groups: Vec<Movable> = groups.into_iter().filter(known).collect();
+                for group in &mut groups {
+                    group.work.leadership = (group.work.leadership as f64 * weight) as u64;
+                }
                 let sample = |group| host.sample(group);
                 let planner =
                     Planner { own: own.node, settings, nodes: &estimates, groups: &groups, sample: &sample, limit };
-                (planner.plan(rng), Ok(groups))
+                (planner.plan(rng), None)
             }
-            Err(blocked) => (Plan::default(), Err(blocked)),
+            Err(blocked) => (Plan::default(), Some(blocked)),
         };
         if plan.assignments.is_empty() {
             (self.held_since, self.urgent_since, self.disturbed_since) = (None, None, None);
-            let blocked = || diagnose(round, groups.err(), plan.indivisible, host);
+            let blocked = || diagnose(round, no_groups, plan.indivisible, host);
             self.blocked = (own.load_permille >= BUSY_PERMILLE).then(blocked);
             return 0;
         }
@@ -258,10 +263,12 @@ impl Balancer {
             }
             let at =
                 [&range.start, &range.end].into_iter().find(|at| **at != owner.range.start && **at != owner.range.end);
-            if at.is_none() && targets(action).any(|node| is_crowded(nodes, settings, node, action)) {
-                // Another copy to that node is under way; that is progress too.
-                open.due = now;
-                return true;
+            let is_taken = |node: NodeId| steps.iter().any(|step| targets(&step.proposal.action).any(|to| to == node));
+            let is_ready = |node: NodeId| {
+                !is_taken(node) && nodes.get(node).is_some_and(|to| is_ready_for(to, action, state.bytes, settings))
+            };
+            if at.is_none() && !targets(action).all(is_ready) {
+                return may_wait;
             }
             let action = if at.is_some() { Action::Split { by: Measure::Operations } } else { action.clone() };
             open.running = Some((owner.group, at.is_none()));
@@ -318,10 +325,14 @@ fn involved(assignment: &Assignment) -> impl Iterator<Item = NodeId> {
     assignment.voters.iter().copied().chain(targets(&assignment.action))
 }
 
-/// Whether `node` would refuse another new replica.
-fn is_crowded(nodes: &Nodes, settings: &Settings, node: NodeId, action: &Action) -> bool {
-    matches!(action, Action::ChangeMembers { .. })
-        && nodes.get(node).is_some_and(|hint| hint.incoming >= settings.max_incoming_per_node)
+/// Whether a node can take its part of `action` now. The plan may be older than its free space, and a move that can
+/// wait leaves half of the slots for incoming replicas to repairs.
+fn is_ready_for(to: &NodeHint, action: &Action, bytes: u64, settings: &Settings) -> bool {
+    if matches!(action, Action::ChangeMembers { .. }) {
+        to.incoming < incoming_limit(settings, false) && has_room(settings, to, bytes)
+    } else {
+        to.free_disk_bytes > 0
+    }
 }
 
 /// Explains why a busy node has no plan.

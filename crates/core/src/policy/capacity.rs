@@ -4,6 +4,9 @@
 //! rate, because batches grow with load. So capacity is taken to be proportional to a node's CPU limit, at the cost per
 //! unit of work that is typical for the cluster. A node whose measured load is clearly higher than that predicts, such
 //! as one with a slow disk, gets the capacity that its measurement implies.
+//!
+//! The cost of leading is measured too. It is small behind a gateway, and several times a follower's whole cost where
+//! clients use the leader's HTTP port.
 
 use super::nodes::{NodeHint, Nodes, Usage};
 use crate::types::NodeId;
@@ -14,6 +17,9 @@ const TRUSTED_FROM_PERMILLE: u32 = 500;
 
 /// A node's measured load may exceed the predicted one by this factor before it lowers the node's capacity.
 const SLACK: f64 = 1.15;
+
+/// The most by which measurements may raise the assumed cost of leading.
+const MAX_LEADERSHIP_WEIGHT: f64 = 20.0;
 
 /// The most member sets that are read to find out which nodes share groups.
 pub const MAX_MEMBER_SETS: usize = 2048;
@@ -43,9 +49,47 @@ impl Estimate<'_> {
     }
 }
 
-/// Estimates for all usable nodes that report their usage. Empty if none of them has work.
-pub(super) fn estimate<'a>(nodes: &'a Nodes, member_sets: &[Vec<NodeId>]) -> BTreeMap<NodeId, Estimate<'a>> {
-    let measured = || nodes.hints().iter().filter(|hint| hint.usable()).filter_map(|hint| Some((hint, hint.usage?)));
+/// The usable nodes that report their usage.
+fn measured(nodes: &Nodes) -> impl Iterator<Item = (&NodeHint, Usage)> {
+    nodes.hints().iter().filter(|hint| hint.usable()).filter_map(|hint| Some((hint, hint.usage?)))
+}
+
+/// The millicores that a node's load amounts to.
+fn used_millicores(hint: &NodeHint, usage: Usage) -> f64 {
+    f64::from(hint.load_permille.max(1)) / 1000.0 * f64::from(usage.cpu_millicores.max(1))
+}
+
+/// The factor by which leadership work costs more than its weights assume: a least-squares fit of the nodes' loads to
+/// their follower work and their leadership work. It is 1 where all nodes lead about equally, since the fit then cannot
+/// tell the two apart.
+pub(super) fn leadership_weight(nodes: &Nodes) -> f64 {
+    let sum = |product: fn([f64; 3]) -> f64| -> f64 {
+        let terms = measured(nodes).map(|(hint, usage)| {
+            let following = usage.work.saturating_sub(usage.leadership_work);
+            product([following as f64, usage.leadership_work as f64, used_millicores(hint, usage)])
+        });
+        terms.sum()
+    };
+    let (ff, fl, ll) = (sum(|[f, _, _]| f * f), sum(|[f, l, _]| f * l), sum(|[_, l, _]| l * l));
+    let (fu, lu) = (sum(|[f, _, used]| f * used), sum(|[_, l, used]| l * used));
+    let (following, leading) = (fu * ll - lu * fl, lu * ff - fu * fl);
+    let is_determined = ff * ll - fl * fl > 0.1 * ff * ll && following > 0.0;
+    if is_determined { (leading / following).clamp(1.0, MAX_LEADERSHIP_WEIGHT) } else { 1.0 }
+}
+
+/// Estimates for all usable nodes that report their usage, with their leadership work multiplied by `weight`. Empty if
+/// none of them has work.
+pub(super) fn estimate<'a>(
+    nodes: &'a Nodes,
+    weight: f64,
+    member_sets: &[Vec<NodeId>],
+) -> BTreeMap<NodeId, Estimate<'a>> {
+    let weigh = |usage: Usage| {
+        let leadership_work = (usage.leadership_work as f64 * weight) as u64;
+        let work = usage.work.saturating_sub(usage.leadership_work).saturating_add(leadership_work);
+        Usage { work, leadership_work, ..usage }
+    };
+    let measured = || measured(nodes).map(|(hint, usage)| (hint, weigh(usage)));
     let Some(cost) = typical_cost(measured()) else { return BTreeMap::new() };
     let mut estimates: BTreeMap<NodeId, Estimate<'a>> = measured()
         .map(|(hint, usage)| {
@@ -82,9 +126,7 @@ fn placed_work(own: &Estimate<'_>, all: &BTreeMap<NodeId, Estimate<'_>>) -> f64 
 
 /// Millicores per unit of work: the median over all work in the cluster, which neither idle nor slow nodes distort.
 fn typical_cost<'a>(nodes: impl Iterator<Item = (&'a NodeHint, Usage)>) -> Option<f64> {
-    let cost = |hint: &NodeHint, usage: Usage| {
-        f64::from(hint.load_permille.max(1)) / 1000.0 * f64::from(usage.cpu_millicores.max(1)) / usage.work as f64
-    };
+    let cost = |hint: &NodeHint, usage: Usage| used_millicores(hint, usage) / usage.work as f64;
     let working = nodes.filter(|(_, usage)| usage.work > 0);
     let mut costs: Vec<(f64, f64)> = working.map(|(hint, usage)| (cost(hint, usage), usage.work as f64)).collect();
     costs.sort_by(|one, other| one.0.total_cmp(&other.0));

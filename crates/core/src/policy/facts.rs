@@ -84,6 +84,8 @@ pub struct GroupFacts<'a> {
     pub descriptor: &'a Descriptor,
     /// What it holds and does.
     pub load: GroupLoad,
+    /// Its part of the work of the leader's node, in thousandths.
+    pub work_permille: u64,
     /// What keeps it from starting anything, if something does.
     pub busy: Option<Busy>,
     /// The neighbour below.

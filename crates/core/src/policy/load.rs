@@ -19,6 +19,9 @@ use crate::rng::Rng;
 /// A boundary moves only if the neighbour does so many times as much as the own group.
 const UNEQUAL_RATIO: u64 = 4;
 
+/// A group with less of its node's work is smaller than any piece that the balancer would split off.
+const MINOR_WORK_PERMILLE: u64 = 25;
+
 /// What load asks for, the most pressing first.
 pub(super) fn propose(
     situation: &Situation<'_>,
@@ -89,7 +92,9 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
     let members = roster.seats.iter().map(Seat::node).chain(successor.iter().flat_map(|known| known.voters()));
     let is_light = members.filter_map(|node| situation.hint(node)).all(|hint| {
         let is_minor = operations.is_some_and(|operations| operations.saturating_mul(10) <= hint.operations_per_second);
-        hint.load_permille < BUSY_PERMILLE / 2 || is_minor || operations == Some(0)
+        hint.load_permille < BUSY_PERMILLE / 2
+            || is_minor && group.work_permille < MINOR_WORK_PERMILLE
+            || operations == Some(0)
     });
     let cold = alive
         && is_light

@@ -149,8 +149,14 @@ impl<'a> Planner<'a> {
             }
         }
         let placed = |estimate: &Estimate<'_>| estimate.placed_work;
-        let cluster_level = level(self.nodes.values(), placed);
-        let targets = self.targets(cluster_level, rng);
+        // An emptier node that is a member of every group here cannot take any of them, so its room does not count.
+        let mean = level(self.nodes.values(), placed);
+        let hosts_all = |node: NodeId| self.groups.iter().all(|group| group.voters.contains(&node));
+        let counted = || self.nodes.values().filter(|node| node.fill() > mean || !hosts_all(node.hint.node));
+        let cluster_level = level(counted(), placed);
+        let fullest = own_work.keys().map(|node| self.nodes[node].fill()).fold(0.0, f64::max);
+        let limit = cluster_level.min(fullest / OVER / OVER);
+        let targets = self.targets(counted().filter(|to| to.fill() < limit), rng);
         // One plan fills only a few member sets, so in a large cluster it cannot reach the cluster's level.
         let sources = own_work.keys().map(|node| &self.nodes[node]).filter(|source| source.fill() > cluster_level);
         let level = cluster_level.max(level(sources.chain(targets.iter().copied()), placed));
@@ -175,10 +181,9 @@ impl<'a> Planner<'a> {
         Quotas::new(excess, room.collect())
     }
 
-    /// The nodes below the level that this plan may fill.
-    fn targets(&self, level: f64, rng: &mut Rng) -> Vec<&'a Estimate<'a>> {
-        let fits = |to: &&Estimate<'_>| to.fill() * OVER < level && has_room(self.settings, to.hint, 0);
-        let mut targets: Vec<&Estimate<'_>> = self.nodes.values().filter(fits).collect();
+    /// Chooses the nodes that this plan may fill.
+    fn targets(&self, emptier: impl Iterator<Item = &'a Estimate<'a>>, rng: &mut Rng) -> Vec<&'a Estimate<'a>> {
+        let mut targets: Vec<&Estimate<'_>> = emptier.filter(|to| has_room(self.settings, to.hint, 0)).collect();
         let size = self.settings.target_size;
         if targets.len() > MAX_TARGET_SETS * size {
             // Leaders choose different nodes, but they agree on which of them form a set.

@@ -221,6 +221,8 @@ impl Runner {
         GroupFacts {
             descriptor: &state.descriptor,
             load: self.load(state.descriptor.group, state.keys, state.bytes),
+            work_permille: self.meter.replica_work(state.descriptor.group).saturating_mul(1000)
+                / self.meter.work().max(1),
             busy: state.busy,
             predecessor: neighbour(&state.links.predecessor, state.neighbour_loads[0]),
             successor: neighbour(&state.links.successor, state.neighbour_loads[1]),

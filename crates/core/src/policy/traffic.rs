@@ -120,6 +120,7 @@ struct Metered {
 pub struct Meter {
     measured_at: Option<Instant>,
     replicas: BTreeMap<GroupId, Metered>,
+    work: u64,
 }
 
 impl Meter {
@@ -143,6 +144,7 @@ impl Meter {
             };
             self.replicas.insert(counters.group, metered);
         }
+        self.work = self.replicas.keys().map(|group| self.replica_work(*group)).fold(0, u64::saturating_add);
         true
     }
 
@@ -174,7 +176,7 @@ impl Meter {
     /// The work of all replicas.
     #[must_use]
     pub fn work(&self) -> u64 {
-        self.replicas.keys().map(|group| self.replica_work(*group)).fold(0, u64::saturating_add)
+        self.work
     }
 
     /// The groups led here that have work.

@@ -12,6 +12,7 @@ mod files;
 mod following;
 mod founding;
 mod full_disk;
+mod growing;
 mod hostile;
 mod idle;
 mod lagging;

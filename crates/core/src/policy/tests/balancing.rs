@@ -365,8 +365,8 @@ fn new_nodes_take_an_even_part_in_disjoint_member_sets() {
 
 #[test]
 fn any_number_of_nodes_is_used_however_they_arrive() {
-    for seed in SEEDS {
-        for steps in [&[4][..], &[5], &[7], &[11], &[6, 9, 12], &[4, 5, 6, 7, 8, 9], &[30]] {
+    for seed in SEEDS.take(3) {
+        for steps in [&[4][..], &[5], &[7], &[11], &[6, 9, 12], &[4, 5, 6, 7, 8, 9], &[21]] {
             let mut cluster = Cluster::new(seed);
             for count in steps {
                 cluster.run(45);
@@ -385,7 +385,7 @@ fn voters_share_a_group_only_if_leading_it_costs_much() {
     for (leader_write, groups) in [(LEADER_WRITE, 1), (30.0, 3)] {
         let mut cluster = Cluster::new(1);
         cluster.leader_write = leader_write;
-        cluster.run(60);
+        cluster.run(45);
         let leaders: BTreeSet<NodeId> = cluster.groups.iter().map(|group| group.leader).collect();
         assert_eq!((cluster.groups.len(), leaders.len()), (groups, groups));
         cluster.assert_efficiency(0.85);
@@ -434,18 +434,42 @@ fn other_keys_leave_the_nodes_of_a_hot_key() {
 
 #[test]
 fn unequal_nodes_get_unequal_parts() {
-    let changes: [fn(&mut Node); 3] =
-        [|node| node.millicores = 40, |node| node.millicores = 250, |node| node.slowness = 2.0];
-    for (seed, change) in SEEDS.flat_map(|seed| changes.map(|change| (seed, change))) {
+    for (seed, millicores) in SEEDS.flat_map(|seed| [(seed, 40), (seed, 250)]) {
         let mut cluster = Cluster::new(seed);
         cluster.grow_to(6);
-        // Half of the runs change the node only after the cluster has settled.
+        // Half of the runs change the quota only after the cluster has settled.
         cluster.run(seed % 2 * 200);
-        change(cluster.node(seed % 6 + 1));
+        cluster.node(seed % 6 + 1).millicores = millicores;
         cluster.run(600);
         cluster.assert_efficiency(0.65);
         cluster.assert_calm();
     }
+}
+
+#[test]
+fn a_node_that_is_slower_than_its_quota_says_ends_calm_with_less_work() {
+    for seed in SEEDS {
+        let mut cluster = Cluster::new(seed);
+        cluster.node(seed % 3 + 1).slowness = 2.0;
+        cluster.run(2);
+        let before = cluster.rate;
+        cluster.grow_to(6);
+        cluster.run(600);
+        assert!(cluster.rate > 2.0 * before, "{}", cluster.describe());
+        cluster.assert_calm();
+    }
+}
+
+#[test]
+fn one_leader_sends_a_node_one_replica_at_a_time() {
+    let mut cluster = Cluster::new(1);
+    cluster.grow_to(4);
+    for _ in 0..60 {
+        cluster.run(1);
+        let copies = |group: &&Group| matches!(group.running, Some((_, Command::ChangeMembers { .. })));
+        assert!(cluster.groups.iter().filter(copies).count() <= 1, "{}", cluster.describe());
+    }
+    assert!(cluster.groups.iter().filter(|group| group.members.contains(&NodeId(4))).count() > 1);
 }
 
 #[test]

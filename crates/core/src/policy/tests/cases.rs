@@ -363,6 +363,8 @@ fn groups_with_few_operations_do_not_merge_while_those_keep_a_node_busy() {
     assert_eq!(scene.first(1), None);
     scene.node(1).operations_per_second = 5000;
     assert_eq!(scene.first(1), Some((Action::Merge { successor: GroupId(2) }, "cold")), "other groups make the load");
+    scene.work_permille = 300;
+    assert_eq!(scene.first(1), None, "its few operations write large values");
 }
 
 #[test]

@@ -208,6 +208,7 @@ impl Model {
         let facts = GroupFacts {
             descriptor: &descriptor(group.id, members(index)),
             load: group.load,
+            work_permille: 0,
             busy: self.busy(group),
             predecessor: neighbour(before, &before_members),
             successor: neighbour(after, &after_members),

@@ -58,6 +58,7 @@ pub(super) struct Scene {
     pub(super) nodes: Vec<NodeHint>,
     pub(super) settings: Settings,
     pub(super) load: GroupLoad,
+    pub(super) work_permille: u64,
     pub(super) busy: Option<Busy>,
     pub(super) successor: (u64, Vec<Member>, GroupLoad),
     pub(super) round_trips: RoundTrips,
@@ -75,6 +76,7 @@ impl Scene {
             nodes: (1..=nodes).map(hint).collect(),
             settings: Settings::default(),
             load,
+            work_permille: 0,
             busy: None,
             successor: (2, members, load),
             round_trips: RoundTrips::default(),
@@ -110,6 +112,7 @@ impl Scene {
         let group = GroupFacts {
             descriptor: &descriptor,
             load: self.load,
+            work_permille: self.work_permille,
             busy: self.busy,
             predecessor: neighbour,
             successor: neighbour,
