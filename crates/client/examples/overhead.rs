@@ -43,6 +43,8 @@ impl LocalNode for Instantly {
             | ClientBody::Locate { .. }
             | ClientBody::Scan { .. }
             | ClientBody::Wait { .. }
+            | ClientBody::MemberRead { .. }
+            | ClientBody::MemberScan { .. }
             | ClientBody::Leave { .. }
             | ClientBody::Traced { .. } => ReplyBody::Description { description: describe() },
         };

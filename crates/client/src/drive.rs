@@ -540,7 +540,7 @@ impl<'a, W: Work> Drive<'a, W> {
     fn learn_reply(&mut self, target: Target, reply: &ReplyBody) -> Pace {
         match reply {
             ReplyBody::Value { group, epoch, stamp, path, .. } => {
-                self.note_read(*group, *path);
+                self.note_read(target.node, *group, *path);
                 self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
             }
             ReplyBody::Outcome { outcome, group, epoch, stamp } => {
@@ -551,7 +551,7 @@ impl<'a, W: Work> Drive<'a, W> {
                 }
             }
             ReplyBody::Page { group, epoch, path, .. } => {
-                self.note_read(*group, *path);
+                self.note_read(target.node, *group, *path);
                 self.shared.learn_epoch(target.node, *group, *epoch, Version(0));
             }
             ReplyBody::Refused { .. }
@@ -735,8 +735,8 @@ impl<'a, W: Work> Drive<'a, W> {
         }
     }
 
-    fn note_read(&self, group: GroupId, source: ReadSource) {
-        self.shared.reads.on_reply(group, source);
+    fn note_read(&self, node: NodeId, group: GroupId, source: ReadSource) {
+        self.shared.reads.on_reply(node, group, source);
         if matches!(source, ReadSource::Member | ReadSource::MemberInLeaseMode) {
             self.shared.metrics.member_reads.add();
         } else {

@@ -107,8 +107,10 @@ impl ReadRouter {
         }
     }
 
-    /// Records the hints in the reply to a read.
-    pub(crate) fn on_reply(&mut self, group: GroupId, source: ReadSource, now: Instant) {
+    /// Records the hints in a node's reply to a read. A node that timed out and now answers was only slow, and is no
+    /// longer avoided.
+    pub(crate) fn on_reply(&mut self, node: NodeId, group: GroupId, source: ReadSource, now: Instant) {
+        self.avoided.remove(&(node, None));
         if source.is_hot() {
             insert_bounded(&mut self.hot, group, now + HOT_FOR);
         }
@@ -198,13 +200,13 @@ mod tests {
     #[test]
     fn reads_spread_over_voters_only_while_the_hot_mark_lasts() {
         let (mut router, now) = (in_zone(""), Instant::now());
-        router.on_reply(GroupId(8), ReadSource::HotQuorum, now);
+        router.on_reply(NodeId(1), GroupId(8), ReadSource::HotQuorum, now);
         assert_eq!(chosen(&mut router, now), [1]);
-        router.on_reply(GROUP, ReadSource::HotQuorum, now);
+        router.on_reply(NodeId(1), GROUP, ReadSource::HotQuorum, now);
         assert_eq!(chosen(&mut router, now), [1, 2, 3, 4]);
         let renewed = now + HOT_FOR / 2;
-        router.on_reply(GROUP, ReadSource::HotLease, renewed);
-        router.on_reply(GROUP, ReadSource::Member, now + HOT_FOR);
+        router.on_reply(NodeId(1), GROUP, ReadSource::HotLease, renewed);
+        router.on_reply(NodeId(1), GROUP, ReadSource::Member, now + HOT_FOR);
         assert_eq!(chosen(&mut router, now + HOT_FOR), [1, 2, 3, 4]);
         assert_eq!(chosen(&mut router, renewed + HOT_FOR), [1]);
         assert!(router.is_idle());
@@ -213,7 +215,7 @@ mod tests {
     #[test]
     fn the_busiest_voter_gets_no_read() {
         let (mut router, now) = (in_zone(""), Instant::now());
-        router.on_reply(GROUP, ReadSource::HotQuorum, now);
+        router.on_reply(NodeId(1), GROUP, ReadSource::HotQuorum, now);
         router.open(NodeId(3));
         router.open(NodeId(3));
         router.close(NodeId(3));
@@ -230,7 +232,7 @@ mod tests {
         for (zone, cold, hot) in cases {
             let mut router = in_zone(zone);
             assert_eq!(chosen(&mut router, now), cold, "zone {zone}");
-            router.on_reply(GROUP, ReadSource::HotQuorum, now);
+            router.on_reply(NodeId(1), GROUP, ReadSource::HotQuorum, now);
             assert_eq!(chosen(&mut router, now), hot, "zone {zone}");
         }
     }
@@ -238,9 +240,9 @@ mod tests {
     #[test]
     fn a_leader_with_a_lease_is_preferred_to_the_zone() {
         let (mut router, now) = (in_zone("b"), Instant::now());
-        router.on_reply(GROUP, ReadSource::MemberInLeaseMode, now);
+        router.on_reply(NodeId(1), GROUP, ReadSource::MemberInLeaseMode, now);
         assert_eq!(chosen(&mut router, now), [1]);
-        router.on_reply(GROUP, ReadSource::Quorum, now);
+        router.on_reply(NodeId(1), GROUP, ReadSource::Quorum, now);
         assert_eq!(chosen(&mut router, now), [3, 4]);
     }
 
@@ -255,5 +257,15 @@ mod tests {
         router.avoid(NodeId(1), None, now);
         assert_eq!(chosen(&mut router, now), [1], "the leader is never avoided");
         assert_eq!(chosen(&mut router, now + AVOID_FOR), [3, 4]);
+    }
+
+    #[test]
+    fn a_reply_ends_the_avoidance_after_a_timeout_but_not_after_a_refusal() {
+        let (mut router, now) = (in_zone("b"), Instant::now());
+        router.avoid(NodeId(3), Some(GROUP), now);
+        router.avoid(NodeId(4), None, now);
+        router.on_reply(NodeId(3), GROUP, ReadSource::Member, now);
+        router.on_reply(NodeId(4), GROUP, ReadSource::Member, now);
+        assert_eq!(chosen(&mut router, now), [4]);
     }
 }

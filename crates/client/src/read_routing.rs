@@ -52,10 +52,10 @@ impl ReadRouting {
         Some(OpenRead { routing: self, node })
     }
 
-    pub(crate) fn on_reply(&self, group: GroupId, source: ReadSource) {
+    pub(crate) fn on_reply(&self, node: NodeId, group: GroupId, source: ReadSource) {
         if source.is_hot() || self.is_active() {
             let now = Instant::now();
-            self.update(|router| router.on_reply(group, source, now));
+            self.update(|router| router.on_reply(node, group, source, now));
         }
     }
 
