@@ -245,6 +245,10 @@ impl Cluster {
         self.states.lock().insert(NodeId(id), state);
     }
 
+    fn zone(&self, id: NodeId) -> Option<String> {
+        self.zones.lock().get(&id).cloned()
+    }
+
     fn state(&self, id: NodeId) -> NodeState {
         self.states.lock().get(&id).copied().unwrap_or(NodeState::Alive)
     }
@@ -565,7 +569,7 @@ impl Cluster {
                 node: id,
                 peer_address: address.to_owned(),
                 http_address: String::new(),
-                zone: self.zones.lock().get(&id).cloned().unwrap_or_else(|| "a".into()),
+                zone: self.zone(id).unwrap_or_else(|| "a".into()),
                 state: self.state(id),
                 replicas: if descriptor.configuration.member(id).is_none() {
                     Vec::new()
@@ -583,7 +587,7 @@ impl Cluster {
                     node,
                     peer_address,
                     http_address: String::new(),
-                    zone: self.zones.lock().get(&node).cloned().unwrap_or_default(),
+                    zone: self.zone(node).unwrap_or_default(),
                     state: self.state(node),
                     replicas: Vec::new(),
                 })
