@@ -17,8 +17,8 @@
 //!
 //! [`Client::scan`] lists keys; [`Client::get_when`] and [`Client::put_when`] wait for one.
 //!
-//! Any voter of a group can serve a linearizable read. The client asks the leader, spreads the reads of a hot group over
-//! all voters, and prefers its own zone after [`Client::set_zone`].
+//! Any voter of a group can serve a linearizable read. The client asks the leader, spreads the reads of a hot group
+//! over all voters, and prefers its own zone after [`Client::set_zone`].
 //!
 //! What a failed write says is exact: [`WriteError::NotApplied`] means that every attempt was definitely refused,
 //! [`WriteError::Unknown`] that one may have been applied, or may still be.
