@@ -19,7 +19,7 @@ pub struct Load {
     blocked: Option<Blocked>,
 }
 
-/// The reason why a saturated node cannot shed load.
+/// The reason why a busy node cannot shed load.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Blocked {
     reason: String,
@@ -76,7 +76,7 @@ pub(crate) fn nodes_schema() -> Value {
             "saturated": { "type": "boolean", "description": "`permille` has been 850 or more for several seconds." },
             "blocked": {
                 "type": ["object", "null"],
-                "description": "The reason why a saturated node cannot shed load at the moment.",
+                "description": "The reason why a busy node cannot shed load at the moment.",
                 "properties": {
                     "reason": text("For example `hot_key`, `policy_off`, `no_idle_node` or `in_progress`."),
                     "text": text("The reason as a sentence."),

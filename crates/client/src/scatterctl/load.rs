@@ -24,7 +24,8 @@ fn row(node: &Value) -> Vec<String> {
     let (load, replicas) = (&node["load"], list(node, "replicas"));
     let cores = load["cpu_millicores"].as_f64().map(|millicores| (millicores / 1000.0).to_string());
     let note = match load["blocked"]["text"].as_str() {
-        Some(text) => format!("saturated: {text}"),
+        Some(text) if load["saturated"] == true => format!("saturated: {text}"),
+        Some(text) => format!("busy: {text}"),
         None if load["saturated"] == true => "saturated".to_owned(),
         None if node["state"] == "alive" => "-".to_owned(),
         None => cell(&node["state"]),
