@@ -231,6 +231,36 @@ bugs! {
     TicketForgotten => "ticket-forgotten",
     /// A leader that is deposed keeps those who wait.
     DeposedKeepsWaiters => "deposed-keeps-waiters",
+    /// A member read joins an ask that was sent before the read arrived.
+    ReadJoinsSentAsk => "read-joins-sent-ask",
+    /// A member's ask confirms the leader for reads that arrived after the ask was sent.
+    AskConfirmsOtherReads => "ask-confirms-other-reads",
+    /// Every process numbers its asks from one, so it accepts a vouch meant for an earlier process.
+    AskNumbersRepeat => "ask-numbers-repeat",
+    /// A new leader vouches before its barrier is decided.
+    VouchBeforeBarrier => "vouch-before-barrier",
+    /// A leader vouches on the word of the asker alone, however many voters there are.
+    VouchWithoutMajority => "vouch-without-majority",
+    /// A learner asks, and counts towards the majority.
+    LearnerAskCounts => "learner-ask-counts",
+    /// A member keeps asking a leader after it has promised a higher ballot.
+    AskAfterPromise => "ask-after-promise",
+    /// A leader that adopted a change of members vouches on a majority of the old members.
+    VouchUnderAdopted => "vouch-under-adopted",
+    /// A member takes the vouched slot as decided for entries of another ballot.
+    VouchDecidesOtherBallot => "vouch-decides-other-ballot",
+    /// A member reads before it has applied the vouched slot.
+    MemberReadUnapplied => "member-read-unapplied",
+    /// A member asks although the group's feature level does not allow it.
+    AskBelowLevel => "ask-below-level",
+    /// A member reads a key that has moved from the key's new group, on the vouch of the old one.
+    VouchServesOtherGroup => "vouch-serves-other-group",
+    /// A replica that can no longer serve member reads drops the waiting ones without a reply.
+    MemberReadsDropped => "member-reads-dropped",
+    /// The answer to a read beat counts for every group of the cover.
+    ReadBeatConfirmsAll => "read-beat-confirms-all",
+    /// A read beat is answered without a check although a replica has promised another ballot since the last one.
+    ReadBeatIgnoresPromise => "read-beat-ignores-promise",
     /// A group takes over from one with other members, led elsewhere.
     UnalignedTakeover => "unaligned-takeover",
     /// A Prepare is not checked against what has become of the range (hazard 4).

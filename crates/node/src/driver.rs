@@ -14,9 +14,12 @@ mod behind;
 mod brake;
 mod catching_up;
 mod ending;
+mod load;
 mod reads;
 mod surroundings;
 mod whereabouts;
+
+pub use load::NodeLoad;
 
 use crate::apply::{ApplyHandle, Job, WaitJob};
 use crate::events::{Event, Inbox, Reader, Waiter};
@@ -24,7 +27,7 @@ use crate::follow::{Step, Unsynced};
 use crate::hearsay::Hearsay;
 use crate::organiser::{Organiser, PolicySettings};
 use crate::pace::Pace;
-use crate::rates::Rates;
+use crate::resources::Resources;
 use crate::serving::{Leadership, Queues, Serving};
 use crate::storage::log::{LogReader, Space};
 use crate::storage::sync::{LogEvent, LogHandle, SubmitError};
@@ -153,7 +156,7 @@ pub struct Driver {
     dials: whereabouts::Dials,
     leadership: BTreeMap<GroupId, Leadership>,
     leader_changes: u64,
-    rates: Rates,
+    resources: Resources,
     gossip: scatter_gossip::Settings,
     /// The gossip, once there is a cluster.
     hearsay: Option<Hearsay>,
@@ -226,7 +229,7 @@ impl Driver {
             dials: whereabouts::Dials::default(),
             leadership: BTreeMap::new(),
             leader_changes: 0,
-            rates: Rates::new(std::time::Instant::now()),
+            resources: Resources::new(parts.policies.cpu_millicores),
             gossip: parts.gossip,
             hearsay: None,
             far_routes_at: crate::clock::instant(),
@@ -443,7 +446,8 @@ impl Driver {
         applies.iter().for_each(|apply| self.serving.counts.on_decided(apply));
         let (own, serves) = (self.node.id(), self.stage == Stage::Serves);
         let follows = |group| serves && self.leadership.get(&group).is_some_and(|known| known.leader != Some(own));
-        let applies = self.behind.pass(applies, follows, crate::clock::instant());
+        let may_defer = |group| follows(group) && !self.node.awaits_apply_for_read(group);
+        let applies = self.behind.pass(applies, may_defer, crate::clock::instant());
         if applies.is_empty() {
             return;
         }
@@ -672,7 +676,7 @@ impl Driver {
                 let request = self.request(Pending::Write(waiter, group));
                 self.gathered.push(Gathered { request, group, command, is_followed });
             }
-            Event::Read { group, reader } => self.gather_reader(group, reader),
+            Event::Read { group, at, reader } => self.gather_reader(group, at, reader),
             Event::Wait(job) => self.push_job(Job::Wait(job)),
             Event::ChangeMembers { group, add, remove, version, waiter } => {
                 let request = self.request(Pending::Order(waiter, group));

@@ -2,7 +2,7 @@
 //!
 //! Nobody here waits for the commands of a group that another node leads. Applied together they cost one wake of the apply thread, and one
 //! batch with one applied mark for each group. Commands of different groups have nothing to do with each other. Everything else may, so all
-//! that is held goes before it.
+//! that is held goes before it. Nothing is held for a group while a member read waits for it.
 
 use scatter_core::effects::Apply;
 use scatter_core::entry::EntryKind;
@@ -12,8 +12,13 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-/// The least time between two batches, and so the longest that an entry is held.
+/// The time between two batches, and so the longest that an entry is held, while few groups are written.
 const INTERVAL: Duration = Duration::from_millis(10);
+
+/// Each group in a batch costs a store write, an applied mark and a lane record, however few commands it has. So the
+/// interval grows with the number of groups in the last batch, up to a limit.
+const INTERVAL_PER_GROUP: Duration = Duration::from_micros(2500);
+const MAX_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Bytes of entries beyond which none is held.
 const MOST_BYTES: usize = 256 << 10;
@@ -27,12 +32,18 @@ pub(super) struct Behind {
 }
 
 impl Behind {
-    /// Takes what is decided; `follows` tells whether another node leads a group. Returns what is to be applied now, in order.
-    pub(super) fn pass(&mut self, applies: Vec<Apply>, follows: impl Fn(GroupId) -> bool, now: Instant) -> Vec<Apply> {
+    /// Takes what is decided; `may_defer` is true for groups that nobody here waits for.
+    /// Returns what is to be applied now, in order.
+    pub(super) fn pass(
+        &mut self,
+        applies: Vec<Apply>,
+        may_defer: impl Fn(GroupId) -> bool,
+        now: Instant,
+    ) -> Vec<Apply> {
         let mut passed = Vec::new();
         for apply in applies {
             let are_commands = apply.entries.iter().all(|(_, entry)| entry.kind == EntryKind::Commands);
-            if are_commands && apply.waiting.is_empty() && follows(apply.group) {
+            if are_commands && apply.waiting.is_empty() && may_defer(apply.group) {
                 self.hold(apply);
                 continue;
             }
@@ -42,7 +53,8 @@ impl Behind {
             passed.push(apply);
         }
         if self.bytes > MOST_BYTES || self.deadline().is_some_and(|due| due <= now) {
-            self.due = now.after(INTERVAL);
+            let groups = u32::try_from(self.held.len()).unwrap_or(u32::MAX);
+            self.due = now.after(INTERVAL_PER_GROUP.saturating_mul(groups).clamp(INTERVAL, MAX_INTERVAL));
             passed.extend(self.take());
         }
         passed
@@ -54,6 +66,11 @@ impl Behind {
             Entry::Occupied(held) => held.into_mut().entries.extend(apply.entries),
             Entry::Vacant(place) => drop(place.insert(apply)),
         }
+    }
+
+    /// Whether entries of a group are held.
+    pub(super) fn holds(&self, group: GroupId) -> bool {
+        self.held.contains_key(&group)
     }
 
     /// All that is held.
@@ -97,6 +114,17 @@ mod tests {
         assert_eq!(pass(2, 1, start), (vec![], Some(due)));
         assert_eq!(pass(3, 1, due), (vec![vec![2, 3]], None));
         assert_eq!(pass(4, MOST_BYTES + 1, due), (vec![vec![4]], None));
+    }
+
+    #[test]
+    fn the_more_groups_are_written_the_longer_commands_are_held() {
+        for (groups, millis) in [(2, 10), (8, 20), (500, 50)] {
+            let (mut behind, start) = (Behind::default(), Instant(1_000_000_000));
+            let applies = |slot| (0..groups).map(|group| apply(group, slot, EntryKind::Commands, 1)).collect();
+            assert_eq!(behind.pass(applies(1), |_| true, start).len() as u64, groups);
+            assert!(behind.pass(applies(2), |_| true, start).is_empty());
+            assert_eq!(behind.deadline(), Some(start.after(Duration::from_millis(millis))));
+        }
     }
 
     proptest! {
