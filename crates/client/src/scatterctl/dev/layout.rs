@@ -24,8 +24,8 @@ const MEMORY_BYTES: &str = "1073741824";
 /// The machine's cores are shared among at least this many nodes, so that three more can be added without a restart.
 const PLANNED_NODES: u16 = 6;
 
-/// The gateway and a load generator get a share of the cores too.
-const OTHER_SHARES: u16 = 2;
+/// The nodes share this much of each core. The rest is for the gateway, a load generator and other programs.
+const MILLICORES_PER_CORE: usize = 375;
 
 /// The largest CPU share of a node. With more, the default `scatterctl bench` would not make a node busy.
 const MOST_MILLICORES: usize = 500;
@@ -63,8 +63,8 @@ pub(super) fn node_number(name: &str) -> Option<u16> {
 
 /// The CPU that each of `nodes` nodes counts as its own. The node measures its load against it and is not throttled.
 fn cpu_millicores(cores: usize, nodes: u16) -> usize {
-    let shares = usize::from(nodes.max(PLANNED_NODES) + OTHER_SHARES);
-    (cores * 1000 / shares).clamp(LEAST_MILLICORES, MOST_MILLICORES)
+    let shares = usize::from(nodes.max(PLANNED_NODES));
+    (cores * MILLICORES_PER_CORE / shares).clamp(LEAST_MILLICORES, MOST_MILLICORES)
 }
 
 impl Layout {
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn three_added_nodes_get_the_same_bounded_cpu_share_as_the_first_three() {
-        assert_eq!([3, 6, 8, 99].map(|nodes| cpu_millicores(2, nodes)), [250, 250, 200, LEAST_MILLICORES]);
+        assert_eq!([3, 6, 7, 99].map(|nodes| cpu_millicores(2, nodes)), [125, 125, 107, LEAST_MILLICORES]);
         assert_eq!(cpu_millicores(64, 3), MOST_MILLICORES);
     }
 }
