@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 /// The most groups that are remembered. Past that those go first whose claims do not stand, then any: who is asked for again is
 /// found again.
-pub const MAX_GROUPS: usize = 1 << 16;
+pub const MAX_GROUPS: usize = routing::MAX_CLIENT_ROUTES;
 /// When some must go, room is made for so many more, so that not each new group costs a search: one part in this many.
 const ROOM: usize = 16;
 

@@ -20,7 +20,7 @@ use scatter_core::group::{Configuration, Descriptor, Links, TabletMap};
 use scatter_core::node::ReplicaStatus;
 use scatter_core::ops::surroundings::Looked;
 use scatter_core::ops::{OperationId, Pending, Recovered};
-use scatter_core::ring::routing::RoutingTable;
+use scatter_core::ring::routing::{MAX_NODE_ROUTES, RoutingTable};
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::store::StoreError;
 use scatter_core::types::{Ballot, ClusterId, GroupId, NodeId, RangeVersion, Version};
@@ -127,9 +127,6 @@ impl Held {
         }
     }
 }
-
-/// Of how many groups elsewhere a node remembers what it heard.
-const MOST_ROUTES: usize = 1 << 14;
 
 /// All groups with a replica here, to be found by key and by id.
 #[derive(Debug, Default)]
@@ -322,7 +319,7 @@ impl Serving {
             groups: ArcSwap::default(),
             leadership: ArcSwap::default(),
             view: ArcSwap::default(),
-            routes: RwLock::new(RoutingTable::new(MOST_ROUTES)),
+            routes: RwLock::new(RoutingTable::new(MAX_NODE_ROUTES)),
             policies: Mutex::default(),
             counts,
             min_size,

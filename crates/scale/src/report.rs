@@ -73,9 +73,10 @@ fn hops(hops: &Hops) -> String {
 fn lookups(out: &mut String, lookups: &Lookups) {
     let _ = writeln!(
         out,
-        "### Look-ups\n\nHops are groups asked until the owner answers, itself included: mean / 99th percentile / most of 20,000 \
-         look-ups at random\npositions. Cold: nothing is cached; an answer carries the successor and {HINTS} more links. \"Split\": \
-         one group in ten has just split,\nand nobody but its neighbours knows.\n\n\
+        "### Look-ups\n\nHops are the nodes asked, up to and including the owner's leader: mean / 99th percentile / \
+         maximum of 20,000\nlookups at random positions. The model runs the lookup of the shipped client and nodes, \
+         with at most {HINTS} hints per\nanswer. The client's cache is empty, and nodes have far links but no routes \
+         from gossip. \"Split\": one group in ten\nhas just split, and only its neighbours know.\n\n\
          | groups | far links each | rounds to fill them | who knows one group | a node | a node, split |\n\
          | ---: | ---: | ---: | ---: | ---: | ---: |"
     );
@@ -93,7 +94,7 @@ fn lookups(out: &mut String, lookups: &Lookups) {
     }
     let _ = writeln!(
         out,
-        "\nWith a table of {} groups at most (least recently used go first), fed by its own look-ups or by gossip:\n\n\
+        "\nWith a ring cache of at most {} groups:\n\n\
          | case | owner known | hops |\n| --- | ---: | ---: |",
         grouped(TABLE)
     );

@@ -24,7 +24,8 @@ fn a_small_ring_is_crossed_and_repaired_as_promised() {
     let findings = findings();
     for ring in &findings.lookups.rings {
         let levels = ring.groups.next_power_of_two().ilog2() as usize;
-        assert!(ring.stranger.most <= levels + 1, "{ring:?}");
+        // A link to a neighbour names no leader, so some lookups pass through followers, which have no far links.
+        assert!(ring.stranger.p99 <= levels + 1 && ring.stranger.most <= 2 * (levels + 1), "{ring:?}");
         assert!(ring.rounds <= levels + 1 && ring.links_per_group <= levels as f64, "{ring:?}");
     }
     assert!(findings.lookups.cached.iter().all(|cached| cached.hit_permille > 990.0));
