@@ -74,7 +74,6 @@ impl World {
     pub(crate) fn check_read_allowed(&self, host: usize, asked: &Asked, reply: &Reply) -> Checked {
         let (Some(since), Reply::ReadNow { group }) = (asked.read_since(), reply) else { return Ok(()) };
         let Some(process) = &self.hosts[host].process else { return Ok(()) };
-        let Some(state) = process.stage.state(*group) else { return Ok(()) };
         let is_early = self.now + 1 < since + 2 * self.plan.quality.delay_least;
         if is_early && self.plan.config.read_mode == ReadMode::Quorum {
             let configuration = status_of(&process.node, *group).and_then(|status| status.configuration);
@@ -82,7 +81,15 @@ impl World {
                 format!("host {host} allows a read of group {group} in less than a round trip")
             })?;
         }
-        let (applied, needed) = (state.applied, self.observer.acknowledged_before(*group, since));
+        self.check_current(host, *group, since)
+    }
+
+    /// I74: a host's replica has applied every write that was acknowledged before `since`.
+    pub(crate) fn check_current(&self, host: usize, group: GroupId, since: Time) -> Checked {
+        let Some(state) = self.hosts[host].process.as_ref().and_then(|process| process.stage.state(group)) else {
+            return Ok(());
+        };
+        let (applied, needed) = (state.applied, self.observer.acknowledged_before(group, since));
         require(74, applied >= needed, || {
             format!("host {host} allows a read of group {group} at slot {applied}; {needed} was acknowledged before")
         })

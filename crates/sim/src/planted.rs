@@ -50,6 +50,8 @@ fn habitat(bug: Bug) -> Option<Profile> {
         | Bug::MergedGainerNeedsNothing => Some(Profile::Membership),
         Bug::SeedsAskedAlone
         | Bug::VouchServesOtherGroup
+        | Bug::VouchBeforeBarrier
+        | Bug::VouchWithoutMajority
         | Bug::AskAfterPromise
         | Bug::LearnerAskCounts
         | Bug::VouchUnderAdopted

@@ -364,6 +364,7 @@ impl World {
         if let Some(reader) = process.readers.remove(&number) {
             if let Some(since) = reader.since {
                 self.observer.answers(host, reader.group, &reader.key.position(), since)?;
+                self.check_current(host, reader.group, since)?;
             }
             self.tell(host, reader.worker, reader.attempt, Answer::Found(found));
         }

@@ -2,7 +2,6 @@
 
 mod crowd;
 mod debts;
-mod deposed;
 mod full;
 mod hung;
 mod missed;
@@ -10,6 +9,7 @@ mod outage;
 mod owed;
 mod probes;
 mod queue;
+mod reads;
 mod relay;
 mod replay;
 mod seen;
@@ -184,6 +184,14 @@ pub enum Trial {
     LearnerAsks,
     /// Removed members that missed the decision elect each other and get reads, while the new member decides writes.
     FormerMembersAsk,
+    /// The leader of five is cut off together with a follower, which gets reads.
+    MinorityAsks,
+    /// A member gets reads while its new leader cannot decide the barrier.
+    AskBeforeBarrier,
+    /// A read waits at a member that has yet to apply a split, and the child has written the key.
+    AskAcrossSplit,
+    /// A covered group changes hands while another has reads.
+    PromiseBetweenBeats,
 }
 
 /// Some plans have a trial.
@@ -224,7 +232,15 @@ fn draw_other(plan: &Plan) -> Option<Trial> {
 fn draw_reads(plan: &Plan) -> Option<Trial> {
     let mut random = Random::new(plan.seed ^ READS);
     let fits = plan.profile == Profile::Ring && plan.policies.is_none();
-    let trials = [Trial::AskAfterPromise, Trial::LearnerAsks, Trial::FormerMembersAsk];
+    let trials = [
+        Trial::AskAfterPromise,
+        Trial::LearnerAsks,
+        Trial::FormerMembersAsk,
+        Trial::MinorityAsks,
+        Trial::AskBeforeBarrier,
+        Trial::AskAcrossSplit,
+        Trial::PromiseBetweenBeats,
+    ];
     (fits && random.permille(600)).then(|| *random.pick(&trials))
 }
 
@@ -358,6 +374,10 @@ impl World {
             Some(Trial::AskAfterPromise) => self.with_trio(Self::ask_after_a_promise),
             Some(Trial::LearnerAsks) => self.with_trio(Self::ask_as_a_learner),
             Some(Trial::FormerMembersAsk) => self.with_trio(Self::ask_among_former_members),
+            Some(Trial::MinorityAsks) => self.with_trio(Self::ask_in_a_minority),
+            Some(Trial::AskBeforeBarrier) => self.with_trio(Self::ask_before_the_barrier),
+            Some(Trial::AskAcrossSplit) => self.with_trio(Self::ask_across_a_split),
+            Some(Trial::PromiseBetweenBeats) => self.with_trio(Self::promise_between_read_beats),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),
         }

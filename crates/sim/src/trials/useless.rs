@@ -186,7 +186,7 @@ impl World {
     }
 
     /// Clients rest until the very moment at which something is so. Whether it came to that.
-    fn await_exactly(&mut self, is_so: impl Fn(&Self) -> bool) -> Result<bool, Broken> {
+    pub(super) fn await_exactly(&mut self, is_so: impl Fn(&Self) -> bool) -> Result<bool, Broken> {
         let end = self.now + STEP;
         while !is_so(self) && self.now < end {
             self.workload.rests_until = self.now + SECOND;

@@ -1,0 +1,142 @@
+//! Reads at members and read beats, at moments when a leader or a member lacks an acknowledged write.
+
+use super::probes::STEP;
+use super::trio::Trio;
+use crate::history::Time;
+use crate::host::Asked;
+use crate::invariants::Checked;
+use crate::plan::{MILLISECOND, SECOND};
+use crate::workload::ClientRequest;
+use crate::world::World;
+use scatter_core::codec::Encode;
+use scatter_core::command::{Command, Condition, Operation};
+use scatter_core::input::Input;
+use scatter_core::ring::Key;
+use scatter_core::types::GroupId;
+
+/// How many writes each trial has the new leader acknowledge.
+const WRITES: usize = 20;
+
+impl World {
+    /// I74: a member that has promised a new ballot no longer relies on the old leader, which still receives asks.
+    pub(super) fn ask_after_a_promise(&mut self, trio: &Trio) -> Checked {
+        let [leader, others @ ..] = trio.hosts;
+        others.iter().try_for_each(|host| self.probe(*host, trio.group))?;
+        self.quietly_for(SECOND / 2)?;
+        self.nemesis.asks_only = Some(leader);
+        let checked = self.write_among(trio, &others);
+        self.nemesis.asks_only = None;
+        checked
+    }
+
+    /// I74: a leader and a learner are no majority.
+    pub(super) fn ask_as_a_learner(&mut self, trio: &Trio) -> Checked {
+        let [leader, others @ ..] = trio.hosts;
+        let Some(&learner) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        // The leader does not promote a learner whose acknowledgements it never receives.
+        self.nemesis.hushed = Some((learner, self.now + 2 * STEP));
+        self.change_members(trio.group, self.candidate(learner).into_iter().collect(), Vec::new())?;
+        if self.quietly_until(STEP, |world| world.state_at(learner, trio.group).is_some())? {
+            self.sever(&[leader, learner], &others);
+            self.write_among(trio, &others)?;
+        }
+        self.nemesis.hushed = None;
+        Ok(())
+    }
+
+    /// I74: former members that missed their removal elect one of themselves, which must not vouch for the other.
+    pub(super) fn ask_among_former_members(&mut self, trio: &Trio) -> Checked {
+        let [leader, former @ ..] = trio.hosts;
+        let Some(&heir) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        self.change_members(trio.group, self.candidate(heir).into_iter().collect(), self.nodes_on(&trio.hosts))?;
+        if !self.await_set_at(heir)? {
+            return Ok(());
+        }
+        self.silence(&[leader, heir], &former);
+        self.quietly_until(STEP, |world| former.iter().any(|host| world.leads(*host, trio.group)))?;
+        self.write_among(trio, &[heir])
+    }
+
+    /// I74: a leader and one follower are no majority of five.
+    pub(super) fn ask_in_a_minority(&mut self, trio: &Trio) -> Checked {
+        let [_, _, third] = trio.hosts;
+        let [fourth, fifth, ..] = self.strangers_to(&trio.hosts)[..] else { return Ok(()) };
+        if !self.replace(trio.group, &[fourth, fifth], &[])? {
+            return Ok(());
+        }
+        let majority = [third, fourth, fifth];
+        self.sever(&trio.hosts[..2], &majority);
+        self.write_among(trio, &majority)
+    }
+
+    /// I74: a new leader does not vouch while it cannot know that its predecessor's last write is decided.
+    pub(super) fn ask_before_the_barrier(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, one, other], ref keys } = *trio;
+        let acknowledged = |world: &Self| world.observer.acknowledged_before(group, Time::MAX);
+        let before = acknowledged(self);
+        self.write_and_probe(leader, group, &keys[0])?;
+        self.await_exactly(|world| acknowledged(world) > before)?;
+        self.sever(&[leader], &[one, other]);
+        self.await_exactly(|world| world.leads(one, group) || world.leads(other, group))?;
+        let follower = if self.leads(one, group) { other } else { one };
+        self.nemesis.hushed = Some((follower, self.now + SECOND));
+        self.probe_for(follower, group, SECOND / 10)
+    }
+
+    /// I74: a member that applies a split on its way to the vouched slot does not read from the child.
+    pub(super) fn ask_across_a_split(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [_, _, member], ref keys } = *trio;
+        let resumes_at = self.now + 4 * SECOND;
+        if let Some(process) = &mut self.hosts[member].process {
+            process.work_stalled_until = resumes_at;
+        }
+        let Some(child) = self.split_off(group, &keys[1])? else { return Ok(()) };
+        let Some(leader) = self.leader_of(child) else { return Ok(()) };
+        self.nemesis.deaf.insert((child, member));
+        self.write_and_probe(leader, child, &keys[1])?;
+        self.quietly_until(STEP, |world| world.now + 30 * MILLISECOND > resumes_at)?;
+        // No worker waits for this attempt, so only the invariants see the answer.
+        self.client_request(member, 0, u64::MAX, ClientRequest::Read { key: keys[1].clone(), stale: false })?;
+        self.quietly_for(2 * SECOND)
+    }
+
+    /// I77: one covered group changes hands, while the reads of another keep read beats in flight.
+    pub(super) fn promise_between_read_beats(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [leader, next, _], ref keys } = *trio;
+        let Some(child) = self.split_at(group, &keys[1])? else { return Ok(()) };
+        self.quietly_for(3 * SECOND)?;
+        self.probe_for(leader, group, SECOND / 20)?;
+        self.hand_over_to(child, next)?;
+        self.probe_for(leader, group, SECOND / 10)
+    }
+
+    /// Probes a replica every millisecond.
+    fn probe_for(&mut self, host: usize, group: GroupId, span: Time) -> Checked {
+        (0..span / MILLISECOND).try_for_each(|_| {
+            self.probe(host, group)?;
+            self.run_until(self.now + MILLISECOND)
+        })
+    }
+
+    /// Waits until one of `hosts` leads, and has it acknowledge writes. Every replica is probed after each.
+    fn write_among(&mut self, trio: &Trio, hosts: &[usize]) -> Checked {
+        let group = trio.group;
+        let leader = |world: &Self| hosts.iter().copied().find(|host| world.leads(*host, group));
+        self.quietly_until(STEP, |world| leader(world).is_some())?;
+        for _ in 0..WRITES {
+            let Some(host) = leader(self) else { break };
+            self.write_and_probe(host, group, &trio.keys[0])?;
+            self.quietly_for(30 * MILLISECOND)?;
+        }
+        Ok(())
+    }
+
+    /// Proposes a write. Every replica is probed when it is acknowledged.
+    fn write_and_probe(&mut self, host: usize, group: GroupId, key: &Key) -> Checked {
+        let Some(request) = self.ask(host, Asked::ProbedWrite) else { return Ok(()) };
+        let (key, value) = (key.clone(), vec![b'x'].into());
+        let operation = Operation::Put { key, value, ttl_ms: None, condition: Condition::Always };
+        let command = Command { lane: None, idempotency: None, operation }.to_bytes();
+        self.input(host, Input::Propose { request, group, command })
+    }
+}
