@@ -12,6 +12,7 @@
 
 use rand::Rng;
 use scatter_core::group::{Descriptor, Role};
+use scatter_core::policy::LEADER_SAMPLE_INTERVAL;
 use scatter_core::types::{GroupId, NodeId};
 use scatter_wire::ReadSource;
 use smallvec::SmallVec;
@@ -33,6 +34,8 @@ const MAX_ENTRIES: usize = 1 << 16;
 pub(crate) struct ReadRouter {
     zone: Option<String>,
     zones: BTreeMap<NodeId, String>,
+    /// Counts the reads routed by zone, for [`LEADER_SAMPLE_INTERVAL`].
+    zone_reads: u32,
     /// Open reads per node, across groups. Nodes without open reads have no entry.
     open: BTreeMap<NodeId, usize>,
     /// Hot groups, and when each mark expires.
@@ -76,6 +79,10 @@ impl ReadRouter {
         let mut candidates: SmallVec<[NodeId; 8]> = voters.map(|member| member.node).filter(usable).collect();
         let is_near = |node: &NodeId| self.zones.get(node) == self.zone.as_ref();
         if prefers_zone && candidates.iter().any(is_near) {
+            self.zone_reads = self.zone_reads.wrapping_add(1);
+            if self.zone_reads.is_multiple_of(LEADER_SAMPLE_INTERVAL) {
+                return route.leader;
+            }
             candidates.retain(|node| is_near(node));
         }
         if !is_hot && route.leader.is_some_and(|leader| candidates.contains(&leader)) {
@@ -190,10 +197,12 @@ mod tests {
         router
     }
 
-    /// All nodes that many reads go to.
+    /// All nodes that many reads go to, without the leader's sample.
     fn chosen(router: &mut ReadRouter, now: Instant) -> Vec<u64> {
         let mut rng = SmallRng::seed_from_u64(1);
-        let nodes = (0..200).map(|_| router.choose(&route(), now, &mut rng).expect("a leader is known").0);
+        router.zone_reads = 0;
+        let nodes =
+            (1..LEADER_SAMPLE_INTERVAL).map(|_| router.choose(&route(), now, &mut rng).expect("a leader is known").0);
         nodes.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -235,6 +244,13 @@ mod tests {
             router.on_reply(NodeId(1), GROUP, ReadSource::HotQuorum, now);
             assert_eq!(chosen(&mut router, now), hot, "zone {zone}");
         }
+    }
+
+    #[test]
+    fn the_leader_gets_a_sample_of_another_zones_reads() {
+        let (mut router, mut rng) = (in_zone("b"), SmallRng::seed_from_u64(1));
+        let reads = (0..3 * LEADER_SAMPLE_INTERVAL).map(|_| router.choose(&route(), Instant::now(), &mut rng));
+        assert_eq!(reads.filter(|node| *node == Some(NodeId(1))).count(), 3);
     }
 
     #[test]

@@ -59,8 +59,8 @@ pub enum Job {
     Apply(Vec<Apply>, Vec<(RequestId, GroupId, Waiter)>),
     /// An order of the core.
     Order(MachineOrder),
-    /// A read that may go on.
-    Read(GroupId, Key, Waiter),
+    /// A read that the replica with this read word has permitted.
+    Read(GroupId, Arc<ReadWord>, Key, Waiter),
     /// Something about requests that wait for a key.
     Wait(Box<WaitJob>),
     /// A replica's read word.
@@ -272,7 +272,7 @@ impl Worker {
                     self.slices.on_applied(begun);
                 }
                 Job::Order(order) => self.slices.pass(order).for_each(|order| self.order(&order)),
-                Job::Read(group, key, waiter) => self.read(group, &key, waiter),
+                Job::Read(group, word, key, waiter) => self.read(group, &word, &key, waiter),
                 Job::Wait(job) => self.wait(*job),
                 Job::Attach(group, word) => {
                     self.stage.attach(group, word.clone());
@@ -612,9 +612,11 @@ impl Worker {
         figures.lanes.store(self.lanes(group), Ordering::Relaxed);
     }
 
-    fn read(&mut self, group: GroupId, key: &Key, waiter: Waiter) {
+    fn read(&mut self, group: GroupId, word: &Arc<ReadWord>, key: &Key, waiter: Waiter) {
         let position = key.position();
-        let owned = self.stage.state(group).filter(|state| state.range.contains(&position));
+        // A replica that was removed and added again since the permission may hold older data.
+        let is_same_replica = self.words.get(&group).is_some_and(|current| Arc::ptr_eq(current, word));
+        let owned = self.stage.state(group).filter(|state| is_same_replica && state.range.contains(&position));
         let Some(state) = owned else { return waiter.answer(self.not_owner(self.serving.hints(&position))) };
         if state.pending.as_ref().and_then(|pending| pending.sealed()).is_some_and(|sealed| sealed.contains(&position))
         {

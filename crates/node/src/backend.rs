@@ -66,18 +66,31 @@ impl NodeBackend {
 impl Backend for NodeBackend {
     async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
         let (within, begun) = (patience(request.deadline), Instant::now());
-        let here =
-            self.service.read_here(&request.key, consistency(request.consistency), within, request.deadline).await;
-        let Some(here) = here else {
-            let next = if self.service.votes_for(&request.key) { &self.leader } else { &self.elsewhere };
-            return next.read(request).await;
+        let (key, deadline) = (request.key.clone(), request.deadline);
+        let elsewhere = |request| {
+            let next = if self.service.votes_for(&key) { &self.leader } else { &self.elsewhere };
+            Box::pin(next.read(request))
+        };
+        let mut here = pin!(self.service.read_here(&key, consistency(request.consistency), within));
+        let is_linearizable = request.consistency == Consistency::Linearizable;
+        let here = tokio::select! {
+            biased;
+            here = &mut here => match here {
+                Some(here) => here,
+                None => return elsewhere(request).await,
+            },
+            // The local read goes on: where the leader is far away, it still ends first.
+            () = self.service.stalled(&key, within, deadline) => tokio::select! {
+                Some(here) = here => here,
+                reply = elsewhere(request) => return reply,
+            },
         };
         self.note_answered(here.served.group, begun);
         Ok(ReadReply {
             found: here.found,
             group: here.served.group,
             epoch: epoch(here.served.epoch()),
-            staleness: here.staleness.filter(|_| request.consistency != Consistency::Linearizable),
+            staleness: here.staleness.filter(|_| !is_linearizable),
             path: read_path(here.path.path()),
         })
     }

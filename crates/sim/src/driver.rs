@@ -85,7 +85,7 @@ impl World {
         target.epoch += 1;
         target.paused_until = 0;
         let epoch = target.epoch;
-        let policies = rules.map(|seed| Policies::new(seed, now, clocks.instant));
+        let policies = rules.map(|seed| Policies::new(seed, clocks.instant));
         let (id, boot) = (node.id(), node.record().boot);
         self.observer.lives(host, id);
         target.process = Some(Process {

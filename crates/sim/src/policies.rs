@@ -112,7 +112,7 @@ pub struct Policies {
 impl Policies {
     /// The state of a process that has just started.
     #[must_use]
-    pub fn new(seed: u64, _now: Time, started: Instant) -> Self {
+    pub fn new(seed: u64, started: Instant) -> Self {
         Self { runner: None, rng: Rng::new(seed), requests: BTreeMap::new(), started }
     }
 

@@ -36,7 +36,10 @@ impl<W: Work> Drive<'_, W> {
         let Some(member) = self.member.take() else { return };
         self.shared.reads.avoid(member.node, avoid_in);
         self.shared.metrics.member_fallbacks.add();
-        self.connecting = None;
+        // A handshake with a distant member takes longer than the patience. Later reads use the connection.
+        if let Some((_, dial)) = self.connecting.take() {
+            tokio::spawn(dial);
+        }
         self.send();
     }
 

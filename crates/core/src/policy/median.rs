@@ -9,6 +9,10 @@ use bytes::Bytes;
 /// How many positions are kept. A quantile of so many is off by about 1.5 % of the load (one standard deviation).
 pub const SAMPLES: usize = 1024;
 
+/// One in so many reads that a follower could serve goes to the leader. Only the leader chooses boundaries, and it
+/// would otherwise not know where a group is read.
+pub const LEADER_SAMPLE_INTERVAL: u32 = 128;
+
 /// The fewest samples inside a range from which pieces are cut or a hot spot is reported.
 const MIN_SAMPLES: usize = 32;
 

@@ -143,6 +143,22 @@ fn answered(mut answer: Answer) -> ReplyBody {
 }
 
 #[test]
+fn a_read_that_an_earlier_replica_permitted_is_refused() {
+    let mut scene = Scene::new();
+    let (earlier, current) = (Arc::new(ReadWord::shut()), Arc::new(ReadWord::shut()));
+    scene.worker.words.insert(GAINER, current.clone());
+    let in_gainer = |key: &Key| key.position().0[0] < 0x80;
+    let key = (0..).map(|number| Key::new(format!("k{number}")).unwrap()).find(in_gainer).unwrap();
+    let mut read = |word| {
+        let (reply, answer) = oneshot::channel();
+        scene.worker.read(GAINER, word, &key, Waiter::Task(reply));
+        answered(answer)
+    };
+    assert!(matches!(read(&current), ReplyBody::Value { .. }));
+    assert!(matches!(read(&earlier), ReplyBody::Refused { refusal: Refusal::NotOwner, .. }));
+}
+
+#[test]
 fn who_waits_for_a_group_that_is_merged_away_hears_that_the_outcome_is_unknown() {
     let mut scene = Scene::new();
     let sealed = scene.seal();

@@ -22,6 +22,7 @@ use crate::service::{Here, failed};
 use crate::serving::{Depth, Served, Serving, Unread};
 use scatter_core::Input;
 use scatter_core::config::ReadMode;
+use scatter_core::group::read_word::ReadWord;
 use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
 use scatter_wire::{ReadSource, Refusal, ReplyBody};
@@ -72,7 +73,7 @@ impl Driver {
             ReadMode::Quorum => ReadSource::Member,
             ReadMode::Lease => ReadSource::MemberInLeaseMode,
         };
-        let (mut served, mut beside) = (None, Vec::new());
+        let (mut served, mut word, mut beside) = (None, None, Vec::new());
         for mut reader in readers {
             reader.reach(Step::Decided);
             match reader {
@@ -80,11 +81,16 @@ impl Driver {
                 Reader::Lists(told) => drop(told.send(Ok(source))),
                 Reader::Asks(key, waiter) => {
                     let served = served.get_or_insert_with(|| self.serving.group(group));
+                    let Some(word) = word.get_or_insert_with(|| self.node.read_word(group)).clone() else {
+                        waiter.answer(ReplyBody::refused(Refusal::NotOwner));
+                        continue;
+                    };
                     match served {
                         Some(served) => {
-                            read_for(&self.serving, &self.apply, served.clone(), source, Depth::Memory, key, waiter);
+                            let permit = Permit { served: served.clone(), word, source };
+                            read_for(&self.serving, &self.apply, permit, Depth::Memory, key, waiter);
                         }
-                        None => self.apply.push(Job::Read(group, key, waiter)),
+                        None => self.apply.push(Job::Read(group, word, key, waiter)),
                     }
                 }
             }
@@ -101,24 +107,24 @@ impl Driver {
     }
 }
 
+/// The core's permission to read at one replica.
+struct Permit {
+    served: Arc<Served>,
+    /// Identifies the replica.
+    word: Arc<ReadWord>,
+    source: ReadSource,
+}
+
 /// Tells somebody what a key holds that he may read. The disk is left to threads that nobody else waits for, and data that moves to the
 /// thread that moves it.
-fn read_for(
-    serving: &Arc<Serving>,
-    apply: &ApplyHandle,
-    served: Arc<Served>,
-    source: ReadSource,
-    depth: Depth,
-    key: Key,
-    waiter: Waiter,
-) {
-    match serving.read_confirmed(&served, &key, source, depth) {
-        Ok(found) => waiter.answer(Here::confirmed(served, found, source).into_reply()),
+fn read_for(serving: &Arc<Serving>, apply: &ApplyHandle, permit: Permit, depth: Depth, key: Key, waiter: Waiter) {
+    match serving.read_confirmed(&permit.served, &key, permit.source, depth) {
+        Ok(found) => waiter.answer(Here::confirmed(permit.served, found, permit.source).into_reply()),
         Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
-        Err(Unread::Barred) => apply.push(Job::Read(served.group, key, waiter)),
+        Err(Unread::Barred) => apply.push(Job::Read(permit.served.group, permit.word, key, waiter)),
         Err(Unread::NotInMemory) => {
             let (shared, apply) = (serving.clone(), apply.clone());
-            serving.disk_reads.read(move || read_for(&shared, &apply, served, source, Depth::Disk, key, waiter));
+            serving.disk_reads.read(move || read_for(&shared, &apply, permit, Depth::Disk, key, waiter));
         }
     }
 }

@@ -106,7 +106,7 @@ impl NodeService {
         let edge = scan.edge();
         let not_owner = || self.not_owner_of(&edge);
         let served = self.serving.groups.load().owner_at(&edge).cloned().ok_or_else(not_owner)?;
-        let group = served.group;
+        let (group, word) = (served.group, served.word.clone());
         let at_once = served.word.admit(crate::clock::instant).map(Right::Lease).or(match consistency {
             Consistency::Linearizable => None,
             Consistency::Bounded { max_staleness_ms } => {
@@ -121,8 +121,9 @@ impl NodeService {
         }
         let source = self.confirm(group, at).await?;
         waiter.reach(Step::Decided);
-        // The group may have changed while it was confirmed.
-        let served = self.serving.group(group).filter(|served| served.range.contains(&edge)).ok_or_else(not_owner)?;
+        // The range may have changed since, or the replica may have been removed and added again with older data.
+        let is_same = |served: &Arc<Served>| Arc::ptr_eq(&served.word, &word) && served.range.contains(&edge);
+        let served = self.serving.group(group).filter(is_same).ok_or_else(not_owner)?;
         // The edge is sealed, or the data moved under the reader: the client comes again in a moment.
         self.read_by(Right::Confirmed(source), served, scan, limits)
             .await?

@@ -1,13 +1,14 @@
 //! Reads of one key, from this node's HTTP port and from clients.
 
 use super::{NodeService, failed, whole_milliseconds};
-use crate::events::{Event, Leave, ReadAt, Reader, Waiter};
+use crate::events::{Event, ReadAt, Reader, Waiter};
 use crate::serving::{Depth, Served, Unread};
 use scatter_core::command::Found;
+use scatter_core::policy::LEADER_SAMPLE_INTERVAL;
 use scatter_core::ring::{Key, Position};
 use scatter_wire::{Consistency, ReadSource, ReplyBody};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -60,14 +61,9 @@ impl NodeService {
     }
 
     /// Serves a read from this node's replica: at once, or as soon as a majority has confirmed the leader. Returns
-    /// `None` if the replica cannot serve it, or makes no progress for `within`.
-    pub async fn read_here(
-        &self,
-        key: &Key,
-        consistency: Consistency,
-        within: Duration,
-        deadline: Instant,
-    ) -> Option<Here> {
+    /// `None` if the replica cannot serve it, or if its disk takes longer than `within`. The wait for the majority has
+    /// no limit here; see [`Self::stalled`].
+    pub async fn read_here(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<Here> {
         let served = self.serving.find(key)?;
         match self.look(&served, key, consistency, Depth::Memory) {
             Ok(here) => return Some(here),
@@ -86,7 +82,7 @@ impl NodeService {
         }
         let (at, source) = if self.serving.leads(self.node(), served.group) {
             (ReadAt::Leader, ReadSource::Quorum)
-        } else if consistency == Consistency::Linearizable && served.has_voter(self.node()) {
+        } else if consistency == Consistency::Linearizable && served.has_voter(self.node()) && !is_sample() {
             (ReadAt::Voter, ReadSource::Member)
         } else {
             return None;
@@ -94,7 +90,7 @@ impl NodeService {
         let (reader, leave) = oneshot::channel();
         self.courier.send(Event::Read { group: served.group, at, reader: Reader::Beside(reader) });
         // Others may wait for it to be passed on, which need not wait for the store.
-        drop(await_leave(&served, leave, within, deadline).await?);
+        drop(leave.await.ok()?);
         let found = match self.serving.read_confirmed(&served, key, source, Depth::Memory) {
             Err(Unread::NotInMemory) => {
                 let (serving, served, key) = (self.serving.clone(), served.clone(), key.clone());
@@ -103,6 +99,19 @@ impl NodeService {
             found => found,
         };
         Some(Here::confirmed(served, found.ok()?, source))
+    }
+
+    /// Completes when a read of `key` has waited for `within`, or longer while the replica is busy with other reads.
+    pub async fn stalled(&self, key: &Key, within: Duration, deadline: Instant) {
+        let served = self.serving.find(key);
+        let answered = || served.as_ref().map(|served| served.figures.reads());
+        for _ in 0..=MAX_EXTENSIONS {
+            let before = answered();
+            tokio::time::sleep(within).await;
+            if answered() == before || Instant::now() + 3 * within >= deadline {
+                return;
+            }
+        }
     }
 
     /// Reads the disk, which may take as long as it likes. Nothing if that is too long.
@@ -156,21 +165,8 @@ impl NodeService {
     }
 }
 
-/// Waits for permission to read: for `within`, and for longer while the replica is busy with other reads.
-async fn await_leave(
-    served: &Served,
-    mut leave: oneshot::Receiver<Leave>,
-    within: Duration,
-    deadline: Instant,
-) -> Option<Leave> {
-    let answered = || served.figures.reads.load(Ordering::Relaxed);
-    for _ in 0..=MAX_EXTENSIONS {
-        let before = answered();
-        match tokio::time::timeout(within, &mut leave).await {
-            Ok(leave) => return leave.ok(),
-            Err(_) if answered() != before && Instant::now() + 3 * within < deadline => {}
-            Err(_) => break,
-        }
-    }
-    None
+/// Whether a read that a follower could serve goes to the leader; see [`LEADER_SAMPLE_INTERVAL`].
+fn is_sample() -> bool {
+    static MEMBER_READS: AtomicU32 = AtomicU32::new(1);
+    MEMBER_READS.fetch_add(1, Ordering::Relaxed).is_multiple_of(LEADER_SAMPLE_INTERVAL)
 }

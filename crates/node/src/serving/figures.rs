@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 use scatter_core::entry::{Entry, EntryKind};
-use scatter_core::policy::{Sampler, Traffic};
+use scatter_core::policy::{SAMPLES, Sampler, Traffic};
 use scatter_core::ring::{Key, Position};
 use scatter_core::rng::Rng;
 use scatter_core::time::{Instant, LogTime};
@@ -40,7 +40,7 @@ pub struct Figures {
     sample: Mutex<Sampler>,
 }
 
-/// One operation in so many is sampled.
+/// After the first operations have filled the sample, one in so many is sampled.
 const SAMPLED: u64 = 8;
 
 impl Figures {
@@ -63,6 +63,12 @@ impl Figures {
     pub fn on_read(&self, key: &Key) {
         let count = self.reads.fetch_add(1, Ordering::Relaxed);
         self.sample(key, count);
+    }
+
+    /// The reads answered since the process started.
+    #[must_use]
+    pub fn reads(&self) -> u64 {
+        self.reads.load(Ordering::Relaxed)
     }
 
     /// Counts a page of a scan that began at `position`.
@@ -97,7 +103,7 @@ impl Figures {
 
     fn sample(&self, key: &Key, count: u64) {
         // Whoever finds the sample in use goes without: nobody waits for a hint.
-        if count.is_multiple_of(SAMPLED)
+        if (count < SAMPLES as u64 || count.is_multiple_of(SAMPLED))
             && let Some(mut sample) = self.sample.try_lock()
         {
             sample.record(&key.position(), &mut Rng::new(count));
