@@ -38,12 +38,12 @@ pub struct ScaleOptions {
     /// The number of keys, each in its own partition.
     #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u64).range(100..=KEYS_LIMIT))]
     pub keys: u64,
-    /// Each node's CPU quota, in percent of a core [default: 10 for writes, 5 with reads].
+    /// Each node's CPU quota, in percent of a core [default: 10; 6 for get, 8 for mix].
     #[arg(long, value_parser = value_parser!(u32).range(2..=100))]
     pub quota: Option<u32>,
-    /// The way in which load reaches Scatter [default: gateway for writes, client with reads].
-    #[arg(long)]
-    pub generator: Option<Generator>,
+    /// The way in which load reaches Scatter; the part mixed always uses the gateway.
+    #[arg(long, default_value = "client")]
+    pub generator: Generator,
     /// The window over which a rate is averaged.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub window: Duration,
@@ -122,13 +122,14 @@ impl ScaleOptions {
         }
     }
 
-    /// Reads are so cheap that nodes with a larger quota would outrun the generator on two cores.
+    /// The largest quota at which twelve nodes and the generator fit on two cores. Much smaller quotas stall a node for
+    /// longer than the election timeout, because the kernel charges CPU time only at each tick.
     pub(super) fn quota_for(&self, work: Work) -> u32 {
-        self.quota.unwrap_or(if work.put_percent() == 100 { 10 } else { 5 })
-    }
-
-    pub(super) fn generator_for(&self, work: Work) -> Generator {
-        self.generator.unwrap_or(if work.put_percent() == 100 { Generator::Gateway } else { Generator::Client })
+        self.quota.unwrap_or(match work {
+            Work::Put | Work::HotGet | Work::HotMix => 10,
+            Work::Mix => 8,
+            Work::Get => 6,
+        })
     }
 }
 

@@ -248,7 +248,8 @@ impl Bench<'_> {
 
     fn case(&self, part: Part, work: Work, nodes: usize) -> Case {
         let ScaleOptions { connections, keys, .. } = *self.options;
-        let (quota, generator) = (self.options.quota_for(work), self.options.generator_for(work));
+        let quota = self.options.quota_for(work);
+        let generator = if part == Part::Mixed { Generator::Gateway } else { self.options.generator };
         Case { part, load: Load { work, connections, quota, keys, generator, clients: 1 }, nodes, before: false }
     }
 

@@ -75,14 +75,18 @@ fn a_gateway_reads_only_in_its_zone(cluster: &mut Cluster, near: usize) {
     });
     let served =
         || [0, 1, 2].map(|index| cluster.nodes[index].http).map(|at| count(at, MEMBER_READS) + count(at, LEADER_READS));
-    let mut expected = served();
+    let before = served();
     for number in 0..PROGRESS {
         let value = number.to_string().into_bytes();
         put_patiently(gateway, "a", &value);
         assert_eq!(get_patiently(gateway, "a"), Some(value));
     }
-    expected[near] += PROGRESS;
-    assert_eq!(served(), expected);
+    let after = served();
+    assert_eq!(after.iter().sum::<u64>(), before.iter().sum::<u64>() + PROGRESS);
+    assert!(
+        after[near] - before[near] >= PROGRESS - 1,
+        "at most one read is the leader's sample: {before:?} {after:?}"
+    );
 }
 
 fn no_request_fails_while_a_member_is_stopped(cluster: &mut Cluster, workload: &Workload, near: usize) {
