@@ -132,7 +132,7 @@ fn a_newer_version_is_refused() {
         stream.shutdown().await.expect("shut down");
         let answer = closed(&mut stream).await;
         assert!(answer.starts_with(&MAGIC));
-        assert!(String::from_utf8_lossy(&answer).contains("no version in common: theirs are 4 to 4, ours 1 to 3"));
+        assert!(String::from_utf8_lossy(&answer).contains("no version in common: theirs are 5 to 5, ours 1 to 4"));
         node.still_serves().await;
     });
 }

@@ -12,7 +12,7 @@ use scatter_core::cover::Covered;
 use scatter_core::effects::{Outgoing, Reply};
 use scatter_core::input::Input;
 use scatter_core::message::{Envelope, Message, PeerMessage};
-use scatter_core::types::{FeatureLevel, GroupId, NodeId, ReplicaName, Slot};
+use scatter_core::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot};
 use std::collections::BTreeMap;
 
 /// Separates the random stream of this module from the others.
@@ -21,10 +21,30 @@ const STREAM: u64 = 0x3e3b_e44e;
 /// No read waits this long in a healed cluster.
 const LONGEST_WAIT: Time = 10 * SECOND;
 
+/// The replicas that serve the linearizable reads of a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reads {
+    /// Only leaders. Planted bugs outside member reads are searched for like this, so that a change of member reads
+    /// does not invalidate the recorded seeds, some of which take thousands of runs to find.
+    AtLeader,
+    /// All voters.
+    AtVoters,
+}
+
+impl Reads {
+    /// The core's input for one read.
+    pub(crate) const fn input(self, request: RequestId, group: GroupId) -> Input {
+        match self {
+            Self::AtLeader => Input::Read { request, group },
+            Self::AtVoters => Input::MemberRead { request, group, reads: 1 },
+        }
+    }
+}
+
 /// A third of the plans have probes. The others keep their groups as quiet as their clients do.
 pub(crate) fn draw(plan: &mut Plan) {
     let mut random = Random::new(plan.seed ^ STREAM);
-    plan.probes_every = random.permille(333).then(|| random.between(1, 8));
+    plan.probes_every = (plan.reads == Reads::AtVoters && random.permille(333)).then(|| random.between(1, 8));
 }
 
 /// Whether a message belongs to member reads.

@@ -5,6 +5,7 @@ mod misfits;
 
 use crate::churn::Lifetimes;
 use crate::history::Time;
+use crate::member_reads::Reads;
 use crate::network::Quality;
 use crate::policies::Rules;
 use crate::random::Random;
@@ -288,6 +289,8 @@ pub struct Plan {
     pub misses_one: bool,
     /// Chance in a thousand that a write is on its way for so long that its client asks again.
     pub late_permille: u32,
+    /// The replicas that serve linearizable reads.
+    pub reads: Reads,
     /// All replicas are asked for a read right after each acknowledged write whose slot is a multiple of this.
     pub probes_every: Option<u64>,
 }
@@ -296,6 +299,12 @@ impl Plan {
     /// The plan of `seed`, in the given weather or in one drawn from the seed.
     #[must_use]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
+        Self::draw_with(seed, profile, Reads::AtVoters)
+    }
+
+    /// The same, with a choice of where clients read.
+    #[must_use]
+    pub fn draw_with(seed: u64, profile: Option<Profile>, reads: Reads) -> Self {
         let mut random = Random::new(seed);
         let drawn = if random.permille(350) { Profile::Everything } else { *random.pick(&Profile::drawn()) };
         let drawn = if Random::new(seed ^ DISASTERS).permille(25) { Profile::Disaster } else { drawn };
@@ -303,7 +312,7 @@ impl Plan {
         let drawn = if Random::new(seed ^ LISTINGS).permille(60) { Profile::Listing } else { drawn };
         let profile = profile.unwrap_or(drawn);
         if profile == Profile::Listing {
-            return Self { profile, trial: Some(Trial::Queue), ..Self::draw(seed, Some(Profile::Ring)) };
+            return Self { profile, trial: Some(Trial::Queue), ..Self::draw_with(seed, Some(Profile::Ring), reads) };
         }
         let everything = profile == Profile::Everything;
         let birth = profile == Profile::Birth || (everything && random.permille(150));
@@ -355,7 +364,8 @@ impl Plan {
             far_links: false,
             lifetimes: None,
             policies: None,
-            releases: Releases::ONE,
+            reads,
+            releases: Releases::one(reads),
             trial: None,
             misses_one: false,
             late_permille: 0,

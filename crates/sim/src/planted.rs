@@ -3,8 +3,9 @@
 use crate::{Planted, progress_bar, say, threads};
 use indicatif::ProgressBar;
 use scatter_core::planted::{Bug, plant};
-use scatter_sim::plan::Profile;
-use scatter_sim::run::{Report, run};
+use scatter_sim::member_reads::Reads;
+use scatter_sim::plan::{Plan, Profile};
+use scatter_sim::run::{Report, run_plan};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Mutex;
@@ -133,6 +134,29 @@ fn habitat(bug: Bug) -> Option<Profile> {
     }
 }
 
+/// The plan in which a seed searches for a bug.
+fn plan(bug: Bug, seed: u64) -> Plan {
+    let reads = match bug {
+        Bug::ReadJoinsSentAsk
+        | Bug::AskConfirmsOtherReads
+        | Bug::AskNumbersRepeat
+        | Bug::VouchBeforeBarrier
+        | Bug::VouchWithoutMajority
+        | Bug::LearnerAskCounts
+        | Bug::AskAfterPromise
+        | Bug::VouchUnderAdopted
+        | Bug::VouchDecidesOtherBallot
+        | Bug::MemberReadUnapplied
+        | Bug::AskBelowLevel
+        | Bug::VouchServesOtherGroup
+        | Bug::MemberReadsDropped
+        | Bug::ReadBeatConfirmsAll
+        | Bug::ReadBeatIgnoresPromise => Reads::AtVoters,
+        _ => Reads::AtLeader,
+    };
+    Plan::draw_with(seed, habitat(bug), reads)
+}
+
 /// Seeds that caught bugs, by the bugs' names: a line each.
 type Known = BTreeMap<String, u64>;
 
@@ -204,7 +228,7 @@ pub(crate) fn run_all(arguments: &Planted) -> Result<bool, String> {
 /// Whether a seed passes with no bug in: else its failure says nothing about the bug.
 fn passes_without(bug: Bug, seed: u64) -> bool {
     plant(None);
-    let passes = run(seed, habitat(bug), false).failure.is_none();
+    let passes = run_plan(plan(bug, seed), false).failure.is_none();
     plant(Some(bug));
     passes
 }
@@ -223,7 +247,7 @@ fn catch(bug: Bug, from: u64, arguments: &Planted, bar: &ProgressBar) -> Option<
                     if seed >= from + arguments.seeds {
                         break;
                     }
-                    let report = run(seed, habitat(bug), arguments.trace);
+                    let report = run_plan(plan(bug, seed), arguments.trace);
                     bar.inc(1);
                     if arguments.trace {
                         say(&report.text);

@@ -2,6 +2,7 @@
 //! to end for it.
 
 use crate::invariants::{Checked, require};
+use crate::member_reads::Reads;
 use crate::nemesis::Undo;
 use crate::plan::{Fault, MILLISECOND, Plan, Profile, SECOND};
 use crate::random::Random;
@@ -23,9 +24,14 @@ pub struct Releases {
 }
 
 impl Releases {
-    /// All hosts run the same one.
-    pub const ONE: Self =
-        Self { oldest: FeatureLevel::MEMBER_READS, newest: FeatureLevel::MEMBER_READS, lasting: false };
+    /// All hosts run the same one: the oldest that serves these reads.
+    pub(crate) const fn one(reads: Reads) -> Self {
+        let level = match reads {
+            Reads::AtLeader => FeatureLevel::CORRECTED,
+            Reads::AtVoters => FeatureLevel::MEMBER_READS,
+        };
+        Self { oldest: level, newest: level, lasting: false }
+    }
 
     fn draw(random: &mut Random) -> Self {
         let (oldest, newest) = *random.pick(&[

@@ -63,8 +63,13 @@ pub fn catch_panics() {
 /// Runs one seed.
 #[must_use]
 pub fn run(seed: u64, profile: Option<Profile>, text: bool) -> Report {
-    let plan = Plan::draw(seed, profile);
-    let profile = plan.profile;
+    run_plan(Plan::draw(seed, profile), text)
+}
+
+/// Runs one plan.
+#[must_use]
+pub fn run_plan(plan: Plan, text: bool) -> Report {
+    let (seed, profile) = (plan.seed, plan.profile);
     let mut world = World::new(plan, text);
     let result = catch_unwind(AssertUnwindSafe(|| live(&mut world))).unwrap_or_else(|_| {
         let text = PANIC.with_borrow_mut(Option::take).unwrap_or_else(|| "a panic".to_owned());

@@ -2,6 +2,7 @@
 
 use crate::host::{Asked, Process, Reader, Stage, Work};
 use crate::invariants::{Broken, Checked, is_recorded, require};
+use crate::member_reads::Reads;
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::transport::Packet;
 use crate::visitors::Heard;
@@ -218,6 +219,10 @@ impl World {
     /// The invariant that does not hold after it.
     pub fn read_answered(&mut self, host: usize, reader: u64, reply: Reply) -> Checked {
         match reply {
+            Reply::ReadNow { .. } if self.plan.reads == Reads::AtLeader => {
+                self.queue_work(host, Work::Read(reader));
+                Ok(())
+            }
             Reply::ReadNow { .. } => {
                 let process = self.hosts[host].process.as_mut();
                 if let Some(waiting) = process.and_then(|process| process.readers.get_mut(&reader)) {
@@ -326,9 +331,8 @@ impl World {
         let is_stale = reader.since.is_none();
         let asked = Asked::Read { reader: number, since: self.now };
         let Some(request) = self.ask(host, asked) else { return Ok(Progress::Gone) };
-        let input =
-            if is_stale { Input::Read { request, group } } else { Input::MemberRead { request, group, reads: 1 } };
-        self.input(host, input)?;
+        let reads = if is_stale { Reads::AtLeader } else { self.plan.reads };
+        self.input(host, reads.input(request, group))?;
         Ok(Progress::Gone)
     }
 

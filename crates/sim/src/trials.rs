@@ -21,6 +21,7 @@ mod useless;
 
 use crate::history::Time;
 use crate::invariants::{Checked, require, voters};
+use crate::member_reads::Reads;
 use crate::plan::{MILLISECOND, Plan, Profile, SECOND};
 use crate::random::Random;
 use crate::workload::key_of;
@@ -231,7 +232,7 @@ fn draw_other(plan: &Plan) -> Option<Trial> {
 
 fn draw_reads(plan: &Plan) -> Option<Trial> {
     let mut random = Random::new(plan.seed ^ READS);
-    let fits = plan.profile == Profile::Ring && plan.policies.is_none();
+    let fits = plan.profile == Profile::Ring && plan.policies.is_none() && plan.reads == Reads::AtVoters;
     let trials = [
         Trial::AskAfterPromise,
         Trial::LearnerAsks,

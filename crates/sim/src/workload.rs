@@ -7,6 +7,7 @@
 
 use crate::history::{Change, End, Guard, KeyIndex, Operation, Request, Response, Time, ValueId};
 use crate::linearizability::Applied;
+use crate::member_reads::Reads;
 use crate::plan::{MILLISECOND, Plan, SECOND};
 use crate::random::Random;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -131,6 +132,7 @@ pub enum Act {
 #[derive(Debug)]
 pub struct Workload {
     random: Random,
+    reads: Reads,
     /// What was asked and heard.
     pub history: Vec<Operation>,
     /// What stale reads saw: (key, version, value).
@@ -217,6 +219,7 @@ impl Workload {
         // Lanes are forgotten only if there are many.
         let mix = if plan.late_permille > 0 { Mix { new_sessions: 150, reads: 200, ..mix } } else { mix };
         Self {
+            reads: plan.reads,
             random,
             history: Vec::new(),
             stale: Vec::new(),
@@ -339,7 +342,7 @@ impl Workload {
         let request = self.request_of(worker);
         let hint = self.sessions[session].leaders.get(&key).copied();
         // Any voter serves a read, so half of them ignore the known leader at first.
-        let any_member = current.write.is_none() && current.attempts == 0;
+        let any_member = self.reads == Reads::AtVoters && current.write.is_none() && current.attempts == 0;
         let stray = self.random.permille(if any_member { 500 } else { 150 });
         let host = hint.filter(|_| !stray).unwrap_or_else(|| self.random.index(self.hosts));
         let worker = &mut self.workers[worker];

@@ -36,6 +36,11 @@ const START_SKEW: Duration = Duration::from_secs(3);
 /// Plans with splits that may follow each other at full speed. After that the pause between them doubles.
 const QUICK_PLANS: u32 = 3;
 
+/// A layout that has carried its load for so many damping times counts as accepted. An imbalance must then exceed the
+/// thresholds by a margin. Without it, noise would sooner or later lift one just below a threshold over it.
+const ACCEPTED_AFTER_DAMPINGS: u32 = 3;
+const ACCEPTED_MARGIN: f64 = 1.3;
+
 /// An assignment is dropped if it could not take a step for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -142,6 +147,8 @@ pub(super) struct Balancer {
     /// The number of nodes that could take load in the last round.
     node_count: usize,
     settled_at: Instant,
+    /// The last time at which the set of nodes changed, a plan ended or the node had little load.
+    changed_at: Instant,
     /// Plans that split or failed, since the cluster last changed or was calm.
     streak: u32,
     blocked: Option<Blocked>,
@@ -178,7 +185,13 @@ impl Balancer {
         if std::mem::replace(&mut self.node_count, node_count) != node_count {
             // Nodes that are started together are planned for together.
             (self.held_since, self.urgent_since, self.streak) = (None, None, 0);
+            self.changed_at = now;
         }
+        if own.load_permille < BUSY_PERMILLE / 2 {
+            self.changed_at = now;
+        }
+        let is_accepted = now.since(self.changed_at) > settings.damping.saturating_mul(ACCEPTED_AFTER_DAMPINGS);
+        let margin = if is_accepted { ACCEPTED_MARGIN } else { 1.0 };
         if now.since(self.settled_at) > settings.merge_damping {
             self.streak = 0;
         }
@@ -192,8 +205,15 @@ impl Balancer {
                     group.work.leadership = (group.work.leadership as f64 * weight) as u64;
                 }
                 let sample = |group| host.sample(group);
-                let planner =
-                    Planner { own: own.node, settings, nodes: &estimates, groups: &groups, sample: &sample, limit };
+                let planner = Planner {
+                    own: own.node,
+                    settings,
+                    nodes: &estimates,
+                    groups: &groups,
+                    sample: &sample,
+                    margin,
+                    limit,
+                };
                 (planner.plan(rng), None)
             }
             Err(blocked) => (Plan::default(), Some(blocked)),
@@ -247,6 +267,9 @@ impl Balancer {
     ) -> Vec<Step> {
         let mut steps: Vec<Step> = Vec::new();
         let was_open = !self.open.is_empty();
+        // Hints show the moves of this plan only seconds later.
+        let moving = self.open.iter().filter(|open| open.running.is_some_and(|(_, is_last)| is_last));
+        let mut taken: Vec<NodeId> = moving.flat_map(|open| targets(&open.assignment.action)).collect();
         self.open.retain_mut(|open| {
             if open.running.is_some() || now < open.due {
                 return true;
@@ -263,14 +286,15 @@ impl Balancer {
             }
             let at =
                 [&range.start, &range.end].into_iter().find(|at| **at != owner.range.start && **at != owner.range.end);
-            let is_taken = |node: NodeId| steps.iter().any(|step| targets(&step.proposal.action).any(|to| to == node));
             let is_ready = |node: NodeId| {
-                !is_taken(node) && nodes.get(node).is_some_and(|to| is_ready_for(to, action, state.bytes, settings))
+                !taken.contains(&node)
+                    && nodes.get(node).is_some_and(|to| is_ready_for(to, action, state.bytes, settings))
             };
             if at.is_none() && !targets(action).all(is_ready) {
                 return may_wait;
             }
             let action = if at.is_some() { Action::Split { by: Measure::Operations } } else { action.clone() };
+            taken.extend(targets(&action));
             open.running = Some((owner.group, at.is_none()));
             let proposal = Proposal { action, reason: reason.clone() };
             steps.push(Step { state, proposal, at: at.cloned() });
@@ -306,7 +330,7 @@ impl Balancer {
     fn finish(&mut self, now: Instant, settings: &Settings) {
         let settle = SETTLE.min(settings.cool_down);
         let factor = 1_u32.checked_shl(self.streak.saturating_sub(QUICK_PLANS)).unwrap_or(u32::MAX);
-        self.settled_at = now.after(settle);
+        (self.settled_at, self.changed_at) = (now.after(settle), now);
         self.plan_at = now.after(settle.saturating_mul(factor).min(settings.retry_limit));
     }
 }

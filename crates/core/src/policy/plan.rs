@@ -68,6 +68,8 @@ pub(super) struct Planner<'a> {
     /// The heaviest first.
     pub(super) groups: &'a [Movable],
     pub(super) sample: &'a dyn Fn(GroupId) -> Sampler,
+    /// The factor by which an imbalance must exceed the usual thresholds; at least 1.
+    pub(super) margin: f64,
     /// The most assignments.
     pub(super) limit: usize,
 }
@@ -174,7 +176,7 @@ impl<'a> Planner<'a> {
             (source.fill() > level * ALSO_OVER).then(|| (*node, work * (1.0 - level / source.fill())))
         });
         let excess: BTreeMap<NodeId, f64> = excess.collect();
-        if !excess.keys().any(|node| self.nodes[node].fill() > level * OVER) {
+        if !excess.keys().any(|node| self.nodes[node].fill() > level * (1.0 + (OVER - 1.0) * self.margin)) {
             return Quotas::default();
         }
         let room = targets.iter().map(|to| (to.hint.node, level * to.capacity - to.placed_work));
@@ -207,7 +209,7 @@ impl<'a> Planner<'a> {
 
     /// Adds assignments until the quotas are used up.
     fn fill(&self, kind: Kind, mut quotas: Quotas, plan: &mut Plan) {
-        let min_piece = MIN_PIECE * self.nodes.get(&self.own).map_or(0.0, Estimate::work);
+        let min_piece = self.margin * MIN_PIECE * self.nodes.get(&self.own).map_or(0.0, Estimate::work);
         let mut open: Vec<(&Movable, Option<Pieces>)> = self.groups.iter().map(|group| (group, None)).collect();
         while plan.assignments.len() < self.limit {
             let routes: Vec<(usize, Route<'_>)> = (0..open.len())
@@ -215,8 +217,8 @@ impl<'a> Planner<'a> {
                 .collect();
             let whole = routes.iter().find(|(index, route)| open[*index].1.is_none() && route.fits_whole());
             let cut = routes.iter().find(|(index, route)| {
-                let wanted = route.wanted();
-                wanted < 1.0 && wanted * route.cost >= min_piece && route.busy && self.may_split(kind, open[*index].0)
+                let is_large = route.excess.min(route.room) >= min_piece;
+                is_large && route.wanted() < 1.0 && route.busy && self.may_split(kind, open[*index].0)
             });
             // A whole group is preferred, unless it is so light that moving it hardly helps.
             let whole = whole.filter(|(_, route)| cut.is_none() || route.wanted() <= 3.0);
@@ -266,7 +268,7 @@ impl<'a> Planner<'a> {
         // The mean evens out measurement noise; the minimum protects a small node.
         let room = room.iter().map(|room| room * OVER).fold(mean(&room), f64::min);
 
-        let gap = self.settings.load_gap_permille.max(1);
+        let gap = (self.margin * f64::from(self.settings.load_gap_permille.max(1))) as u32;
         let from_load = match kind {
             Kind::Replicas => pairs.iter().map(|(from, _)| from.hint.load_permille).max()?,
             Kind::Leadership => pairs[0].0.hint.load_permille,
@@ -278,7 +280,8 @@ impl<'a> Planner<'a> {
             && busy
             && measured_gap >= gap / 4
             && pairs.iter().all(|(from, to)| (from.fill() - to.fill()) * 1000.0 >= f64::from(gap));
-        let urgent = busy && measured_gap >= if kind == Kind::Replicas { gap.saturating_mul(3) / 2 } else { gap };
+        // Noise alone must not make a gap near the threshold last for the short damping time.
+        let urgent = busy && measured_gap >= gap.saturating_mul(3) / 2;
         (measured_gap >= gap || hidden).then(|| Route { pairs, cost, excess: mean(&excess), room, busy, urgent })
     }
 

@@ -89,7 +89,7 @@ impl World {
                 if is_leased {
                     self.read_page_later(host, number);
                 } else if let Some(request) = self.ask(host, Asked::Page { page: number, since: self.now }) {
-                    return self.input(host, Input::MemberRead { request, group, reads: 1 });
+                    return self.input(host, self.plan.reads.input(request, group));
                 }
             }
         }
