@@ -298,7 +298,7 @@ async fn a_newer_version_hears_why_it_is_refused() {
     stream.read_to_end(&mut answer).await.expect("an answer, then the end");
     drop(stream);
     let answer = String::from_utf8_lossy(&answer).into_owned();
-    assert!(answer.contains("no version in common: theirs are 4 to 6, ours 1 to 3"), "{answer}");
+    assert!(answer.contains("no version in common: theirs are 5 to 7, ours 1 to 4"), "{answer}");
     assert!(matches!(server.await.expect("no panic"), HandshakeError::Frame(FrameError::Version { .. })));
 }
 

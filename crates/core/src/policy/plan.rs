@@ -28,6 +28,10 @@ const OVER: f64 = 1.1;
 /// The other members move along with it if they are fuller than the level by this factor.
 const ALSO_OVER: f64 = 1.02;
 
+/// A further member is replaced in the same move only if its excess, and the room of its replacement, are at least this
+/// fraction of the first pair's. The smallest pair limits the size of the piece.
+const MIN_PAIR_SHARE: f64 = 0.33;
+
 /// The smallest piece that is split off, as a fraction of the node's work. This bounds the number of groups.
 const MIN_PIECE: f64 = 0.05;
 
@@ -291,6 +295,8 @@ impl<'a> Planner<'a> {
         let mut leaving: Vec<(NodeId, f64)> =
             group.voters.iter().filter_map(|node| Some((*node, *quotas.excess.get(node)?))).collect();
         leaving.sort_by(|one, other| other.1.total_cmp(&one.1));
+        let most = leaving.first().map_or(0.0, |(_, excess)| *excess);
+        leaving.retain(|(_, excess)| *excess >= MIN_PAIR_SHARE * most);
         let mut pairs: Vec<(&Estimate<'_>, &Estimate<'_>)> = Vec::new();
         for (node, _) in leaving {
             let from = &self.nodes[&node];
@@ -305,7 +311,9 @@ impl<'a> Planner<'a> {
             let strangers = |to: &Estimate<'_>| {
                 pairs.iter().filter(|(_, chosen)| to.partners.binary_search(&chosen.hint.node).is_err()).count()
             };
-            let candidates = quotas.room.keys().map(|node| &self.nodes[node]).filter(fits);
+            let least = pairs.first().map_or(0.0, |(_, first)| MIN_PAIR_SHARE * quotas.room[&first.hint.node]);
+            let roomy = quotas.room.iter().filter(|(_, room)| **room >= least);
+            let candidates = roomy.map(|(node, _)| &self.nodes[node]).filter(fits);
             let Some(to) = candidates.min_by_key(|to| (strangers(to), rank(to))) else { continue };
             members = place.beside;
             members.push(to.hint);
