@@ -72,14 +72,26 @@ fn add_thread(shared: &Shared, runtime: &Handle) {
     drop(queue);
     let shared = shared.clone();
     runtime.spawn_blocking(move || {
+        let mut sleeps = thread_sleeps();
         while let Some(reading) = take(&shared) {
             let begun = Instant::now();
             reading();
-            if begun.elapsed() > SLOW {
+            // A read is also slow when the node lacks CPU. More threads would then starve consensus.
+            if begun.elapsed() > SLOW && std::mem::replace(&mut sleeps, thread_sleeps()) != sleeps {
                 add_thread(&shared, &Handle::current());
             }
         }
     });
+}
+
+/// How often the calling thread has blocked. Being preempted or throttled does not count.
+fn thread_sleeps() -> libc::c_long {
+    // SAFETY: all zeros are a valid `rusage`, and the call only fills it.
+    unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
+        usage.ru_nvcsw
+    }
 }
 
 /// The next read. A thread that finds none no longer counts.
@@ -115,6 +127,13 @@ mod tests {
     use super::*;
     use std::sync::Barrier;
     use tokio::sync::mpsc::unbounded_channel;
+
+    #[test]
+    fn a_thread_that_blocks_is_counted() {
+        let before = thread_sleeps();
+        std::thread::sleep(Duration::from_millis(1));
+        assert!(thread_sleeps() > before);
+    }
 
     #[tokio::test]
     async fn reads_that_hang_keep_no_other_waiting() {
