@@ -338,7 +338,10 @@ impl<'a, W: Work> Drive<'a, W> {
         let shared = Arc::clone(self.shared);
         let connect = async move { shared.nodes.connect(target.node).await };
         self.connecting = Some((target, Box::pin(connect)));
-        self.impatient_at = Some(Instant::now() + self.shared.config.patience);
+        let (now, patience) = (Instant::now(), self.shared.config.patience);
+        // A read with a short timeout must keep time for the leader.
+        let left = self.deadline.saturating_duration_since(now);
+        self.impatient_at = Some(now + if target.is_member { patience.min(left / 2) } else { patience });
     }
 
     fn call(&mut self, link: &Connection, target: Target) {

@@ -12,7 +12,7 @@
 
 use rand::Rng;
 use scatter_core::group::{Descriptor, Role};
-use scatter_core::policy::LEADER_SAMPLE_INTERVAL;
+use scatter_core::policy::is_leader_sample;
 use scatter_core::types::{GroupId, NodeId};
 use scatter_wire::ReadSource;
 use smallvec::SmallVec;
@@ -34,7 +34,7 @@ const MAX_ENTRIES: usize = 1 << 16;
 pub(crate) struct ReadRouter {
     zone: Option<String>,
     zones: BTreeMap<NodeId, String>,
-    /// Counts the reads routed by zone, for [`LEADER_SAMPLE_INTERVAL`].
+    /// Counts the reads routed by zone, for [`is_leader_sample`].
     zone_reads: u32,
     /// Open reads per node, across groups. Nodes without open reads have no entry.
     open: BTreeMap<NodeId, usize>,
@@ -80,7 +80,7 @@ impl ReadRouter {
         let is_near = |node: &NodeId| self.zones.get(node) == self.zone.as_ref();
         if prefers_zone && candidates.iter().any(is_near) {
             self.zone_reads = self.zone_reads.wrapping_add(1);
-            if self.zone_reads.is_multiple_of(LEADER_SAMPLE_INTERVAL) {
+            if is_leader_sample(self.zone_reads) {
                 return route.leader;
             }
             candidates.retain(|node| is_near(node));
@@ -201,8 +201,8 @@ mod tests {
     fn chosen(router: &mut ReadRouter, now: Instant) -> Vec<u64> {
         let mut rng = SmallRng::seed_from_u64(1);
         router.zone_reads = 0;
-        let nodes =
-            (1..LEADER_SAMPLE_INTERVAL).map(|_| router.choose(&route(), now, &mut rng).expect("a leader is known").0);
+        let nodes = (1..).take_while(|number| !is_leader_sample(*number));
+        let nodes = nodes.map(|_| router.choose(&route(), now, &mut rng).expect("a leader is known").0);
         nodes.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn the_leader_gets_a_sample_of_another_zones_reads() {
         let (mut router, mut rng) = (in_zone("b"), SmallRng::seed_from_u64(1));
-        let reads = (0..3 * LEADER_SAMPLE_INTERVAL).map(|_| router.choose(&route(), Instant::now(), &mut rng));
+        let reads = (0..3 * 128).map(|_| router.choose(&route(), Instant::now(), &mut rng));
         assert_eq!(reads.filter(|node| *node == Some(NodeId(1))).count(), 3);
     }
 

@@ -9,9 +9,13 @@ use bytes::Bytes;
 /// How many positions are kept. A quantile of so many is off by about 1.5 % of the load (one standard deviation).
 pub const SAMPLES: usize = 1024;
 
-/// One in so many reads that a follower could serve goes to the leader. Only the leader chooses boundaries, and it
-/// would otherwise not know where a group is read.
-pub const LEADER_SAMPLE_INTERVAL: u32 = 128;
+/// Whether the `number`th read that a follower could serve goes to the leader instead; one in 128 does. Only the leader
+/// chooses boundaries, and it would otherwise not know where a group is read. Multiples of the golden ratio have no
+/// period, so a client that cycles through its keys is sampled evenly.
+#[must_use]
+pub const fn is_leader_sample(number: u32) -> bool {
+    number.wrapping_mul(0x9e37_79b9) < u32::MAX / 128
+}
 
 /// The fewest samples inside a range from which pieces are cut or a hot spot is reported.
 const MIN_SAMPLES: usize = 32;
@@ -262,6 +266,15 @@ mod tests {
         let (mut sampler, mut rng) = (Sampler::default(), Rng::new(5));
         keys.for_each(|key| sampler.record(&Key::new(key).unwrap().position(), &mut rng));
         sampler
+    }
+
+    #[test]
+    fn the_leader_sample_reaches_every_key_of_a_cycle() {
+        let sampled: Vec<u32> = (1..=128_000).filter(|number| is_leader_sample(*number)).collect();
+        assert!(sampled.len().abs_diff(1000) < 5);
+        for key in 0..16 {
+            assert!(sampled.iter().filter(|number| *number % 16 == key).count() > 40, "key {key}");
+        }
     }
 
     #[test]

@@ -49,7 +49,7 @@ mod traffic;
 pub use balancer::Blocked;
 pub use capacity::MAX_MEMBER_SETS;
 pub use facts::{Busy, GroupFacts, GroupLoad, Measure, Neighbour, RoundTrips, Side};
-pub use median::{HotSpot, LEADER_SAMPLE_INTERVAL, SAMPLES, Sampler};
+pub use median::{HotSpot, SAMPLES, Sampler, is_leader_sample};
 pub use memory::{Budget, Condition, Memory, Outcome};
 pub use nodes::{BUSY_PERMILLE, Health, NodeHint, Nodes, Usage};
 pub use place::incoming_limit;

@@ -84,8 +84,8 @@ fn a_gateway_reads_only_in_its_zone(cluster: &mut Cluster, near: usize) {
     let after = served();
     assert_eq!(after.iter().sum::<u64>(), before.iter().sum::<u64>() + PROGRESS);
     assert!(
-        after[near] - before[near] >= PROGRESS - 1,
-        "at most one read is the leader's sample: {before:?} {after:?}"
+        after[near] - before[near] >= PROGRESS - 2,
+        "at most two reads are the leader's sample: {before:?} {after:?}"
     );
 }
 
@@ -99,7 +99,7 @@ fn no_request_fails_while_a_member_is_stopped(cluster: &mut Cluster, workload: &
     let fallbacks = count(gateway, "scatter_client_member_fallbacks_total");
     cluster.nodes[near].process().pause();
     workload.wait_progress(PROGRESS);
-    assert!(count(gateway, "scatter_client_member_fallbacks_total") > fallbacks);
+    wait::until_true("a read falls back", || count(gateway, "scatter_client_member_fallbacks_total") > fallbacks);
     cluster.nodes[near].process().go_on();
     member_serves();
     assert_eq!(workload.recorder.failed(), 0);

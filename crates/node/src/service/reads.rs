@@ -4,7 +4,7 @@ use super::{NodeService, failed, whole_milliseconds};
 use crate::events::{Event, ReadAt, Reader, Waiter};
 use crate::serving::{Depth, Served, Unread};
 use scatter_core::command::Found;
-use scatter_core::policy::LEADER_SAMPLE_INTERVAL;
+use scatter_core::policy::is_leader_sample;
 use scatter_core::ring::{Key, Position};
 use scatter_wire::{Consistency, ReadSource, ReplyBody};
 use std::sync::Arc;
@@ -165,8 +165,8 @@ impl NodeService {
     }
 }
 
-/// Whether a read that a follower could serve goes to the leader; see [`LEADER_SAMPLE_INTERVAL`].
+/// Whether a read that a follower could serve goes to the leader; see [`is_leader_sample`].
 fn is_sample() -> bool {
     static MEMBER_READS: AtomicU32 = AtomicU32::new(1);
-    MEMBER_READS.fetch_add(1, Ordering::Relaxed).is_multiple_of(LEADER_SAMPLE_INTERVAL)
+    is_leader_sample(MEMBER_READS.fetch_add(1, Ordering::Relaxed))
 }
