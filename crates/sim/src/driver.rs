@@ -596,10 +596,12 @@ impl World {
             }
         };
         if let MachineOrder::ReadSnapshot { snapshot, .. } = order
-            && self.nemesis.stopped
             && process.stage.machine(group).is_some()
         {
-            process.turns.on_done(snapshot, &done, self.now)?;
+            match self.nemesis.stopped {
+                true => process.turns.on_done(snapshot, &done, self.now)?,
+                false => process.turns.on_done_under_faults(&done),
+            }
         }
         if matches!(order, MachineOrder::Destroy { .. }) && process.stage.machine(group).is_none() {
             self.hosts[host].flushed.remove(&group);

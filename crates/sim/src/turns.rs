@@ -7,7 +7,7 @@ use scatter_core::input::Input;
 use scatter_core::message::Piece;
 use scatter_core::stage::Done;
 use scatter_core::types::{GroupId, ReplicaName, Slot};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Whoever has not asked for so long has lost its turn, or its snapshot, perhaps.
 const PATIENCE: Time = SECOND / 2;
@@ -28,6 +28,8 @@ struct Waiting {
 #[derive(Clone, Default, Debug)]
 pub struct Turns {
     waiting: BTreeMap<ReplicaName, Waiting>,
+    /// Replicas that were told to wait before the faults ended. They are ahead of all that came afterwards.
+    early: BTreeSet<ReplicaName>,
     /// Who reads which snapshot, of which slot, and when it asked last.
     reading: BTreeMap<ReplicaName, (u64, Slot, Time)>,
 }
@@ -54,9 +56,20 @@ impl Turns {
         Ok(())
     }
 
+    /// Checks nothing, because faults may delay anybody, but remembers which replicas are waiting.
+    pub(crate) fn on_done_under_faults(&mut self, done: &Done) {
+        for input in &done.inputs {
+            match input {
+                Input::SnapshotRead { to, piece, .. } if piece.snapshot == 0 => drop(self.early.insert(*to)),
+                Input::SnapshotRead { to, .. } => drop(self.early.remove(to)),
+                _ => {}
+            }
+        }
+    }
+
     fn on_first(&mut self, to: ReplicaName, piece: &Piece, now: Time) -> Checked {
         let known = self.waiting.remove(&to);
-        let first = known.map_or(now, |waiting| waiting.first);
+        let first = if self.early.remove(&to) { 0 } else { known.map_or(now, |waiting| waiting.first) };
         let known = known.filter(|waiting| now - waiting.asked < PATIENCE);
         let since = known.map_or(now, |waiting| waiting.since);
         if piece.snapshot != 0 {
