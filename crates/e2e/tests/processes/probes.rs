@@ -78,13 +78,15 @@ fn a_program_that_finds_no_cluster_names_its_seeds() {
 
 /// A request that is under way until its connection is dropped.
 fn busy(member: &Member) -> TcpStream {
-    let mut stream = TcpStream::connect(member.http).expect("a connection");
-    let head = "PUT /v1/kv/slow HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
-    stream.write_all(head.as_bytes()).expect("written");
-    let mut start = [0; 12];
-    stream.read_exact(&mut start).expect("it wants the body");
-    assert_eq!(&start, b"HTTP/1.1 100");
-    stream
+    // The server may not have noticed yet that the connection of an earlier request has closed.
+    wait::until("the server asks for the body", || {
+        let mut stream = TcpStream::connect(member.http).expect("a connection");
+        let head = "PUT /v1/kv/slow HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
+        stream.write_all(head.as_bytes()).expect("written");
+        let mut start = [0; 12];
+        stream.read_exact(&mut start).expect("an answer");
+        (&start == b"HTTP/1.1 100").then_some(stream)
+    })
 }
 
 #[test]
