@@ -1,5 +1,5 @@
-//! The admin program: what the ring looks like, what is wrong with it, and orders to its groups. It keeps nothing: every
-//! answer is put together from what all nodes say about themselves at that moment.
+//! The admin program: what the ring looks like, what is wrong with it, and orders to its groups. It keeps nothing:
+//! every answer is put together from what all nodes say about themselves at that moment.
 
 mod document;
 mod events;

@@ -1,4 +1,5 @@
-//! Stores with more data than their caches hold: Scatter beside etcd with the same keys, and beside a fresh store of its own.
+//! Stores with more data than their caches hold: Scatter beside etcd with the same keys, and beside a fresh store of
+//! its own.
 //!
 //! All but the one under load are stopped (SIGSTOP): none catches up with its compactions in another's time.
 

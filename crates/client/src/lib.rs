@@ -1,5 +1,5 @@
-//! Scatter's client library: finds the owner of each key, keeps to one connection per node, and repeats what fails for as
-//! long as the caller allows, applying every write at most once.
+//! Scatter's client library: finds the owner of each key, keeps to one connection per node, and repeats what fails for
+//! as long as the caller allows, applying every write at most once.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {

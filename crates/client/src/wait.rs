@@ -1,5 +1,6 @@
-//! Reads and writes that wait for a key: the leader is asked to say when they are worth making, and they are made as any other
-//! ([`scatter_core::wait`]). Dropping one gives its place up, and nothing is written for it afterwards but what was sent already.
+//! Reads and writes that wait for a key: the leader is asked to say when they are worth making, and they are made as
+//! any other ([`scatter_core::wait`]). Dropping one gives its place up, and nothing is written for it afterwards but
+//! what was sent already.
 
 use crate::attempts::Certainty;
 use crate::client::{Client, SHED_RETRY_AFTER};

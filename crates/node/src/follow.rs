@@ -1,4 +1,5 @@
-//! Requests that somebody follows, on their way through the node: when each step was done, and what is said of it in the end.
+//! Requests that somebody follows, on their way through the node: when each step was done, and what is said of it in
+//! the end.
 //!
 //! ```text
 //! arrives ─queue─▶ handed to the core ─sync─▶ on this disk ─agree─▶ decided ─apply─▶ answered

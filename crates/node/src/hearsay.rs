@@ -1,5 +1,5 @@
-//! What this node hears of the others, and tells them: who lives, who hosts what, how busy everybody is. All of it hints;
-//! nothing is decided by it. The driver owns it, and moves its datagrams over the peers' connections.
+//! What this node hears of the others, and tells them: who lives, who hosts what, how busy everybody is. All of it
+//! hints; nothing is decided by it. The driver owns it, and moves its datagrams over the peers' connections.
 
 use crate::serving::{Leadership, Serving, Table};
 use bytes::Bytes;

@@ -5,7 +5,8 @@
 //! * [`hearsay`]: what nodes tell each other by gossip; [`organiser`]: what groups do by themselves.
 //! * [`serving`]: what other threads see; [`service`]: requests of clients; [`backend`]: requests over HTTP.
 //! * [`reach`]: where others reach the node; [`memory`]: how it shares out its memory; [`disk_reads`]: who waits for the disk.
-//! * [`metrics`]: counters for dashboards; [`resources`]: the measured load; [`priority`]: which threads let others go first.
+//! * [`metrics`]: counters for dashboards; [`resources`]: the measured load; [`priority`]: which threads let others go
+//!   first.
 
 pub mod apply;
 pub mod backend;

@@ -1,8 +1,8 @@
 //! How many nodes a client asks until it reaches the leader of a position's owner.
 //!
-//! The client drives the core's [`Search`] and the nodes answer with [`best_hints`], as the shipped programs do. The routes
-//! of a modelled node are only the far links of the groups that it leads. A real node also has routes from gossip, which
-//! shorten a lookup further.
+//! The client drives the core's [`Search`] and the nodes answer with [`best_hints`], as the shipped programs do. The
+//! routes of a modelled node are only the far links of the groups that it leads. A real node also has routes from
+//! gossip, which shorten a lookup further.
 
 use crate::world::{Shape, below, index, led, position, ring};
 use scatter_core::group::Descriptor;
@@ -253,8 +253,8 @@ fn middle(range: &KeyRange) -> Option<Position> {
 
 /// Lookups of a gateway with a ring cache of bounded size, over the ring of the shape.
 ///
-/// The shipped cache evicts at random. The table here evicts the oldest entry, which has the same hit rate for independent
-/// requests.
+/// The shipped cache evicts at random. The table here evicts the oldest entry, which has the same hit rate for
+/// independent requests.
 fn cached(shape: &Shape) -> Vec<Cached> {
     let groups = ring(shape, shape.groups, shape.size.min(3));
     let (links, _) = fill(&groups);

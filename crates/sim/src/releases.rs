@@ -1,5 +1,5 @@
-//! Releases: programs that understand different feature levels live together for as long as their operator likes, and no node has
-//! to end for it.
+//! Releases: programs that understand different feature levels live together for as long as their operator likes, and
+//! no node has to end for it.
 
 use crate::invariants::{Checked, require};
 use crate::member_reads::Reads;

@@ -1,5 +1,5 @@
-//! Connections and packets. Each node dials the nodes it speaks to; a connection stands once both ends have believed the
-//! other's hello. Packets on it may be late, lost, doubled and overtaken: more than any real transport does.
+//! Connections and packets. Each node dials the nodes it speaks to; a connection stands once both ends have believed
+//! the other's hello. Packets on it may be late, lost, doubled and overtaken: more than any real transport does.
 
 use crate::history::Time;
 use crate::host::Connection;

@@ -1,4 +1,5 @@
-//! Trials: nothing fails any more but one thing that is taken away on purpose, and the groups must do without it in time.
+//! Trials: nothing fails any more but one thing that is taken away on purpose, and the groups must do without it in
+//! time.
 
 mod crowd;
 mod debts;

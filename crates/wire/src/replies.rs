@@ -1,4 +1,5 @@
-//! Replies on their way to one client. Small ones are gathered into frames; the rows of a large page are sent from where they lie.
+//! Replies on their way to one client. Small ones are gathered into frames; the rows of a large page are sent from
+//! where they lie.
 
 use crate::frame::{FrameBatch, FrameError, HEADER_BYTES, LARGE_BYTES};
 use crate::reply::{ClientReply, ReplyBody};

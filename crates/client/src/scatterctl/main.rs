@@ -1,4 +1,5 @@
-//! `scatterctl`: Scatter's command line. Data goes through a gateway, questions about the ring through the admin program.
+//! `scatterctl`: Scatter's command line. Data goes through a gateway, questions about the ring through the admin
+//! program.
 //!
 //! Data is on standard output, everything else on standard error. The exit code says what happened: see [`Exit`].
 

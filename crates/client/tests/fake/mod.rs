@@ -1,4 +1,5 @@
-//! A cluster of pretenders on real sockets: one group, one shared state, nodes that die, stop, refuse and lie on demand.
+//! A cluster of pretenders on real sockets: one group, one shared state, nodes that die, stop, refuse and lie on
+//! demand.
 
 #![allow(dead_code, reason = "each of the tests that share this uses a part of it")]
 

@@ -1,4 +1,5 @@
-//! The end of a replica: it learns that it was removed or its group merged away, stays while anybody needs it, and leaves a tombstone.
+//! The end of a replica: it learns that it was removed or its group merged away, stays while anybody needs it, and
+//! leaves a tombstone.
 
 use crate::durable::{Merger, Write};
 use crate::effects::Reply;

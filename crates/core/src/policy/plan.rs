@@ -5,7 +5,8 @@
 //!
 //! 1. **Replicas.** Members that are fuller than the cluster's level are replaced by nodes below it. If all members are
 //!    that full, a piece moves to a whole other member set, so that member sets stay disjoint and batches stay large.
-//! 2. **Leadership.** If no replica needs to move and the own node is busier than other voters, pieces are led by those.
+//! 2. **Leadership.** If no replica needs to move and the own node is busier than other voters, pieces are led by
+//!    those.
 //!
 //! Leaders do not coordinate. Each removes only its own groups' share of a node's excess, and fills only the same share
 //! of the free room. All leaders can therefore plan at once from the same hints without overshooting.

@@ -7,7 +7,8 @@
 //! | clearly more replicas than another | a replica moves | the difference falls by 2, and was at least 2 |
 //! | 2 leaders more than another member's | the leader moves | the difference falls by 2 |
 //!
-//! The rules are ranked, with measured load above them all: no move may create an imbalance that a higher rule would undo.
+//! The rules are ranked, with measured load above them all: no move may create an imbalance that a higher rule would
+//! undo.
 
 use super::facts::GroupLoad;
 use super::latency;
@@ -67,7 +68,8 @@ impl Data {
     }
 }
 
-/// Whether a replica of `bytes` would leave the disk of `to` so much fuller than that of `from` that it would move back.
+/// Whether a replica of `bytes` would leave the disk of `to` so much fuller than that of `from` that it would move
+/// back.
 pub(super) fn would_fill(settings: &Settings, from: &NodeHint, to: &NodeHint, bytes: u64) -> bool {
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
     Data::of(to, bytes).is_filling(Data::of(from, -bytes), settings)
@@ -134,8 +136,8 @@ pub(super) fn migrate<'a>(
     Some(Proposal { action, reason })
 }
 
-/// Whether one node has clearly more replicas than another: by 2, and by a tenth, so that ever larger nodes do not trade
-/// ever more replicas over differences that do not matter.
+/// Whether one node has clearly more replicas than another: by 2, and by a tenth, so that ever larger nodes do not
+/// trade ever more replicas over differences that do not matter.
 fn fuller(from: u32, to: u32) -> bool {
     from.saturating_sub(to) >= (from / 10).max(2)
 }

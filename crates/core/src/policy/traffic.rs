@@ -1,7 +1,8 @@
 //! Request rates of the replicas on a node, and the work that they cause.
 //!
-//! A node measures its load as a whole ([`Usage`](super::Usage)). *Work* divides that load among its replicas: it weighs
-//! writes, bytes and reads by their relative CPU cost. Only ratios of work matter, so the weights need not fit a machine.
+//! A node measures its load as a whole ([`Usage`](super::Usage)). *Work* divides that load among its replicas: it
+//! weighs writes, bytes and reads by their relative CPU cost. Only ratios of work matter, so the weights need not fit a
+//! machine.
 
 use crate::time::Instant;
 use crate::types::GroupId;

@@ -15,8 +15,8 @@
 //!   |-- the request ----------------------> E   checks again, at the entry that carries it out
 //! ```
 //!
-//! The client library drives a [`Search`], and nodes answer with [`best_hints`]. All of it is hints: a stale link costs a
-//! hop and is corrected by the answer.
+//! The client library drives a [`Search`], and nodes answer with [`best_hints`]. All of it is hints: a stale link costs
+//! a hop and is corrected by the answer.
 
 mod claims;
 mod far_links;

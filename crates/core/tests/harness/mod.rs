@@ -1,4 +1,5 @@
-//! Several nodes in one process, in virtual time: the real node, the real apply stage, a store, log and network in memory.
+//! Several nodes in one process, in virtual time: the real node, the real apply stage, a store, log and network in
+//! memory.
 //!
 //! A message and a sync take a millisecond each; applying takes no time. Nodes are named by letters, and stand for
 //! election one after the other: `A` is always the least patient. A node may have replicas of several groups.

@@ -1,4 +1,5 @@
-//! Linearizable reads that the read word did not let through: they wait until a majority has confirmed that this node leads.
+//! Linearizable reads that the read word did not let through: they wait until a majority has confirmed that this node
+//! leads.
 //!
 //! ```text
 //! HTTP worker              loop                            followers

@@ -1,4 +1,5 @@
-//! What a node has to do with the others beside the protocol: gossip, the groups it looks after, and what it shows of itself.
+//! What a node has to do with the others beside the protocol: gossip, the groups it looks after, and what it shows of
+//! itself.
 
 use super::ending::Stage;
 use super::{Driver, Ended, Pending};

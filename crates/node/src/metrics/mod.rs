@@ -1,5 +1,5 @@
-//! The node's metrics beyond those that all programs have: what its threads count, and what is read off it when somebody
-//! asks.
+//! The node's metrics beyond those that all programs have: what its threads count, and what is read off it when
+//! somebody asks.
 
 mod counts;
 mod transport;

@@ -1,7 +1,7 @@
 //! `scatterctl dev --add`: adds nodes to the cluster that runs on a folder.
 //!
-//! The command leaves a request in the folder. The process that runs the cluster starts the nodes and writes a reply, so
-//! the new nodes share its ports, security and environment, and stop with it.
+//! The command leaves a request in the folder. The process that runs the cluster starts the nodes and writes a reply,
+//! so the new nodes share its ports, security and environment, and stop with it.
 
 use super::folder::{Folder, RUN_LOCK};
 use super::layout::Member;

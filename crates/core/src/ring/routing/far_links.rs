@@ -137,7 +137,8 @@ impl FarLinks {
     }
 
     /// The way to `position` for a request at a group that owns `own`: the link that lies closest before it. Each hop comes
-    /// strictly closer as long as groups start where the links say. Callers that cannot rely on that use [`super::Search`].
+    /// strictly closer as long as groups start where the links say. Callers that cannot rely on that use
+    /// [`super::Search`].
     #[must_use]
     pub fn next_hop(&self, own: &KeyRange, position: &Position) -> Hop<'_> {
         if own.contains(position) {

@@ -15,8 +15,8 @@ pub const HINTS_ASIDE: usize = 2;
 
 /// The answer of a node about `position`: at most [`MAX_HINTS`] descriptors, the likeliest owner first.
 ///
-/// `hosted` are the node's groups [`around`] the position, each with both neighbours. `routes` are the node's routes, far
-/// links included, beginning with the one that starts closest before the position.
+/// `hosted` are the node's groups [`around`] the position, each with both neighbours. `routes` are the node's routes,
+/// far links included, beginning with the one that starts closest before the position.
 pub fn best_hints<T: Borrow<Descriptor>>(
     position: &Position,
     hosted: impl IntoIterator<Item = T>,

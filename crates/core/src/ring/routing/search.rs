@@ -13,10 +13,10 @@ pub const MAX_CANDIDATES: usize = 16;
 
 /// The search for the owner of a position.
 ///
-/// The caller keeps the routes and adds every answer to them. The search picks a member of the group that starts closest
-/// before the position, and falls back to other members and earlier groups when nodes are silent. No node is asked twice,
-/// so a search ends whatever the answers say. It makes progress because a member of a group that does not own the position
-/// names the group's successor, which starts closer.
+/// The caller keeps the routes and adds every answer to them. The search picks a member of the group that starts
+/// closest before the position, and falls back to other members and earlier groups when nodes are silent. No node is
+/// asked twice, so a search ends whatever the answers say. It makes progress because a member of a group that does not
+/// own the position names the group's successor, which starts closer.
 #[derive(Clone, Debug)]
 pub struct Search {
     position: Position,
@@ -55,7 +55,8 @@ impl Search {
         Some(node)
     }
 
-    /// Whether `answer` ends the search: it names a leader for `owner`, the caller's best route after adding the answer.
+    /// Whether `answer` ends the search: it names a leader for `owner`, the caller's best route after adding the
+    /// answer.
     #[must_use]
     pub fn is_resolved_by(&self, answer: &[Descriptor], owner: &Descriptor) -> bool {
         owner.range.contains(&self.position)

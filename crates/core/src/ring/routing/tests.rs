@@ -270,8 +270,8 @@ proptest! {
         pass_on(&groups, &links, 0, &position(goal));
     }
 
-    /// The ring was cut anew. The client's routes and the far links show the old ring, with the same groups elsewhere and
-    /// some that are gone. Both rings are small enough for the bounds of one search.
+    /// The ring was cut anew. The client's routes and the far links show the old ring, with the same groups elsewhere
+    /// and some that are gone. Both rings are small enough for the bounds of one search.
     #[test]
     fn a_search_ends_at_the_owner_whatever_the_hints_say(
         old in starts(), new in starts(), goal in any::<u16>(), seed in any::<u64>(),
