@@ -9,7 +9,7 @@ use scatter_core::types::NodeId;
 use std::time::Duration;
 
 impl Gossip {
-    /// What is known of every node, this one included, for policies. A node that answers `capacity` operations per
+    /// Returns the policy hints of every node, this one included. A node that answers `capacity` operations per
     /// second counts as fully loaded, whatever it measures.
     #[must_use]
     pub fn node_hints(&self, capacity: u64) -> Vec<NodeHint> {

@@ -1,5 +1,5 @@
-//! What this node hears of the others, and tells them: who lives, who hosts what, how busy everybody is. All of it
-//! hints; nothing is decided by it. The driver owns it, and moves its datagrams over the peers' connections.
+//! The node's gossip state: liveness, group placement and load of all nodes. These are hints; safety does not depend
+//! on them. The driver owns the state and sends its datagrams over the peer connections.
 
 use crate::serving::{Leadership, Serving, Table};
 use bytes::Bytes;

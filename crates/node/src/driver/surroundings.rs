@@ -1,5 +1,4 @@
-//! What a node has to do with the others beside the protocol: gossip, the groups it looks after, and what it shows of
-//! itself.
+//! The driver's work outside consensus: gossip, maintenance of the node's groups, and status reporting.
 
 use super::ending::Stage;
 use super::{Driver, Ended, Pending};

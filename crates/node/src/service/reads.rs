@@ -21,7 +21,7 @@ const MAX_EXTENSIONS: u32 = 9;
 pub struct Here {
     /// The group that answered.
     pub served: Arc<Served>,
-    /// What the key holds.
+    /// The key's entry, if the key exists.
     pub found: Option<Found>,
     /// How it was answered.
     pub path: ReadSource,
@@ -77,7 +77,7 @@ impl NodeService {
                     Err(Unread::Failed(_) | Unread::NotInMemory) => return None,
                 }
             }
-            // What failed here fails again on the long way, which says why.
+            // The slow path repeats the failed read and reports the error.
             Err(Unread::Failed(_)) => return None,
         }
         let (at, source) = if self.serving.leads(self.node(), served.group) {

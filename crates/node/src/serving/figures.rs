@@ -102,7 +102,7 @@ impl Figures {
     }
 
     fn sample(&self, key: &Key, count: u64) {
-        // Whoever finds the sample in use goes without: nobody waits for a hint.
+        // The key is skipped if the sample is locked, so that sampling never blocks a request.
         if (count < SAMPLES as u64 || count.is_multiple_of(SAMPLED))
             && let Some(mut sample) = self.sample.try_lock()
         {

@@ -1,5 +1,5 @@
-//! A toy cluster: nodes that die and come, groups without Paxos, orders that take a while and may fail. What the
-//! policies propose is checked against what is true, carried out, and seen in the hints a tick later.
+//! A toy cluster: nodes that die and come, groups without Paxos, orders that take a while and may fail. The model
+//! checks each policy proposal against the true state, applies it, and updates the hints one tick later.
 
 use super::scene::{descriptor, hint, member};
 use crate::policy::{
