@@ -139,6 +139,8 @@ pub struct Driver {
     inbox: Arc<Inbox>,
     identity: Identity,
     pending: HashMap<RequestId, Pending>,
+    /// The most reads and writes that were open at once since the load was last measured.
+    peak_requests: usize,
     next_request: u64,
     /// Clients' commands that wait for the next write, in the order they came.
     gathered: Vec<Gathered>,
@@ -216,6 +218,7 @@ impl Driver {
             inbox: parts.inbox,
             identity: parts.identity,
             pending: HashMap::new(),
+            peak_requests: 0,
             next_request: 0,
             gathered: Vec::new(),
             unsynced: Unsynced::default(),
@@ -338,6 +341,7 @@ impl Driver {
     /// Ends a burst: proposes what clients want, if the next write is due or there is something to say to peers anyway, and
     /// carries everything out.
     fn end_burst(&mut self) {
+        self.peak_requests = self.peak_requests.max(self.pending.len() + self.readers.waiting);
         self.ask_for_readers();
         let due = self.pace.due() <= crate::clock::instant();
         if std::mem::take(&mut self.synced) || due {

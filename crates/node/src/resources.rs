@@ -58,6 +58,8 @@ pub struct DiskCounters {
 pub struct Utilisation {
     /// Of the CPU limit, or of one core by a serial thread, whichever is higher.
     pub cpu_permille: u32,
+    /// Of the time, for which the consensus thread waited for a core.
+    pub cpu_wait_permille: u32,
     /// Of the disk's time.
     pub disk_time_permille: u32,
     /// Of the disk's space.
@@ -83,8 +85,15 @@ impl Utilisation {
 struct Reading {
     at: Instant,
     process: Duration,
-    threads: [Duration; SERIAL_THREADS.len()],
+    threads: [ThreadTimes; SERIAL_THREADS.len()],
     disk: DiskCounters,
+}
+
+/// The time that a thread has spent on a core, and waiting for one.
+#[derive(Clone, Copy, Default, Debug)]
+struct ThreadTimes {
+    running: Duration,
+    waiting: Duration,
 }
 
 /// Computes the [`Utilisation`] from successive readings.
@@ -137,11 +146,13 @@ impl Resources {
         let elapsed = reading.at.since(last.at).as_secs_f64().max(f64::EPSILON);
         let rate = |now: Duration, before: Duration| now.saturating_sub(before).as_secs_f64() / elapsed;
         let process = rate(reading.process, last.process) * 1000.0 / f64::from(utilisation.cpu_millicores.max(1));
-        let cpu =
-            reading.threads.iter().zip(last.threads).map(|(now, before)| rate(*now, before)).fold(process, f64::max);
+        let threads = reading.threads.iter().zip(last.threads).map(|(now, before)| rate(now.running, before.running));
+        let cpu = threads.fold(process, f64::max);
+        let cpu_wait = rate(reading.threads[0].waiting, last.threads[0].waiting);
         let disk_time = rate(reading.disk.log, last.disk.log).max(rate(reading.disk.throttled, last.disk.throttled));
         let smooth = |permille: u32, fraction: f64| permille.midpoint((fraction * 1000.0) as u32);
         utilisation.cpu_permille = smooth(utilisation.cpu_permille, cpu);
+        utilisation.cpu_wait_permille = smooth(utilisation.cpu_wait_permille, cpu_wait);
         utilisation.disk_time_permille = smooth(utilisation.disk_time_permille, disk_time);
         let is_high = utilisation.usage().load_permille >= SATURATED_PERMILLE;
         self.high_since = is_high.then(|| self.high_since.unwrap_or(reading.at));
@@ -159,9 +170,10 @@ fn schedstat_file(name: &str) -> Option<PathBuf> {
     Some(tasks.filter(is_named).min_by_key(id)?.join("schedstat"))
 }
 
-fn thread_time(schedstat: &PathBuf) -> Option<Duration> {
+fn thread_time(schedstat: &PathBuf) -> Option<ThreadTimes> {
     let text = std::fs::read_to_string(schedstat).ok()?;
-    Some(Duration::from_nanos(text.split_whitespace().next()?.parse().ok()?))
+    let mut times = text.split_whitespace().map(|nanos| nanos.parse().ok().map(Duration::from_nanos));
+    Some(ThreadTimes { running: times.next()??, waiting: times.next()?? })
 }
 
 #[cfg(test)]
@@ -178,7 +190,7 @@ mod tests {
             Reading {
                 at: Instant(0).after(total(1000)),
                 process: total(process),
-                threads: [total(0), total(apply)],
+                threads: [0, apply].map(|millis| ThreadTimes { running: total(millis), waiting: Duration::ZERO }),
                 disk,
             }
         };
@@ -218,7 +230,7 @@ mod tests {
     #[test]
     fn a_named_thread_is_found() {
         let find = || schedstat_file("measured").and_then(|file| thread_time(&file));
-        assert_eq!(find(), None);
+        assert!(find().is_none());
         let thread = std::thread::Builder::new().name("measured".to_owned()).spawn(find).expect("a thread");
         assert!(thread.join().expect("no panic").is_some());
     }

@@ -9,7 +9,7 @@ use nodes::{Node, bytes, client_options, config, identity, local, payload, raw_p
 use scatter_core::ring::Key;
 use scatter_core::types::{ClusterId, NodeId};
 use scatter_core::wait::{Ask, Until};
-use scatter_node::transport::{QueueLimits, Sent, TransportConfig};
+use scatter_node::transport::{Pressure, QueueLimits, Sent, TransportConfig};
 use scatter_wire::frame::{MAGIC, PREAMBLE_BYTES, Versions, decode_batch};
 use scatter_wire::handshake::{self, HandshakeError};
 use scatter_wire::{
@@ -602,6 +602,30 @@ fn a_client_has_only_so_many_requests_open() {
         for (number, result) in join_all(calls).await.into_iter().enumerate() {
             assert_eq!(result, answered(number.to_string()));
         }
+    });
+}
+
+#[test]
+fn a_busy_node_answers_all_requests_that_it_holds() {
+    local(async {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 40, ..config() });
+        let full = Pressure { cpu_permille: 1000, cpu_millicores: 100, peak_requests: 100, ..Pressure::default() };
+        node.transport.adapt_intake(full, Duration::from_millis(1));
+        let client = async |length: usize| {
+            let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+            let mut calls = Vec::new();
+            for number in 0..100 {
+                let text = format!("{number}{}", "x".repeat(length * (number % 3)));
+                calls.push((connection.call(write(text.clone()), 1000, 0).expect("sent"), text));
+                tokio::task::yield_now().await;
+            }
+            for (call, text) in calls {
+                assert!(call.await == answered(text));
+            }
+        };
+        // The large frames span several socket reads, and so several holds.
+        join_all([0, 100, 300 << 10].map(client)).await;
+        until(|| node.transport.metrics().clients_connected.get() == 0).await;
     });
 }
 

@@ -2,6 +2,7 @@
 
 use super::Driver;
 use crate::resources::{DiskCounters, Utilisation};
+use crate::transport::Pressure;
 use scatter_core::policy::{Blocked, ReplicaCounters, Usage};
 use scatter_core::time::Instant;
 use std::sync::atomic::Ordering;
@@ -55,6 +56,16 @@ impl Driver {
             figures.read_hot.store(runner.is_read_hot(group), Ordering::Relaxed);
             let (keys, bytes) = (figures.keys.load(Ordering::Relaxed), figures.bytes.load(Ordering::Relaxed));
             self.node.note_load(group, runner.load(group, keys, bytes));
+        }
+        self.adapt_intake(groups.iter().filter(|served| self.serving.leads(own, served.group)).count());
+    }
+
+    fn adapt_intake(&mut self, led_groups: usize) {
+        let Utilisation { cpu_permille, cpu_millicores, cpu_wait_permille, .. } = self.resources.utilisation();
+        let peak_requests = std::mem::take(&mut self.peak_requests);
+        let pressure = Pressure { cpu_permille, cpu_millicores, cpu_wait_permille, peak_requests, led_groups };
+        if let Some(transport) = &self.transport {
+            transport.adapt_intake(pressure, self.node.config().linger);
         }
     }
 

@@ -36,7 +36,7 @@ pub(super) struct Readers {
     /// Those who came in the burst under way.
     gathered: BTreeMap<(GroupId, ReadAt), Vec<Reader>>,
     /// How many wait in all.
-    waiting: usize,
+    pub(super) waiting: usize,
 }
 
 impl Driver {

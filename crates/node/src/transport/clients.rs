@@ -5,6 +5,7 @@
 //! reads is not read from until it does.
 
 use super::{Asked, Inner, TransportConfig, TransportMetrics};
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use scatter_auth::{Allowed, Caller};
 use scatter_core::types::RequestId;
@@ -21,6 +22,9 @@ use tokio::time::Instant;
 
 /// Past this many bytes of unread replies a client is not read from.
 const REPLY_BYTES_PAUSE: usize = 1 << 20;
+
+/// The most socket reads at the end of a hold, so that one connection cannot occupy the thread.
+const READS_AFTER_HOLD: usize = 8;
 
 /// What a request weighs beside its key or command.
 const REQUEST_WEIGHT: usize = 64;
@@ -208,7 +212,7 @@ pub(super) async fn serve(
     });
     let _open = Open::new(&client, inner);
     let caller = inner.config.guard.auth().peer(stream.peer(), Some(from));
-    Session { inner, client: &client, stream, caller, buffer, writing: None }.run().await
+    Session { inner, client: &client, stream, caller, buffer, writing: None, held_until: None }.run().await
 }
 
 /// Counts a connection while it stands, however it ends.
@@ -238,6 +242,8 @@ struct Session<'a> {
     caller: Caller,
     buffer: FrameBuffer,
     writing: Option<Unsent>,
+    /// Requests wait in `buffer` and in the socket until then; see [`super::intake`].
+    held_until: Option<Instant>,
 }
 
 impl Session<'_> {
@@ -245,7 +251,9 @@ impl Session<'_> {
         let stall_timeout = self.inner.config.stall_timeout;
         let mut stalled_at = Instant::now() + stall_timeout;
         loop {
-            self.hand_over()?;
+            if self.held_until.is_none() {
+                self.hand_over()?;
+            }
             if self.write()? {
                 stalled_at = Instant::now() + stall_timeout;
             }
@@ -253,24 +261,30 @@ impl Session<'_> {
             let may_read = self.client.may_ask(left, &self.inner.config);
             if !may_read {
                 self.inner.metrics.client_pauses.add(1);
-            } else if self.buffer.has_frame() {
+            } else if self.held_until.is_none() && self.buffer.has_frame() {
                 // It stopped before this one, and has written enough since. Nothing else would wake it.
                 tokio::task::yield_now().await;
                 continue;
             }
             tokio::select! {
                 biased;
+                () = end_of_hold(self.held_until) => {
+                    self.held_until = None;
+                    self.receive_rest()?;
+                }
                 () = self.client.wake.notified(), if left == 0 => {
                     // Whoever else is about to answer does so first.
                     tokio::task::yield_now().await;
                 }
-                read = self.stream.receive(self.buffer.space()), if may_read => {
+                read = self.stream.receive(self.buffer.space()), if may_read && self.held_until.is_none() => {
                     let read = read?;
                     if read == 0 {
                         return Ok(());
                     }
-                    self.buffer.filled(read);
-                    self.inner.metrics.client_bytes_received.add(read);
+                    self.received(read);
+                    if self.buffer.has_frame() {
+                        self.held_until = self.inner.intake.hold_until(Instant::now);
+                    }
                 }
                 writable = self.stream.socket().writable(), if left > 0 => writable?,
                 () = tokio::time::sleep_until(stalled_at), if left > 0 => {
@@ -278,6 +292,26 @@ impl Session<'_> {
                 }
             }
         }
+    }
+
+    fn received(&mut self, bytes: usize) {
+        self.buffer.filled(bytes);
+        self.inner.metrics.client_bytes_received.add(bytes);
+    }
+
+    /// Reads and hands over the requests that have arrived during a hold.
+    fn receive_rest(&mut self) -> io::Result<()> {
+        for _ in 0..READS_AFTER_HOLD {
+            self.hand_over()?;
+            if !self.client.may_ask(self.left(), &self.inner.config) {
+                break;
+            }
+            match self.stream.receive(self.buffer.space()).now_or_never().transpose()? {
+                None | Some(0) => break,
+                Some(read) => self.received(read),
+            }
+        }
+        Ok(())
     }
 
     /// Bytes of the last write that wait. Those that TLS has taken and the socket has not count as one.
@@ -323,6 +357,13 @@ impl Session<'_> {
                 self.writing = None;
             }
         }
+    }
+}
+
+async fn end_of_hold(held_until: Option<Instant>) {
+    match held_until {
+        Some(at) => tokio::time::sleep_until(at).await,
+        None => std::future::pending().await,
     }
 }
 

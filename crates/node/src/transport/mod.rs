@@ -15,6 +15,7 @@
 mod clients;
 mod gatekeeper;
 mod incoming;
+mod intake;
 mod link;
 mod listen;
 mod metrics;
@@ -25,12 +26,14 @@ mod rights;
 
 pub use clients::{ClientService, Incoming, Responder};
 pub use gatekeeper::{Gatekeeper, check_introduction, check_target};
+pub use intake::Pressure;
 pub use link::Sent;
 pub use metrics::{Counter, TransportMetrics};
 pub use queue::QueueLimits;
 pub use rights::Asked;
 
 use bytes::Bytes;
+use intake::Intake;
 use link::Link;
 use mover::Mover;
 use rand::rngs::SmallRng;
@@ -143,6 +146,7 @@ struct Inner {
     service: Rc<dyn ClientService>,
     metrics: Arc<TransportMetrics>,
     mover: Mover,
+    intake: Intake,
     addresses: RefCell<HashMap<NodeId, String>>,
     links: RefCell<HashMap<(NodeId, Channel), Rc<Link>>>,
     random: RefCell<SmallRng>,
@@ -183,6 +187,7 @@ impl Transport {
             service,
             metrics,
             mover,
+            intake: Intake::default(),
             addresses: RefCell::default(),
             links: RefCell::default(),
             random: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
@@ -202,6 +207,11 @@ impl Transport {
     #[must_use]
     pub fn metrics(&self) -> Arc<TransportMetrics> {
         Arc::clone(&self.inner.metrics)
+    }
+
+    /// Adapts the batching of client requests to the node's load. To be called about once a second.
+    pub fn adapt_intake(&self, pressure: Pressure, linger: Duration) {
+        self.inner.intake.adapt(pressure, linger);
     }
 
     /// Remembers where a node listens. A connection that stands is kept; the next attempt goes to the new address, at
