@@ -23,8 +23,8 @@ const MOST_THREADS: usize = 256;
 /// The most reads that wait for a thread. Further reads are dropped, and their clients retry.
 const MAX_WAITING: usize = 1 << 16;
 
-/// Stands for a thread that has not taken its first read yet.
-const STARTING: libc::pid_t = 0;
+/// A thread leaves after so many reads in a row without disk I/O, unless it is the only one.
+const CACHED_READS: u32 = 64;
 
 type Reading = Box<dyn FnOnce() + Send>;
 
@@ -35,9 +35,20 @@ pub struct DiskReads(Arc<Courier<Reading>>);
 struct Queue {
     waiting: VecDeque<Reading>,
     threads: usize,
-    /// The id of the thread that last looked for a read, or [`STARTING`].
-    last_thread: libc::pid_t,
+    latest: Latest,
     is_watched: bool,
+}
+
+/// The latest step of any of the threads.
+#[derive(Clone, Copy, Default)]
+enum Latest {
+    /// A thread was added, and has not taken a read yet.
+    Starting,
+    /// The thread with this id took a read.
+    Reading(libc::pid_t),
+    /// A thread left. Those that remain may be blocked.
+    #[default]
+    Left,
 }
 
 type Shared = Arc<Mutex<Queue>>;
@@ -76,15 +87,17 @@ fn add_thread(shared: &Shared, runtime: &Handle) {
         return;
     }
     queue.threads += 1;
-    queue.last_thread = STARTING;
+    queue.latest = Latest::Starting;
     drop(queue);
     let shared = shared.clone();
     runtime.spawn_blocking(move || {
-        let (thread, mut blocks) = (thread_id(), blocks_read());
-        while let Some(reading) = take(&shared, thread) {
+        let (thread, mut blocks, mut cached) = (thread_id(), blocks_read(), 0_u32);
+        while let Some(reading) = take(&shared, thread, cached >= CACHED_READS) {
             let begun = Instant::now();
             reading();
+            cached = cached.saturating_add(1);
             if begun.elapsed() > SLOW && std::mem::replace(&mut blocks, blocks_read()) != blocks {
+                cached = 0;
                 add_thread(&shared, &Handle::current());
             }
         }
@@ -96,10 +109,10 @@ fn thread_id() -> libc::pid_t {
     unsafe { libc::gettid() }
 }
 
-/// Whether a thread of this process runs or waits for a core. False if that is not known.
-fn is_runnable(thread: libc::pid_t) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/self/task/{thread}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('R'))
+/// Whether a thread of this process runs or waits for a core. `None` if that is not known.
+fn is_runnable(thread: libc::pid_t) -> Option<bool> {
+    let stat = std::fs::read_to_string(format!("/proc/self/task/{thread}/stat")).ok()?;
+    stat.rsplit_once(") ").map(|(_, state)| state.starts_with('R'))
 }
 
 /// The blocks that the calling thread has read from a disk.
@@ -112,27 +125,37 @@ fn blocks_read() -> libc::c_long {
     }
 }
 
-/// The next read. A thread that finds none no longer counts.
-fn take(shared: &Shared, thread: libc::pid_t) -> Option<Reading> {
+/// The next read for `thread`. The thread leaves if there is none, or if it `is_spare` and not the only one.
+fn take(shared: &Shared, thread: libc::pid_t, is_spare: bool) -> Option<Reading> {
     let mut queue = shared.lock();
-    let reading = queue.waiting.pop_front();
-    queue.last_thread = thread;
-    queue.threads -= usize::from(reading.is_none());
+    let reading = if is_spare && queue.threads > 1 { None } else { queue.waiting.pop_front() };
+    if reading.is_some() {
+        queue.latest = Latest::Reading(thread);
+    } else {
+        queue.threads -= 1;
+        queue.latest = Latest::Left;
+    }
     reading
 }
 
 /// Adds a thread whenever the thread with the latest read is blocked, until no read waits.
 async fn watch(shared: Shared) {
     loop {
+        let waited = shared.lock().waiting.len();
         tokio::time::sleep(LOOK_AGAIN).await;
         let mut queue = shared.lock();
         if queue.waiting.is_empty() {
             queue.is_watched = false;
             return;
         }
-        let thread = queue.last_thread;
+        let (latest, has_shrunk) = (queue.latest, queue.waiting.len() < waited);
         drop(queue);
-        if thread != STARTING && !is_runnable(thread) {
+        let is_blocked = match latest {
+            Latest::Starting => false,
+            Latest::Reading(thread) => is_runnable(thread).map_or(!has_shrunk, |is_runnable| !is_runnable),
+            Latest::Left => true,
+        };
+        if is_blocked {
             add_thread(&shared, &Handle::current());
         }
     }

@@ -341,7 +341,8 @@ impl Driver {
     /// Ends a burst: proposes what clients want, if the next write is due or there is something to say to peers anyway, and
     /// carries everything out.
     fn end_burst(&mut self) {
-        self.peak_requests = self.peak_requests.max(self.pending.len() + self.readers.waiting);
+        // A batch of reads is one pending request, so a sum would count reads twice.
+        self.peak_requests = self.peak_requests.max(self.pending.len()).max(self.readers.waiting);
         self.ask_for_readers();
         let due = self.pace.due() <= crate::clock::instant();
         if std::mem::take(&mut self.synced) || due {
@@ -733,10 +734,15 @@ impl Driver {
                 self.store_room = room;
                 self.tell_room();
             }
-            Event::StepBack => self.stage = self.stage.max(Stage::StepsBack),
-            Event::Drain => self.stage = Stage::Drains,
+            Event::StepBack => self.begin_stopping(Stage::StepsBack),
+            Event::Drain => self.begin_stopping(Stage::Drains),
             Event::Fatal(why) => self.ended = Some(Ended::Fatal(why)),
         }
+    }
+
+    fn begin_stopping(&mut self, stage: Stage) {
+        self.stage = self.stage.max(stage);
+        self.adapt_intake();
     }
 
     fn on_log(&mut self, event: LogEvent) {

@@ -623,8 +623,17 @@ fn a_busy_node_answers_all_requests_that_it_holds() {
                 assert!(call.await == answered(text));
             }
         };
-        // The large frames span several socket reads, and so several holds.
+        // The large frames span several socket reads.
         join_all([0, 100, 300 << 10].map(client)).await;
+
+        // The interval is 20 ms. Of two requests in a row at least one waits for a tick, or a whole interval passes.
+        let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+        let begun = std::time::Instant::now();
+        for _ in 0..10 {
+            assert_eq!(connection.request(write("one"), 1000, 0).await, answered("one"));
+        }
+        assert!(begun.elapsed() >= Duration::from_millis(80), "requests are held");
+        drop(connection);
         until(|| node.transport.metrics().clients_connected.get() == 0).await;
     });
 }

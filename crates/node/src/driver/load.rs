@@ -1,11 +1,12 @@
 //! Measures the load of the node and of each replica, and shares the results with the policies and other threads.
 
-use super::Driver;
+use super::{Driver, Stage};
 use crate::resources::{DiskCounters, Utilisation};
 use crate::transport::Pressure;
 use scatter_core::policy::{Blocked, ReplicaCounters, Usage};
 use scatter_core::time::Instant;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// The node's load, for the status page and the metrics.
 #[derive(Clone, Copy, Default, Debug)]
@@ -57,15 +58,18 @@ impl Driver {
             let (keys, bytes) = (figures.keys.load(Ordering::Relaxed), figures.bytes.load(Ordering::Relaxed));
             self.node.note_load(group, runner.load(group, keys, bytes));
         }
-        self.adapt_intake(groups.iter().filter(|served| self.serving.leads(own, served.group)).count());
+        self.adapt_intake();
     }
 
-    fn adapt_intake(&mut self, led_groups: usize) {
+    /// Sets how long client requests are held. A node that stops holds none, so that it answers them before it exits.
+    pub(super) fn adapt_intake(&mut self) {
+        let linger = if self.stage == Stage::Serves { self.node.config().linger } else { Duration::ZERO };
+        let led_groups = self.leadership.values().filter(|known| known.leader == Some(self.node.id())).count();
         let Utilisation { cpu_permille, cpu_millicores, cpu_wait_permille, .. } = self.resources.utilisation();
         let peak_requests = std::mem::take(&mut self.peak_requests);
         let pressure = Pressure { cpu_permille, cpu_millicores, cpu_wait_permille, peak_requests, led_groups };
         if let Some(transport) = &self.transport {
-            transport.adapt_intake(pressure, self.node.config().linger);
+            transport.adapt_intake(pressure, linger);
         }
     }
 

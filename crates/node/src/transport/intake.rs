@@ -72,7 +72,8 @@ impl Intake {
     pub(super) fn adapt(&self, pressure: Pressure, linger: Duration) {
         let (current, wanted) = (self.interval.get(), pressure.interval(linger));
         // The CPU use depends on the interval, so full steps would oscillate.
-        let is_damped = pressure.peak_requests >= MIN_OPEN_REQUESTS && current.abs_diff(wanted) > MIN_INTERVAL;
+        let is_off = pressure.peak_requests < MIN_OPEN_REQUESTS || linger.is_zero();
+        let is_damped = !is_off && current.abs_diff(wanted) > MIN_INTERVAL;
         self.interval.set(if is_damped { (current + wanted) / 2 } else { wanted });
     }
 
