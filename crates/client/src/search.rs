@@ -35,8 +35,10 @@ pub(crate) enum Topic {
     Ring,
     /// What one node knows.
     Node(NodeId),
-    /// Who owns a position.
+    /// The owner of a position that no cached route covers.
     Position(Position),
+    /// The present owner of a position that the cache assigns to this group.
+    Range(GroupId),
 }
 
 /// The searches under way.
@@ -102,12 +104,16 @@ impl Shared {
         self.begin_search(Topic::Ring, None);
     }
 
-    /// Begins a walk along the ring to a position's owner unless one is under way. Of a ring never heard of there is nothing to
-    /// walk along yet.
+    /// Starts a walk along the ring to a position's owner, or a search for the ring if no route is known yet.
+    ///
+    /// All positions of one cached route share a walk. Otherwise every request to a group that has moved or lost its
+    /// leader would start its own, and overload the nodes just when they are busiest.
     pub(crate) fn search_owner(self: &Arc<Self>, position: &Position) {
         let known = !self.cache.view().routes().is_empty();
         let Some(goal) = Boundary::new(position.clone()).filter(|_| known) else { return self.search_ring() };
-        let Some(searching) = self.searches.begin(Topic::Position(position.clone())) else { return };
+        let owner = self.cache.view().owner(position).map(|route| route.group);
+        let topic = owner.map_or_else(|| Topic::Position(position.clone()), Topic::Range);
+        let Some(searching) = self.searches.begin(topic) else { return };
         self.metrics.walks.add();
         let shared = Arc::clone(self);
         tokio::spawn(async move {
@@ -212,7 +218,7 @@ impl Search {
                     && replica.is_some_and(|replica| leads(replica.role));
             }
             Topic::Ring => self.settled |= !description.descriptors.is_empty(),
-            Topic::Node(_) | Topic::Position(_) => self.settled = true,
+            Topic::Node(_) | Topic::Position(_) | Topic::Range(_) => self.settled = true,
         }
     }
 

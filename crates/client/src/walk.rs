@@ -90,4 +90,18 @@ mod tests {
         assert_eq!(order(&cache, 10), [2, 1, 5, 3]);
         assert!(order(&RingCache::default(), 60).is_empty());
     }
+
+    #[tokio::test]
+    async fn positions_of_one_cached_route_share_a_walk() {
+        // The test never yields, so no walk runs or ends, and the seed is never dialled.
+        let config = crate::ClientConfig { seeds: vec!["127.0.0.1:1".to_owned()], ..crate::ClientConfig::default() };
+        let client = crate::Client::start(config).expect("a client");
+        client.shared.cache.learn(&[descriptor(1, 0, 10), descriptor(2, 10, 20)]);
+        let walks = |positions: std::ops::Range<u8>| {
+            positions.for_each(|byte| client.shared.search_owner(&position(byte)));
+            client.metrics().value("walks")
+        };
+        assert_eq!(walks(1..20), Some(2));
+        assert_eq!(walks(20..25), Some(7), "positions without a route may have different owners");
+    }
 }
