@@ -15,7 +15,7 @@ SEED ?=
 ARGS ?=
 MODEL ?=
 
-.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-full bench-scans bench-security bench-groups bench-scale openapi scale churn clean browser images containers package package-test
+.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-full bench-scans bench-security bench-groups bench-scale bench-sites openapi scale churn clean browser images containers package package-test
 
 # verify's steps go one after the other: each uses every core.
 .NOTPARALLEL:
@@ -157,6 +157,10 @@ bench-groups: deps ## Measures what groups cost, split, merge and replace their 
 
 bench-scale: deps ## Measures how throughput grows with added nodes under CPU quotas (as root); rewrites its part of docs/benchmarks.md
 	@exec scripts/bench.sh scale $(ARGS)
+
+bench-sites: deps ## Measures linearizable reads at three distant zones (as root); see docs/benchmarks-zones.md
+	@$(CARGO) build --release -p scatter-node -p scatter-gateway
+	@exec python3 -B crates/bench/sites/sites.py --binaries "$(TARGET)/release" $(ARGS)
 
 scale: deps ## Models a ring of 100,000 groups and rewrites its part of docs/benchmarks.md
 	@exec cargo run --release -p scatter-scale -- --write $(ARGS)
