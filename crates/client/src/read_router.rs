@@ -7,8 +7,11 @@
 //! | zone | not hot | the leader if it is in the zone, otherwise the zone's voters |
 //! | zone | hot | the zone's voters |
 //!
-//! The zone is ignored if it has no usable voter or if the leader reads by lease. The router draws two candidates and
-//! takes the one with fewer open reads. It is pure: the caller supplies the time and the randomness.
+//! The zone is ignored if it has no usable voter or if the leader reads by lease. The router prefers one candidate,
+//! drawn anew every second, and uses another only if that has fewer full batches of open reads. A small client thus
+//! keeps its reads in one frame, and many small clients still spread evenly.
+//!
+//! The router is pure: the caller supplies the time and the randomness.
 
 use rand::Rng;
 use scatter_core::group::{Descriptor, Role};
@@ -25,6 +28,9 @@ const HOT_FOR: Duration = Duration::from_secs(2);
 
 /// How long a member gets no reads after it refused one or did not answer.
 const AVOID_FOR: Duration = Duration::from_secs(1);
+
+/// The number of reads that are worth a frame of their own. A frame costs a node about as much CPU as this many reads.
+const BATCH: usize = 16;
 
 /// The maximum size of each table. A full table is cleared, because all entries are hints that replies restore.
 const MAX_ENTRIES: usize = 1 << 16;
@@ -44,7 +50,9 @@ pub(crate) struct ReadRouter {
     leased: BTreeSet<GroupId>,
     /// Members to avoid, in one group or in all (`None`), and until when.
     avoided: BTreeMap<(NodeId, Option<GroupId>), Instant>,
-    /// When expired entries are removed next.
+    /// The index of the preferred candidate, modulo the number of candidates.
+    preferred: u16,
+    /// When expired entries are removed next, and `preferred` is drawn anew.
     sweep_at: Option<Instant>,
 }
 
@@ -68,7 +76,7 @@ impl ReadRouter {
 
     /// Returns the voter for the next read, which may be the leader, or `None` if no leader is known.
     pub(crate) fn choose(&mut self, route: &Descriptor, now: Instant, rng: &mut impl Rng) -> Option<NodeId> {
-        self.sweep(now);
+        self.sweep(now, rng);
         let is_hot = self.hot.get(&route.group).is_some_and(|until| now < *until);
         let prefers_zone = self.zone.is_some() && !self.leased.contains(&route.group);
         if !is_hot && !prefers_zone {
@@ -96,9 +104,10 @@ impl ReadRouter {
         if count < 2 {
             return candidates.first().copied();
         }
-        let first = rng.random_range(0..count);
+        let first = usize::from(self.preferred) % count;
         let second = (first + rng.random_range(1..count)) % count;
-        [candidates[first], candidates[second]].into_iter().min_by_key(|node| self.open.get(node))
+        let batches = |node: &NodeId| self.open.get(node).map_or(0, |reads| reads / BATCH);
+        [candidates[first], candidates[second]].into_iter().min_by_key(batches)
     }
 
     /// Counts a read as open at a node.
@@ -143,9 +152,10 @@ impl ReadRouter {
         [None, Some(group)].iter().any(|scope| self.avoided.get(&(node, *scope)).is_some_and(|until| now < *until))
     }
 
-    fn sweep(&mut self, now: Instant) {
+    fn sweep(&mut self, now: Instant, rng: &mut impl Rng) {
         if self.sweep_at.is_none_or(|at| at <= now) {
             self.sweep_at = Some(now + AVOID_FOR);
+            self.preferred = rng.random();
             self.hot.retain(|_, until| now < *until);
             self.avoided.retain(|_, until| now < *until);
         }
@@ -197,12 +207,15 @@ mod tests {
         router
     }
 
-    /// All nodes that many reads go to, without the leader's sample.
+    /// All nodes that reads go to over many draws of the preference, without the leader's sample.
     fn chosen(router: &mut ReadRouter, now: Instant) -> Vec<u64> {
         let mut rng = SmallRng::seed_from_u64(1);
         router.zone_reads = 0;
         let nodes = (1..).take_while(|number| !is_leader_sample(*number));
-        let nodes = nodes.map(|_| router.choose(&route(), now, &mut rng).expect("a leader is known").0);
+        let nodes = nodes.map(|_| {
+            router.sweep_at = None;
+            router.choose(&route(), now, &mut rng).expect("a leader is known").0
+        });
         nodes.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -225,12 +238,23 @@ mod tests {
     fn the_busiest_voter_gets_no_read() {
         let (mut router, now) = (in_zone(""), Instant::now());
         router.on_reply(NodeId(1), GROUP, ReadSource::HotQuorum, now);
-        router.open(NodeId(3));
-        router.open(NodeId(3));
+        (0..=BATCH).for_each(|_| router.open(NodeId(3)));
         router.close(NodeId(3));
         assert_eq!(chosen(&mut router, now), [1, 2, 4]);
         router.close(NodeId(3));
         assert_eq!(chosen(&mut router, now), [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn a_few_open_reads_share_one_voter_and_many_spread_evenly() {
+        let (mut router, now, mut rng) = (in_zone(""), Instant::now(), SmallRng::seed_from_u64(1));
+        router.on_reply(NodeId(1), GROUP, ReadSource::HotQuorum, now);
+        for open in 1..=1000 {
+            let node = router.choose(&route(), now, &mut rng).expect("a voter");
+            router.open(node);
+            assert_eq!(router.open.len() == 1, open <= BATCH);
+        }
+        assert!(router.open.values().all(|reads| reads.abs_diff(250) <= 2 * BATCH), "{:?}", router.open);
     }
 
     #[test]

@@ -82,7 +82,10 @@ async fn the_hot_mark_spreads_reads_over_the_voters() {
     let client = client(&cluster, "", LONG).await;
     assert_eq!(readers(&cluster, &client, 20).await, [LEADER]);
     cluster.group.lock().leader_source = Some(ReadSource::HotQuorum);
-    assert_eq!(readers(&cluster, &client, 100).await, [LEADER, NEAR]);
+    assert_eq!(readers(&cluster, &client, 1).await, [LEADER]);
+    let key = key("a");
+    futures::future::try_join_all((0..100).map(|_| client.get(&key, ReadOptions::default()))).await.expect("read");
+    assert_eq!(readers(&cluster, &client, 0).await, [LEADER, NEAR]);
 }
 
 #[tokio::test]
