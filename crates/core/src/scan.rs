@@ -24,6 +24,9 @@ pub const MAX_PAGE_BYTES: u32 = 1 << 20;
 /// The most records that are looked at for a page, those included that a prefix without a partition rules out.
 pub const MAX_PAGE_RECORDS: u32 = 20_000;
 
+/// A page ends once it has examined so many bytes, including the values and records that it does not return.
+pub const MAX_PAGE_EXAMINED_BYTES: usize = 8 << 20;
+
 /// Version byte of a cursor.
 const CURSOR_FORMAT: u8 = 1;
 

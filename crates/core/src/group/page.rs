@@ -6,7 +6,9 @@ use super::layout::{self, SPACE_PREFIX, Space, damaged};
 use super::tablets::Place;
 use crate::planted::{self, Bug};
 use crate::ring::{HASH_BYTES, Position};
-use crate::scan::{MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS, Page, PageLimits, RowsBuilder, Scan};
+use crate::scan::{
+    MAX_PAGE_BYTES, MAX_PAGE_EXAMINED_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS, Page, PageLimits, RowsBuilder, Scan,
+};
 use crate::store::{Browse, StoreError, Visit};
 use crate::time::LogTime;
 use bytes::Bytes;
@@ -64,6 +66,7 @@ struct Filling<'a> {
     most_rows: usize,
     most_bytes: usize,
     records_left: u32,
+    examined_bytes: usize,
     /// In reverse, the position that was looked at last.
     last: Vec<u8>,
 }
@@ -77,6 +80,7 @@ impl<'a> Filling<'a> {
             most_rows: limits.rows.clamp(1, MAX_PAGE_ROWS) as usize,
             most_bytes: limits.bytes.clamp(1, MAX_PAGE_BYTES) as usize,
             records_left: limits.records.clamp(1, MAX_PAGE_RECORDS),
+            examined_bytes: 0,
             last: Vec::new(),
         }
     }
@@ -94,7 +98,8 @@ impl<'a> Filling<'a> {
         let mut ended = Ok(None);
         view.browse(&start, &end, reverse, &mut |at, record| {
             let position = &at[SPACE_PREFIX..];
-            if self.records_left == 0 || self.rows.has(self.most_rows, self.most_bytes) {
+            let is_spent = self.records_left == 0 || self.examined_bytes >= MAX_PAGE_EXAMINED_BYTES;
+            if is_spent || self.rows.has(self.most_rows, self.most_bytes) {
                 ended = Ok(Some(Position(Bytes::copy_from_slice(if reverse { &self.last } else { position }))));
                 return Visit::Stop;
             }
@@ -103,6 +108,7 @@ impl<'a> Filling<'a> {
                 return Visit::Stop;
             };
             self.records_left -= 1;
+            self.examined_bytes += position.len() + record.len();
             if reverse {
                 position.clone_into(&mut self.last);
             }
@@ -139,11 +145,15 @@ mod tests {
 
     /// Two tablets that both hold every key, as after a split; its version tells which one it was read from.
     fn store() -> MapStore {
+        store_of(b"value")
+    }
+
+    fn store_of(value: &[u8]) -> MapStore {
         let mut batch = MapBatch::default();
         for (key, tablet) in keys().iter().flat_map(|key| [(key, 0), (key, 1)]) {
             let mut record = Vec::new();
             let head = Head { version: Version(tablet), modified: LogTime(1_000), deadline: Some(LogTime(9_000)) };
-            head.put_record(b"value", &mut record);
+            head.put_record(value, &mut record);
             batch.put(&layout::in_space(TabletId(tablet), Space::Values, &key.position().0), &record);
         }
         let store = MapStore::new();
@@ -173,6 +183,20 @@ mod tests {
         };
         assert_eq!(told(3_500), Some((2_000, Some(7))));
         assert_eq!(told(20_000), Some((2_000, Some(1))), "it is there until the entry that expires it");
+    }
+
+    #[test]
+    fn a_page_ends_after_the_bytes_that_it_examines_but_does_not_return() {
+        let view = store_of(&vec![0; MAX_PAGE_EXAMINED_BYTES / 8]).view();
+        let tablets = TabletMap::single(KeyRange::whole(), TabletId(0));
+        let no_match = Scan::prefix("q").expect("a scan");
+        for (scan, keys_only, rows) in [(Scan::all(), true, 8), (Scan::all().reversed(), true, 8), (no_match, false, 0)]
+        {
+            let limits = PageLimits { keys_only, ..PageLimits::default() };
+            let read = |scan: &Scan| read_page(&view, &tablets, scan, limits, LogTime(0)).expect("it reads");
+            let pages = std::iter::successors(read(&scan), |page| read(page.rest.as_ref()?));
+            assert_eq!(pages.map(|page| page.rows.len()).collect::<Vec<_>>(), [rows; 3]);
+        }
     }
 
     proptest! {
