@@ -20,8 +20,8 @@ use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ring::{Key, Position};
 use scatter_core::types::{GroupId, NodeId, RangeVersion};
 use scatter_wire::{
-    AdminRequest, Boundary, ClientBody, ConnectionMetrics, Description, MAX_BOUNDARY_BYTES, NewMember, Refusal,
-    ReplyBody, Side,
+    AdminRequest, Boundary, ClientBody, ConnectionMetrics, Consistency, Description, MAX_BOUNDARY_BYTES, NewMember,
+    Refusal, ReplyBody, Side,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -132,12 +132,30 @@ impl Client {
         Err(StartError::NoRing { waited: limit, last })
     }
 
-    /// Reads a key.
+    /// Reads a key. Concurrent linearizable reads of one large value share a request.
     pub async fn get(&self, key: &Key, options: ReadOptions) -> Result<ReadReply, ReadError> {
+        let (deadline, is_large) = (self.deadline(options.timeout), self.shared.shared_reads.is_large(key));
+        let reply = if is_large && options.consistency == Consistency::Linearizable {
+            Box::pin(self.get_shared(key, deadline)).await?
+        } else {
+            self.get_alone(key, options.consistency, deadline).await?
+        };
+        self.shared.shared_reads.note_size(key, is_large, &reply);
+        Ok(reply)
+    }
+
+    /// A linearizable read that may use the request of another; see [`crate::shared_reads`].
+    pub(crate) async fn get_shared(&self, key: &Key, deadline: Instant) -> Result<ReadReply, ReadError> {
+        // Half of the time remains for a request of its own, which also tells why the key cannot be read.
+        let max_wait = deadline.saturating_duration_since(Instant::now()) / 2;
+        let request = async { Box::pin(self.get_alone(key, Consistency::Linearizable, deadline)).await };
+        self.shared.shared_reads.read(key, max_wait, request).await
+    }
+
+    async fn get_alone(&self, key: &Key, consistency: Consistency, deadline: Instant) -> Result<ReadReply, ReadError> {
         let _admitted = self.admit_read()?;
-        let (shared, aim) = (&self.shared, Aim::of(options.consistency));
-        let work = ReadWork { key: key.clone(), consistency: options.consistency };
-        let reply = Drive::new(shared, Place::Key(key), aim, self.deadline(options.timeout), work)
+        let work = ReadWork { key: key.clone(), consistency };
+        let reply = Drive::new(&self.shared, Place::Key(key), Aim::of(consistency), deadline, work)
             .or_member(self.member_reads)
             .traced(self.trace.as_ref())
             .run()

@@ -47,6 +47,7 @@ pub mod reshape;
 mod scan;
 mod search;
 mod shared;
+mod shared_reads;
 mod survey;
 mod trace;
 mod wait;

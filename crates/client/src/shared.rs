@@ -8,6 +8,7 @@ use crate::metrics::ClientMetrics;
 use crate::nodes::{Nodes, Unreached};
 use crate::read_routing::ReadRouting;
 use crate::search::Searches;
+use crate::shared_reads::SharedReads;
 use crate::wait::MAX_WAITING;
 use scatter_core::group::Descriptor;
 use scatter_core::types::{GroupId, NodeId, SessionId, Version};
@@ -38,6 +39,7 @@ pub(crate) struct Shared {
     pub(crate) connections: Arc<ConnectionMetrics>,
     pub(crate) searches: Searches,
     pub(crate) reads: ReadRouting,
+    pub(crate) shared_reads: SharedReads,
 }
 
 impl Shared {
@@ -65,6 +67,7 @@ impl Shared {
             connections,
             searches: Searches::default(),
             reads: ReadRouting::default(),
+            shared_reads: SharedReads::default(),
             config,
         }
     }

@@ -7,7 +7,7 @@ use crate::client::{Client, SHED_RETRY_AFTER};
 use crate::drive::{Aim, Drive, Ended, Failure, Place, Verdict, Work};
 use crate::error::{ReadError, Reason, WriteError};
 use crate::limits::{Admitted, backoff};
-use crate::requests::{ReadOptions, ReadReply, WriteOptions, WriteReply, Written, odd_reply, put};
+use crate::requests::{ReadReply, WriteOptions, WriteReply, Written, odd_reply, put};
 use crate::shared::NO_FORWARDING;
 use bytes::Bytes;
 use scatter_core::command::{Idempotency, Operation, Outcome};
@@ -37,12 +37,11 @@ impl Client {
         let leader = self.with_leader_reads();
         loop {
             let is_last = line.is_over();
-            let reply =
-                match leader.get(key, ReadOptions { timeout: Some(line.left()), ..ReadOptions::default() }).await {
-                    Ok(reply) => reply,
-                    Err(error) if line.outlasts(&error.reason).await => continue,
-                    Err(error) => return Err(error),
-                };
+            let reply = match leader.get_shared(key, line.deadline).await {
+                Ok(reply) => reply,
+                Err(error) if line.outlasts(&error.reason).await => continue,
+                Err(error) => return Err(error),
+            };
             let seen = reply.found.as_ref().map(|found| found.version);
             if is_last || is_wanted(seen) {
                 return Ok(reply);
