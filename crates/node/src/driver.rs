@@ -15,6 +15,7 @@ mod brake;
 mod catching_up;
 mod ending;
 mod load;
+mod longest_turn;
 mod reads;
 mod surroundings;
 mod whereabouts;
@@ -37,6 +38,7 @@ use brake::Brake;
 use bytes::Bytes;
 use catching_up::CatchingUp;
 use ending::{HAND_OVER_PATIENCE, HandedOver, Stage};
+use longest_turn::LongestTurn;
 use reads::Readers;
 use scatter_core::codec::Decode;
 use scatter_core::durable::Write;
@@ -829,7 +831,10 @@ pub async fn run(shared: Shared) -> Ended {
     let mut view_at = tokio::time::Instant::now();
     let mut drained_by: Option<tokio::time::Instant> = None;
     let mut timer = std::pin::pin!(tokio::time::sleep_until(view_at));
+    let mut longest_turn = LongestTurn::new(view_at);
     loop {
+        // An overdue turn counts from its timer, which includes the time that connections took on this thread.
+        let begun = tokio::time::Instant::now().min(timer.deadline());
         events = inbox.take(events);
         let wait = {
             let mut driver = shared.borrow_mut();
@@ -866,6 +871,7 @@ pub async fn run(shared: Shared) -> Ended {
             let gossip = driver.hearsay.as_ref().and_then(Hearsay::deadline);
             let deadlines = [driver.node.deadline(), gossip, driver.write_deadline(), driver.behind.deadline()];
             driver.armed = deadlines.into_iter().flatten().min();
+            driver.serving.counts.set_longest_turn(longest_turn.record(begun, tokio::time::Instant::now()));
             driver.armed.map_or(VIEW_EVERY, |at| at.since(crate::clock::instant()))
         };
         // Other threads may have filled the inbox again, and the sockets of this one want their turn.

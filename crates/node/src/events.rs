@@ -37,6 +37,29 @@ impl Waiter {
         }
     }
 
+    /// Whether the client has stopped waiting. A task of this process drops its receiver at its deadline.
+    pub(crate) fn is_expired(&self) -> bool {
+        match self {
+            Self::Client(responder) => responder.is_expired(),
+            Self::Task(sender) => sender.is_closed(),
+            Self::Followed(follower) => follower.asker.is_expired(),
+        }
+    }
+
+    /// The responder, if the request came over a connection.
+    pub(crate) fn responder(&mut self) -> Option<&mut Responder> {
+        match self {
+            Self::Client(responder) => Some(responder),
+            Self::Task(_) => None,
+            Self::Followed(follower) => follower.asker.responder(),
+        }
+    }
+
+    /// See [`Responder::try_reserve`].
+    pub(crate) fn try_reserve(&mut self, bytes: usize) -> bool {
+        self.responder().is_none_or(|responder| responder.try_reserve(bytes))
+    }
+
     /// Whether somebody follows the request.
     pub(crate) const fn is_followed(&self) -> bool {
         matches!(self, Self::Followed(_))

@@ -29,7 +29,7 @@ pub enum Step {
 pub struct Follower {
     trace: Trace,
     what: &'static str,
-    asker: Waiter,
+    pub(crate) asker: Waiter,
     arrived: Instant,
     /// When each [`Step`] was reached.
     reached: [Option<Instant>; 3],

@@ -3,6 +3,7 @@
 //! The apply thread publishes the table of groups whenever tablets, range or members change; the driver publishes who
 //! leads. Readers take whichever is current; the read word tells whether that was still true at the end of the read.
 
+mod deferred;
 mod figures;
 mod hints;
 

@@ -1,5 +1,5 @@
-//! Replies on their way to one client. Small ones are gathered into frames; the rows of a large page are sent from
-//! where they lie.
+//! Replies on their way to one client. Small ones are gathered into frames; large pages and values are sent without a
+//! copy.
 
 use crate::frame::{FrameBatch, FrameError, HEADER_BYTES, LARGE_BYTES};
 use crate::reply::{ClientReply, ReplyBody};
@@ -10,6 +10,9 @@ use std::io::IoSlice;
 
 /// Where the rows of a page begin in its frame: after the request's id, the reply's tag, `keys_only` and their length.
 const ROWS_AT: usize = HEADER_BYTES + 8 + 1 + 1 + 4;
+
+/// Where a value begins in its frame: after the request's id, two tags, version, time and the value's length.
+const VALUE_AT: usize = HEADER_BYTES + 8 + 1 + 1 + 8 + 8 + 4;
 
 /// The most parts of one write.
 const MOST_SLICES: usize = 16;
@@ -38,20 +41,23 @@ impl Replies {
 
     /// Adds a reply. One that is over the limit by itself is refused and leaves no trace.
     pub fn push(&mut self, mut reply: ClientReply) -> Result<(), FrameError> {
-        let rows = match &mut reply.body {
-            ReplyBody::Page { page, .. } if page.rows.bytes() >= LARGE_BYTES => page.rows.take_packed(),
+        let (large, at) = match &mut reply.body {
+            ReplyBody::Page { page, .. } if page.rows.bytes() >= LARGE_BYTES => (page.rows.take_packed(), ROWS_AT),
+            ReplyBody::Value { found: Some(found), .. } if found.value.len() >= LARGE_BYTES => {
+                (std::mem::take(&mut found.value), VALUE_AT)
+            }
             _ => return self.batch.push(&reply),
         };
         let mut head = BytesMut::with_capacity(256);
         head.put_u32_le(0);
         reply.encode(&mut head);
-        let length = head.len() - HEADER_BYTES + rows.len();
+        let length = head.len() - HEADER_BYTES + large.len();
         let announced = u32::try_from(length).ok().filter(|_| length <= self.limit);
         let announced = announced.ok_or(FrameError::TooLong { length, limit: self.limit })?;
         head[..HEADER_BYTES].copy_from_slice(&announced.to_le_bytes());
-        head[ROWS_AT - 4..ROWS_AT].copy_from_slice(&(rows.len() as u32).to_le_bytes());
-        let tail = head.split_off(ROWS_AT);
-        for part in [self.batch.take().freeze(), head.freeze(), rows, tail.freeze()] {
+        head[at - 4..at].copy_from_slice(&(large.len() as u32).to_le_bytes());
+        let tail = head.split_off(at);
+        for part in [self.batch.take().freeze(), head.freeze(), large, tail.freeze()] {
             self.earlier.push(part);
         }
         Ok(())
@@ -116,6 +122,7 @@ mod tests {
     use crate::frame::{FrameBuffer, decode_batch};
     use crate::reply::{Epoch, ReadSource};
     use proptest::prelude::*;
+    use scatter_core::command::Found;
     use scatter_core::scan::{Page, RowsBuilder, Scan};
     use scatter_core::time::LogTime;
     use scatter_core::types::{GroupId, RequestId, Version};
@@ -133,6 +140,13 @@ mod tests {
         }
     }
 
+    fn value(id: usize, bytes: usize) -> ClientReply {
+        let found = Some(Found { version: Version(1), modified: LogTime(2), value: vec![id as u8; bytes].into() });
+        let (group, epoch, path) = (GroupId(3), Epoch::default(), ReadSource::Quorum);
+        let body = ReplyBody::Value { found, group, epoch, path, staleness_ms: Some(4), stamp: Version(5) };
+        ClientReply { id: RequestId(id as u64), body }
+    }
+
     proptest! {
         #[test]
         fn replies_read_back_however_writes_are_cut(
@@ -141,7 +155,7 @@ mod tests {
             trusts: bool,
         ) {
             let (mut replies, mut expected) = (Replies::new(LIMIT), Vec::new());
-            for reply in sizes.iter().enumerate().map(|(id, bytes)| page(id, *bytes)) {
+            for reply in sizes.iter().enumerate().map(|(id, bytes)| [page, value][bytes % 2](id, *bytes)) {
                 let fits = reply.to_bytes().len() <= LIMIT;
                 prop_assert_eq!(replies.push(reply.clone()).is_ok(), fits);
                 expected.extend(fits.then_some(reply));

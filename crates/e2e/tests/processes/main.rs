@@ -16,6 +16,7 @@ mod growing;
 mod hostile;
 mod idle;
 mod lagging;
+mod large_reads;
 mod leaving;
 mod logs;
 mod member_reads;

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! All who ask during one turn of the loop are one read to the core. Who stands beside the loop reads by himself when he may; for
-//! those who asked over the network the loop reads, as far as memory goes.
+//! those who asked over the network the loop reads, as far as memory and [`TURN_BYTES`] go.
 //!
 //! Member reads take the same path at a voting follower. The core then asks the leader instead of running a round.
 
@@ -30,11 +30,19 @@ use scatter_wire::{ReadSource, Refusal, ReplyBody};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The most bytes that the loop reads in one turn. Reader threads take the rest.
+const TURN_BYTES: usize = 4 << 20;
+
+/// The cost of a lookup, in bytes of a value.
+const LOOKUP_BYTES: usize = 2 << 10;
+
 /// Who waits to read.
 #[derive(Default)]
 pub(super) struct Readers {
     /// Those who came in the burst under way.
     gathered: BTreeMap<(GroupId, ReadAt), Vec<Reader>>,
+    /// The part of [`TURN_BYTES`] that this turn has used.
+    turn_bytes: usize,
     /// How many wait in all.
     pub(super) waiting: usize,
 }
@@ -52,6 +60,7 @@ impl Driver {
 
     /// Asks the core for all who came in this burst.
     pub(super) fn ask_for_readers(&mut self) {
+        self.readers.turn_bytes = 0;
         for ((group, at), readers) in std::mem::take(&mut self.readers.gathered) {
             let reads = u32::try_from(readers.len()).unwrap_or(u32::MAX);
             let request = self.request(Pending::Read(readers, group));
@@ -89,7 +98,7 @@ impl Driver {
                     match served {
                         Some(served) => {
                             let permit = Permit { served: served.clone(), word, source };
-                            read_for(&self.serving, &self.apply, permit, Depth::Memory, key, waiter);
+                            self.read_for(permit, key, waiter);
                         }
                         None => self.apply.push(Job::Read(group, word, key, waiter)),
                     }
@@ -97,6 +106,15 @@ impl Driver {
             }
         }
         Leave::give(beside);
+    }
+
+    fn read_for(&mut self, permit: Permit, key: Key, waiter: Waiter) {
+        let Self { serving, apply, readers, .. } = self;
+        if readers.turn_bytes < TURN_BYTES {
+            readers.turn_bytes += LOOKUP_BYTES + permit.read(serving, apply, Depth::Memory, key, waiter);
+        } else {
+            serving.read_later(waiter, permit.deferred(serving, apply, Depth::Memory, key));
+        }
     }
 
     /// They may not read.
@@ -116,16 +134,36 @@ struct Permit {
     source: ReadSource,
 }
 
-/// Tells somebody what a key holds that he may read. The disk is left to threads that nobody else waits for, and data that moves to the
-/// thread that moves it.
-fn read_for(serving: &Arc<Serving>, apply: &ApplyHandle, permit: Permit, depth: Depth, key: Key, waiter: Waiter) {
-    match serving.read_confirmed(&permit.served, &key, permit.source, depth) {
-        Ok(found) => waiter.answer(Here::confirmed(permit.served, found, permit.source).into_reply()),
-        Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
-        Err(Unread::Barred) => apply.push(Job::Read(permit.served.group, permit.word, key, waiter)),
-        Err(Unread::NotInMemory) => {
-            let (shared, apply) = (serving.clone(), apply.clone());
-            serving.disk_reads.read(move || read_for(&shared, &apply, permit, Depth::Disk, key, waiter));
+impl Permit {
+    /// Reads a key and answers, or passes the read on: to a reader thread if it must wait, and to the apply thread if
+    /// its data is moving. Returns the bytes that it read.
+    fn read(self, serving: &Arc<Serving>, apply: &ApplyHandle, depth: Depth, key: Key, mut waiter: Waiter) -> usize {
+        match serving.read_confirmed(&self.served, &key, self.source, depth) {
+            Ok(found) => {
+                let bytes = found.as_ref().map_or(0, |found| found.value.len());
+                if waiter.try_reserve(bytes) {
+                    waiter.answer(Here::confirmed(self.served, found, self.source).into_reply());
+                } else {
+                    serving.read_with_room(bytes, waiter, self.deferred(serving, apply, Depth::Memory, key));
+                }
+                return bytes;
+            }
+            Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
+            Err(Unread::Barred) => apply.push(Job::Read(self.served.group, self.word, key, waiter)),
+            Err(Unread::NotInMemory) => serving.read_later(waiter, self.deferred(serving, apply, Depth::Disk, key)),
         }
+        0
+    }
+
+    /// [`Self::read`] for another thread.
+    fn deferred(
+        self,
+        serving: &Arc<Serving>,
+        apply: &ApplyHandle,
+        depth: Depth,
+        key: Key,
+    ) -> impl FnOnce(Waiter) + use<> {
+        let (serving, apply) = (serving.clone(), apply.clone());
+        move |waiter| _ = self.read(&serving, &apply, depth, key, waiter)
     }
 }

@@ -1,7 +1,7 @@
 //! What the node's threads count as they go: each an addition beside the work, shared by nobody's cache line.
 
-use prometheus::Registry;
 use prometheus::core::Collector;
+use prometheus::{Gauge, Registry};
 use scatter_core::effects::{Apply, MachineOrder, Refused, Reply};
 use scatter_core::input::Input;
 use scatter_core::message::Piece;
@@ -79,6 +79,8 @@ pub struct NodeCounts {
     reads: Counters,
     pages: Counters,
     rows: Counters,
+    expired: Counters,
+    longest_turn: Gauge,
     snapshots: [Counters; SNAPSHOT_COUNTS],
     /// Group operations that began, were committed, were aborted.
     operations: [Counters; 3],
@@ -125,6 +127,14 @@ impl NodeCounts {
                 &ServedRead::NAMES,
             )?,
             rows: plain("scatter_scan_rows_total", "Keys listed in those pages.")?,
+            expired: plain(
+                "scatter_reads_expired_total",
+                "Queued reads and scan pages that were dropped because their client had stopped waiting.",
+            )?,
+            longest_turn: Gauge::new(
+                "scatter_consensus_longest_turn_seconds",
+                "The longest turn of the consensus thread in the last minute, including the time by which it was late.",
+            )?,
             waiters: AtomicU64::new(0),
             snapshots: [
                 plain("scatter_snapshots_sent_total", "Snapshots begun for other replicas.")?,
@@ -181,12 +191,21 @@ impl NodeCounts {
 
     /// Shows all of it.
     pub fn register(&self, registry: &Registry) -> prometheus::Result<()> {
-        let counters =
-            [&self.decided, &self.failed, &self.ballots, &self.reads, &self.pages, &self.rows, &self.policies];
+        let counters = [
+            &self.decided,
+            &self.failed,
+            &self.ballots,
+            &self.reads,
+            &self.pages,
+            &self.rows,
+            &self.expired,
+            &self.policies,
+        ];
         let counters = counters.into_iter().chain(&self.snapshots).chain(&self.operations).cloned().map(boxed);
         let sizes = [&self.entry_commands, &self.apply_entries].map(|sizes| boxed(sizes.clone()));
         let durations =
             [&self.apply_wait, &self.apply, &self.operation_seconds].map(|durations| boxed(durations.clone()));
+        registry.register(Box::new(self.longest_turn.clone()))?;
         counters.chain(sizes).chain(durations).try_for_each(|collector| registry.register(collector))
     }
 
@@ -233,6 +252,16 @@ impl NodeCounts {
     pub fn on_page(&self, way: ServedRead, rows: usize) {
         self.pages.raise(way as usize);
         self.rows.add(0, rows as u64);
+    }
+
+    /// A read or a page was dropped after its deadline.
+    pub fn on_expired(&self) {
+        self.expired.raise(0);
+    }
+
+    /// Publishes the longest recent turn of the consensus thread.
+    pub fn set_longest_turn(&self, turn: Duration) {
+        self.longest_turn.set(turn.as_secs_f64());
     }
 
     /// So many requests wait for keys.

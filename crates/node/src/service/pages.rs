@@ -28,14 +28,16 @@ type Reading = Box<dyn FnOnce() + Send>;
 pub(super) struct PageReaders {
     readings: Sender<Reading>,
     room: Arc<Semaphore>,
+    /// Pages queue here for a thread, where they can still be dropped. Each thread has one more page ready.
+    turns: Semaphore,
 }
 
 impl PageReaders {
     pub(super) fn start() -> std::io::Result<Self> {
         let (readings, work) = channel::<Reading>();
         let work = Arc::new(Mutex::new(work));
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        for _ in 0..processors.min(MOST_THREADS) {
+        let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MOST_THREADS);
+        for _ in 0..threads {
             let work = work.clone();
             std::thread::Builder::new().name("scan".to_owned()).spawn(move || {
                 crate::priority::give_way();
@@ -43,7 +45,7 @@ impl PageReaders {
                 std::iter::from_fn(|| work.lock().recv().ok()).for_each(|reading| reading());
             })?;
         }
-        Ok(Self { readings, room: Arc::new(Semaphore::new(MOST_PAGES)) })
+        Ok(Self { readings, room: Arc::new(Semaphore::new(MOST_PAGES)), turns: Semaphore::new(2 * threads) })
     }
 
     /// The reply goes back through the caller's task: a thread of low priority must hold no lock that the loop needs.
@@ -115,7 +117,7 @@ impl NodeService {
             Consistency::Any => Some(Right::Aged(None)),
         });
         if let Some(right) = at_once
-            && let Some(page) = self.read_by(right, served, scan, limits).await?
+            && let Some(page) = self.read_by(right, served, scan, limits, waiter).await?
         {
             return Ok(page);
         }
@@ -125,7 +127,7 @@ impl NodeService {
         let is_same = |served: &Arc<Served>| Arc::ptr_eq(&served.word, &word) && served.range.contains(&edge);
         let served = self.serving.group(group).filter(is_same).ok_or_else(not_owner)?;
         // The edge is sealed, or the data moved under the reader: the client comes again in a moment.
-        self.read_by(Right::Confirmed(source), served, scan, limits)
+        self.read_by(Right::Confirmed(source), served, scan, limits, waiter)
             .await?
             .ok_or_else(|| ReplyBody::refused(Refusal::Sealed))
     }
@@ -144,7 +146,12 @@ impl NodeService {
         served: Arc<Served>,
         scan: &Scan,
         limits: PageLimits,
+        waiter: &Waiter,
     ) -> Result<Option<ReplyBody>, ReplyBody> {
+        let _turn = self.page_readers.turns.acquire().await;
+        if waiter.is_expired() {
+            return Err(self.serving.drop_expired());
+        }
         let edge = scan.edge();
         let (serving, read, scan) = (self.serving.clone(), served.clone(), scan.clone());
         let (page, age) = match self.page_readers.read(move || serving.page(&read, &scan, limits, right)).await {

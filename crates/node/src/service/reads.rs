@@ -3,6 +3,7 @@
 use super::{NodeService, failed, whole_milliseconds};
 use crate::events::{Event, ReadAt, Reader, Waiter};
 use crate::serving::{Depth, Served, Unread};
+use crate::transport::Responder;
 use scatter_core::command::Found;
 use scatter_core::policy::is_leader_sample;
 use scatter_core::ring::{Key, Position};
@@ -33,6 +34,11 @@ impl Here {
     /// An answer by leave of a majority.
     pub(crate) fn confirmed(served: Arc<Served>, found: Option<Found>, path: ReadSource) -> Self {
         Self { served, found, path, staleness: Some(Duration::ZERO) }
+    }
+
+    /// The size of the value.
+    pub(crate) fn bytes(&self) -> usize {
+        self.found.as_ref().map_or(0, |found| found.value.len())
     }
 
     /// For those who asked over the network.
@@ -149,17 +155,21 @@ impl NodeService {
     }
 
     /// Often called on the loop's thread, which waits for no disk.
-    pub(super) fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: Depth, waiter: Waiter) {
+    pub(super) fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: Depth, mut waiter: Waiter) {
         let Some(served) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
+        let again = |key, depth| {
+            let service = self.clone();
+            move |waiter| service.read(key, consistency, at, depth, waiter)
+        };
         match self.look(&served, &key, consistency, depth) {
-            Ok(here) => waiter.answer(here.into_reply()),
+            Ok(here) if waiter.try_reserve(here.bytes()) => waiter.answer(here.into_reply()),
+            Ok(here) => self.serving.read_with_room(here.bytes(), waiter, again(key, Depth::Memory)),
             Err(Unread::Barred) => {
+                // The quorum may take long, and other reads need the room meanwhile.
+                waiter.responder().into_iter().for_each(Responder::release);
                 self.inbox.push(Event::Read { group: served.group, at, reader: Reader::Asks(key, waiter) });
             }
-            Err(Unread::NotInMemory) => {
-                let service = self.clone();
-                self.serving.disk_reads.read(move || service.read(key, consistency, at, Depth::Disk, waiter));
-            }
+            Err(Unread::NotInMemory) => self.serving.read_later(waiter, again(key, Depth::Disk)),
             Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
         }
     }

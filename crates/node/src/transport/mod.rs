@@ -22,14 +22,17 @@ mod metrics;
 mod mover;
 mod queue;
 mod repeats;
+mod responder;
 mod rights;
+mod turns;
 
-pub use clients::{ClientService, Incoming, Responder};
+pub use clients::ClientService;
 pub use gatekeeper::{Gatekeeper, check_introduction, check_target};
 pub use intake::Pressure;
 pub use link::Sent;
 pub use metrics::{Counter, TransportMetrics};
 pub use queue::QueueLimits;
+pub use responder::{Incoming, Responder};
 pub use rights::Asked;
 
 use bytes::Bytes;
@@ -55,6 +58,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
+use turns::Turns;
 
 /// Limits and times of the transport.
 #[derive(Clone, Debug)]
@@ -147,6 +151,7 @@ struct Inner {
     metrics: Arc<TransportMetrics>,
     mover: Mover,
     intake: Intake,
+    turns: Turns,
     addresses: RefCell<HashMap<NodeId, String>>,
     links: RefCell<HashMap<(NodeId, Channel), Rc<Link>>>,
     random: RefCell<SmallRng>,
@@ -188,6 +193,7 @@ impl Transport {
             metrics,
             mover,
             intake: Intake::default(),
+            turns: Turns::default(),
             addresses: RefCell::default(),
             links: RefCell::default(),
             random: RefCell::new(SmallRng::from_rng(&mut rand::rng())),

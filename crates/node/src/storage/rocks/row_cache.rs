@@ -13,13 +13,15 @@
 //! ```
 //!
 //! Keys share stripes and are known by their hash. That two have the same costs a search, never a wrong value: an entry holds its key.
+//!
+//! A large value is not cached, but concurrent readers share it: its stripe refers to it while any reader holds it.
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quick_cache::sync::Cache;
 use quick_cache::{DefaultHashBuilder, Weighter};
 use std::hash::BuildHasher;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Weak};
 
 /// Keys are dealt to so many stripes.
 const STRIPES: u64 = 1 << 12;
@@ -52,6 +54,17 @@ impl AsRef<[u8]> for Entry {
     }
 }
 
+/// A key and its large value.
+type Large = (Box<[u8]>, Box<[u8]>);
+
+struct LargeValue(Arc<Large>);
+
+impl AsRef<[u8]> for LargeValue {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.1
+    }
+}
+
 #[derive(Clone)]
 struct ByBytes;
 
@@ -67,6 +80,15 @@ struct Stripe {
     writing: u32,
     /// Writes that have ended.
     changes: u64,
+    /// The large value that was read last, unless a write has begun since.
+    large: Weak<Large>,
+}
+
+impl Stripe {
+    fn begin_write(&mut self) {
+        self.writing += 1;
+        self.large = Weak::new();
+    }
 }
 
 /// The cache.
@@ -127,19 +149,28 @@ impl RowCache {
             return Ok(Bytes::from_owner(entry));
         }
         let stripe = self.stripe(hash).lock();
+        if let Some(large) = stripe.large.upgrade().filter(|large| *large.0 == *key) {
+            return Ok(Bytes::from_owner(LargeValue(large)));
+        }
         Err(Ticket { hash, changes: (stripe.writing == 0).then_some(stripe.changes) })
     }
 
     /// Makes a value that was found in the store one's own, and keeps it for others.
     pub(super) fn keep(&self, ticket: &Ticket, key: &[u8], value: &[u8]) -> Bytes {
-        if ticket.changes.is_none() || value.len() > MOST_VALUE_BYTES {
+        if ticket.changes.is_none() {
             return Bytes::copy_from_slice(value);
+        }
+        if value.len() > MOST_VALUE_BYTES {
+            let large = Arc::new((key.into(), value.into()));
+            if let Some(mut stripe) = self.unchanged_stripe(ticket) {
+                stripe.large = Arc::downgrade(&large);
+            }
+            return Bytes::from_owner(LargeValue(large));
         }
         let entry = Entry { bytes: [key, value].concat().into(), key_bytes: key.len() };
         let value = Bytes::from_owner(entry.clone());
         // Held until it is in: a write that begins now has to find it.
-        let stripe = self.stripe(ticket.hash).lock();
-        if stripe.writing == 0 && Some(stripe.changes) == ticket.changes {
+        if let Some(_stripe) = self.unchanged_stripe(ticket) {
             self.entries.insert(ticket.hash, entry);
         }
         value
@@ -149,14 +180,20 @@ impl RowCache {
     pub(super) fn begin(&self, written: Written) -> Writing<'_> {
         for hash in &written.keys {
             let mut stripe = self.stripe(*hash).lock();
-            stripe.writing += 1;
+            stripe.begin_write();
             self.entries.remove(hash);
         }
         if written.ranges {
-            self.stripes.iter().for_each(|stripe| stripe.lock().writing += 1);
+            self.stripes.iter().for_each(|stripe| stripe.lock().begin_write());
             self.entries.clear();
         }
         Writing { cache: self, written }
+    }
+
+    /// Locks the ticket's stripe if no write has begun there since the ticket was issued.
+    fn unchanged_stripe(&self, ticket: &Ticket) -> Option<MutexGuard<'_, Stripe>> {
+        let stripe = self.stripe(ticket.hash).lock();
+        (stripe.writing == 0 && Some(stripe.changes) == ticket.changes).then_some(stripe)
     }
 
     fn stripe(&self, hash: u64) -> &Mutex<Stripe> {
@@ -227,6 +264,19 @@ mod tests {
             assert!(!is_kept(&cache, b"a"), "after it was written");
             assert_eq!(read(&cache, b"a", b"new"), "new");
             assert!(is_kept(&cache, b"a"));
+        }
+    }
+
+    #[test]
+    fn readers_share_a_large_value_until_it_is_written() {
+        for written in [|| single(b"a"), || Written { keys: Vec::new(), ranges: true }] {
+            let (cache, value) = (cache(), vec![7; 1 << 20]);
+            let overtaken = cache.get(b"a").expect_err("nothing is kept");
+            let first = read(&cache, b"a", &value);
+            assert_eq!(read(&cache, b"a", &value).as_ptr(), first.as_ptr());
+            drop(cache.begin(written()));
+            let _old = cache.keep(&overtaken, b"a", &value);
+            assert!(!is_kept(&cache, b"a"));
         }
     }
 

@@ -1,0 +1,46 @@
+//! Tracks the longest turn of the consensus thread over the last minute.
+
+use std::time::Duration;
+use tokio::time::Instant;
+
+const PERIOD: Duration = Duration::from_secs(10);
+const PERIODS: usize = 6;
+
+/// The longest turn of each period, the current one first.
+pub(super) struct LongestTurn {
+    periods: [Duration; PERIODS],
+    period_ends: Instant,
+}
+
+impl LongestTurn {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { periods: [Duration::ZERO; PERIODS], period_ends: now + PERIOD }
+    }
+
+    /// Records a turn, and returns the longest of the last minute.
+    pub(super) fn record(&mut self, begun: Instant, ended: Instant) -> Duration {
+        if ended >= self.period_ends {
+            self.period_ends = ended + PERIOD;
+            self.periods.rotate_right(1);
+            self.periods[0] = Duration::ZERO;
+        }
+        self.periods[0] = self.periods[0].max(ended - begun);
+        self.periods.into_iter().max().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_turn_is_reported_for_a_minute() {
+        let (start, long, short) = (Instant::now(), Duration::from_millis(500), Duration::from_millis(1));
+        let mut turns = LongestTurn::new(start);
+        assert_eq!(turns.record(start, start + long), long);
+        for second in 1..70 {
+            let at = start + Duration::from_secs(second);
+            assert_eq!(turns.record(at, at + short), if second < 60 { long } else { short }, "{second}");
+        }
+    }
+}
