@@ -20,6 +20,7 @@ pub mod interrupt;
 pub mod load;
 pub mod machine;
 pub mod measure;
+pub mod neighbours;
 pub mod operator;
 pub mod options;
 pub mod probe;

@@ -18,8 +18,8 @@ use scatter_bench::options::{
 use scatter_bench::report::Report;
 use scatter_bench::workload::key_text;
 use scatter_bench::{
-    batches, compare, floor, full, gap, groups, interrupt, load, machine, options, process, report, scale, scans,
-    security,
+    batches, compare, floor, full, gap, groups, interrupt, load, machine, neighbours, options, process, report, scale,
+    scans, security,
 };
 
 fn main() -> ExitCode {
@@ -32,6 +32,7 @@ fn main() -> ExitCode {
         Command::Full(options) => run_full(&options),
         Command::Security(options) => run_security(&options),
         Command::Scale(options) => run_scale(&options),
+        Command::Neighbours(options) => run_neighbours(&options),
         Command::Floor { listen } => floor::serve(listen).map_err(Into::into),
     };
     match outcome {
@@ -205,6 +206,16 @@ fn run_security(options: &SecurityOptions) -> Result<(), Box<dyn Error>> {
     let measured = security::measure(&programs, &options.before, folder.path(), options.rounds, options.duration);
     text += &measured.map_err(|error| -> Box<dyn Error> { error })?;
     options.tables.publish(security::PART, &text)
+}
+
+fn run_neighbours(options: &neighbours::NeighbourOptions) -> Result<(), Box<dyn Error>> {
+    interrupt::listen()?;
+    let programs = programs("etcd".as_ref(), options.binaries.as_deref())?;
+    let folder = work_folder(&programs, None)?;
+    let load = format!("{:?} alone, and as long beside the neighbour.", options.duration);
+    let facts = machine::Facts::gather(options.tables.maker(), load, None, folder.path())?;
+    let table = neighbours::measure(options, &programs, folder.path()).map_err(|error| -> Box<dyn Error> { error })?;
+    options.tables.publish(neighbours::PART, &(facts.markdown() + &table))
 }
 
 fn run_scale(options: &scale::ScaleOptions) -> Result<(), Box<dyn Error>> {

@@ -41,6 +41,8 @@ pub enum Command {
     Security(SecurityOptions),
     /// Add nodes under a CPU quota to a saturated cluster, and measure how its throughput grows. Needs root.
     Scale(crate::scale::ScaleOptions),
+    /// Measure a small steady client beside clients that ask for too much.
+    Neighbours(crate::neighbours::NeighbourOptions),
     /// Serve keys from memory over bare HTTP, as the floor that nothing can be under.
     Floor {
         /// Where to listen.

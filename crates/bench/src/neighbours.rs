@@ -1,0 +1,118 @@
+//! `scatter-bench neighbours`: the latency of a small steady client beside a client that asks for too much.
+//!
+//! Each case gets a new cluster with default settings. Both clients use its one gateway, without authentication, so
+//! the gateway cannot tell them apart.
+
+mod connection;
+mod loads;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum as _};
+
+use crate::cluster::{Cluster, Extras, Programs};
+use crate::options::{TableOptions, parse_duration};
+use crate::scans::Failure;
+use crate::{interrupt, probe, process};
+use connection::Connection;
+use loads::Neighbour;
+
+/// The name of its part of the document.
+pub const PART: &str = "neighbours";
+
+/// The steady client's pause after each reply.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// The options of `neighbours`.
+#[derive(Args, Debug)]
+pub struct NeighbourOptions {
+    /// The neighbours to measure [default: all].
+    #[arg(long, value_delimiter = ',')]
+    neighbours: Vec<Neighbour>,
+    /// How long the steady client runs alone, and then beside the neighbour.
+    #[arg(long, default_value = "10s", value_parser = parse_duration)]
+    pub duration: Duration,
+    /// The folder with Scatter's binaries [default: that of this program].
+    #[arg(long)]
+    pub binaries: Option<PathBuf>,
+    /// Where the table goes.
+    #[command(flatten)]
+    pub tables: TableOptions,
+}
+
+/// Measures the chosen neighbours, and returns the table.
+pub fn measure(options: &NeighbourOptions, programs: &Programs, folder: &Path) -> Result<String, Failure> {
+    rlimit::increase_nofile_limit(u64::MAX)?;
+    let mut table =
+        "\n| neighbour | p99 alone, ms | p99 beside it, ms | ratio | failed | elections | longest turn, ms \
+        | gateway's peak, MiB | neighbour's requests: served / failed |\n\
+        | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |\n"
+            .to_owned();
+    for &neighbour in if options.neighbours.is_empty() { Neighbour::value_variants() } else { &options.neighbours } {
+        eprintln!("{}", neighbour.title());
+        let folder = tempfile::tempdir_in(folder)?;
+        let (cluster, _) = Cluster::start_with(&Extras::default(), programs, folder.path())?;
+        table += &row(&cluster, neighbour, options.duration)?;
+    }
+    Ok(table)
+}
+
+fn row(cluster: &Cluster, neighbour: Neighbour, duration: Duration) -> Result<String, Failure> {
+    let gateway = cluster.gateway.as_ref().ok_or("there is no gateway")?;
+    let own = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    own.block_on(neighbour.prepare(gateway.endpoint))?;
+    // This run lets flushes and compactions of the prepared values end.
+    own.block_on(steady(gateway.endpoint, duration / 2))?;
+    let (alone, failed_alone) = own.block_on(steady(gateway.endpoint, duration))?;
+    let ballots = || highest(cluster, "scatter_ballots_total")?.ok_or(Failure::from("no node counts ballots"));
+    let (ballots_before, counts) = (ballots()?, Arc::default());
+    let running = neighbour.start(gateway.endpoint, &counts)?;
+    let (beside, failed) = own.block_on(steady(gateway.endpoint, duration))?;
+    let [served, refused] = [&counts.served, &counts.failed].map(|count| count.load(Ordering::Relaxed));
+    drop(running);
+    let turn = highest(cluster, "scatter_consensus_longest_turn_seconds")?;
+    Ok(format!(
+        "| {} | {alone:.1} | {beside:.1} | {:.1} | {} | {} | {} | {} | {served} / {refused} |\n",
+        neighbour.title(),
+        beside / alone,
+        failed_alone + failed,
+        ballots()? - ballots_before,
+        turn.map_or("–".to_owned(), |seconds| format!("{:.0}", seconds * 1e3)),
+        process::memory(gateway.server.pid())?.peak >> 20,
+    ))
+}
+
+/// Sends a PUT, a GET and a scan in turn. Returns the p99 in milliseconds, and the number of failed requests.
+async fn steady(gateway: SocketAddr, duration: Duration) -> Result<(f64, usize), Failure> {
+    let requests: [(_, &[u8]); 3] =
+        [("PUT /v1/kv/steady/a", &[b'x'; 256]), ("GET /v1/kv/steady/a", &[]), ("GET /v1/kv?prefix=steady/", &[])];
+    let (mut connection, ends) = (Connection::open(gateway).await?, Instant::now() + duration);
+    let (mut latencies, mut failed) = (Vec::new(), 0);
+    for (line, body) in requests.iter().cycle().take_while(|_| Instant::now() < ends) {
+        let begun = Instant::now();
+        let is_served = connection.request(line, "", body).await.is_ok();
+        latencies.push(begun.elapsed());
+        if !is_served {
+            failed += 1;
+            connection = Connection::open(gateway).await?;
+        }
+        interrupt::sleep(PAUSE)?;
+    }
+    latencies.sort_unstable();
+    let p99 = latencies.get(latencies.len() * 99 / 100).ok_or("--duration is too short")?;
+    Ok((p99.as_secs_f64() * 1e3, failed))
+}
+
+/// The highest value of a metric among the nodes, or `None` if their release lacks it.
+fn highest(cluster: &Cluster, name: &str) -> Result<Option<f64>, Failure> {
+    let mut values = Vec::new();
+    for node in cluster.endpoints() {
+        let text = String::from_utf8(probe::get(node, "/metrics", Duration::from_secs(10))?.1)?;
+        values.extend(text.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok()));
+    }
+    Ok(values.into_iter().reduce(f64::max))
+}
