@@ -52,6 +52,16 @@ impl Shutdown {
     pub async fn requested(&self) {
         self.0.cancelled().await;
     }
+
+    /// Resolves `delay` after the shutdown was requested.
+    pub async fn after(&self, delay: Duration) {
+        self.requested().await;
+        let left = delay.saturating_sub(self.requested_ago());
+        // Even a timer of zero is pending until the next tick, and would lose against work that is always ready.
+        if !left.is_zero() {
+            tokio::time::sleep(left).await;
+        }
+    }
 }
 
 /// What a program's main function is handed beside its settings.

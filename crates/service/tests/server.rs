@@ -1,10 +1,11 @@
 //! The server over real sockets: slow, idle, many and bad clients, and its end.
 
+use futures::{StreamExt as _, stream};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
-use scatter_auth::{Caller, Need};
+use scatter_auth::{Auth, AuthSettings, Caller, Mode, Need, Order};
 use scatter_service::http::{Body, Handler, HttpSettings, RequestBody, Routes, ServerMetrics, Site, bind, serve};
-use scatter_service::{Address, Program, Shutdown, metrics};
+use scatter_service::{Address, Guard, Program, Shutdown, metrics};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,11 @@ impl Handler for Test {
                 Response::new(Body::from("waited"))
             }
             "/big" => Response::new(Body::from(vec![b'x'; 64 << 20])),
+            path @ ("/stream" | "/endless") => {
+                let lines = stream::iter([std::io::Result::Ok("line\n")]).chain(stream::pending());
+                let lines = lines.take(if path == "/stream" { 1 } else { 2 });
+                Response::new(Body::stream(axum::body::Body::from_stream(lines)))
+            }
             _ => self.site.respond(request, caller).await,
         }
     }
@@ -47,17 +53,23 @@ struct Server {
 }
 
 async fn start(change: impl FnOnce(&mut HttpSettings)) -> Server {
+    start_guarded(Guard::default(), change).await
+}
+
+async fn start_guarded(guard: Guard, change: impl FnOnce(&mut HttpSettings)) -> Server {
     let mut settings = HttpSettings { listen: "127.0.0.1:0".parse().expect("an address"), ..HttpSettings::default() };
     change(&mut settings);
     let registry = metrics::registry();
     let server_metrics = ServerMetrics::register(&registry).expect("metrics");
     let shutdown = Shutdown::new();
-    let router = Routes::default().route("/echo", Need::Name, axum::routing::post(async |body: bytes::Bytes| body));
+    let router = Routes::default()
+        .route("/echo", Need::Name, axum::routing::post(async |body: bytes::Bytes| body))
+        .route("/split", Need::Order(Order::Split), axum::routing::post(async || "done"));
     let site = Site::new(&PROGRAM, registry, Arc::new(|| Ok(())), "{}", shutdown.clone())
         .with_routes(router)
         .with_body_idle(Duration::from_millis(settings.body_idle_ms));
     let test = Arc::new(Test { site, entered: Semaphore::new(0), go: Semaphore::new(0) });
-    let listener = bind(&settings.listen, "http.listen").await.expect("bound");
+    let listener = bind(&settings.listen, "http.listen").await.expect("bound").with_guard(guard);
     let address = listener.local_address();
     let task = tokio::spawn({
         let (test, shutdown) = (Arc::clone(&test), shutdown.clone());
@@ -415,4 +427,89 @@ async fn a_problem_is_a_reply_of_axum_too() {
     assert_eq!(response.status(), 404);
     let body = response.into_body().collect().await.expect("a body").to_bytes();
     assert!(String::from_utf8_lossy(&body).contains("no such group"));
+}
+
+#[tokio::test]
+async fn the_limit_on_heads_is_exact() {
+    let server = start(|settings| settings.maximum_head_bytes = 10_000).await;
+    let head = "GET /livez HTTP/1.1\r\nhost: t\r\nconnection: close\r\ncookie: ";
+    for (bytes, status) in [(10_000, "200"), (10_001, "431")] {
+        let reply = server.talk(&format!("{head}{}\r\n\r\n", "x".repeat(bytes - head.len() - 4))).await;
+        assert_eq!(&reply[9..12], status);
+    }
+}
+
+#[tokio::test]
+async fn a_truncated_stream_over_http_1_0_ends_with_a_reset() {
+    let server = start(|settings| settings.drain_ms = 0).await;
+    let (mut whole, mut cut) = (server.connect().await, server.connect().await);
+    exchange(&mut whole, "GET /stream HTTP/1.0\r\n\r\n", "line\n").await;
+    exchange(&mut cut, "GET /endless HTTP/1.0\r\n\r\n", "line\n").await;
+    server.shutdown.request();
+    assert_eq!(cut.read(&mut [0]).await.map_err(|error| error.kind()), Err(std::io::ErrorKind::ConnectionReset));
+    assert_eq!(whole.read(&mut [0]).await.expect("a normal close"), 0);
+}
+
+#[tokio::test]
+async fn a_stalled_connection_makes_room() {
+    let server = start(|settings| {
+        (settings.maximum_connections, settings.body_idle_ms, settings.write_idle_ms) = (1, 1, 600_000);
+    })
+    .await;
+    let mut unread = server.connect().await;
+    exchange(&mut unread, "GET /big HTTP/1.1\r\nhost: t\r\n\r\n", "xxx").await;
+    let served = async {
+        while !server.talk("GET /version HTTP/1.0\r\n\r\n").await.contains("9.8.7") {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, served).await.expect("the server makes room");
+}
+
+/// Authentication that allows everybody one split at a time, and nothing else.
+fn splitters(file: &tempfile::NamedTempFile) -> Guard {
+    std::fs::write(file, "[role.a]\norders = [\"split\"]\n[who.anyone]\nroles = [\"a\"]").expect("written");
+    let settings =
+        AuthSettings { mode: Mode::On, file: file.path().into(), maximum_in_flight: 2, ..Default::default() };
+    Guard::of(scatter_tls::Tls::default(), Auth::load(&settings).expect("a valid file"))
+}
+
+#[tokio::test]
+async fn an_upload_holds_no_turn_and_is_authorized_again_at_its_end() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let guard = splitters(&file);
+    let server = start_guarded(guard.clone(), |settings| settings.body_idle_ms = 60_000).await;
+    let mut slow = server.connect().await;
+    let head = "POST /split HTTP/1.1\r\nhost: t\r\nexpect: 100-continue\r\ncontent-length: 2\r\n\r\n";
+    exchange(&mut slow, head, "\r\n\r\n").await;
+    assert!(server.talk("POST /split HTTP/1.0\r\n\r\n").await.ends_with("done"));
+    std::fs::write(&file, "[who.other]").expect("written");
+    guard.auth().reload().expect("a valid file");
+    assert!(exchange(&mut slow, "{}", "\r\n\r\n").await.starts_with("HTTP/1.1 401 "));
+}
+
+#[tokio::test]
+async fn cors_admits_only_listed_origins_and_keeps_authentication() {
+    const APP: &str = "https://app.example";
+    const PREFLIGHT: &str = "access-control-request-method: POST\r\naccess-control-request-headers: if-match\r\n";
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let on = start_guarded(splitters(&file), |settings| settings.cors_origins = vec![APP.into()]).await;
+    let off = start(|_| {}).await;
+    for (is_on, origin, line, more, status, part) in [
+        (true, APP, "OPTIONS /version", PREFLIGHT, "204", "access-control-allow-headers: if-match"),
+        (true, APP, "POST /split", "", "200", "access-control-expose-headers: ETag"),
+        (true, APP, "GET /version", "", "401", "WWW-Authenticate"),
+        (true, APP, "GET /version?token=x", "", "400", "X-Request-Id"),
+        (true, "https://app.example.org", "OPTIONS /split", PREFLIGHT, "403", "http.cors_origins"),
+        (true, "http://app.example", "POST /split", "authorization: Bearer x\r\n", "403", "http.cors_origins"),
+        (true, "null", "GET /version", "", "403", "http.hosts"),
+        (false, APP, "OPTIONS /split", PREFLIGHT, "403", "http.hosts"),
+        (false, APP, "GET /livez", "", "200", "ok"),
+    ] {
+        let head = format!("host: db.example\r\norigin: {origin}\r\nsec-fetch-site: cross-site\r\n{more}");
+        let reply = if is_on { &on } else { &off }.talk(&format!("{line} HTTP/1.0\r\n{head}\r\n")).await;
+        assert!(&reply[9..12] == status && reply.contains(part), "{line} from {origin}: {reply}");
+        let allowed = reply.lines().find_map(|line| line.strip_prefix("access-control-allow-origin: "));
+        assert_eq!((allowed, reply.contains("vary: Origin")), ((is_on && origin == APP).then_some(APP), is_on));
+    }
 }

@@ -1,8 +1,10 @@
 //! Bodies of replies and requests.
 
+use super::{Budget, Lease};
 use crate::problem::{Kind, Problem};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use scatter_auth::Caller;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -136,49 +138,100 @@ impl BodyLimits {
     }
 }
 
-/// Reads a request's body whole. Without a copy if it comes in one piece, as small bodies do. `reserve` is asked before
-/// bytes are kept: first for the declared length, or without one for each piece; it may refuse.
+/// Request bodies up to this size need no lease: they fit the read buffer that every active connection has anyway.
+pub const SMALL_REQUEST_BYTES: usize = 8 << 10;
+
+/// Reads a whole request body, without a copy if it arrives in one piece. A body above [`SMALL_REQUEST_BYTES`] is
+/// charged to `budget` as it arrives, and is returned with its lease.
 pub async fn read_body<B>(
     body: &mut B,
     limits: BodyLimits,
-    mut reserve: impl FnMut(usize) -> Result<(), Problem>,
+    budget: &Budget,
+    caller: &Caller,
+) -> Result<(Bytes, Option<Lease>), Problem>
+where
+    B: HttpBody<Data = Bytes> + Unpin,
+{
+    let most = match body.size_hint().exact().map(usize::try_from) {
+        None => limits.maximum_bytes,
+        Some(Ok(length)) if length <= limits.maximum_bytes => length,
+        Some(_) => return Err(limits.too_large()),
+    };
+    let mut buffer = Buffer { first: Bytes::new(), joined: Vec::new(), most };
+    while let Some(piece) = next_piece(body, limits).await? {
+        if buffer.length_with(&piece, limits)? > SMALL_REQUEST_BYTES {
+            let lease = budget.lease(caller);
+            // Boxed to keep the future of a small request small.
+            let bytes = Box::pin(read_large(body, limits, &lease, buffer, piece)).await?;
+            return Ok((bytes, Some(lease)));
+        }
+        buffer.push(piece);
+    }
+    Ok((buffer.finish(), None))
+}
+
+/// Adds `piece` and the rest of the body to `buffer`, and charges all of it to `lease`.
+async fn read_large<B>(
+    body: &mut B,
+    limits: BodyLimits,
+    lease: &Lease,
+    mut buffer: Buffer,
+    piece: Bytes,
 ) -> Result<Bytes, Problem>
 where
     B: HttpBody<Data = Bytes> + Unpin,
 {
-    let declared = body.size_hint().exact();
-    let capacity = match declared {
-        Some(length) => match usize::try_from(length) {
-            Ok(length) if length <= limits.maximum_bytes => length,
-            _ => return Err(limits.too_large()),
-        },
-        None => 0,
-    };
-    if capacity > 0 {
-        reserve(capacity)?;
+    lease.start_transfer();
+    let mut next = Some(piece);
+    while let Some(piece) = next {
+        if !lease.try_hold_part(buffer.length_with(&piece, limits)?, buffer.most) {
+            // Memory is scarce, so the upload continues only with enough to finish.
+            lease.hold(buffer.most, limits.deadline).await?;
+            lease.start_transfer();
+        }
+        lease.transferred(piece.len());
+        buffer.push(piece);
+        next = tokio::select! {
+            biased;
+            piece = next_piece(body, limits) => piece?,
+            problem = lease.revoked() => return Err(problem),
+        };
     }
-    let mut first = Bytes::new();
-    let mut rest = BytesMut::new();
-    let mut read = 0;
-    while let Some(piece) = next_piece(body, limits).await? {
-        read += piece.len();
-        if read > limits.maximum_bytes {
-            return Err(limits.too_large());
-        }
-        if declared.is_none() {
-            reserve(piece.len())?;
-        }
-        if first.is_empty() {
-            first = piece;
-        } else {
-            if rest.is_empty() {
-                rest.reserve(capacity.max(first.len() + piece.len()));
-                rest.extend_from_slice(&first);
-            }
-            rest.extend_from_slice(&piece);
-        }
+    let bytes = buffer.finish();
+    lease.commit(bytes.len())?;
+    Ok(bytes)
+}
+
+/// The received part of a body: one piece in `first`, or several in `joined`.
+struct Buffer {
+    first: Bytes,
+    joined: Vec<u8>,
+    /// The declared length, or else the limit.
+    most: usize,
+}
+
+impl Buffer {
+    fn length_with(&self, piece: &Bytes, limits: BodyLimits) -> Result<usize, Problem> {
+        let length = self.first.len() + self.joined.len() + piece.len();
+        if length <= self.most { Ok(length) } else { Err(limits.too_large()) }
     }
-    Ok(if rest.is_empty() { first } else { rest.freeze() })
+
+    fn push(&mut self, piece: Bytes) {
+        if self.first.is_empty() && self.joined.is_empty() {
+            self.first = piece;
+            return;
+        }
+        let length = self.first.len() + self.joined.len() + piece.len();
+        if length > self.joined.capacity() {
+            self.joined.reserve_exact((2 * length).min(self.most) - self.joined.len());
+        }
+        self.joined.extend_from_slice(&std::mem::take(&mut self.first));
+        self.joined.extend_from_slice(&piece);
+    }
+
+    fn finish(self) -> Bytes {
+        if self.joined.is_empty() { self.first } else { self.joined.into() }
+    }
 }
 
 async fn next_piece<B>(body: &mut B, limits: BodyLimits) -> Result<Option<Bytes>, Problem>
@@ -233,6 +286,14 @@ mod tests {
         }
     }
 
+    async fn read_small(
+        body: &mut (impl HttpBody<Data = Bytes> + Unpin),
+        limits: BodyLimits,
+    ) -> Result<Bytes, Problem> {
+        let caller = scatter_auth::Auth::default().peer(None, None);
+        Ok(read_body(body, limits, &Budget::new(10, "full"), &caller).await?.0)
+    }
+
     fn pieces(pieces: &[&'static str]) -> Vec<Item> {
         pieces.iter().map(|piece| Ok(Frame::data(Bytes::from_static(piece.as_bytes())))).collect()
     }
@@ -240,56 +301,37 @@ mod tests {
     #[tokio::test]
     async fn one_piece_is_not_copied() {
         let bytes = Bytes::from_static(b"0123456789");
-        let read = read_body(&mut Full::new(bytes.clone()), limits(), |_| Ok(())).await.expect("read");
+        let read = read_small(&mut Full::new(bytes.clone()), limits()).await.expect("read");
         assert_eq!(read.as_ptr(), bytes.as_ptr());
         let mut stream = StreamBody::new(futures::stream::iter(vec![Item::Ok(Frame::data(bytes.clone()))]));
-        let read = read_body(&mut stream, limits(), |_| Ok(())).await.expect("read");
+        let read = read_small(&mut stream, limits()).await.expect("read");
         assert_eq!(read.as_ptr(), bytes.as_ptr());
     }
 
     #[tokio::test]
-    async fn several_pieces_are_joined_and_reserved_one_by_one() {
-        let mut reserved = Vec::new();
+    async fn several_pieces_are_joined() {
         let mut stream = StreamBody::new(futures::stream::iter(pieces(&["ab", "", "cde", "f"])));
-        let read = read_body(&mut stream, limits(), |bytes| {
-            reserved.push(bytes);
-            Ok(())
-        });
-        assert_eq!(read.await.expect("read"), "abcdef");
-        assert_eq!(reserved, [2, 3, 1]);
+        assert_eq!(read_small(&mut stream, limits()).await.expect("read"), "abcdef");
     }
 
     #[tokio::test]
-    async fn what_is_over_the_limit_is_refused_before_it_is_kept() {
+    async fn a_body_over_the_limit_is_refused() {
         let refused = |problem: Problem| {
             assert_eq!(problem.kind, Kind::TooLarge);
             assert!(problem.detail.contains("10 bytes") && problem.detail.contains("api.maximum_value_bytes"));
         };
         let mut declared = Full::new(Bytes::from_static(b"01234567890"));
-        refused(read_body(&mut declared, limits(), |_| panic!("keeps bytes")).await.expect_err("too large"));
-        let mut kept = 0;
+        refused(read_small(&mut declared, limits()).await.expect_err("too large"));
+        assert!(declared.frame().await.is_some(), "the body is still unread");
         let mut stream = StreamBody::new(futures::stream::iter(pieces(&["01234", "56789", "0"])));
-        let read = read_body(&mut stream, limits(), |bytes| {
-            kept += bytes;
-            Ok(())
-        });
-        refused(read.await.expect_err("too large"));
-        assert_eq!(kept, 10);
-    }
-
-    #[tokio::test]
-    async fn a_refused_reservation_ends_the_reading() {
-        let refusal = || Problem::new(Kind::Overloaded, "no room");
-        let mut body = Full::new(Bytes::from_static(b"0"));
-        assert_eq!(read_body(&mut body, limits(), |_| Err(refusal())).await, Err(refusal()));
-        assert_eq!(body.frame().await.map(|frame| frame.is_ok()), Some(true), "not a byte was read");
+        refused(read_small(&mut stream, limits()).await.expect_err("too large"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_body_that_stalls_is_given_up() {
         let first = futures::stream::iter(pieces(&["a"]));
         let mut stalled = StreamBody::new(futures::StreamExt::chain(first, futures::stream::pending()));
-        let problem = read_body(&mut stalled, limits(), |_| Ok(())).await.expect_err("too slow");
+        let problem = read_small(&mut stalled, limits()).await.expect_err("too slow");
         assert_eq!(problem.kind, Kind::BodyTooSlow);
         // A body that drips is never idle but ends with the deadline.
         let drip = futures::stream::unfold((), |()| async {
@@ -298,7 +340,7 @@ mod tests {
         });
         let deadline = Instant::now() + Duration::from_millis(100);
         let mut dripping = StreamBody::new(Box::pin(drip));
-        let problem = read_body(&mut dripping, BodyLimits { deadline, ..limits() }, |_| Ok(())).await;
+        let problem = read_small(&mut dripping, BodyLimits { deadline, ..limits() }).await;
         assert_eq!(problem.expect_err("too slow").kind, Kind::BodyTooSlow);
     }
 }

@@ -1,13 +1,14 @@
 //! One connection: what it is doing, and its task.
 
 use super::body::OnEnd;
+use super::cors::Cors;
 use super::door::Door;
 use super::server::Shared;
-use super::{Body, Handler};
+use super::{Body, Handler, Lease};
 use crate::trace;
 use bytes::{Buf as _, Bytes};
 use http::header::{CONNECTION, EXPECT, HeaderValue};
-use http::{Request, Response};
+use http::{Request, Response, Version};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -16,6 +17,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use scatter_auth::Meter;
 use scatter_tls::{Port, Stream};
+use socket2::SockRef;
 use std::convert::Infallible;
 use std::future::{Future as _, poll_fn};
 use std::io::{self, IoSlice};
@@ -70,6 +72,10 @@ pub(super) struct Watch {
     rest: Mutex<Option<Incoming>>,
     /// Of the last request's caller, if its bytes are limited.
     meter: Mutex<Option<Meter>>,
+    /// The lease for the memory of the reply that is being sent.
+    reply: Mutex<Option<Arc<Lease>>>,
+    /// The reply has neither a length nor chunks, so it ends where the connection does (HTTP/1.0).
+    is_unframed: AtomicBool,
 }
 
 impl Watch {
@@ -92,6 +98,18 @@ impl Watch {
     /// Since when the client takes no byte.
     pub(super) fn blocked_since(&self) -> Option<u64> {
         Some(self.blocked.load(Ordering::Relaxed)).filter(|tick| *tick != 0)
+    }
+
+    /// The tick since which the server waits for the client to send its request or to read the reply.
+    pub(super) fn awaits_client_since(&self) -> Option<u64> {
+        let (phase, since) = self.phase();
+        let is_receiving = phase == Phase::Head || self.awaits_body.load(Ordering::Relaxed);
+        self.blocked_since().or(is_receiving.then_some(since))
+    }
+
+    /// Whether the memory of the reply was given to another request.
+    pub(super) fn is_evicted(&self) -> bool {
+        self.reply.lock().as_ref().is_some_and(|lease| lease.is_revoked())
     }
 
     /// Asks an idle connection to give buffers back.
@@ -166,13 +184,32 @@ struct Watched {
     shared: Arc<Shared>,
     blocked: bool,
     ended: bool,
+    /// Closing the socket sends a TCP reset.
+    resets: bool,
 }
 
 impl Watched {
+    /// Makes the kernel reset the connection if it closes during an unframed reply, even when the process is killed.
+    /// After a normal close the client would take the truncated reply for a complete one.
+    fn guard_unframed_reply(&mut self) -> io::Result<()> {
+        self.reset_on_close(self.watch.is_unframed.load(Ordering::Relaxed))
+    }
+
+    fn reset_on_close(&mut self, resets: bool) -> io::Result<()> {
+        if self.resets != resets {
+            SockRef::from(self.stream.socket()).set_linger(resets.then_some(Duration::ZERO))?;
+            self.resets = resets;
+        }
+        Ok(())
+    }
+
     fn wrote(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(written)) = result {
             self.moved += written as u64;
             self.charge();
+            if let Some(lease) = &*self.watch.reply.lock() {
+                lease.transferred(written);
+            }
         }
         self.note(result)
     }
@@ -252,6 +289,7 @@ impl AsyncRead for Watched {
 impl AsyncWrite for Watched {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
+        this.guard_unframed_reply()?;
         let result = Pin::new(&mut this.stream).poll_write(cx, bytes);
         this.wrote(result)
     }
@@ -268,6 +306,7 @@ impl AsyncWrite for Watched {
             return self.poll_write(cx, joined.filled());
         }
         let this = self.get_mut();
+        this.guard_unframed_reply()?;
         let result = Pin::new(&mut this.stream).poll_write_vectored(cx, slices);
         this.wrote(result)
     }
@@ -287,6 +326,7 @@ impl AsyncWrite for Watched {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         if self.watch.phase().0 == Phase::Answered {
+            *self.watch.reply.lock() = None;
             let ends = self.watch.unread.load(Ordering::Relaxed);
             self.watch.enter(if ends { Phase::Lingers } else { Phase::Idle }, self.shared.tick());
         }
@@ -295,6 +335,8 @@ impl AsyncWrite for Watched {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        // hyper shuts down only after it has written the whole reply.
+        this.reset_on_close(false)?;
         let result = Pin::new(&mut this.stream).poll_shutdown(cx);
         this.note(result)
     }
@@ -337,7 +379,17 @@ pub(super) async fn run<H: Handler>(socket: TcpStream, watch: Arc<Watch>, shared
         Err(_) => return,
     };
     let door = Arc::new(Mutex::new(Door::new(&shared.guard, &stream)));
-    let mut io = Watched { stream, door, moved: 0, before: Bytes::new(), watch, shared, blocked: false, ended: false };
+    let mut io = Watched {
+        stream,
+        door,
+        moved: 0,
+        before: Bytes::new(),
+        watch,
+        shared,
+        blocked: false,
+        ended: false,
+        resets: false,
+    };
     let mut parked = None;
     loop {
         // Before the first byte of a request, hyper and its buffers need not exist.
@@ -352,7 +404,7 @@ pub(super) async fn run<H: Handler>(socket: TcpStream, watch: Arc<Watch>, shared
             Turn::Over => break,
         }
     }
-    if !io.ended {
+    if !io.ended && !io.resets {
         // Boxed, so that its buffer is no part of every idle connection.
         io.watch.enter(Phase::Lingers, io.shared.tick());
         Box::pin(linger(&mut io.stream)).await;
@@ -387,6 +439,7 @@ async fn turn<H: Handler>(io: Watched, handler: Arc<H>) -> (Turn, Watched) {
     });
     let mut connection = http1::Builder::new()
         .max_buf_size(shared.settings.maximum_head_bytes)
+        .max_header_size(shared.settings.maximum_head_bytes)
         .half_close(true)
         .serve_connection(TokioIo::new(io), service);
     let turn = poll_fn(|cx| {
@@ -421,7 +474,9 @@ async fn answer<H: Handler>(
     watch.unread.store(!request.body().is_end_stream(), Ordering::Relaxed);
     // Who waits for a word before the body would be told to send it.
     let is_sent = !request.headers().contains_key(EXPECT);
-    let admitted = door.lock().admit(&shared.guard, &shared.settings.hosts, &mut request);
+    let has_chunks = request.version() >= Version::HTTP_11;
+    let cors = Cors::of(request.headers(), &shared.settings.cors_origins);
+    let admitted = door.lock().admit(&shared.guard, &shared.settings.hosts, &cors, &mut request);
     *watch.meter.lock() = admitted.as_ref().ok().and_then(|admitted| admitted.caller.meter());
     let mut response = match admitted {
         Ok(admitted) => {
@@ -435,8 +490,11 @@ async fn answer<H: Handler>(
             }
             response
         }
-        Err(refusal) => *refusal,
+        Err(reply) => *reply,
     };
+    cors.add_headers(response.headers_mut());
+    *watch.reply.lock() = response.extensions_mut().remove();
+    watch.is_unframed.store(!has_chunks && response.body().size_hint().exact().is_none(), Ordering::Relaxed);
     // Behind a body that nobody has read no other request can be found.
     if shared.is_leaving() || watch.unread.load(Ordering::Relaxed) {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

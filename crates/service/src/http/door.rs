@@ -1,10 +1,11 @@
 //! The first look at each request of a connection: who asks, by which way, and whether within its limits.
 
+use super::cors::Cors;
 use super::{Body, head};
 use crate::guard::Guard;
 use crate::problem::{Kind, Problem, WriteOutcome};
 use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderValue};
-use http::{Request, Response};
+use http::{Method, Request, Response};
 use scatter_auth::{Caller, Credentials, Turn, Visit};
 use scatter_tls::{Mode, Port, Stream};
 
@@ -35,14 +36,21 @@ impl Door {
         Self { visit: guard.auth().visit(stream.peer(), from), is_exposed }
     }
 
-    /// Takes the credential off a request, so that no handler sees it.
+    /// Admits a request and removes its credential, so that no handler sees it. `Err` is the reply to a request that
+    /// does not reach the handler: a refusal or a CORS preflight.
     pub(super) fn admit<B>(
         &mut self,
         guard: &Guard,
         hosts: &[String],
+        cors: &Cors,
         request: &mut Request<B>,
     ) -> Result<Admitted, Box<Response<Body>>> {
-        let admitted = self.look(guard, hosts, request);
+        if !self.is_exposed
+            && let Some(reply) = cors.preflight(request)
+        {
+            return Err(Box::new(reply));
+        }
+        let admitted = self.look(guard, hosts, cors, request);
         request.headers_mut().remove(AUTHORIZATION);
         admitted.map_err(|problem| {
             let is_safe = request.method().is_safe();
@@ -50,7 +58,13 @@ impl Door {
         })
     }
 
-    fn look<B>(&mut self, guard: &Guard, hosts: &[String], request: &Request<B>) -> Result<Admitted, Problem> {
+    fn look<B>(
+        &mut self,
+        guard: &Guard,
+        hosts: &[String],
+        cors: &Cors,
+        request: &Request<B>,
+    ) -> Result<Admitted, Problem> {
         let (auth, path, credentials) = (guard.auth(), request.uri().path(), credentials(request.headers()));
         let is_probe = PROBES.contains(&path);
         let closing = |problem: Problem| problem.with_header(CONNECTION, HeaderValue::from_static("close"));
@@ -86,11 +100,19 @@ impl Door {
         // No page has a token that it was not given, and the page itself holds nothing.
         let has_proof =
             auth.mode() == scatter_auth::Mode::On && (path == "/" || !matches!(credentials, Credentials::None));
-        head::check_browser(request, hosts, has_proof)?;
+        // A page cannot forge its origin, not even by DNS rebinding, so a listed one may use any host name.
+        if !matches!(cors, Cors::Listed(_)) {
+            head::check_browser(request, hosts, has_proof)?;
+        }
         let caller = self.visit.caller(credentials);
         self.visit.seat(&caller).map_err(|refusal| closing(refusal.into()))?;
-        Ok(Admitted { _turn: caller.admit(waits)?, caller })
+        Ok(Admitted { _turn: caller.admit(waits || is_upload(request.method()))?, caller })
     }
+}
+
+/// Whether the handler reads the request's body. It takes the turn afterwards, so a stalled upload holds none.
+pub(super) const fn is_upload(method: &Method) -> bool {
+    matches!(*method, Method::PUT | Method::POST)
 }
 
 fn credentials(headers: &HeaderMap) -> Credentials<'_> {

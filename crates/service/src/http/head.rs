@@ -27,7 +27,7 @@ pub(super) fn check_browser<B>(request: &Request<B>, hosts: &[String], has_proof
         check_name(headers, hosts)?;
     }
     if !request.method().is_safe() && is_foreign(headers) {
-        let detail = "nothing is changed for another site's page, whatever `http.hosts` lists";
+        let detail = "another site's page may not change anything unless its origin is listed in `http.cors_origins`";
         return Err(Problem::new(Kind::Forbidden, detail));
     }
     Ok(())

@@ -5,7 +5,9 @@
 //! only its socket and a small task.
 
 mod body;
+mod budget;
 mod connection;
+mod cors;
 mod door;
 mod head;
 mod room;
@@ -14,7 +16,8 @@ mod server;
 mod site;
 mod value;
 
-pub use body::{Body, BodyLimits, read_body};
+pub use body::{Body, BodyLimits, SMALL_REQUEST_BYTES, read_body};
+pub use budget::{Budget, Lease, SMALL_REPLY_BYTES};
 pub use connection::RequestBody;
 pub use head::refuse_encoded;
 pub use routes::Routes;
@@ -48,6 +51,7 @@ pub struct HttpSettings {
     pub linger_ms: u64,
     pub drain_ms: u64,
     pub hosts: Vec<String>,
+    pub cors_origins: Vec<String>,
 }
 
 impl Default for HttpSettings {
@@ -65,6 +69,7 @@ impl Default for HttpSettings {
             linger_ms: 0,
             drain_ms: 5_000,
             hosts: Vec::new(),
+            cors_origins: Vec::new(),
         }
     }
 }
@@ -96,6 +101,12 @@ impl HttpSettings {
         if let Some(other) = self.hosts.iter().find(|host| !head::is_name(host)) {
             let problem = format!("`{other}` is not a name such as admin.example.com, without scheme and port");
             return Err(Unacceptable { key: "http.hosts", problem });
+        }
+        for origin in &self.cors_origins {
+            cors::check_origin(origin).map_err(|reason| Unacceptable {
+                key: "http.cors_origins",
+                problem: format!("{origin:?} is not an origin such as https://app.example.com: {reason}"),
+            })?;
         }
         Ok(())
     }

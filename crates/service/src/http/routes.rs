@@ -1,6 +1,7 @@
 //! A program's own routes. Each is added with the right that it takes, and judged before its body is read or its handler sees it.
 
-use super::{BodyLimits, read_body, refuse_encoded};
+use super::door::is_upload;
+use super::{BodyLimits, Budget, read_body, refuse_encoded};
 use crate::problem::{Kind, Problem, WriteOutcome};
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -27,6 +28,7 @@ const MOST_AUDITED: usize = 8 << 10;
 pub(super) struct Asked {
     pub(super) caller: Caller,
     pub(super) body_idle: Duration,
+    pub(super) bodies: Budget,
 }
 
 /// Routes whose handlers share `S`. They get bodies read whole, none where no right is needed, and the [`Caller`] as an extension.
@@ -80,7 +82,7 @@ async fn judge(
     request: Request,
     next: Next,
 ) -> Response {
-    let (Asked { caller, body_idle }, (mut head, mut body)) = (asked, request.into_parts());
+    let (Asked { caller, body_idle, bodies }, (mut head, mut body)) = (asked, request.into_parts());
     if let Err(refusal) = caller.allow(need) {
         return Problem::from(refusal).into_response();
     }
@@ -90,19 +92,24 @@ async fn judge(
         idle: body_idle,
         deadline: Instant::now() + MAX_BODY_TIME,
     };
-    let body = async {
-        // Strangers are not to fill the memory.
-        if need == Need::Nothing {
-            return Ok(Bytes::new());
+    let upload = async {
+        // Unauthenticated clients must not be able to fill the memory.
+        if need == Need::Nothing || !is_upload(&head.method) {
+            return Ok((Bytes::new(), caller, None, None));
         }
         if !http_body::Body::is_end_stream(&body) {
             refuse_encoded(&head.headers)?;
         }
-        read_body(&mut body, limits, |_| Ok(())).await
+        let (body, lease) = read_body(&mut body, limits, &bodies, &caller).await?;
+        // The credential may have expired or been revoked during the upload.
+        let caller = caller.renewed();
+        caller.foresee(need)?;
+        let turn = caller.turn()?;
+        Ok::<_, Problem>((body, caller, lease, turn))
     };
-    let body = match body.await {
-        Ok(body) => body,
-        Err(problem) => return problem.into_response(),
+    let (body, caller, _lease, _turn) = match upload.await {
+        Ok(upload) => upload,
+        Err(problem) => return problem.with_outcome(WriteOutcome::NotApplied).into_response(),
     };
     head.extensions.insert(caller.clone());
     let (Need::Order(order), &Method::POST) = (need, &head.method) else {

@@ -29,6 +29,14 @@ const DRAIN_TICK: Duration = Duration::from_millis(10);
 /// After how many ticks of idleness a connection gives its buffers back.
 const PARK_TICKS: u64 = 20;
 
+/// A full server waits for a client only for `http.body_idle_ms` divided by this, a second by default.
+const FULL_IDLE_DIVISOR: u64 = 10;
+
+/// The limit on unsent bytes in a socket. By default the kernel buffers megabytes for each client that does not read,
+/// outside of every budget.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES: u32 = 256 << 10;
+
 /// Connections that the kernel may hold until they are accepted.
 const BACKLOG: u32 = 4096;
 
@@ -146,10 +154,11 @@ enum Ended {
     MadeRoom,
     NoRoom,
     Drained,
+    Evicted,
 }
 
 impl Ended {
-    const NAMES: [&str; 6] = ["idle", "head_timeout", "write_timeout", "made_room", "no_room", "drained"];
+    const NAMES: [&str; 7] = ["idle", "head_timeout", "write_timeout", "made_room", "no_room", "drained", "evicted"];
 }
 
 impl ServerMetrics {
@@ -268,6 +277,9 @@ impl Shared {
         if blocked.is_some_and(|since| tick.saturating_sub(since) > ticks(settings.write_idle_ms)) {
             return Some(Ended::ReplyNotTaken);
         }
+        if blocked.is_some() && watch.is_evicted() {
+            return Some(Ended::Evicted);
+        }
         let (phase, since) = watch.phase();
         let spent = tick.saturating_sub(since);
         match phase {
@@ -292,7 +304,8 @@ impl Shared {
     }
 
     /// Ends the connection that has been idle for longest, if any is. Where most have never asked for anything, it is
-    /// one of those: a crowd of them drives nobody out who has.
+    /// one of those: a crowd of them drives nobody out who has. A stalled connection is closed in preference to one
+    /// that has only just become idle.
     fn make_room(&self) -> bool {
         let mut connections = self.connections.lock();
         let staying = || connections.open.iter().filter(|(_, open)| !open.is_ending);
@@ -302,7 +315,11 @@ impl Shared {
             (Phase::Idle, since) => (!is_crowd || open.watch.is_silent()).then_some((since, *id)),
             (Phase::Head | Phase::Busy | Phase::Answered | Phase::Lingers, _) => None,
         });
-        let Some((_, longest)) = idle.min() else { return false };
+        let idle = idle.min();
+        let limit = (self.settings.body_idle_ms / FULL_IDLE_DIVISOR).div_ceil(TICK.as_millis() as u64);
+        let is_old = |(since, _): &(u64, u64)| self.tick().saturating_sub(*since) > limit;
+        let stalled = staying().filter_map(|(id, open)| Some((open.watch.awaits_client_since()?, *id))).filter(is_old);
+        let Some((_, longest)) = idle.filter(is_old).or_else(|| stalled.min()).or(idle) else { return false };
         self.end(&mut connections, longest, Ended::MadeRoom);
         true
     }
@@ -398,6 +415,10 @@ async fn admit<H: Handler>(stream: TcpStream, shared: &Arc<Shared>, handler: &Ar
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "a connection is gone before its first request");
         return;
+    }
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES) {
+        tracing::debug!(%error, "cannot limit the unsent bytes of a connection");
     }
     let watch = Arc::new(Watch::default());
     watch.enter(Phase::Idle, shared.tick());

@@ -1,7 +1,7 @@
 //! The routes that every program has, and those that it adds.
 
 use super::routes::Asked;
-use super::{Body, Handler, RequestBody, Routes};
+use super::{Body, Budget, Handler, Lease, RequestBody, Routes, SMALL_REPLY_BYTES};
 use crate::configuration::Program;
 use crate::problem::{Kind, Problem};
 use crate::process::Shutdown;
@@ -23,6 +23,9 @@ type Answer = fn(&Site, &Caller) -> Response<Body>;
 /// What reads take.
 const READS: &str = "GET, HEAD";
 
+/// The memory for large request bodies of these routes, and again for their large replies.
+const BUFFERED_BYTES: usize = 64 << 20;
+
 /// The common routes and, for the rest, the program's own.
 pub struct Site {
     registry: Registry,
@@ -31,6 +34,8 @@ pub struct Site {
     version: Bytes,
     openapi: Bytes,
     body_idle: Duration,
+    bodies: Budget,
+    replies: Budget,
     router: axum::Router,
 }
 
@@ -59,6 +64,8 @@ impl Site {
             version: serde_json::to_vec(&version).unwrap_or_default().into(),
             openapi: openapi.into(),
             body_idle: Duration::from_secs(10),
+            bodies: Budget::new(BUFFERED_BYTES, "too many bytes of request bodies are in memory"),
+            replies: Budget::new(BUFFERED_BYTES, "too many bytes of unsent replies are in memory"),
             router: Routes::default().finish(),
         }
     }
@@ -87,7 +94,7 @@ impl Site {
     where
         B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
     {
-        let is_head = request.method() == Method::HEAD;
+        let method = request.method().clone();
         let mut response = match Self::common(request.uri().path()) {
             Some((need, answer)) => match (caller.allow(need), request.method()) {
                 (Err(refusal), _) => Problem::from(refusal).response(),
@@ -95,15 +102,31 @@ impl Site {
                 (Ok(_), method) => Problem::method_not_allowed(method, READS).response(),
             },
             None => {
-                request.extensions_mut().insert(Asked { caller, body_idle: self.body_idle });
+                let asked = Asked { caller: caller.clone(), body_idle: self.body_idle, bodies: self.bodies.clone() };
+                request.extensions_mut().insert(asked);
                 let Ok(response) = self.router.clone().oneshot(request).await;
                 response.map(Body::stream)
             }
         };
-        if is_head {
+        if method == Method::HEAD {
             without_body(&mut response);
+        } else if method == Method::GET
+            && let Err(problem) = self.charge(&mut response, &caller)
+        {
+            return problem.response();
         }
         response
+    }
+
+    /// Charges a large reply to the budget, unless its handler has a budget of its own.
+    fn charge(&self, response: &mut Response<Body>, caller: &Caller) -> Result<(), Problem> {
+        let bytes = usize::try_from(http_body::Body::size_hint(response.body()).lower()).unwrap_or(usize::MAX);
+        if bytes > SMALL_REPLY_BYTES && response.extensions().get::<Arc<Lease>>().is_none() {
+            let lease = self.replies.take_now(caller, bytes)?;
+            lease.start_transfer();
+            response.extensions_mut().insert(Arc::new(lease));
+        }
+        Ok(())
     }
 
     fn common(path: &str) -> Option<(Need<'static>, Answer)> {

@@ -1,0 +1,177 @@
+//! A limited resource, such as bytes of memory or slots, that the clients of an HTTP port share fairly.
+//!
+//! A client is a user, or an IP address if the request has no user. One client may use the whole budget while nobody
+//! else needs it. When the budget is exhausted:
+//!
+//! 1. Requests queue. The client that holds least goes first, and of its requests the smallest.
+//! 2. Leases of stalled transfers are revoked. This needs no identity, so it also works behind a proxy.
+//! 3. A request that has queued for [`GRACE`] preempts the client that holds most, down to an equal share.
+
+mod ledger;
+#[cfg(test)]
+mod tests;
+
+use crate::problem::{Kind, Problem};
+use ledger::{Ledger, Signal};
+use parking_lot::{Mutex, MutexGuard};
+use scatter_auth::Caller;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Replies up to this size need no lease. A connection has one at a time, so `http.maximum_connections` bounds them.
+pub const SMALL_REPLY_BYTES: usize = 64 << 10;
+
+/// A transfer is stalled if it has moved less than `PROGRESS_BYTES` within `GRACE`.
+const GRACE: Duration = Duration::from_secs(1);
+const PROGRESS_BYTES: usize = 64 << 10;
+
+/// How often a queued request checks for leases that can be revoked.
+const RECHECK: Duration = Duration::from_millis(100);
+
+/// A shared limit. Clones refer to the same budget.
+#[derive(Clone)]
+pub struct Budget(Arc<Shared>);
+
+struct Shared {
+    ledger: Mutex<Ledger>,
+    hasher: RandomState,
+    detail: &'static str,
+}
+
+impl Budget {
+    /// A budget of `capacity` units. `detail` is the error message for a request that gets none.
+    #[must_use]
+    pub fn new(capacity: usize, detail: &'static str) -> Self {
+        Self::with_gauge(capacity, detail, Arc::default())
+    }
+
+    /// Like [`Self::new`], and adds the units in use to `gauge`.
+    #[must_use]
+    pub fn with_gauge(capacity: usize, detail: &'static str, gauge: Arc<AtomicUsize>) -> Self {
+        Self(Arc::new(Shared { ledger: Mutex::new(Ledger::new(capacity, gauge)), hasher: RandomState::new(), detail }))
+    }
+
+    /// An empty lease for one request of `caller`.
+    #[must_use]
+    pub fn lease(&self, caller: &Caller) -> Lease {
+        let (client, signal) = (self.0.hasher.hash_one(caller.identity()), Arc::<Signal>::default());
+        let id = self.0.ledger.lock().open(client, Arc::clone(&signal));
+        Lease { budget: self.clone(), id, client, signal }
+    }
+
+    /// Takes `amount` without queuing, and revokes other leases at once if the rules allow it.
+    pub fn take_now(&self, caller: &Caller, amount: usize) -> Result<Lease, Problem> {
+        let lease = self.lease(caller);
+        let is_granted = lease.ledger().take_now(lease.id, amount);
+        if is_granted { Ok(lease) } else { Err(lease.overloaded()) }
+    }
+}
+
+/// One request's part of a [`Budget`], returned on drop. An amount above the capacity counts as the capacity.
+///
+/// The holder must free the resource when the lease is [revoked](Self::revoked). For a reply, put an `Arc<Lease>` into
+/// its extensions: the server then reports progress, and closes the connection on revocation.
+pub struct Lease {
+    budget: Budget,
+    id: u64,
+    client: u64,
+    signal: Arc<Signal>,
+}
+
+impl Lease {
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.budget.0.ledger.lock()
+    }
+
+    fn overloaded(&self) -> Problem {
+        Problem::new(Kind::Overloaded, self.budget.0.detail).with_retry_after(Some(GRACE))
+    }
+
+    /// Grows to `amount` if that much is free.
+    #[must_use]
+    pub fn try_hold(&self, amount: usize) -> bool {
+        self.ledger().try_hold(self.id, amount)
+    }
+
+    /// Grows to `part` of an eventual `whole`, if the whole would fit into the first half of the budget. The other half
+    /// stays available for finishing transfers, so partial holdings cannot deadlock.
+    pub(super) fn try_hold_part(&self, part: usize, whole: usize) -> bool {
+        self.ledger().try_hold_part(self.id, part, whole)
+    }
+
+    /// Grows to `amount`, and queues for it until `deadline`. Time in the queue does not count as a stall.
+    pub async fn hold(&self, amount: usize, deadline: Instant) -> Result<(), Problem> {
+        self.ledger().request(self.id, amount);
+        loop {
+            let changed = self.signal.changed.notified();
+            if self.ledger().poll(self.id) {
+                return Ok(());
+            }
+            if self.is_revoked() || Instant::now() >= deadline {
+                self.release();
+                return Err(self.overloaded());
+            }
+            // A timeout only means that it is time to check again.
+            let _ = tokio::time::timeout_at(deadline.min(Instant::now() + RECHECK), changed).await;
+        }
+    }
+
+    /// Returns all units. The lease can grow again afterwards.
+    pub fn release(&self) {
+        self.ledger().shrink(self.id, 0);
+    }
+
+    /// Starts stall detection: from now on the client determines how long the lease is held.
+    pub fn start_transfer(&self) {
+        self.ledger().start_transfer(self.id);
+    }
+
+    /// Records progress of the transfer.
+    pub(super) fn transferred(&self, bytes: usize) {
+        self.ledger().transferred(self.id, bytes);
+    }
+
+    /// Adds a transfer of the same bytes to `caller`. A lease that serves several clients is never preempted, and is
+    /// stalled only if all its transfers are. Returns false if it is already revoked.
+    #[must_use]
+    pub fn join(&self, caller: &Caller) -> bool {
+        let mut ledger = self.ledger();
+        if self.budget.0.hasher.hash_one(caller.identity()) != self.client {
+            ledger.protect(self.id);
+        }
+        ledger.start_transfer(self.id);
+        !self.is_revoked()
+    }
+
+    /// Ends the transfer and keeps `amount`, which can no longer be revoked.
+    pub(super) fn commit(&self, amount: usize) -> Result<(), Problem> {
+        let mut ledger = self.ledger();
+        ledger.protect(self.id);
+        ledger.shrink(self.id, amount);
+        if self.is_revoked() { Err(self.overloaded()) } else { Ok(()) }
+    }
+
+    pub(super) fn is_revoked(&self) -> bool {
+        self.signal.is_revoked.load(Ordering::Acquire)
+    }
+
+    /// Resolves with the error for the client once the units were given to another request.
+    pub async fn revoked(&self) -> Problem {
+        loop {
+            let changed = self.signal.changed.notified();
+            if self.is_revoked() {
+                return self.overloaded();
+            }
+            changed.await;
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.ledger().close(self.id);
+    }
+}

@@ -1,0 +1,218 @@
+//! The bookkeeping of a budget: holdings, the queue, and the choice of leases to revoke.
+
+use super::{GRACE, PROGRESS_BYTES};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// The minimum time between two searches on behalf of the queue, however long it is. A search visits every lease.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Notifies a lease of a grant or of its revocation.
+#[derive(Default)]
+pub(super) struct Signal {
+    pub(super) changed: Notify,
+    pub(super) is_revoked: AtomicBool,
+}
+
+struct Entry {
+    client: u64,
+    held: usize,
+    /// The additional units for which it is queued, or zero.
+    wanted: usize,
+    /// During a transfer: the time of the last progress, and the bytes moved since.
+    progress: Option<(Instant, usize)>,
+    is_preemptible: bool,
+    signal: Arc<Signal>,
+}
+
+/// A queued request. The order of the fields is the order of service.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Queued {
+    client_holds: usize,
+    wanted: usize,
+    id: u64,
+    since: Instant,
+}
+
+/// Operations on a revoked lease do nothing, since its entry is gone.
+pub(super) struct Ledger {
+    capacity: usize,
+    used: usize,
+    gauge: Arc<AtomicUsize>,
+    next_id: u64,
+    entries: BTreeMap<u64, Entry>,
+    /// Units by client, without zeros.
+    holdings: HashMap<u64, usize>,
+    /// For each client with queued requests: their arrival times, by wanted units and id.
+    queues: HashMap<u64, BTreeMap<(usize, u64), Instant>>,
+    next_search: Instant,
+}
+
+impl Ledger {
+    pub(super) fn new(capacity: usize, gauge: Arc<AtomicUsize>) -> Self {
+        let (entries, holdings, queues) = Default::default();
+        Self { capacity, used: 0, gauge, next_id: 0, entries, holdings, queues, next_search: Instant::now() }
+    }
+
+    pub(super) fn open(&mut self, client: u64, signal: Arc<Signal>) -> u64 {
+        self.next_id += 1;
+        let entry = Entry { client, held: 0, wanted: 0, progress: None, is_preemptible: true, signal };
+        self.entries.insert(self.next_id, entry);
+        self.next_id
+    }
+
+    pub(super) fn close(&mut self, id: u64) {
+        self.shrink(id, 0);
+        self.entries.remove(&id);
+    }
+
+    pub(super) fn try_hold(&mut self, id: u64, amount: usize) -> bool {
+        let Some(more) = self.missing(id, amount).filter(|more| *more <= self.free()) else { return false };
+        self.resize(id, |held| held + more);
+        true
+    }
+
+    pub(super) fn try_hold_part(&mut self, id: u64, part: usize, whole: usize) -> bool {
+        let fits = self.missing(id, whole).is_some_and(|more| more == 0 || self.used + more <= self.capacity / 2);
+        fits && self.try_hold(id, part)
+    }
+
+    pub(super) fn take_now(&mut self, id: u64, amount: usize) -> bool {
+        self.make_room(id, amount.min(self.capacity), true) && self.try_hold(id, amount)
+    }
+
+    /// Grants `amount`, or queues the lease for it.
+    pub(super) fn request(&mut self, id: u64, amount: usize) {
+        if !self.try_hold(id, amount)
+            && let Some(wanted) = self.missing(id, amount)
+            && let Some(entry) = self.entries.get_mut(&id)
+        {
+            (entry.wanted, entry.progress) = (wanted, None);
+            self.queues.entry(entry.client).or_default().insert((wanted, id), Instant::now());
+        }
+    }
+
+    /// Revokes leases in favour of the queue, and returns whether the request of `id` is granted.
+    pub(super) fn poll(&mut self, id: u64) -> bool {
+        if !self.queues.is_empty() && Instant::now() >= self.next_search {
+            while let Some(first) = self.first_queued(self.capacity)
+                && self.make_room(first.id, first.wanted, first.since.elapsed() >= GRACE)
+            {
+                self.grant(first);
+            }
+            self.serve_queue();
+            self.next_search = Instant::now() + SEARCH_INTERVAL;
+        }
+        self.entries.get(&id).is_some_and(|entry| entry.wanted == 0)
+    }
+
+    /// Ends the transfer and returns the units beyond `amount`.
+    pub(super) fn shrink(&mut self, id: u64, amount: usize) {
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        entry.progress = None;
+        self.resize(id, |held| held.min(amount));
+        self.serve_queue();
+    }
+
+    pub(super) fn protect(&mut self, id: u64) {
+        self.entries.entry(id).and_modify(|entry| entry.is_preemptible = false);
+    }
+
+    pub(super) fn start_transfer(&mut self, id: u64) {
+        self.entries.entry(id).and_modify(|entry| entry.progress = Some((Instant::now(), 0)));
+    }
+
+    pub(super) fn transferred(&mut self, id: u64, bytes: usize) {
+        let Some(Entry { progress: Some((since, moved)), .. }) = self.entries.get_mut(&id) else { return };
+        *moved += bytes;
+        if *moved >= PROGRESS_BYTES {
+            (*since, *moved) = (Instant::now(), 0);
+        }
+    }
+
+    const fn free(&self) -> usize {
+        self.capacity - self.used
+    }
+
+    fn held_by(&self, client: u64) -> usize {
+        self.holdings.get(&client).copied().unwrap_or(0)
+    }
+
+    fn missing(&self, id: u64, amount: usize) -> Option<usize> {
+        Some(amount.min(self.capacity).saturating_sub(self.entries.get(&id)?.held))
+    }
+
+    /// Changes the holding of a lease and removes it from the queue.
+    fn resize(&mut self, id: u64, change: impl FnOnce(usize) -> usize) {
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        let (client, before, after) = (entry.client, entry.held, change(entry.held));
+        entry.held = after;
+        if let Some(queue) = self.queues.get_mut(&client) {
+            queue.remove(&(std::mem::take(&mut entry.wanted), id));
+            if queue.is_empty() {
+                self.queues.remove(&client);
+            }
+        }
+        self.used = self.used - before + after;
+        // The addition wraps around, which subtracts when the lease shrinks.
+        self.gauge.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+        match self.held_by(client) - before + after {
+            0 => self.holdings.remove(&client),
+            held => self.holdings.insert(client, held),
+        };
+    }
+
+    /// The next request to serve among those that want at most `limit`.
+    fn first_queued(&self, limit: usize) -> Option<Queued> {
+        let heads = self.queues.iter().filter_map(|(client, queue)| {
+            let (&(wanted, id), &since) = queue.first_key_value()?;
+            (wanted <= limit).then(|| Queued { client_holds: self.held_by(*client), wanted, id, since })
+        });
+        heads.min()
+    }
+
+    fn serve_queue(&mut self) {
+        while let Some(first) = self.first_queued(self.free()) {
+            self.grant(first);
+        }
+    }
+
+    fn grant(&mut self, Queued { id, wanted, .. }: Queued) {
+        self.resize(id, |held| held + wanted);
+        if let Some(entry) = self.entries.get(&id) {
+            entry.signal.changed.notify_waiters();
+        }
+    }
+
+    /// Revokes leases until `wanted` units are free for `id`. Returns false if too few can be revoked.
+    fn make_room(&mut self, id: u64, wanted: usize, may_preempt: bool) -> bool {
+        while self.free() < wanted {
+            let preempted = || if may_preempt { self.over_share(id, wanted) } else { None };
+            let Some(victim) = self.longest_stalled().or_else(preempted) else { return false };
+            self.resize(victim, |_| 0);
+            if let Some(Entry { signal, .. }) = self.entries.remove(&victim) {
+                signal.is_revoked.store(true, Ordering::Release);
+                signal.changed.notify_waiters();
+            }
+        }
+        true
+    }
+
+    fn longest_stalled(&self) -> Option<u64> {
+        let holders = self.entries.iter().filter(|(_, entry)| entry.held > 0);
+        let (since, id) = holders.filter_map(|(id, entry)| Some((entry.progress?.0, *id))).min()?;
+        (since.elapsed() >= GRACE).then_some(id)
+    }
+
+    /// The newest lease of the largest client without which it still holds as much as the client of `id` will.
+    fn over_share(&self, id: u64, wanted: usize) -> Option<u64> {
+        let (&largest, held) = self.holdings.iter().max_by_key(|(_, held)| **held)?;
+        let excess = held.checked_sub(self.held_by(self.entries.get(&id)?.client) + wanted)?;
+        let mut candidates = self.entries.iter().filter(|(_, entry)| entry.client == largest && entry.is_preemptible);
+        candidates.rfind(|(_, entry)| (1..=excess).contains(&entry.held)).map(|(id, _)| *id)
+    }
+}
