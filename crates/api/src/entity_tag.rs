@@ -79,6 +79,11 @@ impl Tags {
         }
     }
 
+    /// Whether no value can match, as with the `""` that curl sends when it has no saved tag.
+    pub(crate) fn matches_nothing(&self) -> bool {
+        matches!(self, Self::List(tags) if tags.iter().all(|tag| *tag == Tag::Foreign))
+    }
+
     /// The versions that are meant, weak tags never, the latest first.
     pub(crate) fn strong_versions(&self) -> Vec<Version> {
         let Self::List(tags) = self else { return Vec::new() };

@@ -1,8 +1,8 @@
 //! The routes of the data API.
 
 use crate::backend::{Backend, Consistency, Failure, ReadReply, ReadRequest, Reason, WriteReply, WriteRequest};
-use crate::budget::Budget;
 use crate::metrics::{ApiMetrics, Called};
+use crate::outgoing::{Outgoing, reread_budget};
 use crate::reply::{self, Asked};
 use crate::request::{self, Headers, Wanted, WriteKind};
 use crate::scan::Scans;
@@ -13,12 +13,16 @@ use http::request::Parts;
 use http::{Method, Request, Response};
 use http_body::Body as HttpBody;
 use scatter_auth::{Caller, Need};
-use scatter_core::command::{Condition, Operation, Outcome};
+use scatter_core::command::{Condition, Found, Operation, Outcome};
 use scatter_core::ring::Key;
 use scatter_core::types::Version;
-use scatter_service::http::{Body, BodyLimits, Handler, HttpSettings, RequestBody, Site, read_body, refuse_encoded};
+use scatter_service::http::{
+    Body, BodyLimits, Budget, Handler, HttpSettings, Lease, RequestBody, SMALL_REPLY_BYTES, Site, read_body,
+    refuse_encoded,
+};
 use scatter_service::{Problem, WriteOutcome};
 use std::future::Future;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// What all keys' paths begin with.
@@ -35,7 +39,10 @@ pub struct Api<B> {
     backend: B,
     settings: ApiSettings,
     body_idle: Duration,
-    budget: Budget,
+    bodies: Budget,
+    replies: Budget,
+    rereads: Budget,
+    outgoing: Outgoing,
     scans: Scans<B>,
     waiting: WaitingRoom,
     metrics: ApiMetrics,
@@ -45,13 +52,26 @@ pub struct Api<B> {
 impl<B: Backend> Api<B> {
     /// The data API with these limits.
     pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, metrics: ApiMetrics, site: Site) -> Self {
+        let bodies = Budget::with_gauge(
+            settings.maximum_buffered_bytes,
+            "too many bytes of request bodies are in memory (`api.maximum_buffered_bytes`)",
+            metrics.body_bytes.clone(),
+        );
+        let replies = Budget::with_gauge(
+            settings.maximum_buffered_bytes,
+            "too many bytes of unsent replies are in memory (`api.maximum_buffered_bytes`)",
+            metrics.reply_bytes.clone(),
+        );
         Self {
-            scans: Scans::new(backend.clone(), settings),
+            scans: Scans::new(backend.clone(), settings, http, replies.clone(), site.shutdown().clone()),
             waiting: WaitingRoom::new(settings, http, site.shutdown().clone()),
             backend,
             settings: settings.clone(),
             body_idle: Duration::from_millis(http.body_idle_ms),
-            budget: Budget::new(settings.maximum_buffered_bytes, metrics.body_bytes.clone()),
+            bodies,
+            replies,
+            rereads: reread_budget(),
+            outgoing: Outgoing::default(),
             metrics,
             site,
         }
@@ -114,17 +134,57 @@ impl<B: Backend> Api<B> {
         let key = request::key(key)?;
         let (mut consistency, wait) = request::read_query(query)?;
         let headers = Headers::read(&head.headers)?;
-        let deadline = started + headers.timeout(&self.settings)?;
-        let answer = if let Some(wait) = wait {
+        let timeout = headers.timeout(&self.settings)?;
+        let mut deadline = started + timeout;
+        let mut answer = if let Some(wait) = wait {
             // Only the leader knows that nothing has changed.
             (*called, consistency) = (Called::Wait, Consistency::Linearizable);
-            Box::pin(self.read_when(key, caller, &headers, wait, started)).await?
+            let answer = Box::pin(self.read_when(key, caller, &headers, wait, started)).await?;
+            if !headers.has_timeout() {
+                deadline = Instant::now() + timeout;
+            }
+            answer
         } else {
             let answer = self.backend.read(caller.allow(ReadRequest { key, consistency, deadline })?).await;
             answer.map_err(|failure| reply::failure(failure, Asked::Read))?
         };
+        let mut lease = None;
+        if large_value(&mut answer, &headers).is_some() && head.method == Method::GET {
+            // The key is parsed again so that reads of small values need not clone it.
+            let again = ReadRequest { key: request::key(addressed(head).0)?, consistency, deadline };
+            lease = Box::pin(self.charge(&mut answer, again, caller, &headers)).await?;
+        }
         self.metrics.reads.raise(answer.path as usize);
-        Ok(reply::read(answer, consistency, &headers))
+        let mut response = reply::read(answer, consistency, &headers);
+        if let Some(lease) = lease {
+            response.extensions_mut().insert(lease);
+        }
+        Ok(response)
+    }
+
+    /// Charges a large value to the reply budget. If there is no room, the request drops the value, queues, and reads
+    /// `again`: queued requests must not hold memory.
+    async fn charge(
+        &self,
+        answer: &mut ReadReply,
+        again: ReadRequest,
+        caller: &Caller,
+        headers: &Headers,
+    ) -> Result<Option<Arc<Lease>>, Problem> {
+        let own = Arc::new(self.replies.lease(caller));
+        while let Some(found) = large_value(answer, headers) {
+            if let Some(lease) = self.outgoing.share(found, caller, &own) {
+                return Ok(Some(lease));
+            }
+            let bytes = std::mem::take(&mut found.value).len();
+            own.release();
+            own.hold(bytes, again.deadline.into()).await?;
+            let reread = self.rereads.lease(caller);
+            reread.hold(bytes, again.deadline.into()).await?;
+            let read = self.backend.read(caller.renewed().allow(again.clone())?).await;
+            *answer = read.map_err(|failure| reply::failure(failure, Asked::Read))?;
+        }
+        Ok(None)
     }
 
     async fn read_when(
@@ -137,13 +197,14 @@ impl<B: Backend> Api<B> {
     ) -> Result<ReadReply, Problem> {
         let need = Need::Read(key.bytes());
         caller.foresee(need)?;
-        let seat = self.waiting.seat(wait, headers, started, 0)?;
+        let seat = self.waiting.seat(caller, wait, headers, started, 0)?;
         let request = ReadRequest { key: key.clone(), consistency: Consistency::Linearizable, deadline: seat.deadline };
         let request = caller.allow(request)?;
         let answer = tokio::select! {
             biased;
             refusal = caller.loses(need) => return Err(refusal.into()),
             answer = self.backend.read_when(request, |version| headers.hold_for(version), seat.until) => answer,
+            problem = seat.revoked() => return Err(problem),
             () = self.waiting.closes() => Err(Failure::refused(Reason::Draining, "the program is about to end")),
         };
         answer.map_err(|failure| reply::failure(failure, Asked::Read))
@@ -174,8 +235,11 @@ impl<B: Backend> Api<B> {
             idle: self.body_idle,
             deadline: deadline.into(),
         };
-        let mut taken = self.budget.open();
-        let value = read_body(&mut body, limits, |bytes| taken.take(bytes)).await?;
+        let (value, lease) = read_body(&mut body, limits, &self.bodies, caller).await?;
+        let _counted = lease.is_none().then(|| self.metrics.small_body(value.len()));
+        // The credential may have expired or been revoked during the upload.
+        let caller = &caller.renewed();
+        let _turn = if wait.is_none() { caller.turn()? } else { None };
         let idempotency = headers.idempotency_key.clone();
         let idempotency =
             idempotency.map(|id| request::idempotency(id, WriteKind::Put, &key, &condition, ttl_ms, &value));
@@ -189,11 +253,11 @@ impl<B: Backend> Api<B> {
             }
             Some((wait, key)) => {
                 *called = Called::Wait;
-                let seat = self.waiting.seat(wait, &headers, started, bytes)?;
+                let seat = self.waiting.seat(caller, wait, &headers, started, bytes)?;
                 Box::pin(self.write_when(caller, &key, request, seat)).await
             }
         };
-        drop(taken);
+        drop(lease);
         response
     }
 
@@ -202,7 +266,7 @@ impl<B: Backend> Api<B> {
         caller: &Caller,
         key: &Key,
         request: WriteRequest,
-        seat: Seat<'_>,
+        seat: Seat,
     ) -> Result<Response<Body>, Problem> {
         let is_repeatable = request.idempotency.is_some();
         let request = caller.allow(WriteRequest { deadline: seat.deadline, ..request })?;
@@ -210,11 +274,12 @@ impl<B: Backend> Api<B> {
         let stop = async {
             tokio::select! {
                 () = self.waiting.closes() => {}
-                refusal = caller.loses(Need::Write(key.bytes())) => lost = Some(refusal),
+                refusal = caller.loses(Need::Write(key.bytes())) => lost = Some(refusal.into()),
+                problem = seat.revoked() => lost = Some(problem),
             }
         };
         match (self.backend.write_when(request, seat.until, stop).await, lost) {
-            (Err(failure), Some(refusal)) if failure.outcome == WriteOutcome::NotApplied => Err(refusal.into()),
+            (Err(failure), Some(problem)) if failure.outcome == WriteOutcome::NotApplied => Err(problem),
             (answer, _) => written(answer, is_repeatable),
         }
     }
@@ -258,6 +323,11 @@ impl<B: Backend> Handler for Api<B> {
     fn handle(&self, request: Request<RequestBody>, caller: Caller) -> impl Future<Output = Response<Body>> + Send {
         self.respond(request, caller)
     }
+}
+
+/// The value of `answer`, if a GET would send it and it needs a lease.
+fn large_value<'a>(answer: &'a mut ReadReply, headers: &Headers) -> Option<&'a mut Found> {
+    answer.found.as_mut().filter(|found| found.value.len() > SMALL_REPLY_BYTES && headers.hold_for(Some(found.version)))
 }
 
 fn wrong_method(head: &Parts, caller: &Caller, allowed: &'static str) -> Problem {

@@ -5,11 +5,11 @@
 //! `reply` and nowhere else.
 
 mod backend;
-mod budget;
 mod entity_tag;
 mod handler;
 mod metrics;
 mod openapi;
+mod outgoing;
 mod reply;
 mod request;
 mod rights;

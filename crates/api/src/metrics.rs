@@ -71,6 +71,17 @@ pub struct ApiMetrics {
     shed: Counters,
     /// Bytes of request bodies in memory; the budget counts here.
     pub(crate) body_bytes: Arc<AtomicUsize>,
+    /// Bytes of the reply budget in use.
+    pub(crate) reply_bytes: Arc<AtomicUsize>,
+}
+
+/// Bytes that are added to a gauge until this is dropped.
+pub(crate) struct Counted<'a>(&'a AtomicUsize, usize);
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
 }
 
 impl ApiMetrics {
@@ -106,19 +117,26 @@ impl ApiMetrics {
                 &operations,
             )?,
             body_bytes: Arc::default(),
+            reply_bytes: Arc::default(),
         };
         registry.register(Box::new(metrics.requests.clone()))?;
         registry.register(Box::new(metrics.seconds.clone()))?;
         registry.register(Box::new(metrics.reads.clone()))?;
         registry.register(Box::new(metrics.shed.clone()))?;
-        let bodies = Reading::gauge(
-            "scatter_request_body_bytes",
-            "Bytes of request bodies in memory.",
-            |bytes: &Arc<AtomicUsize>| bytes.load(Ordering::Relaxed) as f64,
-        );
-        let body_bytes = metrics.body_bytes.clone();
-        Sampled::register(registry, vec![bodies], move || body_bytes.clone())?;
+        for (name, help, bytes) in [
+            ("scatter_request_body_bytes", "Bytes of request bodies in memory.", metrics.body_bytes.clone()),
+            ("scatter_reply_body_bytes", "Bytes of large values and pages being sent.", metrics.reply_bytes.clone()),
+        ] {
+            let gauge = Reading::gauge(name, help, |bytes: &Arc<AtomicUsize>| bytes.load(Ordering::Relaxed) as f64);
+            Sampled::register(registry, vec![gauge], move || bytes.clone())?;
+        }
         Ok(metrics)
+    }
+
+    /// Counts a request body that is too small for the budget to count it.
+    pub(crate) fn small_body(&self, bytes: usize) -> Counted<'_> {
+        self.body_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Counted(&self.body_bytes, bytes)
     }
 
     pub(crate) fn refused(&self, called: Called, kind: Kind) {

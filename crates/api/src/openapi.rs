@@ -258,7 +258,7 @@ fn idempotency_key() -> Value {
         "name": "Idempotency-Key", "in": "header",
         "description": format!(
             "1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes, with or without double quotes, that make the write safe to repeat \
-             from anywhere: a repeat hears what the first heard."
+             from anywhere: a repeat hears what the first heard. Use a random value, such as a UUID."
         ),
         "schema": { "type": "string" },
     })

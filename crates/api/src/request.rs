@@ -208,7 +208,11 @@ impl Headers {
     /// Whether the conditions of a read hold for a key of this version, or for one that is not there.
     pub(crate) fn hold_for(&self, version: Option<Version>) -> bool {
         let is_wanted = |tags: &Tags| version.is_some_and(|version| tags.matches_strongly(version));
-        let is_known = |tags: &Tags| version.is_some_and(|version| tags.matches_weakly(version));
+        let is_known = |tags: &Tags| match version {
+            Some(version) => tags.matches_weakly(version),
+            // A client that names no version has no value, so a missing key is no change for it.
+            None => tags.matches_nothing(),
+        };
         self.if_match.as_ref().is_none_or(is_wanted) && !self.if_none_match.as_ref().is_some_and(is_known)
     }
 

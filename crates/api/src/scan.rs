@@ -6,40 +6,46 @@ mod protobuf;
 mod question;
 
 use crate::backend::{Backend, Failure, Reason, ScanReply, ScanRequest};
+use crate::outgoing::reread_budget;
 use crate::reply::{self, Asked};
 use crate::request::Headers;
 use crate::settings::ApiSettings;
-use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
 use question::Question;
 use scatter_auth::{Caller, Need};
 use scatter_core::scan::{Rows, Scan};
-use scatter_service::http::Body;
-use scatter_service::{Kind, Problem};
+use scatter_service::http::{Body, Budget, HttpSettings, Lease, SMALL_REPLY_BYTES};
+use scatter_service::{Kind, Problem, Shutdown};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use form::Form;
 pub(crate) use protobuf::SCHEMA;
 
-/// Bytes of rows that are made into lines at a time.
-const CHUNK_BYTES: usize = 64 << 10;
+/// The last line of a complete listing with `end_marker`.
+const END_LINE: &[u8] = b"{\"end\":true}\n";
 
 /// Answers scans through a backend.
 pub struct Scans<B> {
     backend: B,
     settings: ApiSettings,
-    /// Taken from before a page is read until its client has it, or is gone.
-    room: Arc<Semaphore>,
+    /// One slot for each page that is being read. A slow client holds none.
+    slots: Budget,
+    replies: Budget,
+    rereads: Budget,
+    shutdown: Shutdown,
+    linger: Duration,
 }
 
 impl<B: Backend> Scans<B> {
-    /// Scans within these limits.
-    pub fn new(backend: B, settings: &ApiSettings) -> Self {
-        Self { backend, settings: settings.clone(), room: Arc::new(Semaphore::new(settings.maximum_scans)) }
+    /// Scans within these limits. Large pages are charged to `replies` until they are sent.
+    pub fn new(backend: B, settings: &ApiSettings, http: &HttpSettings, replies: Budget, shutdown: Shutdown) -> Self {
+        let slots = Budget::new(settings.maximum_scans, "too many scans are under way (`api.maximum_scans`)");
+        let linger = Duration::from_millis(http.linger_ms);
+        Self { backend, settings: settings.clone(), slots, replies, rereads: reread_budget(), shutdown, linger }
     }
 
     /// Answers a request with this query and these headers.
@@ -51,20 +57,18 @@ impl<B: Backend> Scans<B> {
     ) -> Result<Response<Body>, Problem> {
         let (question, timeout) = (Question::read(query)?, Headers::read(headers)?.timeout(&self.settings)?);
         caller.foresee(Need::List(question.rest.bounds().into()))?;
-        let place = self.room.clone().try_acquire_owned().map_err(|_| {
-            let problem = Problem::new(Kind::Overloaded, "too many scans are under way (`api.maximum_scans`)");
-            problem.with_retry_after(Some(Duration::from_secs(1))).with_cursor(question.cursor(&question.rest))
-        })?;
-        let scanning = Scanning { backend: self.backend.clone(), caller, question, timeout, _place: place };
-        let ScanReply { rows, rest, group, epoch, staleness } = scanning.page(&scanning.question.rest).await?;
-        let consistency = scanning.question.consistency;
-        let form = Form::accepted(headers);
-        let body = match form {
-            Form::Json => scanning.document(&rows, rest, json::document),
-            Form::Protobuf => scanning.document(&rows, rest, protobuf::page),
-            Form::Lines => scanning.lines(rows, rest),
-        };
-        let mut response = Response::new(body);
+        let (form, consistency) = (Form::accepted(headers), question.consistency);
+        let (backend, slots, rereads) = (self.backend.clone(), self.slots.clone(), self.rereads.clone());
+        let memory = Arc::new(self.replies.lease(&caller));
+        let scanning =
+            Scanning { backend, caller, question, form, timeout, slots, rereads, memory: Arc::clone(&memory) };
+        let (bytes, ScanReply { rest, group, epoch, staleness, .. }) = scanning.page(&scanning.question.rest).await?;
+        let is_stream = form == Form::Lines && scanning.question.limit.is_none();
+        let mut response = Response::new(match rest {
+            Some(rest) if is_stream => scanning.stream(bytes, rest, self.shutdown.clone(), self.linger),
+            _ => Body::from(bytes),
+        });
+        response.extensions_mut().insert(memory);
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(form.media_type()));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -82,68 +86,95 @@ struct Scanning<B> {
     question: Question,
     /// For each page.
     timeout: Duration,
-    _place: OwnedSemaphorePermit,
-}
-
-/// A page as it is sent, which keeps its place until then.
-struct Document<B> {
-    bytes: Vec<u8>,
-    _scanning: Scanning<B>,
-}
-
-impl<B> AsRef<[u8]> for Document<B> {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
+    form: Form,
+    slots: Budget,
+    rereads: Budget,
+    /// Covers the page that is being sent.
+    memory: Arc<Lease>,
 }
 
 impl<B: Backend> Scanning<B> {
-    /// The next page, or the problem with the cursor to go on from.
-    async fn page(&self, rest: &Scan) -> Result<ScanReply, Problem> {
-        let Question { limit, keys_only, consistency, .. } = self.question;
-        let limit = limit.unwrap_or(question::DEFAULT_LIMIT);
+    /// The next page, encoded, and its reply without the rows. A problem has the cursor to resume from.
+    async fn page(&self, rest: &Scan) -> Result<(Vec<u8>, ScanReply), Problem> {
+        let resumable = |problem: Problem| problem.with_cursor(self.question.cursor(rest));
+        self.memory.release();
         self.caller.pace().await;
         let deadline = Instant::now() + self.timeout;
-        let request =
-            self.caller.renewed().allow(ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline });
-        let request = request.map_err(|refusal| Problem::from(refusal).with_cursor(self.question.cursor(rest)))?;
-        let page = self.backend.scan(request).await;
+        let mut reread = None;
+        loop {
+            let mut reply = self.read(rest, deadline).await.map_err(resumable)?;
+            let bytes = self.encode(&std::mem::take(&mut reply.rows), reply.rest.as_ref());
+            let length = bytes.len();
+            if length <= SMALL_REPLY_BYTES || self.memory.try_hold(length) {
+                self.memory.start_transfer();
+                return Ok((bytes, reply));
+            }
+            // Queued requests must not hold memory, so the page is read again once there is room.
+            drop((bytes, reply, reread.take()));
+            self.memory.release();
+            self.memory.hold(length, deadline.into()).await.map_err(resumable)?;
+            reread.insert(self.rereads.lease(&self.caller)).hold(length, deadline.into()).await.map_err(resumable)?;
+        }
+    }
+
+    async fn read(&self, rest: &Scan, deadline: Instant) -> Result<ScanReply, Problem> {
+        let Question { limit, keys_only, consistency, .. } = self.question;
+        let limit = limit.unwrap_or(question::DEFAULT_LIMIT);
+        let slot = self.slots.lease(&self.caller);
+        slot.hold(1, deadline.into()).await?;
+        let request = ScanRequest { scan: rest.clone(), limit, keys_only, consistency, deadline };
+        let request = self.caller.renewed().allow(request)?;
+        let page = tokio::select! {
+            biased;
+            page = self.backend.scan(request) => page,
+            problem = slot.revoked() => return Err(problem),
+        };
         page.map_err(|failure| {
             // A group whose members are silent lacks a majority no less than one whose members say so.
             let is_late = failure.reason == Reason::Deadline;
             let failure = if is_late { Failure { reason: Reason::Unavailable, ..failure } } else { failure };
-            reply::failure(failure, Asked::Read).with_cursor(self.question.cursor(rest))
+            reply::failure(failure, Asked::Read)
         })
     }
 
-    /// One page, as `write` has it.
-    fn document(self, rows: &Rows, rest: Option<Scan>, write: fn(&Rows, Option<&str>) -> Vec<u8>) -> Body {
-        let bytes = write(rows, rest.map(|rest| self.question.cursor(&rest)).as_deref());
-        Body::from(Bytes::from_owner(Document { bytes, _scanning: self }))
+    fn encode(&self, rows: &Rows, rest: Option<&Scan>) -> Vec<u8> {
+        let cursor = rest.map(|rest| self.question.cursor(rest));
+        match self.form {
+            Form::Json => json::document(rows, cursor.as_deref()),
+            Form::Protobuf => protobuf::page(rows, cursor.as_deref()),
+            Form::Lines => {
+                let mut lines = json::lines(rows);
+                match cursor {
+                    Some(cursor) if self.question.limit.is_some() => {
+                        lines.extend_from_slice(format!("{{\"cursor\":\"{cursor}\"}}\n").as_bytes());
+                    }
+                    None if self.question.end_marker => lines.extend_from_slice(END_LINE),
+                    _ => {}
+                }
+                lines
+            }
+        }
     }
 
-    /// A line for each key. The next page is read only when the client has taken this one; with a `limit` there is none, but a last line
-    /// with the cursor. A page that fails ends the stream with its problem.
-    fn lines(self, rows: Rows, rest: Option<Scan>) -> Body {
-        let chunks = futures::stream::unfold((self, rows, rest), async |(scanning, mut rows, mut rest)| {
-            while rows.is_empty() {
-                let next = rest.take()?;
-                let mut last = match scanning.question.limit {
-                    Some(_) => format!(r#"{{"cursor":"{}"}}"#, scanning.question.cursor(&next)).into_bytes(),
-                    None => match scanning.page(&next).await {
-                        Ok(page) => {
-                            (rows, rest) = (page.rows, page.rest);
-                            continue;
-                        }
-                        Err(problem) => problem.document(),
-                    },
-                };
-                last.push(b'\n');
-                return Some((Ok::<_, Infallible>(last), (scanning, rows, rest)));
-            }
-            let chunk = json::lines(&rows.split_first(CHUNK_BYTES));
-            Some((Ok(chunk), (scanning, rows, rest)))
+    /// Streams `first` and all further pages, each read when the client has received the previous one. A failed page
+    /// or a shutdown ends the stream with a problem line.
+    fn stream(self, first: Vec<u8>, rest: Scan, shutdown: Shutdown, linger: Duration) -> Body {
+        let pages = stream::unfold((self, Some(rest), shutdown), move |(scanning, rest, shutdown)| async move {
+            let rest = rest?;
+            let page = tokio::select! {
+                biased;
+                () = shutdown.after(linger) => {
+                    let problem = Problem::new(Kind::NotReady, "the server is shutting down; resume from the cursor");
+                    Err(problem.with_cursor(scanning.question.cursor(&rest)))
+                }
+                page = scanning.page(&rest) => page,
+            };
+            let (lines, rest) = match page {
+                Ok((lines, reply)) => (lines, reply.rest),
+                Err(problem) => ([&problem.document()[..], b"\n"].concat(), None),
+            };
+            Some((lines, (scanning, rest, shutdown)))
         });
-        Body::stream(axum::body::Body::from_stream(chunks))
+        Body::stream(axum::body::Body::from_stream(stream::iter([first]).chain(pages).map(Ok::<_, Infallible>)))
     }
 }

@@ -1,20 +1,18 @@
 //! `?wait=`: how long a request may wait, how many may, and when they are sent away.
 
-use crate::budget::{Budget, Taken};
 use crate::request::{Headers, malformed};
 use crate::settings::ApiSettings;
-use scatter_service::http::HttpSettings;
-use scatter_service::{Kind, Problem, Shutdown};
-use std::sync::Arc;
+use scatter_auth::Caller;
+use scatter_service::http::{Budget, HttpSettings, Lease, SMALL_REQUEST_BYTES};
+use scatter_service::{Problem, Shutdown};
 use std::time::{Duration, Instant};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The most of a `Request-Timeout` that is kept for the last read or write.
 const LAST_WORD: Duration = Duration::from_secs(1);
 
 /// Room for requests that wait.
 pub(crate) struct WaitingRoom {
-    places: Semaphore,
+    places: Budget,
     /// Half of what all bodies may take: writes that do not wait have the rest.
     bodies: Budget,
     settings: ApiSettings,
@@ -23,20 +21,35 @@ pub(crate) struct WaitingRoom {
 }
 
 /// One request's share of the room.
-pub(crate) struct Seat<'a> {
+pub(crate) struct Seat {
     /// When the wait ends.
     pub(crate) until: Instant,
     /// When the request does.
     pub(crate) deadline: Instant,
-    _held: (SemaphorePermit<'a>, Taken<'a>),
+    place: Lease,
+    body: Option<Lease>,
+}
+
+impl Seat {
+    /// Resolves when the seat was given to a client with a smaller share.
+    pub(crate) async fn revoked(&self) -> Problem {
+        let Some(body) = &self.body else { return self.place.revoked().await };
+        tokio::select! {
+            problem = self.place.revoked() => problem,
+            problem = body.revoked() => problem,
+        }
+    }
 }
 
 impl WaitingRoom {
     pub(crate) fn new(settings: &ApiSettings, http: &HttpSettings, shutdown: Shutdown) -> Self {
         let bodies = (settings.maximum_buffered_bytes / 2).max(settings.maximum_value_bytes);
         Self {
-            places: Semaphore::new(settings.maximum_waiting_requests),
-            bodies: Budget::new(bodies, Arc::default()),
+            places: Budget::new(
+                settings.maximum_waiting_requests,
+                "too many requests wait (`api.maximum_waiting_requests`)",
+            ),
+            bodies: Budget::new(bodies, "waiting writes hold too many bytes (half of `api.maximum_buffered_bytes`)"),
             settings: settings.clone(),
             shutdown,
             linger: Duration::from_millis(http.linger_ms),
@@ -46,11 +59,12 @@ impl WaitingRoom {
     /// Lets a request wait with a body of so many bytes. The default timeout comes on top of the wait; a `Request-Timeout` bounds both.
     pub(crate) fn seat(
         &self,
+        caller: &Caller,
         wait: Duration,
         headers: &Headers,
         started: Instant,
         bytes: usize,
-    ) -> Result<Seat<'_>, Problem> {
+    ) -> Result<Seat, Problem> {
         // Else a lock whose header was forgotten would be taken from its holder.
         if !headers.has_condition() {
             return Err(malformed("`wait` needs something to wait for: `If-None-Match` or `If-Match`"));
@@ -62,18 +76,13 @@ impl WaitingRoom {
         let timeout = headers.timeout(&self.settings)?;
         let whole = if headers.has_timeout() { timeout } else { wait + timeout };
         let wait = wait.min(whole - LAST_WORD.min(timeout / 2));
-        let place = self.places.try_acquire().map_err(|_| {
-            Problem::new(Kind::Overloaded, "too many requests wait (`api.maximum_waiting_requests`)")
-                .with_retry_after(Some(Duration::from_secs(1)))
-        })?;
-        let mut taken = self.bodies.open();
-        taken.take(bytes)?;
-        Ok(Seat { until: started + wait, deadline: started + whole, _held: (place, taken) })
+        let place = self.places.take_now(caller, 1)?;
+        let body = (bytes > SMALL_REQUEST_BYTES).then(|| self.bodies.take_now(caller, bytes)).transpose()?;
+        Ok(Seat { until: started + wait, deadline: started + whole, place, body })
     }
 
     /// Resolves when the program takes no more connections: those who wait are to come again, and find another.
     pub(crate) async fn closes(&self) {
-        self.shutdown.requested().await;
-        tokio::time::sleep(self.linger.saturating_sub(self.shutdown.requested_ago())).await;
+        self.shutdown.after(self.linger).await;
     }
 }

@@ -208,3 +208,17 @@ async fn waits_and_streams_end_with_their_right() {
     assert_eq!(text.lines().count(), 1001);
     assert!(text.lines().last().unwrap().contains("problem:unauthenticated"));
 }
+
+#[tokio::test]
+async fn a_right_that_is_revoked_during_the_upload_writes_nothing() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let auth = auth_of("[role.a]\nwrite = [\"a/\"]\n[who.anyone]\nroles = [\"a\"]", &file);
+    let (world, caller) = (World::new(|_| None).await, auth.visit(None, None).caller(Credentials::None));
+    let body = futures::stream::once(async move {
+        std::fs::write(&file, "[who.other]").unwrap();
+        auth.reload().map(|_| "value")
+    });
+    let request = Request::put("/v1/kv/a/b").body(axum::body::Body::from_stream(body)).unwrap();
+    assert_eq!(world.api.respond(request, caller).await.status(), 401);
+    assert_eq!(world.memory.writes(), []);
+}

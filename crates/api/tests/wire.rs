@@ -58,6 +58,15 @@ async fn talk(address: SocketAddr, text: &str) -> String {
     until(&mut stream, "").await
 }
 
+async fn until_metric(address: SocketAddr, line: &str) {
+    let shown = async {
+        while !talk(address, "GET /metrics HTTP/1.1\r\n\r\n").await.contains(line) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, shown).await.expect(line);
+}
+
 fn is_problem(reply: &str, status: u16, parts: &[&str]) {
     assert!(reply.starts_with(&format!("HTTP/1.1 {status} ")), "{reply}");
     assert!(reply.contains("content-type: application/problem+json\r\n"), "{reply}");
@@ -215,25 +224,39 @@ async fn a_body_that_breaks_off_writes_nothing() {
 }
 
 #[tokio::test]
-async fn bodies_in_memory_are_bounded_over_all_requests() {
-    let (address, _) = start(|_, api| api.maximum_buffered_bytes = 100_000).await;
-    // This one holds its share while its body does not come.
-    let mut holder = connect(address).await;
-    let head = "PUT /v1/kv/a HTTP/1.1\r\nhost: t\r\nexpect: 100-continue\r\ncontent-length: 99000\r\n\r\n";
-    holder.write_all(head.as_bytes()).await.expect("sent");
-    assert!(until(&mut holder, "\r\n\r\n").await.starts_with("HTTP/1.1 100 "));
-    let other = format!("PUT /v1/kv/b HTTP/1.1\r\ncontent-length: 2000\r\n\r\n{}", "x".repeat(2000));
-    let reply = talk(address, &other).await;
-    is_problem(&reply, 503, &["retry-after: 1\r\n", "api.maximum_buffered_bytes", NOT_APPLIED, r#""retryable":true"#]);
-    let small = format!("PUT /v1/kv/b HTTP/1.1\r\ncontent-length: 1000\r\n\r\n{}", "x".repeat(1000));
-    assert!(talk(address, &small).await.starts_with("HTTP/1.1 201 "), "there is room for this one");
-    holder.write_all("x".repeat(99_000).as_bytes()).await.expect("sent");
-    assert!(until(&mut holder, "\r\n\r\n").await.starts_with("HTTP/1.1 201 "));
-    assert!(talk(address, &other).await.starts_with("HTTP/1.1 200 "), "its share is back");
-    let metrics = talk(address, "GET /metrics HTTP/1.1\r\n\r\n").await;
-    for line in [r#"scatter_requests_shed_total{operation="put"} 1"#, "scatter_request_body_bytes 0"] {
-        assert!(metrics.contains(line), "`{line}` is missing in {metrics}");
+async fn an_upload_is_charged_as_it_arrives_and_gives_way_when_it_stalls() {
+    let (address, _) = start(|http, api| (http.body_idle_ms, api.maximum_buffered_bytes) = (60_000, 200_000)).await;
+    let head = "PUT /v1/kv/a HTTP/1.1\r\nrequest-timeout: 60s\r\ncontent-length: 100000\r\n";
+    let mut stalled = [connect(address).await, connect(address).await];
+    // The second one reaches into the upper half of the budget, so it reserves its whole length.
+    for (stream, charged) in stalled.iter_mut().zip([10_000, 110_000]) {
+        stream.write_all(format!("{head}host: t\r\n\r\n{}", "x".repeat(10_000)).as_bytes()).await.expect("sent");
+        until_metric(address, &format!("scatter_request_body_bytes {charged}\n")).await;
     }
+    assert!(talk(address, &format!("{head}\r\n{}", "x".repeat(100_000))).await.starts_with("HTTP/1.1 201 "));
+    let reply = until(&mut stalled[0], "").await;
+    is_problem(&reply, 503, &["retry-after: 1\r\n", "api.maximum_buffered_bytes", NOT_APPLIED, r#""retryable":true"#]);
+    drop(stalled);
+    until_metric(address, r#"scatter_requests_shed_total{operation="put"} 1"#).await;
+    until_metric(address, "scatter_request_body_bytes 0").await;
+}
+
+#[tokio::test]
+async fn a_connection_that_does_not_read_is_closed_when_its_memory_is_needed() {
+    const BYTES: usize = 8 << 20;
+    let (address, _) = start(|_, api| (api.maximum_value_bytes, api.maximum_buffered_bytes) = (BYTES, BYTES)).await;
+    for (key, bytes) in [("a", BYTES), ("b", 100_000)] {
+        let head = format!("PUT /v1/kv/{key} HTTP/1.1\r\nrequest-timeout: 60s\r\ncontent-length: {bytes}\r\n\r\n");
+        talk(address, &(head + &key.repeat(bytes))).await;
+    }
+    let mut unread = connect(address).await;
+    unread.write_all(b"GET /v1/kv/a HTTP/1.1\r\nhost: t\r\n\r\n").await.expect("sent");
+    until_metric(address, &format!("scatter_reply_body_bytes {BYTES}")).await;
+    let mut reader = connect(address).await;
+    reader.write_all(b"GET /v1/kv/b HTTP/1.1\r\nhost: t\r\nrequest-timeout: 60s\r\n\r\n").await.expect("sent");
+    assert!(until(&mut reader, &"b".repeat(100_000)).await.starts_with("HTTP/1.1 200 "));
+    until_metric(address, r#"ended_total{reason="evicted"} 1"#).await;
+    until_metric(address, "scatter_reply_body_bytes 0").await;
 }
 
 #[tokio::test]

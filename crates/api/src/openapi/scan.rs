@@ -23,6 +23,7 @@ pub fn scan_path() -> Value {
         text("cursor", "From the page before, with the same prefix, start, end and reverse."),
         flag("keys_only", "Leaves values out."),
         flag("reverse", "The last key comes first."),
+        flag("end_marker", "With JSON lines: a complete listing ends with the line {\"end\":true}."),
         request_timeout(),
     ];
     parameters.extend(consistency_parameters());
@@ -48,7 +49,8 @@ pub fn scan_path() -> Value {
         later(503, "The page cannot be read at the moment; the problem has the cursor to go on from."),
     ]);
     let lines = "A Row on each line. Without limit all pages follow one another, and one that fails ends the stream with \
-        its Problem. With limit it is one page, and a last line {\"cursor\"} if more follow.";
+        its Problem. With limit it is one page, and a last line {\"cursor\"} if more follow. \
+        A server that shuts down also ends the stream with a Problem.";
     let messages = format!("A Page of these messages:\n\n```proto\n{SCHEMA}```");
     responses["200"]["content"] = json!({
         Form::Json.media_type(): { "schema": { "$ref": "#/components/schemas/Page" } },

@@ -19,6 +19,8 @@ pub(super) struct Question {
     pub(super) rest: Scan,
     pub(super) limit: Option<u32>,
     pub(super) keys_only: bool,
+    /// A complete listing as JSON lines gets a last line that says so.
+    pub(super) end_marker: bool,
     pub(super) consistency: Consistency,
 }
 
@@ -26,13 +28,23 @@ impl Question {
     pub(super) fn read(query: Option<&str>) -> Result<Self, Problem> {
         // Libraries write a space in a query so.
         let query = query.map(|query| query.replace('+', "%20"));
-        let names =
-            ["prefix", "start", "end", "cursor", "limit", "keys_only", "reverse", "consistency", "max_staleness"];
-        let [prefix, start, end, cursor, limit, keys_only, reverse, consistency, max_staleness] =
+        let names = [
+            "prefix",
+            "start",
+            "end",
+            "cursor",
+            "limit",
+            "keys_only",
+            "reverse",
+            "end_marker",
+            "consistency",
+            "max_staleness",
+        ];
+        let [prefix, start, end, cursor, limit, keys_only, reverse, end_marker, consistency, max_staleness] =
             request::raw_parameters(query.as_deref(), names)?;
         let [prefix, start, end, cursor] = [prefix, start, end, cursor].map(|it| it.filter(|it| !it.is_empty()));
-        let [limit, keys_only, reverse, consistency, max_staleness] =
-            [limit, keys_only, reverse, consistency, max_staleness]
+        let [limit, keys_only, reverse, end_marker, consistency, max_staleness] =
+            [limit, keys_only, reverse, end_marker, consistency, max_staleness]
                 .map(|value| value.map(|value| String::from_utf8_lossy(&value).into_owned()));
         let refused = |error: ScanError| malformed(error.to_string());
         let whole = match (prefix, start.is_some() || end.is_some()) {
@@ -51,6 +63,7 @@ impl Question {
             rest,
             limit: limit.map(|text| rows(&text)).transpose()?,
             keys_only: flag("keys_only", keys_only)?,
+            end_marker: flag("end_marker", end_marker)?,
             consistency: request::consistency_of(consistency, max_staleness)?,
         })
     }
