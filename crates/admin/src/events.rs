@@ -13,6 +13,7 @@ use http::header::{self, HeaderMap, HeaderName};
 use scatter_auth::{Caller, Need};
 use scatter_core::group::Descriptor;
 use scatter_core::types::GroupId;
+use scatter_service::http::Lease;
 use scatter_service::problem::Kind;
 use scatter_service::{Problem, Shutdown};
 use serde_json::{Value, json};
@@ -20,7 +21,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 /// The most events kept for those who come back.
@@ -255,17 +255,20 @@ pub(crate) async fn events(
             Some(id.ok_or_else(|| crate::routes::malformed("`Last-Event-ID` is the `id` of an event"))?)
         }
     };
-    let Ok(seat) = Arc::clone(&admin.listeners).try_acquire_owned() else { return no_seat(&headers) };
+    let Ok(seat) = admin.listeners.take_now(&caller, 1) else { return no_seat(&headers) };
     admin.picture().await;
     let last = wanted.unwrap_or_else(|| admin.feed().before_last(recent));
     let shutdown = admin.shutdown.clone();
-    let listener = Listener { admin, shutdown, last, silent_since: None, policies_at: Instant::now(), _seat: seat };
+    let listener = Listener { admin, shutdown, last, silent_since: None, policies_at: Instant::now(), seat };
     let body = Body::from_stream(futures::stream::unfold(Some((listener, caller)), |open| async move {
         let (mut listener, caller) = open?;
         tokio::select! {
             biased;
-            refusal = caller.loses(Need::Status) => Some((Ok(last_words(refusal.into())), None)),
-            bytes = listener.next() => Some((Ok::<_, Infallible>(bytes?), Some((listener, caller.renewed())))),
+            refusal = caller.loses(Need::Status) => Some((Ok(last_event("refused", refusal.into())), None)),
+            next = listener.next() => Some(match next {
+                Ok(bytes) => (Ok::<_, Infallible>(bytes), Some((listener, caller.renewed()))),
+                Err(problem) => (Ok(last_event("closed", problem)), None),
+            }),
         }
     }));
     Ok(stream(body))
@@ -301,21 +304,21 @@ struct Listener {
     /// Since when nothing was told; `None` at the beginning.
     silent_since: Option<Instant>,
     policies_at: Instant,
-    _seat: OwnedSemaphorePermit,
+    seat: Lease,
 }
 
-/// The event that ends the stream of a caller that may see it no more.
-fn last_words(problem: Problem) -> Bytes {
-    [&b"event: refused\ndata: "[..], &problem.document(), b"\n\n"].concat().into()
+/// The event that ends a stream and gives the reason.
+fn last_event(name: &str, problem: Problem) -> Bytes {
+    [format!("event: {name}\ndata: ").as_bytes(), &problem.document(), b"\n\n"].concat().into()
 }
 
 impl Listener {
-    /// What is to be sent next; `None` at the end.
-    async fn next(&mut self) -> Option<Bytes> {
+    /// The next bytes to send, or the reason to close the stream.
+    async fn next(&mut self) -> Result<Bytes, Problem> {
         // Whoever connects hears at once that the connection stands.
         if self.silent_since.is_none() {
             self.silent_since = Some(Instant::now());
-            return Some(Bytes::from_static(b"retry: 2000\n\n"));
+            return Ok(Bytes::from_static(b"retry: 2000\n\n"));
         }
         loop {
             let (events, last) = self.admin.feed().after(self.last);
@@ -323,14 +326,17 @@ impl Listener {
             if !events.is_empty() {
                 self.silent_since = Some(Instant::now());
                 let text: String = events.iter().map(written).collect();
-                return Some(text.into());
+                return Ok(text.into());
             }
             if self.silent_since.is_none_or(|since| since.elapsed() >= HEARTBEAT) {
                 self.silent_since = Some(Instant::now());
-                return Some(Bytes::from_static(b":\n\n"));
+                return Ok(Bytes::from_static(b":\n\n"));
             }
             tokio::select! {
-                () = self.shutdown.requested() => return None,
+                () = self.shutdown.requested() => {
+                    return Err(Problem::new(Kind::NotReady, "the server is shutting down"));
+                }
+                problem = self.seat.revoked() => return Err(problem),
                 () = tokio::time::sleep(LOOK_EVERY) => {}
             }
             if self.policies_at <= Instant::now() {

@@ -22,13 +22,13 @@ use scatter_auth::{Caller, Need, Order};
 use scatter_client::{Client, Key};
 use scatter_core::types::{GroupId, NodeId};
 use scatter_gateway::ClientBackend;
-use scatter_service::http::Routes;
+use scatter_service::http::{Budget, Routes};
 use scatter_service::problem::Kind;
 use scatter_service::{Guard, Problem, Shutdown, WriteOutcome};
 use serde_json::json;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 /// How many times as long as a picture the answers of the nodes about their policies are good.
@@ -39,6 +39,9 @@ pub(crate) const ASKED_AT_ONCE: usize = 16;
 
 /// How many pages of keys are read at once.
 const MOST_SCANS: usize = 8;
+
+/// The memory for pages of keys that are being sent.
+const UNSENT_PAGE_BYTES: usize = 16 << 20;
 
 /// What the routes work on.
 pub struct Admin {
@@ -55,7 +58,7 @@ pub struct Admin {
     history: std::sync::Mutex<History>,
     feed: std::sync::Mutex<Feed>,
     /// A seat for each that listens to events.
-    pub(crate) listeners: Arc<Semaphore>,
+    pub(crate) listeners: Budget,
     pub(crate) shutdown: Shutdown,
     /// Held by who looks whether a node can be spared, until it is known to be emptied: two who look at once would each count on
     /// the other's.
@@ -87,6 +90,9 @@ impl Admin {
             scans: Scans::new(
                 ClientBackend::new(client.clone()),
                 &ApiSettings { maximum_scans: MOST_SCANS, ..ApiSettings::default() },
+                &settings.http,
+                Budget::new(UNSENT_PAGE_BYTES, "too many bytes of unsent pages are in memory"),
+                shutdown.clone(),
             ),
             client,
             survey: Duration::from_millis(settings.admin.survey_ms),
@@ -94,7 +100,7 @@ impl Admin {
             order: Duration::from_millis(settings.admin.order_ms),
             history: std::sync::Mutex::default(),
             feed: std::sync::Mutex::default(),
-            listeners: Arc::new(Semaphore::new(MOST_LISTENERS)),
+            listeners: Budget::new(MOST_LISTENERS, "too many clients listen to events"),
             shutdown,
             sparing: Mutex::default(),
             health: Mutex::default(),

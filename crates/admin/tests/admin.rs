@@ -20,6 +20,7 @@ struct Admin {
     cluster: Arc<Cluster>,
     http: Client,
     base: String,
+    shutdown: Shutdown,
 }
 
 impl Admin {
@@ -35,10 +36,11 @@ impl Admin {
         let loaded = load::<AdminProgramSettings>(&PROGRAM, arguments.map(OsString::from), []);
         let Ok(Loaded::Run(settings)) = loaded else { panic!("good arguments") };
         let process = Process { program: PROGRAM, shutdown: Shutdown::new() };
+        let shutdown = process.shutdown.clone();
         tokio::spawn(async move { scatter_admin::run(*settings, process).await.expect("it runs") });
         let tls = scatter_tls::client::without_roots();
         let http = Client::builder().use_preconfigured_tls(tls).no_proxy().build().expect("a client");
-        let admin = Self { cluster, http, base: format!("http://{listen}") };
+        let admin = Self { cluster, http, base: format!("http://{listen}"), shutdown };
         while admin.http.get(format!("{}/livez", admin.base)).send().await.is_err() {
             tokio::task::yield_now().await;
         }
@@ -862,4 +864,8 @@ async fn events_tell_what_changes_and_are_told_again_to_those_who_come_back() {
     while listen(None).await.expect("a reply").status() != StatusCode::OK {
         tokio::task::yield_now().await;
     }
+
+    admin.shutdown.request();
+    let rest = strange.response.text().await.expect("its end");
+    assert!(rest.contains("event: closed\ndata: {\"type\":\"urn:scatter:problem:not-ready\""), "{rest}");
 }

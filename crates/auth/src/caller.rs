@@ -158,6 +158,17 @@ impl Caller {
         account.admit().and_then(|()| turn()).or_else(|refusal| self.refuse(refusal).map(|()| None))
     }
 
+    /// Takes the turn of an upload that was admitted without one, once its body has arrived.
+    pub fn turn(&self) -> Result<Option<Turn>, Refusal> {
+        self.0.account.as_ref().map(Account::turn).transpose().or_else(|refusal| self.refuse(refusal).map(|()| None))
+    }
+
+    /// Distinguishes clients for fair sharing: users by name, all others by address.
+    #[must_use]
+    pub fn identity(&self) -> (&str, Option<IpAddr>) {
+        (self.name(), self.0.from.filter(|_| !self.0.who.is_named || self.name() == ANYONE))
+    }
+
     /// Waits until it is no longer over its limit on bytes: between the pages of a stream.
     pub async fn pace(&self) {
         if let Some(debt) = self.0.account.as_ref().filter(|_| self.0.is_held_to_it).and_then(|account| account.debt())
