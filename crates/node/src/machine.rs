@@ -11,7 +11,8 @@ fn memory_within(root: &Path) -> Option<u64> {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let machine = read(&root.join("proc/meminfo")).as_deref().and_then(total);
     // Without a limit there is a word, or a number that no machine has.
-    let files = |folder: PathBuf| ["memory.max", "memory.limit_in_bytes"].map(|name| folder.join(name));
+    // Above `memory.high`, which systemd's `MemoryHigh=` sets, the kernel throttles the process.
+    let files = |folder: PathBuf| ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|name| folder.join(name));
     let limits = cgroup_folders(root, "memory").into_iter().flat_map(files);
     limits.filter_map(|file| read(&file)?.trim().parse().ok()).chain(machine).min()
 }
@@ -115,6 +116,8 @@ mod tests {
         let above =
             [("sys/fs/cgroup/kube/pod/memory.max", "3000000\n"), ("sys/fs/cgroup/kube/memory.max", "2000000\n")];
         assert_eq!(memory(&[&[MACHINE, second], &above[..]].concat()), Some(2_000_000));
+        let high = |text| memory(&[MACHINE, second, above[0], ("sys/fs/cgroup/kube/pod/memory.high", text)]);
+        assert_eq!((high("1048576\n"), high("max\n")), (Some(1 << 20), Some(3_000_000)));
         let limit = |path| memory(&[MACHINE, first, (path, "1048576\n")]);
         assert_eq!(limit("sys/fs/cgroup/memory/docker/a/memory.limit_in_bytes"), Some(1 << 20));
         assert_eq!(limit("sys/fs/cgroup/memory/memory.limit_in_bytes"), Some(1 << 20), "as a container sees it");
