@@ -1,7 +1,7 @@
 //! Disks that fail to sync. Whenever the process ends after the data store could not sync its manifest, the store opens again, with
 //! all that was flushed. The log loses nothing that was synced to a start that cannot sync.
 //!
-//! The system's `fdatasync` is stood in for in this process, and refuses on demand.
+//! The system's `fdatasync` is stood in for in this process, and refuses on demand. So is `write`.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -12,7 +12,8 @@ use scatter_core::store::{Batch, Read, Store, StoreError};
 use scatter_core::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use scatter_node::storage::log::{Log, LogSettings, SegmentLog};
 use scatter_node::storage::rocks::{RocksSettings, RocksStore};
-use std::ffi::c_int;
+use std::cell::Cell;
+use std::ffi::{c_int, c_void};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -39,6 +40,47 @@ pub extern "C" fn fdatasync(file: c_int) -> c_int {
     }
 }
 
+/// Serializes the tests that [`SPARED`] affects.
+static MANIFESTS: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+const LOADED_KEY: &[u8] = b"the key of a loaded table";
+
+thread_local! {
+    /// The disk fills up right after this thread has written a manifest record that contains [`LOADED_KEY`].
+    static FILLS_UP: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Replaces the system's `write`.
+///
+/// # Safety
+/// `bytes` points to `length` readable bytes.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn write(file: c_int, bytes: *const c_void, length: usize) -> isize {
+    let is_manifest = |path: PathBuf| path.to_string_lossy().contains("MANIFEST-");
+    // SAFETY: the caller's buffer is only read, and `errno` belongs to this thread.
+    unsafe {
+        let written = libc::syscall(libc::SYS_write, file, bytes, length) as isize;
+        if FILLS_UP.get()
+            && std::fs::read_link(format!("/proc/self/fd/{file}")).is_ok_and(is_manifest)
+            && std::slice::from_raw_parts(bytes.cast::<u8>(), length)
+                .windows(LOADED_KEY.len())
+                .any(|part| part == LOADED_KEY)
+        {
+            *libc::__errno_location() = libc::ENOSPC;
+            return -1;
+        }
+        written
+    }
+}
+
+/// Opens a store with this many tables in the last level, and the key `a` in the first.
+fn store_with(path: &Path, tables: u8) -> RocksStore {
+    let store = RocksStore::open(path, &RocksSettings::default()).unwrap();
+    (0..tables).for_each(|table| store.load(&[(vec![b'm', table], Bytes::new())]).unwrap());
+    put(&store, "a");
+    store.flush().unwrap();
+    store
+}
+
 fn put(store: &RocksStore, key: &str) {
     let mut batch = <RocksStore as Store>::Batch::default();
     batch.put(key.as_bytes(), b"1");
@@ -58,11 +100,10 @@ fn survives_a_kill(path: &Path) -> bool {
 
 #[test]
 fn a_store_opens_after_its_manifest_could_not_be_synced() {
-    for loads in [true, false] {
+    let _alone = MANIFESTS.lock();
+    for (loads, tables) in [(true, 0), (false, 0), (true, 20), (false, 20)] {
         let directory = tempfile::tempdir().unwrap();
-        let store = RocksStore::open(directory.path(), &RocksSettings::default()).unwrap();
-        put(&store, "a");
-        store.flush().unwrap();
+        let store = store_with(directory.path(), tables);
         SPARED.store(0, Ordering::SeqCst);
         let pairs = [(b"x".to_vec(), Bytes::from_static(b"1"))];
         let failed = if loads {
@@ -83,6 +124,24 @@ fn a_store_opens_after_its_manifest_could_not_be_synced() {
         assert!(store.get(b"a").unwrap().is_some());
         put(&store, "c");
         store.flush().unwrap();
+    }
+}
+
+#[test]
+fn a_loaded_table_is_kept_while_a_manifest_that_ran_out_of_space_names_it() {
+    let _alone = MANIFESTS.lock();
+    for (loads_again, tables) in [(true, 0), (false, 20)] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = store_with(directory.path(), tables);
+        let pairs = [(LOADED_KEY.to_vec(), Bytes::new())];
+        FILLS_UP.set(true);
+        assert_eq!(store.load(&pairs), Err(StoreError::NoSpace));
+        FILLS_UP.set(false);
+        assert!(survives_a_kill(directory.path()));
+        if loads_again { store.load(&pairs) } else { store.flush() }.unwrap();
+        assert!(!directory.path().join("loading/table").exists(), "its space is freed");
+        drop(store);
+        assert!(survives_a_kill(directory.path()));
     }
 }
 

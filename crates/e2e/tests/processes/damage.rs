@@ -7,20 +7,23 @@ use std::net::SocketAddr;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-const KEYS: usize = 30;
-const VALUE_BYTES: usize = 9000;
+const KEYS: usize = 20;
+/// Each value fills a memtable and a table, so that little data makes a store of many tables.
+const VALUE_BYTES: usize = 70_000;
+const SETTINGS: [(&str, &str); 3] =
+    [("storage.flush_interval_ms", "100"), ("storage.memtable_bytes", "65536"), ("storage.maximum_open_files", "20")];
+/// RocksDB checks at most this many tables when it opens a store.
+const TABLES_CHECKED: u64 = 16;
+/// A key that is written early, so that it is in a deep level.
+const OLD_KEY: usize = 5;
 /// So much of a record is there when its end is not.
 const TORN_BYTES: u64 = 3;
 
 /// A cluster with data in its logs and its stores, and one of its followers.
-fn filled() -> (Cluster, usize) {
-    let mut cluster = Cluster::start_with(3, &[("storage.flush_interval_ms", "100")]);
-    write_all(&cluster);
-    for node in &cluster.nodes {
-        wait::until_true("a table file", || !files(&node.data.join("store"), ".sst").is_empty());
-    }
-    cluster.wait_ready();
+fn filled(settings: &[(&str, &str)]) -> (Cluster, usize) {
+    let cluster = Cluster::start_with(3, &[&SETTINGS, settings].concat());
     let victim = (cluster.leader() + 1) % 3;
+    fill(&cluster.nodes[victim]);
     (cluster, victim)
 }
 
@@ -29,10 +32,33 @@ fn value(number: usize) -> Vec<u8> {
     small_disk::noise(number, VALUE_BYTES)
 }
 
-fn write_all(cluster: &Cluster) {
+/// Writes all keys, and waits until the node's store has several levels and more tables than RocksDB checks.
+fn fill(node: &Member) {
     for number in 0..KEYS {
-        put_patiently(cluster.nodes[number % cluster.nodes.len()].http, &format!("key/{number}"), &value(number));
+        put_patiently(node.http, &format!("key/{number}"), &value(number));
     }
+    let mut fillers = 0;
+    wait::until_true("a store with many tables in several levels", || {
+        // A follower may apply several values at once, so the data that this takes varies.
+        fillers += 1;
+        put_patiently(node.http, &format!("filler/{fillers}"), &value(KEYS + fillers));
+        let metrics = http::get(node.http, "/metrics").map(|reply| reply.text()).unwrap_or_default();
+        let levels = metrics.lines().filter(|line| line.starts_with("scatter_rocksdb_level_files{"));
+        let tables: Vec<u64> = levels.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
+        tables.iter().sum::<u64>() > TABLES_CHECKED && tables.iter().filter(|count| **count > 0).count() > 1
+    });
+}
+
+/// The tables that hold the value of [`OLD_KEY`], each with an offset inside that value.
+fn old_tables(node: &Member) -> Vec<(PathBuf, u64)> {
+    let part = &value(OLD_KEY)[1000..1032];
+    let find = |path: PathBuf| {
+        let offset = std::fs::read(&path).ok()?.windows(part.len()).position(|bytes| bytes == part)?;
+        Some((path, offset as u64))
+    };
+    let tables: Vec<_> = files(&node.data.join("store"), ".sst").into_iter().filter_map(find).collect();
+    assert!(!tables.is_empty(), "the value is flushed");
+    tables
 }
 
 fn expect_all(from: SocketAddr) {
@@ -59,7 +85,7 @@ fn halve(path: &Path) {
 /// Damages a killed node's disk and starts it: it must come back as another node, what it had set aside, while the cluster
 /// goes on.
 fn becomes_another_node(damage: impl FnOnce(&Member)) {
-    let (mut cluster, victim) = filled();
+    let (mut cluster, victim) = filled(&[]);
     let before = cluster.nodes[victim].id();
     cluster.nodes[victim].kill();
     damage(&cluster.nodes[victim]);
@@ -141,17 +167,16 @@ impl Old {
     }
 }
 
-/// Ends a follower and brings its store back to how it was before the data was written and flushed. Returns the cluster, the
-/// follower and its id.
+/// Ends a follower and brings its store back to how it was before the last writes were flushed. Returns the
+/// cluster, the follower and its id.
 fn with_an_old_store(settings: &[(&str, &str)]) -> (Cluster, usize, String) {
-    let mut cluster = Cluster::start_with(3, &[&[("storage.flush_interval_ms", "100")], settings].concat());
-    let victim = (cluster.leader() + 1) % 3;
+    let (mut cluster, victim) = filled(settings);
     let node = &cluster.nodes[victim];
     let (id, old) = (node.id(), Old::of(node));
     // Whatever the old manifest names was applied by then.
     let applied = slot(node, "applied");
-    write_all(&cluster);
-    wait::until_true("the data is flushed", || slot(&cluster.nodes[victim], "flushed") > applied + 1);
+    (0..KEYS).for_each(|number| drop(put_patiently(node.http, &format!("later/{number}"), b"1")));
+    wait::until_true("the data is flushed", || slot(node, "flushed") >= applied + KEYS as u64);
     // In good order: what it wrote to its log is there.
     cluster.nodes[victim].terminate();
     old.bring_back(&cluster.nodes[victim]);
@@ -186,37 +211,36 @@ fn a_store_without_its_log() {
 
 #[test]
 fn a_truncated_table_file() {
-    becomes_another_node(|node| files(&node.data.join("store"), ".sst").iter().for_each(|path| halve(path)));
+    becomes_another_node(|node| old_tables(node).iter().for_each(|(path, _)| halve(path)));
+}
+
+#[test]
+fn a_missing_table_file() {
+    becomes_another_node(|node| {
+        old_tables(node).iter().for_each(|(path, _)| std::fs::remove_file(path).expect("a table"))
+    });
 }
 
 #[test]
 fn a_changed_value_in_a_table_file() {
-    let (mut cluster, victim) = filled();
+    let (mut cluster, victim) = filled(&[]);
+    let other = cluster.nodes[(victim + 1) % 3].http;
     let node = &mut cluster.nodes[victim];
     let before = node.id();
-    // Of one with several values the later part is nothing else: a start does not read it.
-    let is_large = |path: &PathBuf| std::fs::metadata(path).is_ok_and(|file| file.len() > 4 * VALUE_BYTES as u64);
-    let store = node.data.join("store");
-    let address = node.http;
-    // What a compaction has yet to finish is a file that no start looks at.
-    let rests = || {
-        let metrics = http::get(address, "/metrics").map(|reply| reply.text()).unwrap_or_default();
-        ["compactions", "flushes"].iter().all(|what| metrics.contains(&format!("\nscatter_rocksdb_running_{what} 0\n")))
-    };
-    wait::until_true("a table file with several values, and no compaction", || {
-        let tables = files(&store, ".sst");
-        tables.len() <= 4 && tables.iter().any(is_large) && rests()
-    });
     node.kill();
-    for path in files(&store, ".sst").iter().filter(|path| is_large(path)) {
-        let file = open(path);
-        let middle = file.metadata().expect("its length").len() * 2 / 3;
-        file.write_all_at(&[7; 100], middle).expect("a damaged value");
+    for (path, offset) in old_tables(node) {
+        open(&path).write_all_at(&[7; 100], offset).expect("a damaged value");
     }
     node.start();
-    let other = cluster.nodes[(victim + 1) % 3].http;
-    (0..KEYS).for_each(|number| drop(put_patiently(other, &format!("key/{number}"), &value(number))));
-    assert_eq!(cluster.nodes[victim].wait().code(), Some(1), "whoever replaces a value looks at it");
+    // A write reads the value that it replaces.
+    put_patiently(other, &format!("key/{OLD_KEY}"), &value(OLD_KEY));
+    wait::until_true("the store is open again", || node.said().matches("started node=").count() == 2);
+    if node.data.join("set-aside-1").exists() {
+        // The start itself read the damaged block, which depends on the order of compactions.
+        node.kill();
+    } else {
+        assert_eq!(node.wait().code(), Some(1), "{}", node.said());
+    }
     expect_another(&mut cluster, victim, &before);
 }
 
@@ -232,6 +256,7 @@ fn a_manifest_without_its_end_while_the_log_has_all_of_it() {
     cluster.nodes[(victim + 1) % 3].kill();
     for index in [victim, (victim + 2) % 3] {
         expect_all(cluster.nodes[index].http);
+        assert_eq!(get_patiently(cluster.nodes[index].http, "later/0"), Some(b"1".to_vec()));
         put_patiently(cluster.nodes[index].http, "after", b"damage");
     }
 }
@@ -276,10 +301,9 @@ fn a_disk_that_is_damaged_again_and_again_keeps_one_copy() {
 
 /// Starts a node that must refuse what it finds, and keep all of it; then undoes that, and expects the node that it was.
 fn is_refused_and_kept(says: &str, change: impl FnOnce(&Path), undo: impl FnOnce(&Path)) {
-    let mut cluster = Cluster::start_with(1, &[("storage.flush_interval_ms", "100")]);
-    write_all(&cluster);
+    let mut cluster = Cluster::start_with(1, &SETTINGS);
     let node = &mut cluster.nodes[0];
-    wait::until_true("a table file", || !files(&node.data.join("store"), ".sst").is_empty());
+    fill(node);
     let (id, store) = (node.id(), node.data.join("store"));
     node.terminate();
     change(&store);

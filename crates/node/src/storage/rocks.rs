@@ -129,6 +129,8 @@ struct Inner {
     trash: Trash,
     /// Held while a table is loaded: one at a time.
     loading: Mutex<()>,
+    /// The last load failed, but the manifest may name its table. Changed only while `loading` is held.
+    is_load_in_doubt: AtomicBool,
     /// Called whenever something was loaded beside other things, or could not be.
     on_loaded: Mutex<Option<Box<dyn Fn() + Send>>>,
     /// Microseconds for which writes were held back.
@@ -171,6 +173,7 @@ impl RocksStore {
             waiting: Waiting::default(),
             trash,
             loading: Mutex::new(()),
+            is_load_in_doubt: AtomicBool::new(false),
             on_loaded: Mutex::new(None),
             held_micros: AtomicU64::new(0),
             sizing: Mutex::new(Sizing::new(settings.memtables, shape)),
@@ -295,6 +298,22 @@ impl RocksStore {
 
     fn integer(&self, name: &str) -> u64 {
         self.inner.integer(name)
+    }
+
+    /// Replaces a manifest that may name the table of a failed load, then removes the table. Needs the `loading` lock.
+    fn settle_failed_load(&self) -> Result<(), StoreError> {
+        if !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        // A flush writes the manifest only if there is a change to flush. No record has the empty key.
+        let mut batch = RocksBatch::default();
+        batch.delete(b"");
+        self.write(batch)?;
+        self.inner.flush()?;
+        self.inner.is_load_in_doubt.store(false, Ordering::Relaxed);
+        // The next load tries again if this fails.
+        let _ = std::fs::remove_file(self.inner.db.path().join(LOAD_FOLDER).join(LOADED));
+        Ok(())
     }
 
     /// Which calls fail.
@@ -487,6 +506,7 @@ impl Store for RocksStore {
         let _alone = self.inner.loading.lock();
         // The file that was loaded last may have to be put back when the store is opened again.
         self.final_error().map_or(Ok(()), Err)?;
+        self.settle_failed_load()?;
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
         // Copies must leave room for flushes, without which nothing that takes room would ever go.
         if self.free_bytes().is_some_and(|free| free < self.needed_bytes() + bytes as u64) {
@@ -495,7 +515,7 @@ impl Store for RocksStore {
         let folder = self.inner.db.path().join(LOAD_FOLDER);
         let path = folder.join(LOADED);
         let loaded = load_table(&self.inner, &folder, &path, pairs);
-        if loaded.is_err() && self.final_error().is_none() {
+        if loaded.is_err() && self.final_error().is_none() && !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {
             // On a full disk it would be in the way of what gets room again.
             let _ = std::fs::remove_file(&path);
         }
@@ -525,6 +545,9 @@ impl Store for RocksStore {
 
     fn flush(&self) -> Result<(), StoreError> {
         self.call()?;
+        if let Some(_alone) = self.inner.loading.try_lock() {
+            self.settle_failed_load()?;
+        }
         self.inner.flush()
     }
 }
@@ -590,6 +613,7 @@ fn load_table(inner: &Inner, folder: &Path, path: &Path, pairs: &[(Vec<u8>, Byte
         // What is said of the file itself concerns nobody else.
         let is_own = error.as_ref().contains(&*path.to_string_lossy());
         if error.kind() == rocksdb::ErrorKind::IOError && !is_own {
+            inner.is_load_in_doubt.store(true, Ordering::Relaxed);
             inner.background.load_failed(error.to_string());
         }
         store_error(error)
@@ -697,9 +721,10 @@ fn range(start: &[u8], end: &[u8]) -> ReadOptions {
 /// What an error of RocksDB's means.
 fn store_error(text: impl Into<String>) -> StoreError {
     let text = text.into();
+    let is_table_missing = text.contains("for random read") && text.contains(".sst: No such file or directory");
     if text.contains("No space left on device") || text.contains("Disk quota exceeded") {
         StoreError::NoSpace
-    } else if text.starts_with("Corruption") {
+    } else if text.starts_with("Corruption") || is_table_missing {
         StoreError::Damaged(text)
     } else {
         StoreError::Failed(text)

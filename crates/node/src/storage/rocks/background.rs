@@ -22,8 +22,8 @@
 //! of the last files, and RocksDB may remove them in the belief that it does not. So such an error is final, and from then on
 //! no file is removed: whatever a restart finds in the manifest is there. Only a file that was being loaded RocksDB removes
 //! before anybody can say so; another name of it is left, by which it is put back when the store is opened
-//! ([`super::opening`]). A manifest that could not be begun or written on, for want of room or descriptors, tells of nothing
-//! new: that passes, too.
+//! ([`super::opening`]). A manifest write that fails for lack of space or descriptors is not final. Its first records
+//! may be complete all the same, so a loaded table keeps its other name until a later manifest write has succeeded.
 
 use super::{damage, store_error};
 use librocksdb_sys as ffi;

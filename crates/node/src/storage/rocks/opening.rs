@@ -13,6 +13,8 @@ pub(super) const LEVELS: usize = 7;
 const MEMTABLE_FILTER_SHARE: f64 = 0.01;
 /// Out of reach of the limits at which writes are held back before they reach RocksDB.
 const NEVER: i32 = 1000;
+/// The lowest limit on open files that RocksDB accepts.
+pub(super) const MIN_OPEN_FILES: i32 = 20;
 
 /// Opens the database in `path`, or begins one there.
 pub(super) fn open(options: &Options, path: &Path) -> Result<DB, StoreError> {
@@ -20,12 +22,37 @@ pub(super) fn open(options: &Options, path: &Path) -> Result<DB, StoreError> {
     format::claim(path)?;
     damage::refuse(path)?;
     refuse_headless(path)?;
-    let opened = DB::open(options, path).or_else(|error| match put_back(path, error.as_ref()) {
-        // What was put back may still be something else than what is missing, which RocksDB sees.
-        Some(table) => DB::open(options, path).inspect_err(|_| drop(std::fs::remove_file(table))),
+    let attempt = || check_tables(path).and_then(|()| Ok(DB::open(options, path)?));
+    let opened = attempt().or_else(|error| match put_back(path, &error) {
+        // The file may be another table. Its size is checked now, and its unique id when RocksDB first reads it.
+        Some(table) => attempt().inspect_err(|_| drop(std::fs::remove_file(table))),
         None => Err(error),
     });
     opened.map_err(|error| open_error(path, error))
+}
+
+/// Checks that every table in the manifest can be opened and has its recorded size. RocksDB checks at most 16 tables.
+/// Errors are worded like RocksDB's, so that both are classified alike.
+///
+/// The manifest is opened read-only, because a compaction would race with the check and with [`put_back`]. That takes
+/// no lock: the node already holds the lock of its log.
+fn check_tables(path: &Path) -> Result<(), String> {
+    if !path.join("CURRENT").exists() {
+        return Ok(());
+    }
+    let mut options = Options::default();
+    options.set_max_open_files(MIN_OPEN_FILES);
+    options.set_skip_stats_update_on_db_open(true);
+    let tables = DB::open_for_read_only(&options, path, false)?.live_files()?;
+    for table in tables {
+        let file = path.join(table.name.trim_start_matches('/'));
+        let found = std::fs::File::open(&file).and_then(|file| file.metadata());
+        let size = found.map_err(|error| format!("IO error: cannot open {}: {error}", file.display()))?.len();
+        if size != table.size as u64 {
+            return Err(format!("Corruption: {} has {size} bytes instead of {}", file.display(), table.size));
+        }
+    }
+    Ok(())
 }
 
 /// Puts a table back that was being loaded when the manifest could not be synced: RocksDB has removed it, and the manifest may
@@ -108,8 +135,7 @@ fn refuse_headless(path: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn open_error(path: &Path, error: rocksdb::Error) -> StoreError {
-    let text = error.into_string();
+fn open_error(path: &Path, text: String) -> StoreError {
     // Files that the store's own records name and that are not there.
     let is_missing = text.contains("No such file or directory");
     match store_error(text) {

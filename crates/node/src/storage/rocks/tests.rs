@@ -1,5 +1,6 @@
+mod damaged;
+
 use super::*;
-use std::os::unix::fs::FileExt;
 
 fn small() -> RocksSettings {
     RocksSettings { cache_bytes: 1 << 20, memtables: Memtables::Fixed(256 << 10), ..RocksSettings::default() }
@@ -314,99 +315,6 @@ fn get_raw(store: &RocksStore, key: &str) -> Option<Bytes> {
 }
 
 #[test]
-fn a_damaged_store_is_said_to_be_damaged() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
-    fill(&store, "k", 1000);
-    store.flush().unwrap();
-    drop(store);
-
-    let hurt = |hurt: &dyn Fn(&Path)| {
-        let copied = tempfile::tempdir().unwrap();
-        copy_files(directory.path(), copied.path());
-        hurt(copied.path());
-        RocksStore::open(copied.path(), &small()).map(drop)
-    };
-    assert_eq!(hurt(&|_| {}), Ok(()));
-    let damaged = |result: Result<(), StoreError>| {
-        assert!(matches!(result, Err(StoreError::Damaged(_))), "{result:?}");
-    };
-    damaged(hurt(&|path| {
-        let table = files(path, ".sst").remove(0);
-        let length = std::fs::metadata(&table).unwrap().len();
-        std::fs::OpenOptions::new().write(true).open(table).unwrap().set_len(length / 2).unwrap();
-    }));
-    damaged(hurt(&|path| std::fs::remove_file(files(path, ".sst").remove(0)).unwrap()));
-    damaged(hurt(&|path| {
-        for file in std::fs::read_dir(path).unwrap() {
-            let path = file.unwrap().path();
-            if path.file_name().unwrap().to_string_lossy().starts_with("MANIFEST-") {
-                std::fs::remove_file(path).unwrap();
-            }
-        }
-    }));
-    damaged(hurt(&|path| std::fs::remove_file(path.join("CURRENT")).unwrap()));
-    damaged(hurt(&|path| std::fs::write(path.join("CURRENT"), "MANIFEST-99").unwrap()));
-}
-
-#[test]
-fn a_store_that_meets_damage_takes_no_more_writes_and_says_why() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
-    without_compactions(&store);
-    for _ in 0..2 {
-        fill(&store, "k", 100);
-        store.flush().unwrap();
-    }
-    assert_eq!(store.final_error(), None);
-    hurt_tables(directory.path());
-    store.inner.db.compact_range(None::<&[u8]>, None::<&[u8]>);
-    assert!(matches!(store.final_error(), Some(StoreError::Damaged(_))), "{:?}", store.final_error());
-    let mut batch = RocksBatch::default();
-    batch.put(b"a", b"1");
-    assert!(matches!(store.write(batch), Err(StoreError::Damaged(_))));
-    drop(store);
-    is_given_up(directory.path());
-}
-
-/// Changes what is in the tables, and nothing that is looked at when they are opened.
-fn hurt_tables(path: &Path) {
-    for table in files(path, ".sst") {
-        let file = std::fs::OpenOptions::new().write(true).open(table).unwrap();
-        file.write_all_at(&noise(1, 4000), 1000).unwrap();
-    }
-}
-
-fn is_given_up(path: &Path) {
-    let opened = RocksStore::open(path, &small()).map(drop);
-    assert!(matches!(&opened, Err(StoreError::Damaged(what)) if what.contains("mismatch")), "{opened:?}");
-}
-
-#[test]
-fn a_store_in_which_a_reader_met_damage_is_not_opened_again() {
-    for reads in [
-        |store: &RocksStore| store.get(b"k000001").map(drop),
-        |store: &RocksStore| store.scan(b"k", b"l", &mut |_, _| Visit::Continue),
-        |store: &RocksStore| store.view().get(b"k000001").map(drop),
-    ] {
-        let directory = tempfile::tempdir().unwrap();
-        let store = open(directory.path());
-        fill(&store, "k", 100);
-        store.flush().unwrap();
-        drop(store);
-        hurt_tables(directory.path());
-        // Until somebody looks, nobody knows.
-        let store = open(directory.path());
-        assert_eq!((store.get(b"other").unwrap(), store.final_error()), (None, None));
-        let read = reads(&store);
-        assert!(matches!(read, Err(StoreError::Damaged(_))), "{read:?}");
-        assert_eq!(store.final_error(), read.err(), "the process is to end");
-        drop(store);
-        is_given_up(directory.path());
-    }
-}
-
-#[test]
 fn errors_that_pass_and_what_is_unknown_are_no_damage() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
@@ -561,25 +469,6 @@ fn a_store_that_was_not_begun_to_the_end_is_none() {
     std::fs::remove_dir(in_the_way).unwrap();
     put(&open(directory.path()), &[("a", "1")]);
     assert_eq!(get(&open(directory.path()), "a").as_deref(), Some("1"));
-}
-
-#[test]
-fn a_table_that_was_being_loaded_is_put_back() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
-    store.load(&pairs(0..100)).unwrap();
-    drop(store);
-    let table = files(directory.path(), ".sst").pop().unwrap();
-    let other_name = directory.path().join(LOAD_FOLDER).join(LOADED);
-    // As after a sync of the manifest that failed: it tells of the table, and only the other name is left.
-    std::fs::rename(&table, &other_name).unwrap();
-    assert_eq!(keys(&open(directory.path()), "t", "u").len(), 100);
-    // Anything else is no help.
-    std::fs::remove_file(&table).unwrap();
-    std::fs::write(&other_name, noise(1, 100_000)).unwrap();
-    let opened = RocksStore::open(directory.path(), &small()).map(drop);
-    assert!(matches!(opened, Err(StoreError::Damaged(_))), "{opened:?}");
-    assert!(!table.exists());
 }
 
 #[test]
