@@ -4,6 +4,7 @@
 //! it works: what is decided cannot be refused. While it is tried nobody reads what waits behind it, so clients' writes are
 //! refused before it comes to that: as long as the disk has room for everything that is still to be applied.
 
+mod progress;
 mod reader;
 mod slices;
 mod waits;
@@ -13,6 +14,7 @@ pub use waits::{Asker, WaitJob};
 use crate::events::{Event, Inbox, Waiter};
 use crate::serving::{Figures, Held, Served, Serving, Table};
 use crate::storage::rocks::RocksStore;
+use progress::Progress;
 use reader::Reader;
 use scatter_core::Input;
 use scatter_core::command::Outcome;
@@ -80,9 +82,21 @@ pub struct ApplyHandle {
     unapplied: Arc<AtomicUsize>,
     /// Bytes of those that machines which stand still are to apply.
     standing: Arc<AtomicUsize>,
+    progress: Arc<Progress>,
 }
 
 impl ApplyHandle {
+    /// Fails with the reason if decided entries are no longer applied.
+    pub fn ready(&self, now: Instant) -> Result<(), String> {
+        // The cause names files, and `/readyz` needs no authentication.
+        if self.serving.store.final_error().is_some() {
+            return Err("the data store has failed and the node is about to exit; see its log".to_owned());
+        }
+        self.progress.stalled_for(now).map_or(Ok(()), |time| {
+            Err(format!("no entry has been applied for {} s: the data store is full, failing or slow", time.as_secs()))
+        })
+    }
+
     /// Adds a piece of work. What is decided cannot be refused: whoever hands it over is to look whether the store
     /// [lags](Self::lags).
     pub fn push(&self, job: Job) {
@@ -161,7 +175,13 @@ pub fn start(
 ) -> std::io::Result<(ApplyHandle, JoinHandle<()>)> {
     let (jobs, work) = channel();
     let mut worker = Worker::new(stage, store.clone(), serving.clone(), inbox, snapshot_bytes_per_second)?;
-    let handle = ApplyHandle { jobs, serving, unapplied: worker.unapplied.clone(), standing: worker.standing.clone() };
+    let handle = ApplyHandle {
+        jobs,
+        serving,
+        unapplied: worker.unapplied.clone(),
+        standing: worker.standing.clone(),
+        progress: worker.progress.clone(),
+    };
     let loaded = handle.clone();
     store.on_loaded(move || loaded.push(Job::Loaded));
     worker.publish();
@@ -197,6 +217,7 @@ struct Worker {
     unapplied: Arc<AtomicUsize>,
     /// Bytes of those that machines which stand still are to apply.
     standing: Arc<AtomicUsize>,
+    progress: Arc<Progress>,
     failing: bool,
     /// How much room for clients' writes the driver was told of.
     told_room: Room,
@@ -230,6 +251,7 @@ impl Worker {
             waits: Waits::default(),
             unapplied: Arc::default(),
             standing: Arc::default(),
+            progress: Arc::default(),
             failing: false,
             told_room: Room::Enough,
             removed: false,
@@ -244,6 +266,7 @@ impl Worker {
             let is_short = self.told_room < Room::Enough;
             let pauses = [self.waits_due_in(), self.slices.due_in(), is_short.then_some(STORE_PAUSE)];
             let pause = pauses.into_iter().flatten().min();
+            self.progress.idle();
             let (since, job) = if let Some(pause) = pause {
                 match work.recv_timeout(pause) {
                     Ok(job) => job,
@@ -263,6 +286,7 @@ impl Worker {
                 }
             };
             self.serving.counts.on_job_taken();
+            self.progress.begin_step();
             match job {
                 Job::Apply(applies, waiters) => {
                     let begun = Instant::now();
@@ -409,6 +433,7 @@ impl Worker {
 
     /// Repeats until the store takes it.
     fn until_done(&mut self, mut attempt: impl FnMut(&mut Stage<RocksStore>) -> Result<Done, StoreError>) -> Done {
+        self.progress.begin_step();
         loop {
             match attempt(&mut self.stage) {
                 Ok(done) => {

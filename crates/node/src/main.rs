@@ -29,7 +29,7 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -116,7 +116,8 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
         max_client_request_bytes: shares.entries,
         ..TransportConfig::default()
     };
-    let (ended, consensus, transport) = start_consensus(&settings, config, booted, &service, &inbox, times, &identity)?;
+    let (ended, consensus, transport, apply) =
+        start_consensus(&settings, config, booted, &service, &inbox, times, &identity)?;
     let config = ClientConfig {
         cluster_name: settings.cluster.name.clone(),
         seeds: vec![settings.peer_address()],
@@ -130,7 +131,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     client.register_local(Arc::new(service.clone()));
 
     let api_metrics = ApiMetrics::register(&registry)?;
-    let site = site(readiness(serving.clone())).with_routes(status::routes(serving, identity));
+    let site = site(readiness(serving.clone(), apply)).with_routes(status::routes(serving, identity));
     let backend = NodeBackend::new(service, ClientBackend::new(client));
     front.open(Api::new(backend, &settings.api(), &settings.http, api_metrics, site));
     scatter_service::notify::ready();
@@ -212,11 +213,11 @@ fn identity(settings: &NodeSettings, booted: &Booted) -> Identity {
     }
 }
 
-fn readiness(serving: Arc<Serving>) -> Readiness {
-    Arc::new(move || status::ready(&serving))
+fn readiness(serving: Arc<Serving>, apply: apply::ApplyHandle) -> Readiness {
+    Arc::new(move || apply.ready(Instant::now()).and_then(|()| status::ready(&serving)))
 }
 
-type Started = (oneshot::Receiver<Ended>, std::thread::JoinHandle<()>, Arc<TransportMetrics>);
+type Started = (oneshot::Receiver<Ended>, std::thread::JoinHandle<()>, Arc<TransportMetrics>, apply::ApplyHandle);
 
 /// Starts the threads behind the node: log, apply, drop, flush, and the one that runs driver and transport.
 fn start_consensus(
@@ -244,7 +245,7 @@ fn start_consensus(
         effects,
         log,
         log_reader: reader,
-        apply,
+        apply: apply.clone(),
         serving,
         inbox: inbox.clone(),
         identity: identity.clone(),
@@ -290,5 +291,5 @@ fn start_consensus(
         }
     })?;
     let metrics = ready.recv()??;
-    Ok((ended, thread, metrics))
+    Ok((ended, thread, metrics, apply))
 }

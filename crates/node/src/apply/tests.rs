@@ -270,7 +270,10 @@ fn large(count: u64) -> Vec<(Slot, Entry)> {
 fn handle(worker: &Worker) -> (ApplyHandle, Receiver<(Instant, Job)>) {
     let (jobs, work) = channel();
     let (unapplied, standing) = (worker.unapplied.clone(), worker.standing.clone());
-    (ApplyHandle { jobs, serving: worker.serving.clone(), unapplied, standing }, work)
+    (
+        ApplyHandle { jobs, serving: worker.serving.clone(), unapplied, standing, progress: worker.progress.clone() },
+        work,
+    )
 }
 
 #[test]
@@ -379,4 +382,23 @@ fn the_trash_loses_its_pace_when_room_is_short() {
     worker.failing = true;
     worker.tell_space();
     assert!(!is_paced());
+}
+
+#[test]
+fn a_node_is_unready_while_applying_is_stalled_and_after_its_store_has_failed() {
+    let Scene { mut worker, _directory } = Scene::new();
+    let (handle, store) = (handle(&worker).0, worker.store.clone());
+    worker.progress.idle();
+    let (before, mut first_failure) = (Instant::now(), None);
+    worker.until_done(|_| {
+        let Some(since) = first_failure.replace(Instant::now()) else { return Err(StoreError::NoSpace) };
+        assert_eq!(handle.ready(before + progress::STALL_LIMIT / 2), Ok(()));
+        assert!(handle.ready(since + progress::STALL_LIMIT).unwrap_err().contains("no entry has been applied"));
+        Ok(Done::default())
+    });
+    let no_work = channel().1;
+    worker.run(&no_work);
+    assert_eq!(handle.ready(Instant::now() + progress::STALL_LIMIT), Ok(()), "an idle thread is not stalled");
+    store.stop_background_work();
+    assert!(handle.ready(Instant::now()).unwrap_err().contains("has failed"));
 }
