@@ -11,6 +11,7 @@ mod data;
 mod dev;
 mod doctor;
 mod drain;
+mod escape;
 mod keys;
 mod load;
 mod manual;
@@ -24,7 +25,6 @@ mod trace;
 use arguments::{Arguments, Command};
 use clap::{CommandFactory as _, Parser as _};
 use output::Output;
-use std::io::Write as _;
 use std::process::ExitCode;
 
 /// What a run of the program ends with.
@@ -85,6 +85,12 @@ fn main() -> ExitCode {
 
 /// Writes what the command line leads to by itself: help, the version, or what is wrong with it.
 fn tell(told: &clap::Error) -> ExitCode {
+    // The parser quotes a wrong argument unescaped.
+    if told.use_stderr() && std::env::args_os().any(|argument| argument.to_string_lossy().contains(escape::is_control))
+    {
+        output::talk(told.to_string().trim_end());
+        return ExitCode::from(Exit::Usage as u8);
+    }
     match told.print() {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe && !told.use_stderr() => {
             fail(&output::unwritten(&error))
@@ -94,8 +100,7 @@ fn tell(told: &clap::Error) -> ExitCode {
 }
 
 fn fail(failure: &Failure) -> ExitCode {
-    // Nobody is left to tell if this fails too.
-    let _ = writeln!(std::io::stderr(), "scatterctl: {}", failure.text);
+    output::talk(&format!("scatterctl: {}", failure.text));
     ExitCode::from(failure.exit as u8)
 }
 

@@ -1,7 +1,7 @@
 //! What goes to standard output.
 
 use crate::arguments::Format;
-use crate::{Exit, Failure};
+use crate::{Exit, Failure, escape};
 use serde_json::Value;
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -33,19 +33,23 @@ impl Output {
         }
     }
 
-    /// A value: its bytes as they are; on a terminal the prompt after it begins on a line of its own.
+    /// Writes a value unchanged to a file or pipe. A terminal gets it escaped, with a final line feed.
     pub(crate) fn value(&self, bytes: &[u8]) -> Result<(), Failure> {
-        self.raw(bytes)?;
-        let open = bytes.last().is_some_and(|last| *last != b'\n');
-        if open && io::stdout().is_terminal() { self.raw(b"\n") } else { Ok(()) }
+        if bytes.is_empty() || !io::stdout().is_terminal() {
+            return self.raw(bytes);
+        }
+        let chunks = bytes.strip_suffix(b"\n").unwrap_or(bytes).utf8_chunks();
+        self.line(
+            &chunks.map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii())).collect::<String>(),
+        )
     }
 
     pub(crate) fn line(&self, text: &str) -> Result<(), Failure> {
-        self.raw(format!("{text}\n").as_bytes())
+        self.raw(format!("{}\n", escape::multiline(text)).as_bytes())
     }
 
     pub(crate) fn json(&self, value: &Value) -> Result<(), Failure> {
-        self.line(&format!("{value:#}"))
+        self.raw(escape::json(&format!("{value:#}\n")).as_bytes())
     }
 
     /// Tells that a write or an order was carried out: the server's document, or what it means in words. If that cannot be told,
@@ -68,13 +72,14 @@ pub(crate) fn unwritten(error: &io::Error) -> Failure {
 /// Writes to a person.
 pub(crate) fn talk(text: &str) {
     // Nobody is left to tell if this fails.
-    let _ = writeln!(io::stderr(), "{text}");
+    let _ = writeln!(io::stderr(), "{}", escape::multiline(text));
 }
 
 /// Rows under a head, as text.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|name| name.to_uppercase()).collect();
-    let lines = || std::iter::once(&head).chain(rows);
+    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| escape::inline(cell)).collect()).collect();
+    let lines = || std::iter::once(&head).chain(&rows);
     let width = |column: usize| {
         lines().filter_map(|row| row.get(column)).map(|cell: &String| cell.chars().count()).max().unwrap_or(0)
     };
@@ -91,12 +96,12 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// A member of a JSON document as a cell: text as it is, nothing as a dash.
+/// A member of a JSON document as a cell: text on one line, nothing as a dash.
 pub(crate) fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".into(),
         Value::String(text) if text.is_empty() => "-".into(),
-        Value::String(text) => text.clone(),
+        Value::String(text) => escape::inline(text),
         Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
     }
 }

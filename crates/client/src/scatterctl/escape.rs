@@ -1,0 +1,39 @@
+//! Escapes characters that a terminal would act on. Keys, values, file names and replies can all contain them.
+
+use std::borrow::Cow;
+
+/// True for control characters, line separators and the marks that reorder bidirectional text.
+pub(crate) fn is_control(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Text that must stay on one line.
+pub(crate) fn inline(text: &str) -> String {
+    replace(text, &[], |control| control.escape_default().to_string())
+}
+
+/// Text that keeps its line feeds and tabs.
+pub(crate) fn multiline(text: &str) -> String {
+    replace(text, &['\n', '\t'], |control| control.escape_default().to_string())
+}
+
+/// Serialized JSON with the same meaning. The serializer escapes only the characters below U+0020.
+pub(crate) fn json(text: &str) -> Cow<'_, str> {
+    if text.is_ascii() && !text.contains('\x7f') {
+        return text.into();
+    }
+    replace(text, &['\n'], |control| format!("\\u{:04x}", u32::from(control))).into()
+}
+
+fn replace(text: &str, kept: &[char], escape: fn(char) -> String) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_control(character) && !kept.contains(&character) {
+            escaped.push_str(&escape(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
