@@ -1,5 +1,8 @@
 //! `scatterctl` as a process, against a made-up server that answers what each test tells it to.
 
+#[path = "command_line/bulk.rs"]
+mod bulk;
+
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
@@ -573,4 +576,20 @@ async fn completions_need_no_server() {
     let run = server.run(&["completions", "bash"], b"").await;
     assert!(run.status.success() && text(&run.stdout).contains("transfer-leader"));
     assert!(server.seen.lock().is_empty());
+}
+
+#[tokio::test]
+async fn control_characters_are_escaped_in_tables_documents_and_errors() {
+    let (server, odd) = (Server::start().await, "a\x1b[31m\r\x7f\u{9b}\u{202e}");
+    let found = serde_json::json!({ "partition": format!("{odd}\nb") });
+    server.next(200, "", found.to_string());
+    let table = server.run(&["lookup", "a"], b"").await.stdout;
+    assert!(text(&table).contains(r"a\u{1b}[31m\r\u{7f}\u{9b}\u{202e}\nb"), "{}", text(&table));
+    server.next(200, "", found.to_string());
+    let document = server.run(&["lookup", "a", "-o", "json"], b"").await.stdout;
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&document).expect("JSON"), found);
+    for printed in [document, server.run(&["import", odd], b"").await.stderr, server.run(&[odd], b"").await.stderr] {
+        assert!(text(&printed).contains("202e"), "{}", text(&printed));
+        assert!(printed.iter().all(|byte| matches!(byte, b'\n' | b' '..=b'~')), "{:?}", text(&printed));
+    }
 }

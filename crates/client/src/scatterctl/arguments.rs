@@ -281,6 +281,9 @@ pub(crate) struct Import {
     /// Leaves keys that exist as they are
     #[arg(long)]
     pub(crate) create: bool,
+    /// Accepts an export without its last line, such as one that was filtered or split
+    #[arg(long)]
+    pub(crate) allow_incomplete: bool,
     /// Goes on with an import of this file that broke off
     #[arg(long, requires = "file")]
     pub(crate) resume: bool,

@@ -1,9 +1,14 @@
-//! Commands over many keys, and what they share: pages of a scan, rows, patience with a cluster that changes, progress.
+//! Commands over many keys, and their shared parts: pages of a scan, rows and progress bars.
 
 mod bookmark;
 mod delete;
 mod export;
+mod export_file;
+mod foreign;
+mod framing;
 mod import;
+mod lines;
+mod pacer;
 mod scan;
 
 pub(crate) use delete::delete_all;
@@ -11,24 +16,20 @@ pub(crate) use export::export;
 pub(crate) use import::import;
 pub(crate) use scan::scan;
 
-use crate::answer::Answer;
-use crate::remote::{Effect, Remote, encoded};
-use crate::{Exit, Failure};
+use crate::remote::{Effect, encoded};
+use crate::{Exit, Failure, escape};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::{ProgressBar, ProgressStyle};
-use reqwest::{Method, RequestBuilder};
+use pacer::Pacer;
+use reqwest::Method;
 use scatter_client::MAX_PAGE_ROWS;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::time::Duration;
 
 /// Writes under way at a time.
 const WRITES_AT_ONCE: usize = 64;
-
-/// The pauses between the attempts at one request of long work, in milliseconds.
-const PAUSES_MS: [u64; 5] = [100, 300, 600, 1_000, 2_000];
 
 /// One key as scans list it and exports write it.
 #[derive(Serialize, Deserialize, Default, Debug)]
@@ -58,8 +59,8 @@ impl Row {
 
     /// Appends it as JSON.
     fn write(&self, out: &mut Vec<u8>) {
-        // Texts and numbers always go into a vector.
-        let _ = serde_json::to_writer(out, self);
+        // Strings and numbers always serialize.
+        out.extend_from_slice(escape::json(&serde_json::to_string(self).unwrap_or_default()).as_bytes());
     }
 }
 
@@ -80,15 +81,15 @@ struct Page {
 
 /// The pages of one scan.
 struct Pages<'a> {
-    remote: &'a Remote,
+    pacer: &'a Pacer<'a>,
     query: String,
     /// Where the next page begins, empty for the first; `None` at the end.
     cursor: Option<String>,
 }
 
 impl<'a> Pages<'a> {
-    fn new(remote: &'a Remote) -> Self {
-        Self { remote, query: String::new(), cursor: Some(String::new()) }
+    fn new(pacer: &'a Pacer<'a>) -> Self {
+        Self { pacer, query: String::new(), cursor: Some(String::new()) }
     }
 
     /// With one more parameter, if it has a value.
@@ -106,34 +107,12 @@ impl<'a> Pages<'a> {
         let Some(cursor) = &self.cursor else { return Ok(None) };
         let limit = most.min(MAX_PAGE_ROWS.into());
         let query = format!("?limit={limit}&cursor={}{}", encoded(cursor.as_bytes()), self.query);
-        let request = || self.remote.data_at(Method::GET, &query);
-        // Who has reached nobody yet is told at once.
-        let answer = match cursor.is_empty() {
-            true => self.remote.send(request(), Effect::Reads).await?,
-            false => send_patiently(self.remote, request, Effect::Reads).await?,
-        };
+        let remote = self.pacer.remote;
+        let answer = self.pacer.send(|| remote.data_at(Method::GET, &query), Effect::Reads).await?;
         let page = serde_json::from_slice(&answer.body);
-        let Page { keys, cursor } =
-            page.map_err(|_| self.remote.foreign(answer.status, &answer.headers, Effect::Reads))?;
+        let Page { keys, cursor } = page.map_err(|_| remote.foreign(answer.status, &answer.headers, Effect::Reads))?;
         self.cursor = cursor;
         Ok(Some(keys))
-    }
-}
-
-/// Sends a request again and again while nobody serves it. Not a write whose outcome is unknown: it might undo what another client wrote since.
-async fn send_patiently(
-    remote: &Remote,
-    request: impl Fn() -> RequestBuilder,
-    effect: Effect,
-) -> Result<Answer, Failure> {
-    let mut pauses = PAUSES_MS.into_iter();
-    loop {
-        let failure = match remote.send(request(), effect).await {
-            Err(failure) if failure.exit == Exit::Unavailable => failure,
-            ended => return ended,
-        };
-        let Some(pause) = pauses.next() else { return Err(failure) };
-        tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 }
 

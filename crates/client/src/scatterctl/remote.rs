@@ -7,7 +7,7 @@ use crate::{Exit, Failure};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
-use reqwest::{Client, Method, RequestBuilder, StatusCode};
+use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use scatter_client::Key;
 use scatter_tls::client;
 use std::ffi::OsStr;
@@ -143,7 +143,16 @@ impl Remote {
 
     /// Sends a request and takes the whole answer. Anything but success is a failure with the right exit code.
     pub(crate) async fn send(&self, request: RequestBuilder, effect: Effect) -> Result<Answer, Failure> {
-        let response = request.send().await.map_err(|error| self.unsent(&error, effect))?;
+        self.finish(self.begin(request, effect).await?, effect).await
+    }
+
+    /// The first half of [`Self::send`]: returns once the response's head has arrived.
+    pub(crate) async fn begin(&self, request: RequestBuilder, effect: Effect) -> Result<Response, Failure> {
+        request.send().await.map_err(|error| self.unsent(&error, effect))
+    }
+
+    /// The second half of [`Self::send`]: reads and checks the response.
+    pub(crate) async fn finish(&self, response: Response, effect: Effect) -> Result<Answer, Failure> {
         let (status, headers) = (response.status(), response.headers().clone());
         let is_page = response.url().path().ends_with("/v1/kv") && answer::is_page(status, &headers);
         let like = if response.url().path().ends_with("/v1/auth") && !is_key(response.url()) {

@@ -2,8 +2,13 @@
 
 use crate::{Exit, Failure};
 use serde::{Deserialize, Serialize};
-use std::io;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+
+/// The mode of files that contain keys or values.
+pub(super) const PRIVATE: u32 = 0o600;
 
 /// Everything before this place in the large file is done.
 #[derive(Serialize, Deserialize, Clone, Default, Debug)]
@@ -24,6 +29,14 @@ pub(super) fn beside(file: &Path, ending: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(ending);
     name.into()
+}
+
+/// Creates a private temporary file. A leftover is removed first: it may be a link, or open in another process.
+pub(super) fn create_private(path: &Path) -> io::Result<File> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => File::options().append(true).create_new(true).mode(PRIVATE).open(path),
+    }
 }
 
 pub(super) fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
@@ -47,7 +60,7 @@ impl Bookmark {
     /// Takes the place of the last one in one step.
     pub(super) fn write(&self, path: &Path) -> io::Result<()> {
         let new = beside(path, ".new");
-        std::fs::write(&new, serde_json::to_vec(self)?)?;
+        create_private(&new)?.write_all(&serde_json::to_vec(self)?)?;
         std::fs::rename(new, path)
     }
 }

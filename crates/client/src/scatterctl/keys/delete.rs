@@ -1,6 +1,6 @@
 //! delete --prefix.
 
-use super::{Pages, Row, WRITES_AT_ONCE, counted, damaged, of_many, printable, progress, send_patiently};
+use super::{Pacer, Pages, Row, WRITES_AT_ONCE, counted, damaged, of_many, printable, progress};
 use crate::output::{self, Output};
 use crate::remote::{Effect, Remote};
 use crate::ring::confirm;
@@ -17,7 +17,8 @@ pub(crate) async fn delete_all(remote: &Remote, output: &Output, prefix: &OsStr,
         // More likely a variable that is not set than a wish.
         return Err(Failure::new(Exit::Usage, "--prefix is empty, which would be every key"));
     }
-    let listing = || Pages::new(remote).with("prefix", Some(prefix)).with("keys_only", Some("true"));
+    let pacer = &Pacer::new(remote);
+    let listing = || Pages::new(pacer).with("prefix", Some(prefix)).with("keys_only", Some("true"));
     let (mut pages, bar) = (listing(), progress("counting", None));
     while let Some(rows) = pages.next(u64::MAX).await? {
         bar.inc(rows.len() as u64);
@@ -32,18 +33,18 @@ pub(crate) async fn delete_all(remote: &Remote, output: &Output, prefix: &OsStr,
     }
     let mut deleted = 0;
     if keys > 0 {
-        let ended = delete_listed(remote, listing(), keys, &mut deleted).await;
+        let ended = delete_listed(pacer, listing(), keys, &mut deleted).await;
         let rest = |text| format!("{text}; {} deleted so far, the same command deletes the rest", counted(deleted));
         ended.map_err(|failure| Failure::new(of_many(failure.exit), rest(failure.text)))?;
     }
     output.done(&json!({ "prefix": shown, "deleted": deleted }), &format!("deleted {}", counted(deleted)))
 }
 
-async fn delete_listed(remote: &Remote, mut pages: Pages<'_>, keys: u64, deleted: &mut u64) -> Result<(), Failure> {
+async fn delete_listed(pacer: &Pacer<'_>, mut pages: Pages<'_>, keys: u64, deleted: &mut u64) -> Result<(), Failure> {
     let bar = progress("deleting", Some(keys));
     let delete = async |row: Row| {
         let key = row.key().map_err(damaged)?;
-        match send_patiently(remote, || remote.data_of(Method::DELETE, &key), Effect::Writes).await {
+        match pacer.send(|| pacer.remote.data_of(Method::DELETE, &key), Effect::Writes).await {
             Ok(_) => Ok(1),
             Err(failure) if failure.exit == Exit::NotFound => Ok(0),
             Err(failure) => Err(failure),

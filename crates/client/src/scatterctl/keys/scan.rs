@@ -1,6 +1,6 @@
 //! scan.
 
-use super::{Pages, Row, damaged, printable};
+use super::{Pacer, Pages, Row, damaged, printable};
 use crate::Failure;
 use crate::arguments::Scan;
 use crate::output::{self, Output};
@@ -13,7 +13,8 @@ const VALUE_SHOWN: usize = 60;
 const ROWS_ALIGNED: usize = 1_000;
 
 pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result<(), Failure> {
-    let pages = Pages::new(remote).with("prefix", scan.prefix).with("start", scan.start).with("end", scan.end);
+    let pacer = Pacer::new(remote);
+    let pages = Pages::new(&pacer).with("prefix", scan.prefix).with("start", scan.start).with("end", scan.end);
     let pages =
         pages.with("reverse", scan.reverse.then_some("true")).with("keys_only", scan.keys_only.then_some("true"));
     let mut pages = pages.with_all(scan.freshness.query());
@@ -44,6 +45,10 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
     listing.end(pages.cursor.as_deref())?;
     match (failure, pages.cursor) {
         (Some(failure), Some(cursor)) => {
+            // JSON has the cursor, and in a list of bare keys this line would be taken for a key.
+            if !output.is_json() && !scan.keys_only {
+                output.line("(incomplete: the scan failed here)")?;
+            }
             Err(Failure::new(failure.exit, format!("{}; go on with --cursor {cursor}", failure.text)))
         }
         (None, Some(cursor)) if !output.is_json() => {

@@ -1,0 +1,91 @@
+//! The file of an export: private to its owner, and under its final name only once it is complete.
+
+use super::bookmark::{PRIVATE, beside, create_private, failed};
+use crate::{Exit, Failure};
+use std::fs::{File, Permissions, TryLockError};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+
+/// The longest chain of symbolic links that is followed, as in Linux.
+const MAX_LINKS: usize = 40;
+
+/// Follows symbolic links to the file that an export creates or replaces.
+pub(super) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
+    match path.metadata() {
+        Ok(found) if !found.is_file() => {
+            let text =
+                format!("{} is no plain file; without --file the export goes to standard output", path.display());
+            return Err(Failure::new(Exit::Usage, text));
+        }
+        // This includes loops, and links that the kernel refuses to follow.
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("write", path)(error)),
+        Ok(_) | Err(_) => {}
+    }
+    let mut path = path.to_owned();
+    for _ in 0..MAX_LINKS {
+        let Ok(target) = path.read_link() else { break };
+        path.pop();
+        path.push(target);
+    }
+    Ok(path)
+}
+
+/// `FILE.partial`, locked against other exports.
+pub(super) struct PartialFile {
+    file: File,
+    path: PathBuf,
+}
+
+impl PartialFile {
+    pub(super) fn open(target: &Path, resumes: bool) -> Result<Self, Failure> {
+        let path = beside(target, ".partial");
+        let open = || {
+            let existing = File::options().append(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&path);
+            if resumes {
+                let file = lock(existing?, &path)?;
+                // Earlier releases created it readable by all. Some file systems have no modes.
+                let _ = file.set_permissions(Permissions::from_mode(PRIVATE));
+                return Ok(file);
+            }
+            let _leftover = existing.ok().map(|file| lock(file, &path)).transpose()?;
+            lock(create_private(&path)?, &path)
+        };
+        let file = open().map_err(failed("write", &path))?;
+        Ok(Self { file, path })
+    }
+
+    /// Discards the bytes that were written after the last bookmark.
+    pub(super) fn truncate(&self, length: u64) -> Result<(), Failure> {
+        if self.file.metadata().map_err(failed("read", &self.path))?.len() < length {
+            let text =
+                format!("cannot resume: {} is shorter than it was; begin anew without --resume", self.path.display());
+            return Err(Failure::new(Exit::Error, text));
+        }
+        self.file.set_len(length).map_err(failed("write", &self.path))
+    }
+
+    pub(super) fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.file.write_all(bytes).and_then(|()| self.file.sync_data()).map_err(failed("write", &self.path))
+    }
+
+    /// Renames the file. If it replaces a file of the same user, that file's group keeps its access.
+    pub(super) fn publish(self, target: &Path) -> Result<(), Failure> {
+        if let (Ok(old), Ok(new)) = (target.metadata(), self.file.metadata())
+            && old.uid() == new.uid()
+            && fchown(&self.file, None, Some(old.gid())).is_ok()
+        {
+            // On failure the file stays private.
+            let _ = self.file.set_permissions(Permissions::from_mode(old.mode() & 0o660));
+        }
+        std::fs::rename(&self.path, target).map_err(failed("write", target))
+    }
+}
+
+/// Locks a file, and checks that no other export has replaced it since it was opened.
+fn lock(file: File, path: &Path) -> io::Result<File> {
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || file.metadata()?.ino() != path.metadata()?.ino() {
+        return Err(io::Error::other("another export is writing it"));
+    }
+    Ok(file)
+}

@@ -1,0 +1,68 @@
+//! Names the formats that `import` does not read.
+
+/// The bytes of an invalid line that are examined.
+pub(super) const SAMPLE_BYTES: usize = 8 << 10;
+
+pub(super) const EXPECTED: &str = r#"each line must be one JSON object, such as {"key":"users/1","value":"Ada"}"#;
+
+const UNPACK: &str = "extract the JSON lines from it first";
+const RECODE: &str = "save it as UTF-8";
+const BASE64: &str = "its values are in base64, so converted lines must have them under `value_base64`";
+const ETCD_BASE64: &str = "it is in base64, so converted lines must use `key_base64` and `value_base64`";
+
+/// Offset and bytes of a signature, the format's name, and the remedy.
+const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
+    (0, b"\x1f\x8b", "gzip data", "pipe it through `gzip -dc`"),
+    (0, b"\x28\xb5\x2f\xfd", "zstd data", "pipe it through `zstd -dc`"),
+    (0, b"\xfd7zXZ", "xz data", "pipe it through `xz -dc`"),
+    (4, b"1AY&SY", "bzip2 data", "pipe it through `bzip2 -dc`"),
+    (0, b"\x04\x22\x4d\x18", "lz4 data", "pipe it through `lz4 -dc`"),
+    (0, b"PK\x03\x04", "a zip archive or a spreadsheet", UNPACK),
+    (0, b"7z\xbc\xaf", "a 7z archive", UNPACK),
+    (257, b"ustar\0", "a tar archive", UNPACK),
+    (257, b"ustar  \0", "a tar archive", UNPACK),
+    (16, b"\xed\xda\x0c\xed", "an etcd snapshot or another bbolt database", EXPECTED),
+    (0, b"SQLite format 3", "an SQLite database", EXPECTED),
+    (0, b"REDIS0", "a Redis dump", EXPECTED),
+    (0, b"\xff\xfe\0\0", "UTF-32 text", RECODE),
+    (0, b"\0\0\xfe\xff", "UTF-32 text", RECODE),
+    (0, b"\xff\xfe", "UTF-16 text", RECODE),
+    (0, b"\xfe\xff", "UTF-16 text", RECODE),
+    (0, b"{\0", "UTF-16 text", RECODE),
+    (0, b"\0{", "UTF-16 text", RECODE),
+    (0, b"<", "HTML or XML", EXPECTED),
+    (0, b"---", "YAML or PEM", EXPECTED),
+    (0, b"KEY  ", "a table from `scatterctl scan`", "use `scatterctl export`"),
+];
+
+/// Describes input that failed to parse, given its bytes from the start of the invalid line.
+pub(super) fn describe(sample: &[u8]) -> Option<String> {
+    let signed =
+        SIGNATURES.iter().find(|(at, bytes, ..)| sample.get(*at..).is_some_and(|rest| rest.starts_with(bytes)));
+    let (format, remedy) = match signed {
+        Some((_, _, format, remedy)) => (*format, *remedy),
+        None => text_format(&String::from_utf8_lossy(sample))?,
+    };
+    Some(format!("this looks like {format}, which import does not read; {remedy}"))
+}
+
+fn text_format(text: &str) -> Option<(&'static str, &'static str)> {
+    let has = |field: &str| text.contains(&format!("\"{field}\":"));
+    Some(match text.chars().next()? {
+        _ if text.contains('\0') => ("binary data", EXPECTED),
+        '{' | '[' if has("kvs") || has("raft_term") || has("mod_revision") => ("an etcd export", ETCD_BASE64),
+        '{' | '[' if has("key") && has("flags") || has("LockIndex") => ("a Consul export", BASE64),
+        '{' if has("type") && text.contains("urn:scatter:problem:") => {
+            ("the error of a scan that was cut off", "repeat the scan")
+        }
+        '{' if has("keys") => ("a page of a scan", "pipe it through `jq -c '.keys[]'`"),
+        '{' if text.contains('\n') => ("indented JSON", "pipe it through `jq -c .`"),
+        '{' if text.contains("}\r{") => ("text with CR line endings", "save it with LF or CRLF"),
+        '[' if text[1..].trim_start().starts_with(['{', '[', '"', ']']) => {
+            ("a JSON array", "pipe it through `jq -c '.[]'`")
+        }
+        '{' | '#' => return None,
+        _ if text.contains([',', ';', '\t']) && !text.ends_with('}') => ("CSV or TSV", EXPECTED),
+        _ => return None,
+    })
+}

@@ -1,0 +1,129 @@
+//! Reads and validates the JSON lines of an import.
+
+use super::bookmark::failed;
+use super::framing::Marks;
+use super::{bytes_of, foreign};
+use crate::arguments::LONGEST_TTL_MS;
+use crate::{Exit, Failure};
+use bytes::Bytes;
+use scatter_client::Key;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read as _};
+use std::path::Path;
+
+/// The most bytes of a line: the largest value that any server takes, each of its bytes escaped.
+const MOST_LINE_BYTES: u64 = 64 << 20;
+
+/// The last line of a scan that was requested with `end_marker`.
+const END_OF_SCAN: &[u8] = br#"{"end":true}"#;
+
+const TORN_LINE: &str =
+    "the line ends inside its JSON object: the input was cut off, or the object spans several lines";
+const NO_LAST_LINE: &str =
+    "the export was cut off: its last line is missing (if lines were removed on purpose, pass --allow-incomplete)";
+
+/// One line as it is written. A misspelt field is refused: it might be the one that makes a key expire.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line {
+    key: Option<String>,
+    key_base64: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+    ttl_ms: Option<u64>,
+    #[serde(default, rename = "version")]
+    _version: IgnoredAny,
+    #[serde(default, rename = "modified")]
+    _modified: IgnoredAny,
+    #[serde(default, rename = "bytes")]
+    _bytes: IgnoredAny,
+}
+
+/// One line, understood.
+pub(super) struct Put {
+    pub(super) line: u64,
+    pub(super) key: Key,
+    pub(super) value: Bytes,
+    pub(super) ttl_ms: Option<u64>,
+    /// Where the next line begins.
+    pub(super) end: u64,
+}
+
+/// JSON lines, as programs write them and editors save them.
+pub(super) struct Lines {
+    input: Box<dyn BufRead>,
+    name: String,
+    line: u64,
+    pub(super) offset: u64,
+    marks: Marks,
+    allows_incomplete: bool,
+}
+
+impl Lines {
+    pub(super) fn new(input: Box<dyn BufRead>, name: String, allows_incomplete: bool) -> Self {
+        Self { input, name, line: 0, offset: 0, marks: Marks::default(), allows_incomplete }
+    }
+
+    pub(super) fn open(path: &Path, allows_incomplete: bool) -> Result<Self, Failure> {
+        let file = File::open(path).map_err(failed("read", path))?;
+        Ok(Self::new(Box::new(BufReader::with_capacity(1 << 20, file)), path.display().to_string(), allows_incomplete))
+    }
+
+    pub(super) fn next(&mut self) -> Result<Option<Put>, Failure> {
+        loop {
+            let mut raw = Vec::new();
+            let read = (&mut self.input).take(MOST_LINE_BYTES).read_until(b'\n', &mut raw);
+            let read = read.map_err(failed("read", Path::new(&self.name)))? as u64;
+            if read == 0 {
+                return if self.marks.is_truncated() && !self.allows_incomplete {
+                    Err(self.wrong(NO_LAST_LINE))
+                } else {
+                    Ok(None)
+                };
+            }
+            (self.line, self.offset) = (self.line + 1, self.offset + read);
+            let text = raw.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&raw).trim_ascii();
+            if !text.is_empty() && text != END_OF_SCAN {
+                let put =
+                    if read == MOST_LINE_BYTES { Err(format!("it has over {read} bytes")) } else { self.parse(text) };
+                return put.map(Some).map_err(|why| self.explain(text, &why));
+            }
+        }
+    }
+
+    /// Names the format of an invalid line if it is a known one, and otherwise reports `why`.
+    fn explain(&mut self, line: &[u8], why: &str) -> Failure {
+        let mut sample = line[..line.len().min(foreign::SAMPLE_BYTES)].to_vec();
+        if matches!(line, b"[" | b"{") {
+            // The fields of indented JSON are on the next lines. A failed read only makes the message less exact.
+            let _ = (&mut self.input).take(foreign::SAMPLE_BYTES as u64).read_to_end(&mut sample);
+        }
+        self.wrong(&foreign::describe(&sample).unwrap_or_else(|| why.to_owned()))
+    }
+
+    fn wrong(&self, why: &str) -> Failure {
+        Failure::new(Exit::Error, format!("{}, line {}: {why}", self.name, self.line))
+    }
+
+    fn parse(&mut self, text: &[u8]) -> Result<Put, String> {
+        let text = std::str::from_utf8(text).map_err(|error| match error.error_len() {
+            None => TORN_LINE,
+            Some(_) => "it is not UTF-8; save the file as that, or give other bytes as `value_base64`",
+        })?;
+        if !text.starts_with('{') {
+            return Err(foreign::EXPECTED.to_owned());
+        }
+        let row: Line = serde_json::from_str(text).map_err(|error| {
+            if error.is_eof() { TORN_LINE.to_owned() } else { error.to_string().replace(" at line 1 ", " at ") }
+        })?;
+        self.marks.note(text);
+        let key = Key::new(bytes_of("key", &row.key, &row.key_base64)?).map_err(|error| error.to_string())?;
+        let value = bytes_of("value", &row.value, &row.value_base64)?;
+        if row.ttl_ms.is_some_and(|ttl_ms| !(1..=LONGEST_TTL_MS).contains(&ttl_ms)) {
+            return Err(format!("`ttl_ms` is null, or from 1 to {LONGEST_TTL_MS}"));
+        }
+        Ok(Put { line: self.line, key, value: value.into(), ttl_ms: row.ttl_ms, end: self.offset })
+    }
+}

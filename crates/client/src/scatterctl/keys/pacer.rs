@@ -1,0 +1,107 @@
+//! Retries and concurrency of the requests of a bulk command.
+
+use super::WRITES_AT_ONCE;
+use crate::answer::Answer;
+use crate::remote::{Effect, Remote, header};
+use crate::{Exit, Failure, output};
+use reqwest::header::RETRY_AFTER;
+use reqwest::{RequestBuilder, StatusCode};
+use std::cell::Cell;
+use std::time::{Duration, SystemTime};
+use tokio::sync::Semaphore;
+
+/// The shortest pauses between the attempts at a request while the cluster is unavailable, in milliseconds.
+const BACKOFF_MS: [u64; 5] = [100, 300, 600, 1_000, 2_000];
+/// The most retries of one request after a 429: at least ten minutes with Scatter's `Retry-After`.
+const MAX_THROTTLED_RETRIES: usize = 600;
+/// The pause after a 429 without `Retry-After`, and the bounds on that header.
+const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+const MAX_PAUSE: Duration = Duration::from_secs(3600);
+/// The window grows by one request after this many have been served.
+const GROW_EVERY: u64 = 16;
+
+/// Sends requests within a window that each refusal shrinks by one, so that they do not starve each other at a limit.
+pub(super) struct Pacer<'a> {
+    pub(super) remote: &'a Remote,
+    permits: Semaphore,
+    window: Cell<usize>,
+    served: Cell<u64>,
+    has_warned: Cell<bool>,
+}
+
+impl<'a> Pacer<'a> {
+    pub(super) fn new(remote: &'a Remote) -> Self {
+        let (permits, window) = (Semaphore::new(WRITES_AT_ONCE), Cell::new(WRITES_AT_ONCE));
+        Self { remote, permits, window, served: Cell::new(0), has_warned: Cell::new(false) }
+    }
+
+    /// Sends a request until it is served or its retries are used up. A write of unknown outcome is not retried,
+    /// because that could undo another client's later write.
+    pub(super) async fn send(&self, request: impl Fn() -> RequestBuilder, effect: Effect) -> Result<Answer, Failure> {
+        let (mut backoff, mut throttled) =
+            (BACKOFF_MS.into_iter().map(Duration::from_millis), 0..MAX_THROTTLED_RETRIES);
+        let mut permit = None;
+        loop {
+            if permit.is_none() {
+                permit = self.permits.acquire().await.ok();
+            }
+            let response = self.remote.begin(request(), effect).await;
+            let head = response.as_ref().ok();
+            let is_throttled = head.is_some_and(|head| head.status() == StatusCode::TOO_MANY_REQUESTS);
+            let asked = head.and_then(|head| retry_after(header(head.headers(), &RETRY_AFTER)?, SystemTime::now()));
+            let failure = match async { self.remote.finish(response?, effect).await }.await {
+                Err(failure) if is_throttled || failure.exit == Exit::Unavailable => failure,
+                result => {
+                    self.on_served();
+                    return result;
+                }
+            };
+            let pause = if is_throttled {
+                throttled.next().map(|_| asked.unwrap_or(DEFAULT_PAUSE))
+            } else if effect == Effect::Reads && asked.is_none() && self.served.get() == 0 {
+                // A wrong address is reported at once.
+                None
+            } else {
+                backoff.next().map(|pause| pause.max(asked.unwrap_or_default()))
+            };
+            let Some(pause) = pause else { return Err(failure) };
+            if (is_throttled || asked.is_some()) && !self.has_warned.replace(true) {
+                output::talk(&format!("waiting to retry: {}", failure.text));
+            }
+            // The last permit is held through the pause, so that no other request is sent meanwhile.
+            if let Some(permit) = permit.take_if(|_| self.window.get() > 1) {
+                permit.forget();
+                self.window.update(|window| window - 1);
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    fn on_served(&self) {
+        self.served.update(|served| served + 1);
+        if self.served.get().is_multiple_of(GROW_EVERY) && self.window.get() < WRITES_AT_ONCE {
+            self.window.update(|window| window + 1);
+            self.permits.add_permits(1);
+        }
+    }
+}
+
+/// Parses `Retry-After`. Scatter sends seconds; a proxy may send a date.
+fn retry_after(text: &str, now: SystemTime) -> Option<Duration> {
+    let until_date = || Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default());
+    Some(text.parse().ok().map(Duration::from_secs).or_else(until_date)?.clamp(MIN_PAUSE, MAX_PAUSE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date_within_bounds() {
+        let texts = ["7", "Thu, 01 Jan 1970 00:00:07 GMT", "0", "99999999999", "soon"];
+        let seven = Some(Duration::from_secs(7));
+        let pauses = texts.map(|text| retry_after(text, SystemTime::UNIX_EPOCH));
+        assert_eq!(pauses, [seven, seven, Some(MIN_PAUSE), Some(MAX_PAUSE), None]);
+    }
+}

@@ -1,0 +1,195 @@
+//! Bulk commands: rate limits, truncated exports, the files of an export, and input in other formats.
+
+use super::{Server, text};
+use serde_json::{Value, json};
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const PROBLEM: &str = r#"{"type":"urn:scatter:problem:some","detail":"D","outcome":"not_applied"}"#;
+
+/// A line as the first release exported it.
+fn row(key: char) -> String {
+    format!(r#"{{"key":"{key}","version":1,"modified":"2026-01-01T00:00:00Z","bytes":2,"ttl_ms":null,"value":"é"}}"#)
+}
+
+fn mode(path: &Path) -> u32 {
+    path.metadata().expect("a file").permissions().mode() & 0o777
+}
+
+impl Server {
+    /// Queues a page with one key for each character.
+    fn page(&self, keys: &str, cursor: Option<&str>) {
+        let rows: Vec<_> = keys.chars().map(row).collect();
+        let body = format!(r#"{{"keys":[{}],"cursor":{}}}"#, rows.join(","), json!(cursor));
+        self.next_of_anybody(200, &[("scatter-group", "1"), ("content-type", "application/json")], body);
+    }
+
+    fn refuse(&self, status: u16, retry_after: &str, times: usize) {
+        let headers = [("content-type", "application/problem+json"), ("retry-after", retry_after)];
+        (0..times).for_each(|_| self.next_of_anybody(status, &headers, PROBLEM));
+    }
+
+    fn accept(&self, writes: usize) {
+        (0..writes).for_each(|_| self.next(201, "\"1\"", ""));
+    }
+
+    /// Runs a command, checks its exit code and drops unused answers. Returns standard output and standard error.
+    async fn expect(&self, code: i32, line: &[&str], input: impl AsRef<[u8]>) -> (String, String) {
+        let run = self.run(line, input.as_ref()).await;
+        assert_eq!(run.status.code(), Some(code), "{line:?} < {:?}: {run:?}", text(input.as_ref()));
+        self.answers.lock().clear();
+        (text(&run.stdout), text(&run.stderr))
+    }
+
+    async fn export(&self, keys: &str) -> String {
+        self.page(keys, None);
+        self.expect(0, &["export"], "").await.0
+    }
+}
+
+#[tokio::test]
+async fn every_bulk_command_outlasts_a_rate_limit_and_empty_pages() {
+    let server = Server::start().await;
+    let listing = || {
+        server.refuse(429, "0", 1);
+        server.page("", Some("c1"));
+        server.refuse(429, "0", 7);
+        server.page("a", Some("c2"));
+    };
+    for (line, expected) in [(&["export"][..], server.export("a").await), (&["scan", "--keys-only"], "a\n".into())] {
+        listing();
+        server.page("", None);
+        assert_eq!(server.expect(0, line, "").await.0, expected);
+    }
+    server.page("a", None);
+    listing();
+    server.refuse(429, "0", 7);
+    server.next(204, "", "");
+    server.page("", None);
+    assert_eq!(server.expect(0, &["delete", "--prefix", "a", "--yes"], "").await.0, "deleted 1 key\n");
+    // More refusals than the window has permits.
+    server.refuse(429, "0", 70);
+    server.accept(10);
+    let lines: Vec<_> = ('0'..='9').map(row).collect();
+    assert_eq!(server.expect(0, &["import"], lines.join("\n")).await.0, "imported 10 keys\n");
+}
+
+#[tokio::test]
+async fn no_retry_comes_earlier_than_the_server_asks() {
+    let waits = async |status| {
+        let (server, begun) = (Server::start().await, Instant::now());
+        server.refuse(status, "2", 1);
+        server.export("a").await;
+        assert!(begun.elapsed() >= Duration::from_secs(2), "{status}");
+    };
+    tokio::join!(waits(429), waits(503));
+}
+
+#[tokio::test]
+async fn a_truncated_export_is_refused_from_a_file_and_from_a_pipe() {
+    let (server, file) = (Server::start().await, tempfile::NamedTempFile::new().expect("a file"));
+    let whole = server.export("abc").await;
+    let ends = whole.match_indices('\n').take(2).flat_map(|(at, _)| [at - 1, at, at + 1, at + 2]);
+    let cuts = ends.chain([1, whole.find('é').expect("a value") + 1, whole.len() - 2]);
+    let joined = format!("{}\n{whole}", whole.lines().next().expect("a line"));
+    for input in cuts.map(|length| &whole.as_bytes()[..length]).chain([joined.as_bytes()]) {
+        fs::write(&file, input).expect("written");
+        let said = server.expect(1, &["import", file.path().to_str().expect("UTF-8")], "").await.1;
+        assert!(said.contains("cut off") && said.contains("nothing was written"), "{said}");
+        server.accept(4);
+        assert!(server.expect(1, &["import"], input).await.1.contains("cut off"));
+    }
+    server.accept(4);
+    server.expect(0, &["import", "--allow-incomplete"], joined).await;
+}
+
+#[tokio::test]
+async fn complete_edited_older_and_hand_written_input_is_imported() {
+    let server = Server::start().await;
+    let whole = server.export("abc").await;
+    let older = format!("{}\n{}\n{}\n", row('a'), row('b'), row('c'));
+    assert_eq!(whole.replace(' ', ""), older, "released versions of import reject any other field or line");
+    let lines: Vec<_> = whole.lines().collect();
+    for (input, keys) in [
+        (format!("{whole}{older}{whole}"), 9),
+        (format!("{}\r\n{}", lines[2], lines[0]), 2),
+        (format!("{older}{{\"end\":true}}\n"), 3),
+        (server.export("a").await, 1),
+        (server.export("").await, 0),
+        (r#"{"key":"a","value":"aligned"  }"#.to_owned(), 1),
+    ] {
+        server.accept(keys);
+        assert!(server.expect(0, &["import"], input).await.0.starts_with(&format!("imported {keys} key")));
+    }
+}
+
+#[tokio::test]
+async fn the_output_of_a_failed_export_or_scan_shows_the_failure() {
+    let server = Server::start().await;
+    let last_line = async |keys, line: &[&str]| {
+        server.page(keys, Some("c1"));
+        server.next(403, "", PROBLEM);
+        server.expect(8, line, "").await.0.lines().last().expect("a line").to_owned()
+    };
+    for keys in ["", "ab"] {
+        assert!(serde_json::from_str::<Value>(&last_line(keys, &["export"]).await).is_err());
+        assert!(last_line(keys, &["scan", "--all"]).await.starts_with("(incomplete"));
+        assert!(last_line(keys, &["scan", "--all", "-o", "json"]).await.ends_with(r#"],"cursor":"c1"}"#));
+    }
+}
+
+#[tokio::test]
+async fn an_export_file_is_private_follows_links_and_resumes() {
+    let (server, folder) = (Server::start().await, tempfile::tempdir().expect("a folder"));
+    let path = |name: &str| folder.path().join(name);
+    let read = |name| fs::read_to_string(path(name)).expect("a file");
+    fs::write(path("other"), "untouched").expect("written");
+    for (link, target) in [("link", "out"), ("out.partial", "other"), ("out.partial.resume.new", "other")] {
+        symlink(target, path(link)).expect("a link");
+    }
+    let link = path("link");
+    let resume = ["export", "--file", link.to_str().expect("UTF-8"), "--resume"];
+    for (before, after) in [("", "abc"), ("a", "bc"), ("abc", "")] {
+        server.page(before, Some("c1"));
+        server.expect(1, &resume[..3], "").await;
+        assert_eq!([mode(&path("out.partial")), mode(&path("out.partial.resume"))], [0o600; 2]);
+        server.page(after, None);
+        server.expect(0, &resume, "").await;
+        assert_eq!((read("out"), mode(&link)), (server.export("abc").await, 0o600));
+    }
+    assert!(link.is_symlink() && read("other") == "untouched");
+
+    // The files that the first release left behind.
+    fs::set_permissions(&link, fs::Permissions::from_mode(0o644)).expect("a mode");
+    fs::write(path("out.partial"), row('a') + "\n").expect("written");
+    let bookmark = json!({ "work": "export ", "offset": row('a').len() + 1, "keys": 1, "existing": 0, "cursor": "c1" });
+    fs::write(path("out.partial.resume"), bookmark.to_string()).expect("written");
+    server.page("b", None);
+    server.expect(0, &resume, "").await;
+    assert_eq!((read("out").replace(' ', ""), mode(&link)), (format!("{}\n{}\n", row('a'), row('b')), 0o640));
+}
+
+#[tokio::test]
+async fn other_formats_are_named() {
+    let server = Server::start().await;
+    for (input, name) in [
+        (&b"\x1f\x8b\x08\0"[..], "gzip"),
+        (b"\x28\xb5\x2f\xfd\x04", "zstd"),
+        (b"PK\x03\x04\n\0", "zip archive"),
+        (b"\xff\xfe{\0", "UTF-16"),
+        (b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed\xda\x0c\xed", "etcd snapshot"),
+        (b"key;value\na;1\n", "CSV"),
+        (br#"[{"key":"a","value":"b"}]"#, "JSON array"),
+        (b"{\n  \"key\": \"a\"\n}\n", "indented JSON"),
+        (b"{\"keys\":[\n", "page of a scan"),
+        (b"[\n\t{\n\t\t\"key\": \"a\",\n\t\t\"flags\": 0,\n", "Consul export"),
+        (br#"{"header":{},"kvs":[]}"#, "etcd export"),
+        (br#"{"key":"YQ==","mod_revision":2,"value":"Yg=="}"#, "etcd export"),
+        (PROBLEM.as_bytes(), "cut off"),
+    ] {
+        let said = server.expect(1, &["import"], input).await.1;
+        assert!(said.contains(name) && said.contains("does not read"), "{said}");
+    }
+}
