@@ -178,6 +178,9 @@ impl Client {
         }
         match body {
             ReplyBody::Timed { reply } => self.withhold(state, reply.body),
+            // The limit on open requests bounds these.
+            ReplyBody::Value { ref found, .. } if found.iter().all(|it| it.value.len() <= LARGE_VALUE_BYTES) => body,
+            ReplyBody::Page { ref page, .. } if page.rows.bytes() <= LARGE_VALUE_BYTES => body,
             ReplyBody::Value { .. }
             | ReplyBody::Page { .. }
             | ReplyBody::Description { .. }
