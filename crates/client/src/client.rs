@@ -31,6 +31,9 @@ use tokio::time::Instant;
 /// What a request is told that is shed: when to come again.
 pub(crate) const SHED_RETRY_AFTER: Duration = Duration::from_millis(100);
 
+/// A read that cannot wait this long for the request of another makes its own at once.
+const MIN_SHARED_WAIT: Duration = Duration::from_millis(500);
+
 /// How often a client that waits for its ring asks for it.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
@@ -134,6 +137,7 @@ impl Client {
 
     /// Reads a key. Concurrent linearizable reads of one large value share a request.
     pub async fn get(&self, key: &Key, options: ReadOptions) -> Result<ReadReply, ReadError> {
+        let _admitted = self.admit_read()?;
         let (deadline, is_large) = (self.deadline(options.timeout), self.shared.shared_reads.is_large(key));
         let reply = if is_large && options.consistency == Consistency::Linearizable {
             Box::pin(self.get_shared(key, deadline)).await?
@@ -149,11 +153,13 @@ impl Client {
         // Half of the time remains for a request of its own, which also tells why the key cannot be read.
         let max_wait = deadline.saturating_duration_since(Instant::now()) / 2;
         let request = async { Box::pin(self.get_alone(key, Consistency::Linearizable, deadline)).await };
+        if max_wait < MIN_SHARED_WAIT {
+            return request.await;
+        }
         self.shared.shared_reads.read(key, max_wait, request).await
     }
 
     async fn get_alone(&self, key: &Key, consistency: Consistency, deadline: Instant) -> Result<ReadReply, ReadError> {
-        let _admitted = self.admit_read()?;
         let work = ReadWork { key: key.clone(), consistency };
         let reply = Drive::new(&self.shared, Place::Key(key), Aim::of(consistency), deadline, work)
             .or_member(self.member_reads)

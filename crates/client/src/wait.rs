@@ -37,6 +37,7 @@ impl Client {
         let leader = self.with_leader_reads();
         loop {
             let is_last = line.is_over();
+            self.shared.metrics.reads.add();
             let reply = match leader.get_shared(key, line.deadline).await {
                 Ok(reply) => reply,
                 Err(error) if line.outlasts(&error.reason).await => continue,

@@ -296,6 +296,7 @@ impl Worker {
                     self.slices.on_applied(begun);
                 }
                 Job::Order(order) => self.slices.pass(order).for_each(|order| self.order(&order)),
+                Job::Read(.., waiter) if waiter.is_expired() => waiter.answer(self.serving.drop_expired()),
                 Job::Read(group, word, key, waiter) => self.read(group, &word, &key, waiter),
                 Job::Wait(job) => self.wait(*job),
                 Job::Attach(group, word) => {

@@ -7,6 +7,7 @@ mod drain_mark;
 mod pages;
 mod reads;
 
+pub(crate) use pages::MOST_PAGES;
 pub use reads::Here;
 
 use crate::apply::{Asker, WaitJob};

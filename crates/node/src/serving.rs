@@ -10,7 +10,7 @@ mod hints;
 pub use figures::Figures;
 
 use crate::disk_reads::DiskReads;
-use crate::metrics::{NodeCounts, ServedRead};
+use crate::metrics::NodeCounts;
 use crate::organiser::Records;
 use crate::storage::rocks::{InMemory, RocksStore};
 use arc_swap::ArcSwap;
@@ -372,25 +372,14 @@ impl Serving {
     /// A linearizable read beside the loop, as far as the read word allows it.
     pub fn read(&self, served: &Served, key: &Key, depth: Depth) -> Result<Option<Found>, Unread> {
         let glance = served.word.admit(crate::clock::instant).ok_or(Unread::Barred)?;
-        let found = self.look_up(served, key, depth, glance)?;
-        self.on_read(served, key, ServedRead::Lease);
-        Ok(found)
+        self.look_up(served, key, depth, glance)
     }
 
     /// A linearizable read that the core has let go: a majority has confirmed the leader after it came, and all that was
     /// acknowledged by then is applied. Whoever was let go may sleep before it reads: what it finds is then younger.
-    /// `source` says whether this replica leads or follows, for the metrics.
-    pub fn read_confirmed(
-        &self,
-        served: &Served,
-        key: &Key,
-        source: ReadSource,
-        depth: Depth,
-    ) -> Result<Option<Found>, Unread> {
+    pub fn read_confirmed(&self, served: &Served, key: &Key, depth: Depth) -> Result<Option<Found>, Unread> {
         let glance = served.word.glance_at_rest().ok_or(Unread::Barred)?;
-        let found = self.look_up(served, key, depth, glance)?;
-        self.on_read(served, key, source.into());
-        Ok(found)
+        self.look_up(served, key, depth, glance)
     }
 
     /// A read of what this replica has applied, with how old that may be; `None` as the age says that nobody knows. Barred if that is
@@ -403,7 +392,6 @@ impl Serving {
         if most.is_some_and(|most| age.is_none_or(|age| age > most)) {
             return Err(Unread::Barred);
         }
-        self.on_read(served, key, ServedRead::Stale);
         Ok((found, age))
     }
 
@@ -427,9 +415,10 @@ impl Serving {
         found.filter(|_| served.word.confirms(glance)).ok_or(Unread::Barred)
     }
 
-    fn on_read(&self, served: &Served, key: &Key, way: ServedRead) {
+    /// Counts a read that is answered.
+    pub(crate) fn on_read(&self, served: &Served, key: &Key, source: ReadSource) {
         served.figures.on_read(key);
-        self.counts.on_read(way);
+        self.counts.on_read(source.into());
     }
 
     /// Whether a node leads a group, as far as is known here.

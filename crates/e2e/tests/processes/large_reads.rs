@@ -54,7 +54,7 @@ fn queued_reads_and_pages_are_dropped_after_their_deadline() {
     let mut dropped = 0;
     for body in [ClientBody::Scan { scan: Scan::all(), limits, consistency }, read(0, consistency)] {
         let before = dropped;
-        send_all(&cluster, vec![body; 1000], 0, |_, reply| {
+        send_all(&cluster, vec![body; 500], 0, |_, reply| {
             dropped += u64::from(matches!(reply, ReplyBody::Refused { refusal: Refusal::Deadline, .. }));
         });
         assert!(dropped > before, "all were read");

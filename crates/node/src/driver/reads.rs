@@ -21,6 +21,7 @@ use crate::events::{Leave, ReadAt, Reader, Waiter};
 use crate::follow::Step;
 use crate::service::{Here, failed};
 use crate::serving::{Depth, Served, Serving, Unread};
+use crate::transport::Responder;
 use scatter_core::Input;
 use scatter_core::config::ReadMode;
 use scatter_core::group::read_word::ReadWord;
@@ -138,10 +139,11 @@ impl Permit {
     /// Reads a key and answers, or passes the read on: to a reader thread if it must wait, and to the apply thread if
     /// its data is moving. Returns the bytes that it read.
     fn read(self, serving: &Arc<Serving>, apply: &ApplyHandle, depth: Depth, key: Key, mut waiter: Waiter) -> usize {
-        match serving.read_confirmed(&self.served, &key, self.source, depth) {
+        match serving.read_confirmed(&self.served, &key, depth) {
             Ok(found) => {
                 let bytes = found.as_ref().map_or(0, |found| found.value.len());
                 if waiter.try_reserve(bytes) {
+                    serving.on_read(&self.served, &key, self.source);
                     waiter.answer(Here::confirmed(self.served, found, self.source).into_reply());
                 } else {
                     serving.read_with_room(bytes, waiter, self.deferred(serving, apply, Depth::Memory, key));
@@ -149,7 +151,11 @@ impl Permit {
                 return bytes;
             }
             Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
-            Err(Unread::Barred) => apply.push(Job::Read(self.served.group, self.word, key, waiter)),
+            Err(Unread::Barred) => {
+                // The apply thread may lag, and other reads need the room meanwhile.
+                waiter.responder().into_iter().for_each(Responder::release);
+                apply.push(Job::Read(self.served.group, self.word, key, waiter));
+            }
             Err(Unread::NotInMemory) => serving.read_later(waiter, self.deferred(serving, apply, Depth::Disk, key)),
         }
         0
@@ -164,6 +170,12 @@ impl Permit {
         key: Key,
     ) -> impl FnOnce(Waiter) + use<> {
         let (serving, apply) = (serving.clone(), apply.clone());
-        move |waiter| _ = self.read(&serving, &apply, depth, key, waiter)
+        move |waiter| _ = self.refreshed(&serving).read(&serving, &apply, depth, key, waiter)
+    }
+
+    /// The permit with the replica's current tablets. A change to any group republishes those of all groups.
+    fn refreshed(self, serving: &Serving) -> Self {
+        let current = serving.group(self.served.group).filter(|served| Arc::ptr_eq(&served.word, &self.word));
+        Self { served: current.unwrap_or(self.served), ..self }
     }
 }

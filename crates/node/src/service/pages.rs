@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
 /// The most pages that are read, or wait for that.
-const MOST_PAGES: usize = 1024;
+pub(crate) const MOST_PAGES: usize = 1024;
 
 /// The most threads that read pages; there is one for each processor.
 const MOST_THREADS: usize = 4;

@@ -70,6 +70,12 @@ impl NodeService {
     /// `None` if the replica cannot serve it, or if its disk takes longer than `within`. The wait for the majority has
     /// no limit here; see [`Self::stalled`].
     pub async fn read_here(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<Here> {
+        let here = self.find_here(key, consistency, within).await?;
+        self.serving.on_read(&here.served, key, here.path);
+        Some(here)
+    }
+
+    async fn find_here(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<Here> {
         let served = self.serving.find(key)?;
         match self.look(&served, key, consistency, Depth::Memory) {
             Ok(here) => return Some(here),
@@ -97,10 +103,10 @@ impl NodeService {
         self.courier.send(Event::Read { group: served.group, at, reader: Reader::Beside(reader) });
         // Others may wait for it to be passed on, which need not wait for the store.
         drop(leave.await.ok()?);
-        let found = match self.serving.read_confirmed(&served, key, source, Depth::Memory) {
+        let found = match self.serving.read_confirmed(&served, key, Depth::Memory) {
             Err(Unread::NotInMemory) => {
                 let (serving, served, key) = (self.serving.clone(), served.clone(), key.clone());
-                self.unhurried(move || serving.read_confirmed(&served, &key, source, Depth::Disk), within).await?
+                self.unhurried(move || serving.read_confirmed(&served, &key, Depth::Disk), within).await?
             }
             found => found,
         };
@@ -162,7 +168,10 @@ impl NodeService {
             move |waiter| service.read(key, consistency, at, depth, waiter)
         };
         match self.look(&served, &key, consistency, depth) {
-            Ok(here) if waiter.try_reserve(here.bytes()) => waiter.answer(here.into_reply()),
+            Ok(here) if waiter.try_reserve(here.bytes()) => {
+                self.serving.on_read(&served, &key, here.path);
+                waiter.answer(here.into_reply());
+            }
             Ok(here) => self.serving.read_with_room(here.bytes(), waiter, again(key, Depth::Memory)),
             Err(Unread::Barred) => {
                 // The quorum may take long, and other reads need the room meanwhile.

@@ -27,6 +27,7 @@ impl Serving {
         tokio::spawn(async move {
             if let Some(responder) = waiter.responder()
                 && !responder.reserve(bytes).await
+                && !responder.is_expired()
             {
                 return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
             }

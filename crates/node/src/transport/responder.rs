@@ -10,16 +10,19 @@ use scatter_core::types::RequestId;
 use scatter_wire::{ClientBody, ClientReply, ClientRequest, FORBIDDEN, Refusal, Replies, ReplyBody, Unsent};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
-/// Values over this size pass through the window.
-const LARGE_VALUE_BYTES: usize = 4 << 10;
+/// Values up to this size bypass the windows.
+const SMALL_VALUE_BYTES: usize = 4 << 10;
 
-/// The most bytes of large values that wait to be written to one connection.
+/// Values up to this size have a window of their own, so that they do not queue behind the largest ones.
+const MEDIUM_VALUE_BYTES: usize = 64 << 10;
+
+/// The most bytes of values that wait in one window to be written.
 const WINDOW_BYTES: usize = 2 << 20;
 
-/// Past this many bytes of unread replies a client is not read from. A full window alone does not pause it.
-const REPLY_BYTES_PAUSE: usize = WINDOW_BYTES + (1 << 20);
+/// Past this many bytes of unread replies a client is not read from. Full windows alone do not pause it.
+const REPLY_BYTES_PAUSE: usize = 2 * WINDOW_BYTES + (1 << 20);
 
 /// The weight of a request beside its key or command.
 const REQUEST_WEIGHT: usize = 64;
@@ -41,7 +44,7 @@ pub struct Responder {
     weight: usize,
     /// When the client stops waiting.
     deadline: Instant,
-    /// The part of the window that the reply may use.
+    /// Room in a window, or a place in a quota. It is held until the reply is written.
     reserved: Option<OwnedSemaphorePermit>,
 }
 
@@ -49,28 +52,30 @@ impl Responder {
     /// Whether the request's deadline has passed or its connection has closed.
     #[must_use]
     pub fn is_expired(&self) -> bool {
-        self.deadline <= Instant::now() || self.client.as_ref().is_none_or(|client| client.window.is_closed())
+        self.deadline <= Instant::now() || self.client.as_ref().is_none_or(|client| client.is_closed())
     }
 
     /// Reserves room for a value of `bytes` if that needs no waiting. Returns whether the value may be sent.
     pub fn try_reserve(&mut self, bytes: usize) -> bool {
-        let Some(client) = self.client.as_ref().filter(|_| bytes > LARGE_VALUE_BYTES) else { return true };
+        let Some(client) = self.client.as_ref().filter(|_| bytes > SMALL_VALUE_BYTES) else { return true };
         let bytes = bytes.min(WINDOW_BYTES);
         // A reservation that has become too small is released, so that no read waits while it holds one.
         let held = self.reserved.take().filter(|reserved| reserved.num_permits() >= bytes);
-        self.reserved = held.or_else(|| client.window.clone().try_acquire_many_owned(bytes as u32).ok());
+        self.reserved = held.or_else(|| client.window(bytes).try_acquire_many_owned(bytes as u32).ok());
         self.reserved.is_some()
     }
 
     /// Waits for the room that [`Self::try_reserve`] refused. Returns false if too many reads wait already, or if the
-    /// connection closes.
+    /// request expires.
     pub async fn reserve(&mut self, bytes: usize) -> bool {
         let Some(client) = &self.client else { return false };
-        let Ok(_waiting) = client.window_waiters.try_acquire() else {
+        let Ok(_waiting) = client.large_waiters.try_acquire_many(u32::from(bytes > MEDIUM_VALUE_BYTES)) else {
             client.metrics.client_values_withheld.add(1);
             return false;
         };
-        self.reserved = client.window.clone().acquire_many_owned(bytes.min(WINDOW_BYTES) as u32).await.ok();
+        // The rounding lets a value grow meanwhile, without sending its read to the end of the queue each time.
+        let room = client.window(bytes).acquire_many_owned(bytes.next_power_of_two().min(WINDOW_BYTES) as u32);
+        self.reserved = tokio::time::timeout_at(self.deadline.into(), room).await.ok().and_then(Result::ok);
         self.reserved.is_some()
     }
 
@@ -102,10 +107,13 @@ impl Drop for Responder {
 pub(super) struct Client {
     state: Mutex<State>,
     pub(super) wake: Notify,
-    /// One permit for each free byte of the window. It closes with the connection.
-    window: Arc<Semaphore>,
-    /// Reads that wait for the window may take only half of the connection's open requests.
-    window_waiters: Semaphore,
+    /// The windows of medium and of large values, with one permit for each free byte. They close with the connection.
+    windows: [Arc<Semaphore>; 2],
+    /// Reads that wait with a large value may take only half of the connection's open requests.
+    large_waiters: Semaphore,
+    /// One connection may take only half of the node's places for pages, and for requests that wait for a key.
+    pages: Arc<Semaphore>,
+    waits: Arc<Semaphore>,
     /// The wire version of the connection.
     version: u16,
     max_reply_bytes: usize,
@@ -142,8 +150,10 @@ impl Client {
                 awake: false,
             }),
             wake: Notify::new(),
-            window: Arc::new(Semaphore::new(WINDOW_BYTES)),
-            window_waiters: Semaphore::new(config.max_client_requests / 2),
+            windows: [WINDOW_BYTES; 2].map(Semaphore::new).map(Arc::new),
+            large_waiters: Semaphore::new(config.max_client_requests / 2),
+            pages: Arc::new(Semaphore::new(crate::service::MOST_PAGES / 2)),
+            waits: Arc::new(Semaphore::new(scatter_core::wait::MAX_WAITERS / 2)),
             version,
             max_reply_bytes: config.max_client_reply_bytes,
             metrics,
@@ -155,7 +165,7 @@ impl Client {
         let mut state = self.state.lock();
         state.requests -= usize::from(weight > 0);
         state.request_bytes -= weight;
-        if self.window.is_closed() {
+        if self.is_closed() {
             return;
         }
         state.reserved.extend(reserved);
@@ -179,8 +189,8 @@ impl Client {
         match body {
             ReplyBody::Timed { reply } => self.withhold(state, reply.body),
             // The limit on open requests bounds these.
-            ReplyBody::Value { ref found, .. } if found.iter().all(|it| it.value.len() <= LARGE_VALUE_BYTES) => body,
-            ReplyBody::Page { ref page, .. } if page.rows.bytes() <= LARGE_VALUE_BYTES => body,
+            ReplyBody::Value { ref found, .. } if found.iter().all(|it| it.value.len() <= SMALL_VALUE_BYTES) => body,
+            ReplyBody::Page { ref page, .. } if page.rows.bytes() <= SMALL_VALUE_BYTES => body,
             ReplyBody::Value { .. }
             | ReplyBody::Page { .. }
             | ReplyBody::Description { .. }
@@ -236,7 +246,12 @@ impl Client {
             // Clients round their budget down.
             let deadline = arrived + Duration::from_millis(u64::from(request.budget_ms) + 1);
             let (client, weight) = (Some(Arc::clone(self)), weight(&request));
-            let responder = Responder { client, id: request.id, weight, deadline, reserved: None };
+            let mut responder = Responder { client, id: request.id, weight, deadline, reserved: None };
+            let Ok(place) = self.take_place(&request.body) else {
+                responder.send(ReplyBody::refused(Refusal::Overloaded));
+                continue;
+            };
+            responder.reserved = place;
             match caller.allow(Asked(request)) {
                 Ok(request) => batch.push(Incoming { request, responder }),
                 Err(refusal) => {
@@ -248,7 +263,25 @@ impl Client {
     }
 
     pub(super) fn close(&self) {
-        self.window.close();
+        self.windows.iter().for_each(|window| window.close());
+    }
+
+    fn is_closed(&self) -> bool {
+        self.windows[0].is_closed()
+    }
+
+    fn window(&self, value_bytes: usize) -> Arc<Semaphore> {
+        self.windows[usize::from(value_bytes > MEDIUM_VALUE_BYTES)].clone()
+    }
+
+    /// Takes a place from the connection's quota, if the request needs one.
+    fn take_place(&self, body: &ClientBody) -> Result<Option<OwnedSemaphorePermit>, TryAcquireError> {
+        match body {
+            ClientBody::Traced { request } => self.take_place(&request.body),
+            ClientBody::Scan { .. } | ClientBody::MemberScan { .. } => self.pages.clone().try_acquire_owned().map(Some),
+            ClientBody::Wait { .. } => self.waits.clone().try_acquire_owned().map(Some),
+            _ => Ok(None),
+        }
     }
 }
 
