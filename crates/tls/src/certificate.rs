@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use x509_parser::extensions::GeneralName;
+use x509_parser::oid_registry::OID_KEY_TYPE_EC_PUBLIC_KEY;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::time::ASN1Time;
 
@@ -67,7 +68,7 @@ impl Summary {
     /// All certificates of a PEM file; at least one.
     pub fn read(path: &Path) -> Result<Vec<Self>, FileError> {
         let file = File::read(None, path)?;
-        file.certificates()?.iter().map(|der| Self::of(der).ok_or_else(|| file.fault("it is not X.509"))).collect()
+        file.certificates()?.iter().map(|der| Self::of(der).ok_or_else(|| file.malformed())).collect()
     }
 
     pub(crate) fn of(der: &[u8]) -> Option<Self> {
@@ -85,6 +86,14 @@ impl Summary {
             is_authority: certificate.is_ca(),
         })
     }
+}
+
+/// Whether a certificate's EC key spells out its curve instead of naming it.
+pub(crate) fn has_explicit_curve(der: &[u8]) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
+    let key = &certificate.public_key().algorithm;
+    key.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY
+        && key.parameters.as_ref().is_some_and(|curve| curve.as_sequence().is_ok())
 }
 
 fn name(name: &GeneralName<'_>) -> Option<String> {

@@ -1,8 +1,11 @@
 //! PEM files as they lie on disk.
 
+use crate::certificate::has_explicit_curve;
+use crate::{explain, provider};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 use std::fmt;
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,6 +13,18 @@ use std::path::{Path, PathBuf};
 
 /// The most bytes of a file. All public roots together have a quarter of a MiB.
 const MOST_BYTES: u64 = 16 << 20;
+
+/// PEM labels that are found in place of the expected one, each with a description and the remedy.
+const OTHER_CONTENTS: [(&str, &str); 8] = [
+    ("CERTIFICATE REQUEST-", "a signing request; have an authority sign it, and use the resulting certificate"),
+    ("TRUSTED CERTIFICATE-", "a certificate with OpenSSL trust settings; remove them with `openssl x509 -in FILE`"),
+    ("PKCS7-", "a PKCS#7 bundle; unpack it with `openssl pkcs7 -print_certs -in FILE`"),
+    ("OPENSSH PRIVATE KEY-", "an SSH key; create a TLS key with `openssl genpkey`"),
+    ("DSA PRIVATE KEY-", "a DSA key; create an RSA or ECDSA key with `openssl genpkey`"),
+    ("PUBLIC KEY-", "a public key; check the file name"),
+    ("PRIVATE KEY-", "a private key; check the file name"),
+    ("CERTIFICATE-", "a certificate; check the file name"),
+];
 
 /// A file that cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -79,46 +94,114 @@ impl File {
         FileError::new(self.setting, &self.path, fault)
     }
 
+    pub(crate) fn malformed(&self) -> FileError {
+        self.fault(format!("a certificate in it {}", explain::MALFORMED))
+    }
+
+    pub(crate) fn unsupported_key(&self) -> FileError {
+        self.fault(format!(
+            "the key is damaged or of an unsupported type, such as RSA-PSS, Ed448 or secp256k1; use {}",
+            explain::KEY_TYPES
+        ))
+    }
+
+    fn contains(&self, text: &str) -> bool {
+        self.bytes.windows(text.len()).any(|part| part == text.as_bytes())
+    }
+
+    /// The error for a file without the `expected` block. `command` is the openssl command that converts such blocks.
+    fn lacks(&self, expected: &str, command: &str) -> FileError {
+        let other = OTHER_CONTENTS.iter().find(|(label, _)| self.contains(label));
+        let reason = match (other, self.bytes.trim_ascii()) {
+            (Some((_, contents)), _) => format!("it holds {contents}"),
+            (_, []) => "the file is empty; copy it again".to_owned(),
+            (_, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) => "the file is UTF-16; save it as UTF-8".to_owned(),
+            (_, [0x30, ..]) => format!(
+                "the file is binary; convert DER with `openssl {command} -inform DER -in FILE`, or PKCS#12 with \
+                 `openssl pkcs12 -noenc -in FILE`"
+            ),
+            (_, [b'L', b'S', b'0', b't', ..]) => "the file is base64; decode it with `base64 -d`".to_owned(),
+            _ => "it has no matching `-----BEGIN` line; check the file name".to_owned(),
+        };
+        self.fault(format!("no PEM {expected} was found: {reason}"))
+    }
+
     /// All blocks of one kind. A block that is damaged is named by its first line.
     fn blocks<T: PemObject>(&self) -> Result<Vec<T>, FileError> {
-        let lines = self.bytes.split_inclusive(|byte| *byte == b'\n');
-        let mut blocks: Vec<(usize, Vec<u8>)> = Vec::new();
-        for (line, number) in lines.zip(1..) {
-            match blocks.last_mut() {
-                Some((_, block)) if !line.starts_with(b"-----BEGIN") => block.extend_from_slice(line),
-                _ => blocks.push((number, line.to_vec())),
+        let mut blocks: Vec<(usize, String)> = Vec::new();
+        for (line, number) in String::from_utf8_lossy(&self.bytes).lines().zip(1..) {
+            // Concatenated files may have inner byte order marks, indentation, or no line break between them. The
+            // parser would skip the next block silently.
+            let line = line.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
+            for line in line.trim().lines() {
+                match blocks.last_mut() {
+                    Some((_, block)) if !line.starts_with("-----BEGIN") => block.extend([line, "\n"]),
+                    _ => blocks.push((number, format!("{line}\n"))),
+                }
             }
         }
         let mut found = Vec::new();
-        for (line, block) in blocks {
-            let damaged = |_| FileError { line: Some(line), ..self.fault("the PEM block is damaged or cut short") };
-            found.extend(T::pem_slice_iter(&block).collect::<Result<Vec<_>, _>>().map_err(damaged)?);
+        // The parser takes the headers of an encrypted PKCS#1 or SEC1 key for damage.
+        for (line, block) in blocks.into_iter().filter(|(_, block)| !block.contains("-\nProc-Type: 4,ENCRYPTED")) {
+            let fault = "the PEM block is damaged or cut short; copy the file again";
+            let damaged = |_| FileError { line: Some(line), ..self.fault(fault) };
+            found.extend(T::pem_slice_iter(block.as_bytes()).collect::<Result<Vec<_>, _>>().map_err(damaged)?);
         }
         Ok(found)
     }
 
     /// At least one.
     pub(crate) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
-        Some(self.blocks()?).filter(|all| !all.is_empty()).ok_or_else(|| self.fault("it holds no PEM certificate"))
+        Some(self.blocks()?).filter(|all| !all.is_empty()).ok_or_else(|| self.lacks("certificate", "x509"))
     }
 
     pub(crate) fn key(&self) -> Result<PrivateKeyDer<'static>, FileError> {
-        self.blocks()?.into_iter().next().ok_or_else(|| self.fault("it holds no PEM private key without a password"))
+        match self.blocks()?.into_iter().next() {
+            Some(key) => Ok(key),
+            None if self.contains("ENCRYPTED") => {
+                Err(self
+                    .fault("the key is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW`"))
+            }
+            None => Err(self.lacks("private key", "pkey")),
+        }
+    }
+
+    /// The certificate chain in this file, with the matching private key from `key`.
+    pub(crate) fn with_key(&self, key: &Self) -> Result<CertifiedKey, FileError> {
+        let chain = self.certificates()?;
+        CertifiedKey::from_der(chain.clone(), key.key()?, &provider()).map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) if has_explicit_curve(&chain[0]) => self.fault(
+                "its key has explicit curve parameters; convert the key with `openssl ec -param_enc named_curve`, and \
+                 reissue the certificate",
+            ),
+            rustls::Error::InconsistentKeys(_) => key.fault(format!(
+                "it is not the key of {}; use the matching pair, and check that the key's own certificate comes first",
+                self.path.display()
+            )),
+            rustls::Error::InvalidCertificate(_) => self.rejected(&error, "`tls.authority`"),
+            _ => key.unsupported_key(),
+        })
+    }
+
+    /// The error for a certificate in this file that fails verification against `roots`.
+    pub(crate) fn rejected(&self, error: &rustls::Error, roots: &str) -> FileError {
+        self.fault(format!("it {}", explain::certificate(error, roots)))
     }
 
     /// None if the file is empty.
     pub(crate) fn revocations(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
         let lists = self.blocks()?;
         if lists.is_empty() && !self.bytes.trim_ascii().is_empty() {
-            return Err(self.fault("it holds no PEM revocation list"));
+            return Err(self.lacks("revocation list", "crl"));
         }
         Ok(lists)
     }
 
+    /// At least one.
     pub(crate) fn roots(&self) -> Result<RootCertStore, FileError> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates()? {
-            roots.add(certificate).map_err(|error| self.fault(error))?;
+            roots.add(certificate).map_err(|_| self.malformed())?;
         }
         Ok(roots)
     }

@@ -3,17 +3,20 @@
 use crate::certificate::{Summary, Validity};
 use crate::files::{File, FileError};
 use crate::peer::{Program, check_cluster};
+use crate::replace::Replacement;
+use base64::Engine as _;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
     SerialNumber,
 };
 use rustls::pki_types::ServerName;
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+
+pub use crate::replace::write;
 
 /// The file of the root.
 pub const AUTHORITY: &str = "authority.pem";
@@ -30,6 +33,9 @@ pub const DAYS: u64 = 365;
 const ROOT_DAYS: u64 = 3652;
 const DAY: u64 = 86_400;
 
+const UNSUPPORTED_ROOT: &str =
+    "scatterctl does not support this root's subject or extensions; sign and revoke with the tool that made it";
+
 /// From yesterday, for clocks that are behind, to noon (UTC) of the first Wednesday after so many days, when people are at work.
 #[must_use]
 pub fn validity(now: SystemTime, days: u64) -> Validity {
@@ -40,24 +46,6 @@ pub fn validity(now: SystemTime, days: u64) -> Validity {
         from: now - Duration::from_secs(DAY),
         until: UNIX_EPOCH + Duration::from_secs(wednesday * DAY + DAY / 2),
     }
-}
-
-/// Replaces a file at once, so that no reader sees half of it. A secret is closed to all but its owner.
-pub fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), FileError> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(format!(".{:08x}.new", rand::random::<u32>()));
-    let mode = if is_secret { 0o600 } else { 0o644 };
-    let written =
-        std::fs::File::options().write(true).create_new(true).mode(mode).open(&beside).and_then(|mut file| {
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            std::fs::rename(&beside, path)
-        });
-    written.map_err(|error| {
-        // It may never have been made.
-        drop(std::fs::remove_file(&beside));
-        FileError::new(None, path, format!("it cannot be written: {error}"))
-    })
 }
 
 /// A root with its key.
@@ -86,19 +74,24 @@ impl Authority {
         write(&folder.join(AUTHORITY_KEY), &key.serialize_pem(), true)?;
         write(&folder.join(AUTHORITY), &root.pem(), false)?;
         let authority = Self::open(folder)?;
-        authority.write_list(Vec::new())?;
+        authority.write_list(BTreeMap::new(), "")?;
         Ok(authority)
     }
 
     /// The authority of a folder: the first root of its file that the key belongs to.
     pub fn open(folder: &Path) -> Result<Self, FileError> {
         let (roots, key) = (File::read(None, &folder.join(AUTHORITY))?, File::read(None, &folder.join(AUTHORITY_KEY))?);
-        let pair = KeyPair::try_from(&key.key()?).map_err(|error| key.fault(error))?;
+        let pair = KeyPair::try_from(&key.key()?).map_err(|_| key.unsupported_key())?;
         let public = pair.public_key_raw();
         let der = roots.certificates()?.into_iter().find(|der| der.windows(public.len()).any(|part| part == public));
-        let der = der.ok_or_else(|| key.fault(format!("it is not the key of {}", roots.path.display())))?;
-        let root = Summary::of(&der).ok_or_else(|| roots.fault("it is not X.509"))?;
-        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|error| roots.fault(error))?;
+        let der = der.ok_or_else(|| {
+            key.fault(format!("it is not the key of {}; use the matching pair", roots.path.display()))
+        })?;
+        let root = Summary::of(&der).ok_or_else(|| roots.malformed())?;
+        if repeats_an_attribute(&der) {
+            return Err(roots.fault(UNSUPPORTED_ROOT));
+        }
+        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(|_| roots.fault(UNSUPPORTED_ROOT))?;
         Ok(Self { folder: folder.to_owned(), issuer, root })
     }
 
@@ -133,37 +126,42 @@ impl Authority {
         params.is_ca = IsCa::ExplicitNoCa;
         let key = KeyPair::generate().map_err(|error| fault(&error))?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(|error| fault(&error))?;
-        write(&key_path, &key.serialize_pem(), true)?;
-        write(&path, &certificate.pem(), false)?;
+        // Prepare both first: a new key beside the old certificate would be unusable.
+        let files = [
+            Replacement::prepare(&key_path, &key.serialize_pem(), true)?,
+            Replacement::prepare(&path, &certificate.pem(), false)?,
+        ];
+        files.into_iter().try_for_each(Replacement::commit)?;
         Ok(path)
     }
 
-    /// Adds the certificate of a file to the list. Returns how many are on it.
+    /// Adds the certificate of a file to the list. Returns how many are on it. Several lists of this authority are
+    /// merged into one, and the lists of other authorities are kept.
     pub fn revoke(&self, path: &Path) -> Result<usize, FileError> {
         let certificate = Summary::read(path)?.swap_remove(0);
         if certificate.issuer != self.root.subject || certificate.is_authority {
             return Err(FileError::new(None, path, "it is no certificate that this authority has signed"));
         }
-        let (file, mut revoked) = (self.folder.join(REVOKED), Vec::new());
+        let (file, mut revoked, mut others) = (self.folder.join(REVOKED), BTreeMap::new(), String::new());
         if file.exists() {
             let file = File::read(None, &file)?;
             for der in file.revocations()? {
-                let (_, list) = CertificateRevocationList::from_der(&der).map_err(|error| file.fault(error))?;
+                let (_, list) = CertificateRevocationList::from_der(&der)
+                    .map_err(|_| file.fault("a revocation list in it is damaged; restore the file from a copy"))?;
                 if list.issuer().to_string() != self.root.subject {
-                    return Err(file.fault("it holds another authority's list, which would be lost"));
+                    others.push_str(&list_as_pem(&der));
+                    continue;
                 }
                 let entries = list.iter_revoked_certificates();
                 revoked.extend(entries.map(|entry| (entry.raw_serial().to_vec(), entry.revocation_date.to_datetime())));
             }
         }
-        if revoked.iter().all(|(serial, _)| *serial != certificate.serial) {
-            revoked.push((certificate.serial, SystemTime::now().into()));
-        }
+        revoked.entry(certificate.serial).or_insert_with(|| SystemTime::now().into());
         let count = revoked.len();
-        self.write_list(revoked).map(|()| count)
+        self.write_list(revoked, &others).map(|()| count)
     }
 
-    fn write_list(&self, revoked: Vec<(Vec<u8>, time::OffsetDateTime)>) -> Result<(), FileError> {
+    fn write_list(&self, revoked: BTreeMap<Vec<u8>, time::OffsetDateTime>, others: &str) -> Result<(), FileError> {
         let path = self.folder.join(REVOKED);
         let entry = |(serial, at): (Vec<u8>, _)| RevokedCertParams {
             serial_number: serial.into(),
@@ -180,8 +178,33 @@ impl Authority {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let list = params.signed_by(&self.issuer).and_then(|list| list.pem());
-        write(&path, &list.map_err(|error| FileError::new(None, &path, error))?, false)
+        let list = list.map_err(|error| {
+            let fault = match error {
+                rcgen::Error::IssuerNotCrlSigner => {
+                    "it may not sign lists; reissue it with keyUsage=keyCertSign,cRLSign"
+                }
+                rcgen::Error::InvalidCrlNextUpdate => "it has expired; replace the root",
+                _ => UNSUPPORTED_ROOT,
+            };
+            FileError::new(None, &self.folder.join(AUTHORITY), fault)
+        })?;
+        write(&path, &(list + others), false)
     }
+}
+
+/// Whether a subject is like `DC=com, DC=example`. rcgen keeps one value per attribute, so it would write another
+/// issuer name, and its revocation list would silently match no certificate.
+fn repeats_an_attribute(der: &[u8]) -> bool {
+    let Ok((_, root)) = X509Certificate::from_der(der) else { return false };
+    let mut seen = HashSet::new();
+    !root.subject().iter_attributes().all(|attribute| seen.insert(attribute.attr_type()))
+}
+
+fn list_as_pem(der: &[u8]) -> String {
+    /// The bytes in a PEM line of 64 characters.
+    const LINE_BYTES: usize = 48;
+    let lines = der.chunks(LINE_BYTES).map(|line| base64::engine::general_purpose::STANDARD.encode(line) + "\n");
+    format!("-----BEGIN X509 CRL-----\n{}-----END X509 CRL-----\n", lines.collect::<String>())
 }
 
 fn params(name: &str, validity: Validity) -> CertificateParams {

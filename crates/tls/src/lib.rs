@@ -6,15 +6,19 @@
 
 mod certificate;
 pub mod client;
+mod explain;
 mod files;
 mod handshakes;
 pub mod issue;
 mod material;
 mod peer;
+mod replace;
+mod revocation;
 mod settings;
 mod standing;
 mod stream;
 mod tls;
+mod warning;
 
 pub use certificate::{Summary, Validity};
 pub use files::{FileError, is_open_to_all};

@@ -4,10 +4,11 @@ use crate::certificate::{Summary, Validity};
 use crate::files::{File, FileError};
 use crate::peer::Program;
 use crate::provider;
+use crate::revocation::Revocations;
 use crate::settings::{Mode, TlsSettings};
-use rustls::client::danger::ServerCertVerifier as _;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -68,6 +69,16 @@ pub(crate) enum Side {
     HttpClient,
 }
 
+impl Side {
+    /// The setting with the roots for this side's certificate.
+    pub(crate) const fn roots(self) -> &'static str {
+        match self {
+            Self::Node | Self::PeerClient => "`tls.authority`",
+            Self::HttpClient => "`tls.http_clients`",
+        }
+    }
+}
+
 /// A certificate that this program shows or relies on.
 #[derive(Clone)]
 pub(crate) struct Own {
@@ -76,11 +87,18 @@ pub(crate) struct Own {
     pub(crate) is_revoked: bool,
 }
 
+impl Own {
+    /// The error for a certificate that is outside its validity period at `now`.
+    pub(crate) fn out_of_date(&self, now: SystemTime) -> FileError {
+        self.file.fault(format!("it is {}; renew it, or correct the clock", self.validity.beside(now)))
+    }
+}
+
 pub(crate) struct Peers {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) node: ServerName<'static>,
-    nodes: Arc<WebPkiServerVerifier>,
+    nodes: Arc<dyn ServerCertVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
 }
 
@@ -98,11 +116,14 @@ impl Material {
     /// The dates of its own certificates are left to the caller. A node's must name a node.
     pub(crate) fn new(files: Files, cluster: &str, is_node: bool) -> Result<Self, FileError> {
         let mut material = Self { files: files.clone(), ..Self::default() };
-        let revoked = files.revoked.as_ref();
+        let revoked = &files.revoked.as_ref().map(Revocations::read).transpose()?.unwrap_or_default();
         if let Some([certificate, key, authority]) = &files.peers {
             let (identity, mut own) = identity(certificate, key)?;
             if is_node && Program::of(&identity.cert[0], cluster) != Some(Program::Node) {
-                return Err(certificate.fault(format!("it lacks the DNS name {}", Program::Node.name(cluster))));
+                return Err(certificate.fault(format!(
+                    "it lacks the DNS name {}; reissue it with that subjectAltName, or check `cluster.name`",
+                    Program::Node.name(cluster)
+                )));
             }
             let peers = peers(identity.clone(), authority, revoked, cluster)?;
             let at = SystemTime::now().min(own.validity.until).max(own.validity.from);
@@ -112,11 +133,7 @@ impl Material {
                 match material.verify(side, &identity.cert, at) {
                     Ok(()) => {}
                     Err(rustls::Error::InvalidCertificate(CertificateError::Revoked)) => own.is_revoked = true,
-                    Err(error) => {
-                        return Err(
-                            certificate.fault(format!("it is not good by {}: {error}", authority.path.display()))
-                        );
-                    }
+                    Err(error) => return Err(certificate.rejected(&error, &authority.path.display().to_string())),
                 }
             }
             material.own.push(own);
@@ -127,7 +144,7 @@ impl Material {
             let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
             let verifier = material.http_clients.clone().unwrap_or_else(WebPkiClientVerifier::no_client_auth);
             let mut config = builder
-                .map_err(|error| certificate.fault(error))?
+                .expect("the provider has the default versions")
                 .with_client_cert_verifier(verifier)
                 .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
             config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -157,46 +174,41 @@ impl Material {
 }
 
 fn identity(certificate: &File, key: &File) -> Result<(Arc<CertifiedKey>, Own), FileError> {
-    let chain = certificate.certificates()?;
-    let summary = Summary::of(&chain[0]).ok_or_else(|| certificate.fault("it is not X.509"))?;
-    let identity = CertifiedKey::from_der(chain, key.key()?, &provider()).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => key.fault(format!("it is not the key of {}", certificate.path.display())),
-        error => key.fault(error),
-    })?;
+    let identity = certificate.with_key(key)?;
+    let summary = Summary::of(&identity.cert[0]).ok_or_else(|| certificate.malformed())?;
     Ok((Arc::new(identity), Own { file: certificate.clone(), validity: summary.validity, is_revoked: false }))
 }
 
-fn lists(revoked: Option<&File>) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
-    revoked.map_or_else(|| Ok(Vec::new()), File::revocations)
-}
-
 /// An authority without a list has revoked nobody, and a list holds past its date: a forgotten one must not stop a cluster.
-fn clients(roots: &File, revoked: Option<&File>, is_optional: bool) -> Result<Arc<dyn ClientCertVerifier>, FileError> {
+fn clients(roots: &File, revoked: &Revocations, is_optional: bool) -> Result<Arc<dyn ClientCertVerifier>, FileError> {
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.roots()?), provider());
-    let builder = builder.with_crls(lists(revoked)?).allow_unknown_revocation_status();
+    let builder = builder.with_crls(revoked.lists.clone()).allow_unknown_revocation_status();
     let builder = if is_optional { builder.allow_unauthenticated() } else { builder };
-    builder.build().map_err(|error| revoked.unwrap_or(roots).fault(error))
+    let verifier = revoked.wrap(builder.build().expect("the roots and lists are validated"));
+    Ok(verifier)
 }
 
-fn peers(identity: Arc<CertifiedKey>, roots: &File, revoked: Option<&File>, cluster: &str) -> Result<Peers, FileError> {
+fn peers(identity: Arc<CertifiedKey>, roots: &File, revoked: &Revocations, cluster: &str) -> Result<Peers, FileError> {
     let clients = clients(roots, revoked, false)?;
     let nodes = WebPkiServerVerifier::builder_with_provider(Arc::new(roots.roots()?), provider());
-    let nodes = nodes.with_crls(lists(revoked)?).allow_unknown_revocation_status().build();
-    let nodes = nodes.map_err(|error| revoked.unwrap_or(roots).fault(error))?;
+    let nodes = nodes.with_crls(revoked.lists.clone()).allow_unknown_revocation_status().build();
+    let nodes = revoked.wrap(nodes.expect("the roots and lists are validated"));
     let identity = Arc::new(SingleCertAndKey::from(identity));
     let mut server = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| roots.fault(error))?
+        .expect("the provider has TLS 1.3")
         .with_client_cert_verifier(clients.clone())
         .with_cert_resolver(identity.clone());
     forbid_resumption(&mut server);
     let mut client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
-        .map_err(|error| roots.fault(error))?
-        .with_webpki_verifier(nodes.clone())
+        .expect("the provider has TLS 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(nodes.clone())
         .with_client_cert_resolver(identity);
     client.resumption = Resumption::disabled();
-    let node = ServerName::try_from(Program::Node.name(cluster)).map_err(|error| roots.fault(error))?;
+    let node = ServerName::try_from(Program::Node.name(cluster))
+        .map_err(|_| roots.fault("the cluster name is not a DNS label; use letters, digits and inner hyphens"))?;
     Ok(Peers { server: Arc::new(server), client: Arc::new(client), node, nodes, clients })
 }
 

@@ -5,6 +5,7 @@
 
 use crate::peer::Peer;
 use crate::standing::Place;
+use crate::{explain, warning};
 use bytes::BufMut as _;
 use parking_lot::Mutex;
 use rustls::Connection;
@@ -157,7 +158,7 @@ impl Stream {
         let before = to.filled().len();
         loop {
             if session.peer.as_ref().is_some_and(|(_, place)| place.is_cut()) {
-                let why = "the other side's certificate is no longer trusted";
+                let why = "the other side's certificate is no longer trusted (revoked, or root removed); reissue it";
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, why)));
             }
             let mut state = session.state.lock();
@@ -243,13 +244,21 @@ impl State {
                 Err(_) if records.is_empty() => break,
                 Err(_) => {
                     self.tls.read_tls(&mut records)?;
-                    let aborted = |error| io::Error::new(io::ErrorKind::ConnectionAborted, error);
-                    self.tls.process_new_packets().map_err(aborted)?;
+                    self.tls.process_new_packets().map_err(|error| self.aborted(&error))?;
                 }
             }
         }
         self.rest = records.to_vec();
         Ok(false)
+    }
+
+    fn aborted(&self, error: &rustls::Error) -> io::Error {
+        let error = io::Error::new(io::ErrorKind::ConnectionAborted, explain::connection(error, "`tls.authority`"));
+        // In TLS 1.3 a client learns only after the handshake that its certificate was rejected.
+        if matches!(self.tls, Connection::Client(_)) {
+            warning::dial_failed(None, &error);
+        }
+        error
     }
 
     fn send(&mut self, socket: &TcpStream) -> io::Result<()> {

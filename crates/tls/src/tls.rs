@@ -8,15 +8,16 @@ use crate::peer::Peer;
 use crate::settings::{Mode, Port, TlsSettings};
 use crate::standing::{Grounds, Standing};
 use crate::stream::Stream;
+use crate::{explain, warning};
 use arc_swap::ArcSwap;
+use rustls::Connection;
 use rustls::server::Acceptor;
-use rustls::{CertificateError, Connection};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
@@ -72,7 +73,7 @@ impl Tls {
         let (material, now) = (Material::new(files, &self.0.cluster, self.0.is_node)?, SystemTime::now());
         let mut new = material.own.iter().filter(|own| before.own.iter().all(|known| known.file != own.file));
         if let Some(own) = new.find(|own| !own.validity.contains(now)) {
-            return Err(own.file.fault(format!("it is {}", own.validity.beside(now))));
+            return Err(own.out_of_date(now));
         }
         let material = Arc::new(material);
         self.0.material.store(material.clone());
@@ -96,8 +97,8 @@ impl Tls {
     pub fn unusable(&self) -> Option<FileError> {
         let now = SystemTime::now();
         self.0.material.load().own.iter().find_map(|own| match own.validity.contains(now) {
-            false => Some(own.file.fault(format!("it is {}", own.validity.beside(now)))),
-            true => own.is_revoked.then(|| own.file.fault("it is revoked")),
+            false => Some(own.out_of_date(now)),
+            true => own.is_revoked.then(|| own.file.fault("it is revoked; issue a new one")),
         })
     }
 
@@ -149,12 +150,12 @@ impl Tls {
                 Ok(stream) => Ok(stream.into_inner()),
                 Err((error, socket)) => {
                     drop(tokio::time::timeout(LINGER, hear_out(socket)).await);
-                    Err(explained(error))
+                    Err(error)
                 }
             }
         };
-        let (socket, tls) =
-            tokio::time::timeout(HANDSHAKE_LIMIT, self.0.handshakes[port as usize].run(socket, shake)).await??;
+        let result = tokio::time::timeout(HANDSHAKE_LIMIT, self.0.handshakes[port as usize].run(socket, shake)).await?;
+        let (socket, tls) = result.map_err(|error| explain::io_error(error, side.roots()))?;
         Ok(self.secured(socket, tls.into(), side, &material))
     }
 
@@ -164,6 +165,7 @@ impl Tls {
         let material = self.0.material.load_full();
         let Some(peers) = &material.peers else { return Ok(Some(socket.into())) };
         socket.set_nodelay(true)?;
+        let address = socket.peer_addr().ok();
         let (connector, name) = (TlsConnector::from(peers.client.clone()), peers.node.clone());
         let has_answered = Arc::new(AtomicBool::new(false));
         let note = has_answered.clone();
@@ -179,14 +181,14 @@ impl Tls {
             !has_answered.load(Ordering::Relaxed)
                 && matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
         };
-        match self.0.handshakes[Port::Peer as usize].run(socket, shake).await {
-            Ok((socket, tls)) => Ok(Some(self.secured(socket, tls.into(), Side::Node, &material))),
-            Err(error) if !hangs_up(&error) => Err(explained(error)),
-            Err(_) if self.mode(Port::Peer) == Mode::Allow => Ok(None),
-            Err(_) => {
-                Err(io::Error::other("it hangs up on TLS: `tls.peers` is `require` here, and may be `off` there"))
-            }
-        }
+        let error = match self.0.handshakes[Port::Peer as usize].run(socket, shake).await {
+            Ok((socket, tls)) => return Ok(Some(self.secured(socket, tls.into(), Side::Node, &material))),
+            Err(error) if !hangs_up(&error) => explain::io_error(error, Side::Node.roots()),
+            Err(_) if self.mode(Port::Peer) == Mode::Allow => return Ok(None),
+            Err(_) => io::Error::other("it hangs up on TLS; check that it is running and has `tls.peers` turned on"),
+        };
+        warning::dial_failed(address, &error);
+        Err(error)
     }
 
     fn secured(&self, socket: TcpStream, tls: Connection, side: Side, by: &Arc<Material>) -> Stream {
@@ -208,22 +210,4 @@ impl Tls {
 async fn hear_out(mut socket: TcpStream) -> io::Result<u64> {
     socket.shutdown().await?;
     tokio::io::copy(&mut socket.take(LINGER_BYTES), &mut tokio::io::sink()).await
-}
-
-/// Names the date of a certificate that is refused for it, and this machine's clock.
-fn explained(error: io::Error) -> io::Error {
-    let Some(rustls::Error::InvalidCertificate(fault)) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
-        return error;
-    };
-    let (what, date, now) = match fault {
-        CertificateError::ExpiredContext { time, not_after } => ("ended", not_after, time),
-        CertificateError::NotValidYetContext { time, not_before } => ("begins", not_before, time),
-        _ => return error,
-    };
-    let [date, now] =
-        [date, now].map(|at| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(at.as_secs())));
-    io::Error::new(
-        error.kind(),
-        format!("the other side's certificate {what} at {date}, and this machine's clock says {now}"),
-    )
 }

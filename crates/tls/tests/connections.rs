@@ -86,8 +86,8 @@ async fn bad_certificates_are_refused_in_both_directions() {
     for (bad, words) in [
         (ours.sign("ended", &name, Validity { from: now - HOUR * 2, until: now - HOUR }), "ended at 2"),
         (ours.sign("early", &name, Validity { from: now + HOUR, until: now + HOUR * 2 }), "this machine's clock says"),
-        (revoked, "Revoked"),
-        (theirs.tls("node"), "UnknownIssuer"),
+        (revoked, "is revoked"),
+        (theirs.tls("node"), "add its root to `tls.authority`"),
     ] {
         let errors = [shake(&bad, &good).await.1.unwrap_err(), shake(&good, &bad).await.0.unwrap_err()];
         assert!(errors.iter().all(|error| error.to_string().contains(words)), "{words}: {errors:?}");
@@ -98,6 +98,68 @@ async fn bad_certificates_are_refused_in_both_directions() {
         assert!(shake(&good, &other).await.0.is_err(), "it is no node of this cluster");
         assert_eq!(pair(&other, &good).await.1.peer().unwrap().program, program);
     }
+}
+
+#[tokio::test]
+async fn the_holder_of_a_rejected_certificate_learns_the_reason() {
+    let folder = Folder::new();
+    folder.1.revoke(&folder.path("admin.pem")).unwrap();
+    let node = folder.tls("node");
+    let mut revoked = shake(&folder.tls("admin"), &node).await.0.unwrap().unwrap();
+    let (client, server) = shake(&node, &folder.tls("gateway")).await;
+    for (error, words) in [
+        (revoked.read_u8().await.unwrap_err(), "certificate revoked; issue a new one"),
+        (client.unwrap_err(), "is for gateway.test.scatter.internal, localhost, not for node.test"),
+        (server.unwrap_err(), "rejects this side's certificate"),
+    ] {
+        assert!(error.to_string().contains(words), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn every_revocation_list_of_an_authority_counts() {
+    let folder = Folder::new();
+    let (path, node) = (folder.path(issue::REVOKED), folder.tls("node"));
+    let holders = ["a", "b"].map(|stem| folder.sign(stem, &Program::Node.name("test"), usual()));
+    // Both lists have the same number, and neither includes the other.
+    let lists = ["a.pem", "b.pem"].map(|name| {
+        std::fs::remove_file(&path).unwrap();
+        folder.1.revoke(&folder.path(name)).unwrap();
+        std::fs::read_to_string(&path).unwrap().trim().to_owned()
+    });
+    let mut open = Some(pair(&holders[1], &node).await);
+    for (separator, cut_off) in [("\n", 1), ("", 0), ("\r\n\u{feff}", 0), ("\n  ", 0)] {
+        std::fs::write(&path, lists.join(separator)).unwrap();
+        assert_eq!(node.reload(), Ok(Some(cut_off)));
+        drop(open.take());
+        for holder in &holders {
+            let errors = [shake(holder, &node).await.1.unwrap_err(), shake(&node, holder).await.0.unwrap_err()];
+            assert!(errors.iter().all(|error| error.to_string().contains("is revoked")), "{errors:?}");
+        }
+        pair(&folder.tls("gateway"), &node).await;
+    }
+}
+
+#[test]
+fn revoking_merges_own_lists_and_keeps_those_of_other_authorities() {
+    let (ours, theirs) = (Folder::new(), Folder::new());
+    let path = ours.path(issue::REVOKED);
+    for folder in [&ours, &theirs] {
+        folder.1.revoke(&folder.path("admin.pem")).unwrap();
+        append(&path, &folder.path(issue::REVOKED));
+    }
+    assert_eq!(ours.1.revoke(&ours.path("gateway.pem")), Ok(2));
+    std::fs::copy(&path, theirs.path(issue::REVOKED)).unwrap();
+    assert!([ours.tls("admin"), ours.tls("gateway"), theirs.tls("admin")].iter().all(|tls| tls.unusable().is_some()));
+}
+
+#[test]
+fn the_old_key_stays_if_the_new_certificate_cannot_be_written() {
+    let folder = Folder::new();
+    std::fs::write(folder.path("a.key"), "old").unwrap();
+    std::fs::create_dir(folder.path("a.pem")).unwrap();
+    folder.1.sign("a", &["a.example".to_owned()], usual()).unwrap_err();
+    assert_eq!(std::fs::read(folder.path("a.key")).unwrap(), b"old");
 }
 
 fn append(to: &Path, from: &Path) {
@@ -177,7 +239,7 @@ async fn files_that_do_not_fit_together_are_not_taken() {
         (vec![("node.pem", read(&folder, "next.pem"))], "node.key (`tls.key`): it is not the key of"),
         (vec![("node.pem", format!("# a\n\n{}", &read(&folder, "node.pem")[..200]))], "node.pem, line 3"),
         (vec![("node.key", String::new())], "no PEM private key"),
-        (vec![("authority.pem", read(&other, "authority.pem"))], "is not good by"),
+        (vec![("authority.pem", read(&other, "authority.pem"))], "not signed by a trusted root"),
         (vec![("revoked.pem", "text".to_owned())], "no PEM revocation list"),
         (pair_of("gateway"), "lacks the DNS name node.test.scatter.internal"),
         (pair_of("early"), "this machine's clock says"),

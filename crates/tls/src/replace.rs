@@ -1,0 +1,116 @@
+//! Atomic replacement of certificates, keys and token files.
+
+use crate::files::FileError;
+use std::fs::{self, File, Metadata, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+
+/// The longest chain of symbolic links that is followed, as in Linux.
+const MAX_LINKS: usize = 40;
+
+/// Replaces a file atomically, or the target if `path` is a symbolic link. The file keeps its owner, group and mode.
+/// A secret gets mode 600 if it is new or was open to all users.
+pub fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), FileError> {
+    Replacement::prepare(path, text, is_secret)?.commit()
+}
+
+/// New contents in a temporary file beside their target. Dropping it leaves the target unchanged.
+pub(crate) struct Replacement {
+    temporary: PathBuf,
+    target: PathBuf,
+}
+
+impl Replacement {
+    pub(crate) fn prepare(path: &Path, text: &str, is_secret: bool) -> Result<Self, FileError> {
+        // The kernel follows the links first, so loops and links that `fs.protected_symlinks` forbids fail here.
+        let old = match fs::metadata(path) {
+            Ok(old) if old.is_file() => Some(old),
+            Ok(_) => return Err(FileError::new(None, path, "it is not a regular file; move it away")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(unwritable(path, error)),
+        };
+        let target = follow_links(path);
+        let temporary = target.with_added_extension(format!("{:08x}.new", rand::random::<u32>()));
+        let mode = if is_secret { 0o600 } else { 0o644 };
+        let file = File::options().write(true).create_new(true).mode(mode).open(&temporary);
+        let mut file = file.map_err(|error| unwritable(&target, error))?;
+        let replacement = Self { temporary, target };
+        old.map_or(Ok(()), |old| inherit_access(&file, &old, is_secret))
+            .and_then(|()| file.write_all(text.as_bytes()))
+            .and_then(|()| file.sync_all())
+            .map_err(|error| unwritable(path, error))?;
+        Ok(replacement)
+    }
+
+    pub(crate) fn commit(self) -> Result<(), FileError> {
+        fs::rename(&self.temporary, &self.target).map_err(|error| unwritable(&self.target, error))
+    }
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        // After a commit the file is already gone.
+        drop(fs::remove_file(&self.temporary));
+    }
+}
+
+fn unwritable(path: &Path, error: io::Error) -> FileError {
+    FileError::new(None, path, format!("it cannot be written: {error}"))
+}
+
+/// Unlike `fs::canonicalize`, this accepts a link whose target does not exist yet.
+fn follow_links(path: &Path) -> PathBuf {
+    let mut path = path.to_owned();
+    for _ in 0..MAX_LINKS {
+        let Ok(target) = fs::read_link(&path) else { break };
+        path.pop();
+        path.push(target);
+    }
+    path
+}
+
+/// Keeps a renewed file readable by the service that read the old one.
+fn inherit_access(file: &File, old: &Metadata, is_secret: bool) -> io::Result<()> {
+    // Only root may change the owner, and only a member may set the group.
+    let has_group = fchown(file, Some(old.uid()), Some(old.gid())).or_else(|_| fchown(file, None, Some(old.gid())));
+    if has_group.is_err() || (is_secret && old.mode() & 0o007 != 0) {
+        return Ok(());
+    }
+    file.set_permissions(Permissions::from_mode(old.mode() & 0o777))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn links_are_followed_and_secrets_stay_closed() {
+        let folder = tempfile::tempdir().unwrap();
+        let [link, target] = ["link", "volume/key"].map(|name| folder.path().join(name));
+        fs::create_dir(folder.path().join("volume")).unwrap();
+        symlink("volume/current", &link).unwrap();
+        symlink("key", folder.path().join("volume/current")).unwrap();
+        let state = || (fs::read_to_string(&target).unwrap(), fs::metadata(&target).unwrap().mode() & 0o777);
+        write(&link, "first", true).unwrap();
+        assert_eq!(state(), ("first".to_owned(), 0o600));
+        for (before, is_secret, after) in [(0o640, true, 0o640), (0o644, true, 0o600), (0o600, false, 0o600)] {
+            fs::set_permissions(&target, Permissions::from_mode(before)).unwrap();
+            write(&link, &before.to_string(), is_secret).unwrap();
+            assert_eq!(state(), (before.to_string(), after));
+        }
+        assert!(link.is_symlink());
+    }
+
+    #[test]
+    fn special_files_and_broken_links_are_left_alone() {
+        let folder = tempfile::tempdir().unwrap();
+        let paths = ["socket", "loop", "unmounted"].map(|name| folder.path().join(name));
+        std::os::unix::net::UnixListener::bind(&paths[0]).unwrap();
+        symlink("loop", &paths[1]).unwrap();
+        symlink("volume/key", &paths[2]).unwrap();
+        assert!(paths.iter().all(|path| write(path, "secret", true).is_err() && !path.is_file()));
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), paths.len());
+    }
+}
