@@ -1,5 +1,6 @@
 //! The audit log: JSON lines to a file or the program's log. It holds nothing up: lines that do not fit are counted.
 
+use crate::escape_controls;
 use crate::refusal::{Refusal, RefusalKind};
 use parking_lot::Mutex;
 use scatter_tls::FileError;
@@ -36,6 +37,9 @@ pub struct Audit {
 }
 
 impl Audit {
+    /// The `tracing` target of audit lines that go to the program's log.
+    pub const TARGET: &str = "audit";
+
     pub(crate) fn open(path: &Path) -> Result<Self, FileError> {
         if path.as_os_str().is_empty() {
             return Ok(Self::default());
@@ -54,9 +58,10 @@ impl Audit {
     pub fn tell(&self, event: &str, mut facts: Value) {
         facts["at"] = humantime::format_rfc3339_millis(std::time::SystemTime::now()).to_string().into();
         facts["event"] = event.into();
+        let line = escape_controls(&facts.to_string(), &[]);
         match &self.lines {
-            None => tracing::info!(target: "audit", "{facts}"),
-            Some(lines) if lines.try_send(format!("{facts}\n")).is_ok() => {}
+            None => tracing::info!(target: Audit::TARGET, "{line}"),
+            Some(lines) if lines.try_send(format!("{line}\n")).is_ok() => {}
             Some(_) => _ = self.lost.fetch_add(1, Ordering::Relaxed),
         }
     }

@@ -15,9 +15,10 @@ use constant_time_eq::constant_time_eq;
 use parking_lot::Mutex;
 use scatter_tls::{FileError, Peer};
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 /// The most bytes of an `Authorization` header.
 const MOST_HEADER_BYTES: usize = 16 << 10;
@@ -33,6 +34,8 @@ struct Inner {
     generation: AtomicU64,
     changes: watch::Sender<()>,
     verifier: Verifier,
+    /// All issuers have had keys at some time since the start.
+    had_all_keys: AtomicBool,
     /// The header of the last caller that came with one.
     last_header: Mutex<Option<Weak<[u8]>>>,
     ledger: Ledger,
@@ -93,6 +96,7 @@ impl Auth {
             generation: 0.into(),
             changes: watch::Sender::default(),
             verifier: Verifier::new(),
+            had_all_keys: false.into(),
             last_header: Mutex::default(),
             ledger: Ledger::new(settings.maximum_in_flight),
             audit,
@@ -129,10 +133,28 @@ impl Auth {
     /// Fetches the keys of those issuers for which it is time. To be called each second, by one task.
     pub async fn fetch_keys(&self) {
         let in_force = self.0.in_force.load_full();
-        for issuer in in_force.issuers.iter().filter(|_| self.mode() != Mode::Off) {
-            if issuer.refresh().await {
-                self.changed();
-            }
+        let mut fetches = JoinSet::new();
+        for issuer in in_force.issuers.iter().filter(|issuer| self.mode() != Mode::Off && issuer.is_due()) {
+            let (auth, issuer) = (self.clone(), issuer.clone());
+            fetches.spawn(async move {
+                if issuer.refresh().await {
+                    auth.changed();
+                }
+            });
+        }
+        while fetches.join_next().await.is_some() {}
+        self.0.had_all_keys.fetch_or(in_force.issuers.iter().all(|issuer| issuer.has_keys()), Ordering::Relaxed);
+    }
+
+    /// Fails after a start until every issuer has keys, so that a rolling restart does not replace the gateways that
+    /// still have them. An issuer that is added later does not count: it would take all gateways out at once.
+    pub fn issuers_ready(&self) -> Result<(), String> {
+        if self.mode() != Mode::On || self.0.had_all_keys.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        match self.0.in_force.load().issuers.iter().find(|issuer| !issuer.has_keys()) {
+            Some(issuer) => Err(issuer.unavailable().text),
+            None => Ok(()),
         }
     }
 
@@ -168,7 +190,7 @@ impl Auth {
         self.0.in_force.load().policy.tokens_end()
     }
 
-    /// A sentence for each issuer whose keys could not be fetched the last time.
+    /// A sentence for each issuer whose keys could not be fetched the last time, or are the wrong ones.
     #[must_use]
     pub fn issuer_faults(&self) -> Vec<String> {
         self.0.in_force.load().issuers.iter().filter_map(|issuer| issuer.fault()).collect()

@@ -200,7 +200,8 @@ impl Caller {
         loop {
             let renewed = caller.renewed();
             // Its JWT could not be verified at the moment, which says nothing about it.
-            if let Some(wait) = renewed.0.who.fault.as_ref().and_then(|fault| fault.retry_after) {
+            let throttled = renewed.0.who.fault.as_ref().filter(|fault| fault.kind == RefusalKind::Quota);
+            if let Some(wait) = throttled.and_then(|fault| fault.retry_after) {
                 tokio::time::sleep(wait).await;
                 continue;
             }

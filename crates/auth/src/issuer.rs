@@ -1,13 +1,13 @@
 //! An issuer of JWTs, and its keys, which are fetched beside requests.
 
 use crate::file;
+use crate::jwk::{self, Key};
+use crate::jws::Jws;
+use crate::refusal::{Refusal, RefusalKind};
 use arc_swap::ArcSwap;
-use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
-use jsonwebtoken::{Algorithm, DecodingKey};
 use parking_lot::Mutex;
 use reqwest::Url;
 use scatter_tls::FileError;
-use serde::Deserialize;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,9 +19,15 @@ use tokio::time::Instant;
 const FETCH_EVERY: Duration = Duration::from_secs(300);
 const FETCH_AT_MOST_EVERY: Duration = Duration::from_secs(30);
 
+/// The delay between attempts while an issuer has no keys. It doubles from the first value to the second.
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+const MAX_RETRY: Duration = Duration::from_secs(8);
+
 const FETCH_LIMIT: Duration = Duration::from_secs(5);
 const MOST_BYTES: usize = 1 << 20;
-const MOST_KEYS: usize = 64;
+
+/// Web application firewalls reject requests without this header.
+const USER_AGENT: &str = concat!("scatter/", env!("CARGO_PKG_VERSION"));
 
 /// The folder in which Kubernetes puts a pod's service account.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -50,39 +56,23 @@ fn is_here(url: &Url) -> bool {
     host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
-/// A public key. It says which algorithms go with it; a JWT does not.
-pub(crate) struct Key {
-    pub(crate) jwk: Jwk,
-    pub(crate) decoding: DecodingKey,
-    pub(crate) algorithms: Vec<Algorithm>,
-}
-
-impl Key {
-    fn of(jwk: serde_json::Value) -> Option<Self> {
-        use Algorithm::{ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
-        let named = jwk.get("alg").map(|name| serde_json::from_value::<Algorithm>(name.clone())).transpose().ok()?;
-        let jwk: Jwk = serde_json::from_value(jwk).ok()?;
-        let mut algorithms = match &jwk.algorithm {
-            AlgorithmParameters::RSA(_) => vec![RS256, RS384, RS512, PS256, PS384, PS512],
-            AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => vec![ES256],
-            AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P384 => vec![ES384],
-            AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => vec![EdDSA],
-            // A shared secret in a public set is none.
-            _ => return None,
-        };
-        algorithms.retain(|algorithm| named.is_none_or(|named| named == *algorithm));
-        let signs = jwk.common.public_key_use.as_ref().is_none_or(|purpose| *purpose == PublicKeyUse::Signature);
-        let decoding = DecodingKey::from_jwk(&jwk).ok().filter(|_| signs && !algorithms.is_empty())?;
-        Some(Self { jwk, decoding, algorithms })
-    }
-}
-
 /// The result of the last good fetch.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub(crate) struct Known {
-    /// The claim `iss`; `None` before the first.
+    /// The claim `iss`. For Kubernetes it is `None` before the first fetch.
     pub(crate) issuer: Option<String>,
+    /// Empty before the first fetch.
     pub(crate) keys: Vec<Key>,
+    /// The API server does not publish the key that signed this pod's own token.
+    pub(crate) lacks_own_key: bool,
+}
+
+/// The last attempt to fetch the keys.
+struct Attempt {
+    at: Instant,
+    fault: Option<String>,
+    /// The delay before the next attempt if there are still no keys.
+    backoff: Duration,
 }
 
 pub(crate) struct Issuer {
@@ -91,63 +81,77 @@ pub(crate) struct Issuer {
     pub(crate) known: ArcSwap<Known>,
     /// A JWT has named a key that is not known.
     pub(crate) is_missed: AtomicBool,
-    /// The last attempt, and its fault.
-    attempt: Mutex<Option<(Instant, Option<String>)>>,
+    attempt: Mutex<Option<Attempt>>,
 }
 
 impl Issuer {
     /// Until its first fetch it has the keys of an earlier entry for the same issuer.
     pub(crate) fn new(name: &str, written: &file::Issuer, earlier: &[Arc<Self>]) -> Self {
         let same = earlier.iter().find(|earlier| earlier.written.issuer == written.issuer);
-        let known = ArcSwap::new(same.map(|same| same.known.load_full()).unwrap_or_default());
+        let empty = || Arc::new(Known { issuer: written.issuer.clone(), ..Known::default() });
+        let known = ArcSwap::new(same.map_or_else(empty, |same| same.known.load_full()));
         let (name, written) = (name.to_owned(), written.clone());
         Self { name, written, known, is_missed: false.into(), attempt: Mutex::default() }
     }
 
-    pub(crate) fn fault(&self) -> Option<String> {
-        let fault = self.attempt.lock().as_ref()?.1.clone()?;
-        Some(format!("the keys of `[issuer.{}]` were not fetched: {fault}", self.name))
+    pub(crate) fn has_keys(&self) -> bool {
+        !self.known.load().keys.is_empty()
     }
 
-    /// Fetches the keys if that is due. True if they have changed; if it fails the old ones stay.
-    pub(crate) async fn refresh(&self) -> bool {
-        let is_due = |(at, fault): &(Instant, Option<String>)| {
-            let is_wanted = fault.is_some() || self.is_missed.load(Ordering::Relaxed);
-            at.elapsed() >= if is_wanted { FETCH_AT_MOST_EVERY } else { FETCH_EVERY }
-        };
-        if !self.attempt.lock().as_ref().is_none_or(is_due) {
-            return false;
+    /// The answer to this issuer's JWTs while it has no keys.
+    pub(crate) fn unavailable(&self) -> Refusal {
+        let text = format!("the keys of `[issuer.{}]` are not fetched yet; the server's log has the cause", self.name);
+        Refusal { kind: RefusalKind::Unavailable, text, retry_after: Some(FIRST_RETRY) }
+    }
+
+    pub(crate) fn fault(&self) -> Option<String> {
+        let (name, known) = (&self.name, self.known.load());
+        if let Some(fault) = &self.attempt.lock().as_ref()?.fault {
+            return Some(format!("the keys of `[issuer.{name}]` were not fetched: {fault}"));
         }
+        let issuer = known.issuer.as_ref().filter(|_| known.lacks_own_key)?;
+        Some(format!(
+            "the API server does not publish the key that signed this pod's token, as on Amazon EKS; in \
+             `[issuer.{name}]` replace `kubernetes = true` by `issuer = \"{issuer}\"` and the URL of its keys, on EKS \
+             `keys = \"{issuer}/keys\"` (docs/security.md#amazon-eks)"
+        ))
+    }
+
+    /// Whether it is time to fetch the keys.
+    pub(crate) fn is_due(&self) -> bool {
+        self.attempt.lock().as_ref().is_none_or(|attempt| {
+            let delay = if !self.has_keys() {
+                attempt.backoff
+            } else if attempt.fault.is_some() || self.is_missed.load(Ordering::Relaxed) {
+                FETCH_AT_MOST_EVERY
+            } else {
+                FETCH_EVERY
+            };
+            attempt.at.elapsed() >= delay
+        })
+    }
+
+    /// Fetches the keys. Returns true if they have changed. On failure the old ones stay.
+    pub(crate) async fn refresh(&self) -> bool {
         self.is_missed.store(false, Ordering::Relaxed);
         let fetched = self.fetch().await;
-        *self.attempt.lock() = Some((Instant::now(), fetched.as_ref().err().cloned()));
-        let (Ok(new), old) = (fetched, self.known.load()) else { return false };
-        let differs =
-            old.issuer != new.issuer || !old.keys.iter().map(|key| &key.jwk).eq(new.keys.iter().map(|key| &key.jwk));
-        if differs {
-            self.known.store(Arc::new(new));
-        }
-        differs
+        let mut attempt = self.attempt.lock();
+        let backoff = attempt.as_ref().map_or(FIRST_RETRY, |last| MAX_RETRY.min(last.backoff * 2));
+        *attempt = Some(Attempt { at: Instant::now(), fault: fetched.as_ref().err().cloned(), backoff });
+        let Some(new) = fetched.ok().filter(|new| *new != **self.known.load()) else { return false };
+        self.known.store(Arc::new(new));
+        true
     }
 
     async fn fetch(&self) -> Result<Known, String> {
-        #[derive(Deserialize)]
-        struct Set {
-            keys: Vec<serde_json::Value>,
-        }
-        let (issuer, bytes) = match (&self.written.issuer, &self.written.keys) {
-            (Some(issuer), Some(keys)) => match Url::parse(keys) {
-                Ok(url) => (issuer.clone(), get(url, self.written.authority.clone(), None).await?),
-                Err(_) => (issuer.clone(), read(keys.into()).await?),
-            },
-            _ => from_kubernetes(self.written.account.as_deref().unwrap_or(Path::new(ACCOUNT))).await?,
+        let Some(keys) = &self.written.keys else {
+            return from_kubernetes(self.written.account.as_deref().unwrap_or(Path::new(ACCOUNT))).await;
         };
-        let set: Set = serde_json::from_slice(&bytes).map_err(|_| "they are no JWK set")?;
-        let keys: Vec<Key> = set.keys.into_iter().filter_map(Key::of).take(MOST_KEYS).collect();
-        if keys.is_empty() {
-            return Err("the set has no public key for signatures".to_owned());
-        }
-        Ok(Known { issuer: Some(issuer), keys })
+        let bytes = match Url::parse(keys) {
+            Ok(url) => get(url, self.written.authority.clone(), None).await?,
+            Err(_) => read(keys.into()).await?,
+        };
+        Ok(Known { issuer: self.written.issuer.clone(), keys: jwk::parse_set(&bytes)?, lacks_own_key: false })
     }
 }
 
@@ -157,32 +161,27 @@ async fn read(path: PathBuf) -> Result<Vec<u8>, String> {
 }
 
 /// The pod's own token names the issuer, and lets it ask the API server.
-async fn from_kubernetes(account: &Path) -> Result<(String, Vec<u8>), String> {
-    #[derive(Deserialize)]
-    struct Claims {
-        iss: String,
-    }
+async fn from_kubernetes(account: &Path) -> Result<Known, String> {
     let token = read(account.join("token")).await?;
     let token = std::str::from_utf8(token.trim_ascii()).unwrap_or_default();
-    let own =
-        jsonwebtoken::dangerous::insecure_decode_claims::<Claims>(token).map_err(|_| "the pod's token is no JWT")?;
+    let own = Jws::parse(token.as_bytes()).ok_or("the pod's token is not a JWT")?;
+    let issuer = own.issuer().ok_or("the pod's token has no `iss`")?.to_owned();
     let variable = |name| std::env::var(name).map_err(|_| format!("${name} is not set, as it is in a pod"));
     let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     let url = Url::parse(&format!("https://{host}:{port}/openid/v1/jwks")).map_err(|error| error.to_string())?;
-    Ok((own.iss, get(url, Some(account.join("ca.crt")), Some(token)).await?))
+    let keys = jwk::parse_set(&get(url, Some(account.join("ca.crt")), Some(token)).await?)?;
+    Ok(Known { issuer: Some(issuer), lacks_own_key: own.candidates(&keys).is_empty(), keys })
 }
 
 async fn get(url: Url, authority: Option<PathBuf>, token: Option<&str>) -> Result<Vec<u8>, String> {
-    let failed = |error: reqwest::Error| {
-        let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-        causes.last().map(ToString::to_string).unwrap_or_default()
-    };
+    let roots = authority.as_ref().map_or("the issuer's `authority` file".into(), |path| path.display().to_string());
+    let failed = |error: reqwest::Error| scatter_tls::client::cause(&error, &roots);
     let tls = tokio::task::spawn_blocking(move || scatter_tls::client::config(authority.as_deref(), None)).await;
     let tls = tls.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     let client = reqwest::Client::builder().use_preconfigured_tls(tls).redirect(reqwest::redirect::Policy::none());
     let client = if token.is_some() || is_here(&url) { client.no_proxy() } else { client };
-    let request = client.timeout(FETCH_LIMIT).build().map_err(failed)?.get(url);
+    let request = client.user_agent(USER_AGENT).timeout(FETCH_LIMIT).build().map_err(failed)?.get(url);
     let request = if let Some(token) = token { request.bearer_auth(token) } else { request };
     let mut response = request.send().await.map_err(failed)?;
     if !response.status().is_success() {

@@ -1,11 +1,11 @@
 //! The verification of JWTs, and the memory of those that passed.
 
 use crate::issuer::{Issuer, Known};
+use crate::jwk;
+use crate::jws::Jws;
 use crate::refusal::Refusal;
 use crate::token::{self, Hash};
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
-use jsonwebtoken::Validation;
-use jsonwebtoken::errors::ErrorKind;
 use serde_json::{Map, Value};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -23,8 +23,9 @@ const SIGNATURES_PER_SECOND: NonZeroU32 = NonZeroU32::new(2000).expect("not zero
 const FAILURES_PER_SECOND: u32 = 50;
 const MOST_ADDRESSES: usize = 4096;
 
-/// The longest life, in seconds: nothing revokes a JWT.
-const LONGEST_LIFE: u64 = 86_400;
+/// The longest lifetime in seconds, since a JWT cannot be revoked. The extra hour is for issuers that backdate `iat`:
+/// the 24-hour tokens of Azure managed identities span 24 hours and 5 minutes.
+const LONGEST_LIFE: u64 = 25 * 3600;
 
 /// Seconds by which the issuer's clock may be ahead.
 const LEEWAY: u64 = 60;
@@ -74,74 +75,92 @@ impl Verifier {
         if let Some(known) = self.passed.get(&hash).filter(holds) {
             return Ok(known);
         }
-        let unverified = jsonwebtoken::dangerous::insecure_decode::<Map<String, Value>>(jwt);
-        let unverified = unverified.map_err(|_| refused("is malformed, or not signed"))?;
-        let named = unverified.claims.get("iss").and_then(Value::as_str);
-        let mut refusal = refused("has no `iss` whose keys are known");
-        for issuer in issuers.iter().filter(|issuer| named.is_some() && issuer.known.load().issuer.as_deref() == named)
-        {
-            match self.verify_by(jwt, from, unverified.header.kid.as_deref(), issuer) {
-                Ok(verified) => {
-                    self.passed.insert(hash, verified.clone());
-                    return Ok(verified);
-                }
-                Err(other) => refusal = other,
+        let jwt = Jws::parse(jwt).ok_or_else(|| refused("is malformed, or not signed"))?;
+        let named = jwt.issuer().ok_or_else(|| refused("has no valid `iss`"))?;
+        let (mut refusal, mut unnamed) = (None::<Refusal>, None);
+        for issuer in issuers {
+            let known = issuer.known.load_full();
+            match &known.issuer {
+                Some(name) if name == named => match self.verify_by(&jwt, from, issuer, known) {
+                    Ok(verified) => {
+                        self.passed.insert(hash, verified.clone());
+                        return Ok(verified);
+                    }
+                    // Entries may share an `iss`. A refusal is final only if it is final for all of them.
+                    Err(next) => refusal = refusal.filter(|last| last.retry_after.is_some()).or(Some(next)),
+                },
+                Some(_) => {}
+                None => unnamed = Some(issuer.unavailable()),
             }
         }
-        Err(refusal)
+        Err(refusal.or(unnamed).unwrap_or_else(|| refused("has no `iss` whose keys are known")))
     }
 
     fn verify_by(
         &self,
-        jwt: &[u8],
+        jwt: &Jws<'_>,
         from: Option<IpAddr>,
-        id: Option<&str>,
         issuer: &Arc<Issuer>,
+        by: Arc<Known>,
     ) -> Result<Arc<Verified>, Refusal> {
-        let by = issuer.known.load_full();
-        let is_only = id.is_none() && by.keys.len() == 1;
-        let Some(key) = by.keys.iter().find(|key| is_only || key.jwk.common.key_id.as_deref() == id) else {
+        let algorithm = jwk::algorithm(&jwt.header.alg)
+            .ok_or_else(|| refused(&format!("is not signed with a supported algorithm: {}", jwk::ALGORITHMS)))?;
+        if by.keys.is_empty() {
+            return Err(issuer.unavailable());
+        }
+        let candidates = jwt.candidates(&by.keys);
+        if candidates.is_empty() {
             issuer.is_missed.store(true, Ordering::Relaxed);
-            return Err(refused("names a key that is not known; the issuer's keys are fetched anew within 30 s"));
-        };
+            return Err(refused(if by.lacks_own_key {
+                "names a key that the Kubernetes API server does not publish; see docs/security.md#amazon-eks"
+            } else {
+                "names a key that is not known; the issuer's keys are fetched anew within 30 s"
+            }));
+        }
         let now = crate::now();
-        let failures = self.failures.get(&from).filter(|(second, _)| *second == now).map_or(0, |(_, count)| count);
-        if failures >= FAILURES_PER_SECOND || self.signatures.check().is_err() {
-            return Err(Refusal::quota(
-                "too many new JWTs are verified at the moment".to_owned(),
-                Duration::from_secs(1),
-            ));
+        let mut failures = self.failures.get(&from).filter(|(second, _)| *second == now).map_or(0, |(_, count)| count);
+        let is_throttled = failures >= FAILURES_PER_SECOND;
+        let mut result = Err(refused("names another algorithm than that of its key"));
+        for key in candidates.into_iter().filter(|key| key.algorithms.contains(&algorithm)) {
+            if is_throttled || self.signatures.check().is_err() {
+                let text = "too many new JWTs are verified at the moment".to_owned();
+                return Err(Refusal::quota(text, Duration::from_secs(1)));
+            }
+            // Each signature check counts against the address, unless the JWT is accepted.
+            failures += 1;
+            if jwt.is_signed_by(key, algorithm) {
+                result = check_claims(&jwt.claims, &issuer.written.audience, now);
+                break;
+            }
+            result = Err(refused("is not signed by its issuer"));
         }
-        let mut validation = Validation::default();
-        (validation.algorithms, validation.validate_nbf, validation.leeway) = (key.algorithms.clone(), true, LEEWAY);
-        // The library compares `iss` and `aud` only where they are present.
-        validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-        validation.set_audience(&[&issuer.written.audience]);
-        validation.set_issuer(by.issuer.as_slice());
-        let decoded = jsonwebtoken::decode::<Map<String, Value>>(jwt, &key.decoding, &validation);
-        let decoded = decoded.inspect_err(|_| self.failures.insert(from, (now, failures + 1)));
-        let claims = decoded.map_err(|error| refused(&fault(error.kind())))?.claims;
-        let seconds = |name| claims.get(name).and_then(Value::as_f64).map(|seconds| seconds as u64);
-        let (Some(until), Some(subject)) = (seconds("exp"), claims.get("sub").and_then(Value::as_str)) else {
-            return Err(refused("needs a number as `exp`, and a text as `sub`"));
-        };
-        let latest = now + LEEWAY;
-        if until.saturating_sub(seconds("iat").unwrap_or(latest).min(latest)) > LONGEST_LIFE {
-            return Err(refused("lives for more than a day"));
-        }
-        Ok(Arc::new(Verified { issuer: issuer.clone(), subject: subject.to_owned(), by, claims, until }))
+        let (subject, until) = result.inspect_err(|_| self.failures.insert(from, (now, failures)))?;
+        Ok(Arc::new(Verified { issuer: issuer.clone(), subject, by, claims: jwt.claims.clone(), until }))
     }
 }
 
-/// The library's own messages may quote the JWT.
-fn fault(kind: &ErrorKind) -> String {
-    let clock = || format!("this machine's clock says {}", crate::moment(crate::now()));
-    match kind {
-        ErrorKind::ExpiredSignature => format!("has expired; {}", clock()),
-        ErrorKind::ImmatureSignature => format!("is not valid yet; {}", clock()),
-        ErrorKind::InvalidAudience => "is for another audience".to_owned(),
-        ErrorKind::MissingRequiredClaim(name) | ErrorKind::InvalidClaimFormat(name) => format!("has no good `{name}`"),
-        ErrorKind::InvalidAlgorithm => "names another algorithm than that of its key".to_owned(),
-        _ => "is not signed by its issuer, or malformed".to_owned(),
+/// Checks the audience and the times. Returns `sub` and `exp`.
+fn check_claims(claims: &Map<String, Value>, audience: &str, now: u64) -> Result<(String, u64), Refusal> {
+    let invalid = |name| refused(&format!("has no valid `{name}`"));
+    let seconds = |name| claims.get(name).and_then(Value::as_f64).map(|time| time as u64).ok_or_else(|| invalid(name));
+    let untimely = |fault| refused(&format!("{fault}; this machine's clock says {}", crate::moment(now)));
+    let subject = claims.get("sub").and_then(Value::as_str).ok_or_else(|| invalid("sub"))?;
+    let audiences = match claims.get("aud").ok_or_else(|| invalid("aud"))? {
+        Value::Array(all) => all.as_slice(),
+        one => std::slice::from_ref(one),
+    };
+    if !audiences.iter().any(|named| named == audience) {
+        return Err(refused("is for another audience"));
     }
+    let (until, latest) = (seconds("exp")?, now + LEEWAY);
+    if until.saturating_add(LEEWAY) < now {
+        return Err(untimely("has expired"));
+    }
+    if claims.contains_key("nbf") && seconds("nbf")? > latest {
+        return Err(untimely("is not valid yet"));
+    }
+    if until.saturating_sub(seconds("iat").unwrap_or(latest).min(latest)) > LONGEST_LIFE {
+        return Err(refused("lives for more than a day and an hour; request one with a shorter lifetime"));
+    }
+    Ok((subject.to_owned(), until))
 }

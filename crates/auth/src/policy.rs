@@ -138,7 +138,7 @@ impl Policy {
 
     pub(crate) fn by_claims(&self, issuer: &str, claims: &Map<String, Value>) -> Vec<&Entry> {
         let fits = |rule: &&Claims| {
-            rule.issuer == issuer && rule.wanted.iter().all(|(name, wanted)| holds(claims.get(name), wanted))
+            rule.issuer == issuer && rule.wanted.iter().all(|(name, wanted)| has_claim(claims, name, wanted))
         };
         self.claims.iter().filter(fits).map(|rule| &*rule.entry).collect()
     }
@@ -182,6 +182,14 @@ impl Policy {
             None => Err(who.refusal(need).text),
         })
     }
+}
+
+/// Matches one top-level claim. `scope` and `scp` match as a whole, or as a space-separated list (RFC 8693, 4.2).
+fn has_claim(claims: &Map<String, Value>, name: &str, wanted: &Value) -> bool {
+    let claim = claims.get(name);
+    let scopes = claim.and_then(Value::as_str).filter(|_| matches!(name, "scope" | "scp"));
+    let scopes = scopes.map(|text| text.split(' ').filter(|scope| !scope.is_empty()).collect::<Value>());
+    holds(claim, wanted) || holds(scopes.as_ref(), wanted)
 }
 
 /// Whether a claim has a wanted value. A list must hold it, or all of several; a table must have all that is wanted of it.

@@ -11,11 +11,13 @@ pub enum RefusalKind {
     Forbidden,
     /// It is over a limit.
     Quota,
+    /// Its JWT cannot be verified yet, because the issuer's keys have not been fetched.
+    Unavailable,
 }
 
 impl RefusalKind {
     /// All kinds, in the order of their numbers.
-    pub const ALL: [Self; 3] = [Self::Unauthenticated, Self::Forbidden, Self::Quota];
+    pub const ALL: [Self; 4] = [Self::Unauthenticated, Self::Forbidden, Self::Quota, Self::Unavailable];
 
     /// Its name in problems, metrics and the audit log.
     #[must_use]
@@ -24,6 +26,7 @@ impl RefusalKind {
             Self::Unauthenticated => "unauthenticated",
             Self::Forbidden => "forbidden",
             Self::Quota => "quota",
+            Self::Unavailable => "unavailable",
         }
     }
 }

@@ -121,3 +121,13 @@ fn a_caller_lasts_as_long_as_its_last_token() {
     let end = |text| Policy::read(None, file(text).path()).unwrap().tokens_end();
     assert_eq!((end(&text), end("[who.anyone]")), (Some(6 * DAY), None));
 }
+
+#[test]
+fn the_manuals_entry_for_the_admin_program_allows_every_operation() {
+    let mut blocks = include_str!("../../../docs/security.md").split("```");
+    let text = blocks.find(|block| block.contains("[who.page]")).unwrap().strip_prefix("toml").unwrap();
+    let policy = Policy::read(None, file(text).path()).unwrap();
+    for need in Order::ALL.map(Need::Order).into_iter().chain([Need::Status, Need::Read(b"a")]) {
+        policy.explain("page", need).unwrap().unwrap();
+    }
+}

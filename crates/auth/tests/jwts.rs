@@ -2,11 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaKeyPair};
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
-use scatter_auth::{Auth, AuthSettings, Caller, Credentials, Mode, Need};
+use scatter_auth::{Auth, AuthSettings, Caller, Credentials, Mode, Need, RefusalKind};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::sync::Arc;
@@ -34,7 +35,11 @@ fn unsigned(algorithm: &str, id: &str, claims: &Value) -> String {
 }
 
 fn signed(key: &Ed25519KeyPair, id: &str, claims: &Value) -> String {
-    let text = unsigned("EdDSA", id, claims);
+    with_header(key, json!({ "alg": "EdDSA", "kid": id }), claims)
+}
+
+fn with_header(key: &Ed25519KeyPair, header: Value, claims: &Value) -> String {
+    let text = format!("{}.{}", encoded(header.to_string()), encoded(claims.to_string()));
     format!("{text}.{}", encoded(key.sign(text.as_bytes())))
 }
 
@@ -49,26 +54,35 @@ struct World {
     auth: Auth,
     served: Arc<Mutex<Served>>,
     key: Ed25519KeyPair,
+    file: tempfile::NamedTempFile,
 }
 
 impl World {
     async fn new() -> Self {
+        let world = Self::without_keys();
+        world.publish(&world.key, "1");
+        world.auth.fetch_keys().await;
+        world
+    }
+
+    fn without_keys() -> Self {
         let (listener, served) = (std::net::TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Served>>::default());
         let text = format!(
             "[issuer.own]\nissuer = \"test\"\nkeys = \"http://{}/keys\"\naudience = \"scatter\"\n\
              [role.a]\nread = [\"a\"]\n[role.b]\nread = [\"b\"]\n\
              [who.billing]\nroles = [\"a\"]\njwt = {{ issuer = \"own\", sub = \"billing\" }}\n\
+             [who.scope]\nroles = [\"a\"]\njwt = {{ issuer = \"own\", scope = \"kv\" }}\n\
+             [who.scp]\nroles = [\"a\"]\njwt = {{ issuer = \"own\", scp = [\"x\", \"y\"] }}\n\
+             [who.whole]\nroles = [\"a\"]\njwt = {{ issuer = \"own\", scope = \"x y\" }}\n\
              [who.group]\nroles = [\"b\"]\njwt = {{ issuer = \"own\", groups = \"b\" }}",
             listener.local_addr().unwrap()
         );
         let state = served.clone();
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
-                BufReader::new(&stream)
-                    .lines()
-                    .map_while(Result::ok)
-                    .take_while(|line| !line.is_empty())
-                    .for_each(drop);
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+                assert!(head.iter().any(|line| line.starts_with("user-agent: scatter/")), "{head:?}");
                 let mut state = state.lock();
                 state.asked += 1;
                 if let Some(keys) = &state.keys {
@@ -80,10 +94,7 @@ impl World {
         std::fs::write(&file, text).unwrap();
         let auth =
             Auth::load(&AuthSettings { mode: Mode::On, file: file.path().to_owned(), ..AuthSettings::default() });
-        let world = Self { auth: auth.unwrap(), served, key: Ed25519KeyPair::generate().unwrap() };
-        world.publish(&world.key, "1");
-        world.auth.fetch_keys().await;
-        world
+        Self { auth: auth.unwrap(), served, key: Ed25519KeyPair::generate().unwrap(), file }
     }
 
     fn publish(&self, key: &Ed25519KeyPair, id: &str) {
@@ -116,6 +127,13 @@ async fn a_jwt_has_the_roles_of_all_entries_that_it_fits() {
         (json!({}), "own:billing", json!(["a", "b"])),
         (json!({ "sub": "other", "aud": ["x", "scatter"] }), "own:other", json!(["b"])),
         (json!({ "sub": "other", "groups": ["ab"] }), "own:other", json!([])),
+        (json!({ "sub": "other", "groups": "a b" }), "own:other", json!([])),
+        (json!({ "sub": "other", "scope": "openid kv" }), "own:other", json!(["b", "a"])),
+        (json!({ "sub": "other", "scope": "x y" }), "own:other", json!(["b", "a"])),
+        (json!({ "sub": "other", "scp": "y z x" }), "own:other", json!(["b", "a"])),
+        (json!({ "sub": "other", "scope": "openid kv2", "scp": "x z" }), "own:other", json!(["b"])),
+        // The times of an Azure managed identity.
+        (json!({ "iat": now() - 300, "exp": now() + 86_400 }), "own:billing", json!(["a", "b"])),
     ] {
         let told = world.caller(&signed(&world.key, "1", &claims(changes))).describe();
         assert_eq!((&told["name"], &told["roles"]), (&json!(name), &roles));
@@ -137,6 +155,9 @@ async fn bad_jwts_are_refused() {
         format!("{}.", unsigned("none", "1", &claims(json!({})))),
         by_hmac("1", world.key.public_key().as_ref()),
         by_hmac("shared", &[7; 64]),
+        with_header(&world.key, json!({ "alg": "EdDSA", "crit": ["x"], "x": 1 }), &claims(json!({}))),
+        with_header(&world.key, json!({ "alg": "EdDSA", "b64": false }), &claims(json!({}))),
+        with_header(&world.key, json!({ "alg": "ES256" }), &claims(json!({}))),
     ];
     for changes in [
         json!({ "aud": null }),
@@ -149,9 +170,9 @@ async fn bad_jwts_are_refused() {
         json!({ "exp": null }),
         json!({ "exp": (now() + 3600).to_string() }),
         json!({ "exp": now() - 1 }),
-        json!({ "exp": now() + 90_000 }),
+        json!({ "exp": now() + 93_600 }),
         json!({ "iat": now() - 90_000 }),
-        json!({ "iat": now() + 90_000, "exp": now() + 90_001 }),
+        json!({ "iat": now() + 93_600, "exp": now() + 93_601 }),
         json!({ "nbf": now() + 600 }),
         json!({ "nbf": "later" }),
     ] {
@@ -210,5 +231,73 @@ async fn forgeries_from_one_address_keep_no_other_out() {
     for number in 0..10_000 {
         assert!(stranger.caller(Credentials::One(forged.as_bytes())).allow(Need::Name).is_err());
         assert!(number % 100 != 0 || world.reads(&signed(&world.key, "1", &claims(json!({ "jti": number })))));
+    }
+}
+
+#[tokio::test]
+async fn an_issuer_without_keys_is_retried_quickly_and_its_jwts_are_not_finally_refused() {
+    let world = World::without_keys();
+    let jwt = |issuer| signed(&world.key, "1", &claims(json!({ "iss": issuer })));
+    let refusal = |issuer| world.caller(&jwt(issuer)).allow(Need::Name).unwrap_err().kind;
+    for (seconds, attempts) in [0, 1, 2, 4, 8].into_iter().zip(1..) {
+        assert_eq!(world.after(seconds).await, attempts);
+    }
+    assert_eq!([refusal("test"), refusal("other")], [RefusalKind::Unavailable, RefusalKind::Unauthenticated]);
+    assert!(world.auth.issuers_ready().is_err());
+    world.publish(&world.key, "1");
+    world.after(8).await;
+    assert!(world.reads(&jwt("test")) && world.auth.issuers_ready().is_ok());
+
+    // A failing issuer that is added later neither affects readiness nor keeps the streams of a removed one open.
+    let open = world.caller(&jwt("test"));
+    let missing = world.file.path().join("missing");
+    let text = format!("[who.a]\n[issuer.new]\nkubernetes = true\naudience = \"a\"\naccount = {missing:?}");
+    std::fs::write(&world.file, text).unwrap();
+    world.auth.reload().unwrap();
+    world.auth.fetch_keys().await;
+    assert_eq!(world.auth.issuers_ready(), Ok(()));
+    assert_eq!(open.loses(Need::Read(b"a")).await.kind, RefusalKind::Unavailable);
+}
+
+#[tokio::test]
+async fn keys_may_share_an_id_and_have_sign_bytes_and_padding() {
+    let (world, random, claims) = (World::without_keys(), SystemRandom::new(), claims(json!({})));
+    let rsa = RsaKeyPair::generate(aws_lc_rs::rsa::KeySize::Rsa2048).unwrap();
+    let curves = [(); 2].map(|()| EcdsaKeyPair::generate(&signature::ECDSA_P256_SHA256_FIXED_SIGNING).unwrap());
+    let padded = |bytes: &[u8]| STANDARD.encode([&[0], bytes].concat());
+    // In PKCS#1 the modulus follows two DER headers and a sign byte.
+    let modulus = &rsa.public_key().as_ref()[9..][..256];
+    let mut keys = vec![json!({ "kty": "RSA", "kid": "1", "n": padded(modulus), "e": "AQAB" })];
+    let (text, mut proof) = (unsigned("RS256", "1", &claims), [0; 256]);
+    rsa.sign(&signature::RSA_PKCS1_SHA256, &random, text.as_bytes(), &mut proof).unwrap();
+    let mut jwts = vec![format!("{text}.{}", encoded(proof))];
+    for key in curves {
+        let ((x, y), text) = (key.public_key().as_ref()[1..].split_at(32), unsigned("ES256", "1", &claims));
+        keys.push(json!({ "kty": "EC", "crv": "P-256", "kid": "1", "x": padded(x), "y": encoded(y) }));
+        jwts.push(format!("{text}.{}", encoded(key.sign(&random, text.as_bytes()).unwrap())));
+    }
+    world.served.lock().keys = Some(json!({ "keys": keys }));
+    world.auth.fetch_keys().await;
+    assert_eq!(jwts.iter().map(|jwt| world.reads(jwt)).collect::<Vec<_>>(), [true; 3]);
+}
+
+#[tokio::test]
+async fn a_key_limits_its_purpose_and_algorithm() {
+    for (member, value, is_accepted) in [
+        ("key_ops", json!(["verify"]), true),
+        ("key_ops", json!(["encrypt"]), false),
+        ("use", json!("enc"), false),
+        ("alg", json!("Ed25519"), true),
+        ("alg", json!("EdDSA"), true),
+        ("alg", json!("RS256"), false),
+    ] {
+        let world = World::without_keys();
+        let key = json!({ "kty": "OKP", "crv": "Ed25519", "x": encoded(world.key.public_key()), member: value });
+        world.served.lock().keys = Some(json!({ "keys": [key] }));
+        world.auth.fetch_keys().await;
+        for name in ["EdDSA", "Ed25519"] {
+            let jwt = with_header(&world.key, json!({ "alg": name }), &claims(json!({})));
+            assert_eq!(world.reads(&jwt), is_accepted, "{name}: {key}");
+        }
     }
 }

@@ -1,0 +1,20 @@
+//! Escaping of untrusted text in log and audit lines.
+
+/// Replaces control characters, line separators and bidirectional controls by `\uXXXX`, except those in `keep`.
+/// Compact JSON stays valid and keeps its value.
+#[must_use]
+pub fn escape_controls(text: &str, keep: &[char]) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if (character.is_control() || changes_layout(character)) && !keep.contains(&character) {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+const fn changes_layout(character: char) -> bool {
+    matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
