@@ -74,8 +74,8 @@ fn readings() -> Vec<Reading<Guard>> {
                 RefusalKind::ALL.map(|kind| (kind.name().to_owned(), guard.auth().refusals(kind) as f64)).into()
             },
         ),
-        Reading::counter("scatter_audit_lost_total", "Lines that the audit file did not take.", |guard: &Guard| {
-            guard.auth().audit().lost() as f64
+        Reading::counter("scatter_audit_lost_total", "Audit lines that could not be written.", |guard: &Guard| {
+            (guard.auth().audit().lost() + crate::log::dropped_audit_lines()) as f64
         }),
     ]
 }

@@ -83,7 +83,11 @@ impl Guard {
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(ISSUERS_EVERY).await;
+                let before = auth.issuer_faults();
                 auth.fetch_keys().await;
+                for fault in auth.issuer_faults().iter().filter(|fault| !before.contains(fault)) {
+                    tracing::warn!(kind = problems::FILES_NOT_TAKEN, "{fault}");
+                }
             }
         });
         let auth = guard.auth().clone();
@@ -119,6 +123,14 @@ impl Guard {
     pub fn readiness(&self, otherwise: Readiness) -> Readiness {
         let tls = self.tls().clone();
         Arc::new(move || tls.unusable().map_or_else(|| otherwise(), |fault| Err(format!("the certificate {fault}"))))
+    }
+
+    /// Like [`Guard::readiness`], and also waits for the issuers' first keys. Nodes and the admin program do not wait:
+    /// replication and repairs must not depend on an issuer.
+    #[must_use]
+    pub fn gateway_readiness(&self, otherwise: Readiness) -> Readiness {
+        let auth = self.auth().clone();
+        self.readiness(Arc::new(move || auth.issuers_ready().and_then(|()| otherwise())))
     }
 
     async fn keep_reloading(self, mut hangups: Signal) {

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 const UNPROTECTED: &str = "unprotected";
 const CERTIFICATE: &str = "certificate";
-const FILES_NOT_TAKEN: &str = "files_not_taken";
+pub(super) const FILES_NOT_TAKEN: &str = "files_not_taken";
 
 /// Every kind of [`SecurityProblem`].
 pub const SECURITY_PROBLEM_KINDS: [&str; 3] = [UNPROTECTED, CERTIFICATE, FILES_NOT_TAKEN];

@@ -29,10 +29,18 @@ pub(super) struct Lines {
     written: Condvar,
     has_thread: OnceLock<bool>,
     dropped: AtomicU64,
+    /// The audit lines among the dropped ones.
+    dropped_audit: AtomicU64,
+}
+
+/// A line, including its line break.
+pub(super) struct Entry {
+    pub(super) bytes: Vec<u8>,
+    pub(super) is_audit: bool,
 }
 
 struct Queue {
-    waiting: VecDeque<Vec<u8>>,
+    waiting: VecDeque<Entry>,
     bytes: usize,
     /// The thread has taken a line and is not done with it.
     is_writing: bool,
@@ -46,21 +54,22 @@ impl Lines {
             written: Condvar::new(),
             has_thread: OnceLock::new(),
             dropped: AtomicU64::new(0),
+            dropped_audit: AtomicU64::new(0),
         }
     }
 
     /// Has a line written, its end included. Never waits for standard error.
-    pub(super) fn push(&'static self, line: Vec<u8>) {
+    pub(super) fn push(&'static self, line: Entry) {
         self.has_thread.get_or_init(|| {
             let write = move || self.write_for_ever(Place::new(io::stderr()));
             std::thread::Builder::new().name("log".to_owned()).spawn(write).is_ok()
         });
         let mut queue = self.queue.lock();
-        if queue.bytes + line.len() > MOST_WAITING_BYTES {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
+        if queue.bytes + line.bytes.len() > MOST_WAITING_BYTES {
+            self.count_dropped(&line);
             return;
         }
-        queue.bytes += line.len();
+        queue.bytes += line.bytes.len();
         queue.waiting.push_back(line);
         drop(queue);
         self.came.notify_one();
@@ -69,6 +78,15 @@ impl Lines {
     /// How many lines could not be written.
     pub(super) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn dropped_audit(&self) -> u64 {
+        self.dropped_audit.load(Ordering::Relaxed)
+    }
+
+    fn count_dropped(&self, line: &Entry) {
+        self.dropped.fetch_add(1, Ordering::Relaxed);
+        self.dropped_audit.fetch_add(line.is_audit.into(), Ordering::Relaxed);
     }
 
     /// Waits until all lines are written, but no longer than `limit`.
@@ -110,10 +128,10 @@ impl Lines {
     }
 
     /// The next line. Without one, those who wait for the end are told.
-    fn take(&self) -> Option<Vec<u8>> {
+    fn take(&self) -> Option<Entry> {
         let mut queue = self.queue.lock();
         let line = queue.waiting.pop_front();
-        queue.bytes -= line.as_ref().map_or(0, Vec::len);
+        queue.bytes -= line.as_ref().map_or(0, |line| line.bytes.len());
         queue.is_writing = line.is_some();
         if line.is_none() {
             self.written.notify_all();
@@ -121,10 +139,10 @@ impl Lines {
         line
     }
 
-    fn write<W: Write>(&self, place: &mut Place<W>, line: &[u8]) -> bool {
-        let is_written = place.write_line(line).is_ok();
+    fn write<W: Write>(&self, place: &mut Place<W>, line: &Entry) -> bool {
+        let is_written = place.write_line(&line.bytes).is_ok();
         if !is_written {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
+            self.count_dropped(line);
         }
         is_written
     }
@@ -219,6 +237,16 @@ mod tests {
         let mut place = Place::new(Planned { plan: plan.iter().copied().collect(), taken: Vec::new() });
         let whole = lines.iter().map(|line| place.write_line(line.as_bytes()).is_ok()).collect();
         (String::from_utf8(place.out.taken).expect("text"), whole)
+    }
+
+    #[test]
+    fn dropped_audit_lines_are_counted_separately() {
+        static LINES: Lines = Lines::new();
+        for is_audit in [true, false] {
+            LINES.push(Entry { bytes: vec![0; MOST_WAITING_BYTES + 1], is_audit });
+            LINES.write(&mut Place::new(&mut [0_u8; 0][..]), &Entry { bytes: vec![0], is_audit });
+        }
+        assert_eq!((LINES.dropped(), LINES.dropped_audit()), (4, 2));
     }
 
     #[test]

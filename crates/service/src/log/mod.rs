@@ -5,13 +5,15 @@ mod lines;
 mod panics;
 
 use crate::trace;
-use lines::LOG;
+use lines::{Entry, LOG};
+use scatter_auth::{Audit, escape_controls};
 use serde::{Deserialize, Serialize};
 use std::io::{self, IsTerminal as _, Write};
 use std::time::Duration;
 use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::Directive;
+use tracing_subscriber::fmt::MakeWriter;
 
 /// How long a program that ends waits for its last lines to be written.
 const LAST_LINES: Duration = Duration::from_secs(1);
@@ -75,10 +77,10 @@ pub fn start(settings: &LogSettings) {
     let filter = within(&settings.level.0, STATIC_MAX_LEVEL);
     let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("info"));
     let format = settings.format;
-    let lines =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || Line(format)).log_internal_errors(false);
+    let writer = Line { format, has_colour: io::stderr().is_terminal(), is_audit: false };
+    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).log_internal_errors(false);
     let started = match format {
-        LogFormat::Text => lines.with_ansi(io::stderr().is_terminal()).try_init(),
+        LogFormat::Text => lines.with_ansi(writer.has_colour).try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
     };
     // An error means that a subscriber is there: a test's, or a first call's.
@@ -103,7 +105,7 @@ fn within(filter: &str, finest: LevelFilter) -> String {
 
 /// Says something for which no event would do: settings that cannot be read also say how to log.
 pub(crate) fn say(text: &str) {
-    LOG.push(format!("{text}\n").into_bytes());
+    LOG.push(Entry { bytes: format!("{text}\n").into_bytes(), is_audit: false });
 }
 
 /// Waits a moment for the last lines to be written: before the process ends.
@@ -116,12 +118,47 @@ pub(crate) fn dropped() -> u64 {
     LOG.dropped()
 }
 
+/// The number of audit lines that could not be written to the log.
+pub(crate) fn dropped_audit_lines() -> u64 {
+    LOG.dropped_audit()
+}
+
 /// Takes one event, which the subscriber writes in one piece.
-struct Line(LogFormat);
+#[derive(Clone, Copy)]
+struct Line {
+    format: LogFormat,
+    has_colour: bool,
+    is_audit: bool,
+}
+
+impl Line {
+    /// Escapes control characters, and indents continuation lines so that none can pass for an event.
+    fn escaped(self, line: &[u8]) -> Vec<u8> {
+        let keep: &[char] = if self.has_colour { &['\n', '\x1b'] } else { &['\n'] };
+        let text = escape_controls(&String::from_utf8_lossy(line), keep);
+        (text.trim_end_matches('\n').replace('\n', "\n  ") + "\n").into_bytes()
+    }
+}
+
+impl MakeWriter<'_> for Line {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        *self
+    }
+
+    fn make_writer_for(&self, event: &tracing::Metadata<'_>) -> Self {
+        Self { is_audit: event.target() == Audit::TARGET, ..*self }
+    }
+}
 
 impl Write for Line {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        LOG.push(trace::with_id(|id| named(line, self.0, id)).unwrap_or_else(|| line.to_vec()));
+        // An audit line ends with a JSON object in the text format too.
+        let format = if self.is_audit { LogFormat::Json } else { self.format };
+        let escaped = self.escaped(line);
+        let bytes = trace::with_id(|id| named(&escaped, format, id)).unwrap_or(escaped);
+        LOG.push(Entry { bytes, is_audit: self.is_audit });
         Ok(line.len())
     }
 
@@ -149,6 +186,13 @@ fn named(line: &[u8], format: LogFormat, id: &str) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fields_cannot_control_a_terminal_or_forge_a_line() {
+        let writer = Line { format: LogFormat::Text, has_colour: false, is_audit: false };
+        let line = writer.escaped("path=/é\u{9b}\u{202e}\x1b\r\nINFO\n".as_bytes());
+        assert_eq!(line, "path=/é\\u009b\\u202e\\u001b\\u000d\n  INFO\n".as_bytes());
+    }
 
     #[test]
     fn a_level_is_checked_when_read() {

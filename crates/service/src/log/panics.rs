@@ -1,7 +1,7 @@
 //! The last words of a thread that panics.
 
 use super::LogFormat;
-use super::lines::LOG;
+use super::lines::{Entry, LOG};
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Write as _;
 use tracing_subscriber::fmt::format::Writer;
@@ -18,7 +18,7 @@ pub(super) fn log(format: LogFormat) {
             // A string takes whatever is written to it.
             let _ = write!(text, "\n{backtrace}");
         }
-        LOG.push(line(format, &text));
+        LOG.push(Entry { bytes: line(format, &text), is_audit: false });
         if cfg!(panic = "abort") {
             super::flush();
         }

@@ -1,10 +1,10 @@
 //! A request that is followed: why it is, what is learned of it, and what is said in the end.
 
 use super::id::{self, Parent};
-use super::spans::{self, Context, Kind, Span};
+use super::spans::{self, Call, Context, Kind, Span};
 use crate::http::Body;
 use http::header::{HeaderName, HeaderValue};
-use http::{Method, Request, Response};
+use http::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -106,6 +106,12 @@ impl Followed {
         self.context
     }
 
+    /// Begins a client span for a call to another program, if this program records spans for the request.
+    #[must_use]
+    pub fn call(&self, name: &'static str) -> Option<Call> {
+        self.own.and(self.context).map(|parent| Call::begin(parent, name))
+    }
+
     /// Whether its client wants to know where the time goes.
     #[must_use]
     pub const fn asks_times(&self) -> bool {
@@ -119,15 +125,24 @@ impl Followed {
         notes.push((name, note));
     }
 
+    /// Whether the request is known to have passed authorization. Others are logged at `debug`, so that strangers
+    /// cannot fill the log. The status alone does not show it: probes, preflights and a 400 need no credential.
+    fn was_authorized(&self, status: StatusCode, reached_backend: bool) -> bool {
+        let is_api_success = status.is_success() && self.path.starts_with(API) && self.method != Method::OPTIONS;
+        is_api_success || (reached_backend && !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
+    }
+
     /// The request is answered.
     pub(super) fn end(self: Arc<Self>, response: &mut Response<Body>) {
         let (took, status) = (self.begun.elapsed(), response.status());
         let notes = std::mem::take(&mut *self.notes.lock());
         let (method, path, micros) = (&self.method, &self.path, took.as_micros() as u64);
-        if self.asks_times {
-            if let Ok(timing) = HeaderValue::try_from(timing(took, &notes)) {
-                response.headers_mut().insert(TIMING, timing);
-            }
+        if self.asks_times
+            && let Ok(timing) = HeaderValue::try_from(timing(took, &notes))
+        {
+            response.headers_mut().insert(TIMING, timing);
+        }
+        if self.asks_times && self.was_authorized(status, !notes.is_empty()) {
             tracing::info!(target: "request", request_id = %self.id(), %method, %path, status = status.as_u16(), micros, "answered");
         } else {
             tracing::debug!(target: "request", request_id = %self.id(), %method, %path, status = status.as_u16(), micros, "answered");

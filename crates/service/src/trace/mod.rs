@@ -12,7 +12,7 @@ mod spans;
 
 pub use followed::{Followed, Note};
 pub use settings::{Endpoint, Share, TraceSettings};
-pub use spans::{Context, Kind, Span, record};
+pub use spans::{Call, Context, Kind, Span, record};
 
 pub(crate) use spans::{Counts, counts, finish, start};
 

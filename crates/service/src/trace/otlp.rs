@@ -50,7 +50,15 @@ pub(super) struct Receiver {
 impl Receiver {
     pub(super) fn new(program: &Program) -> Self {
         let text = |name, value: &str| attribute(name, Value::StringValue(value.to_owned()));
-        let attributes = vec![text("service.name", program.name), text("service.version", program.version)];
+        let mut attributes = vec![
+            text("service.name", program.name),
+            text("service.version", program.version),
+            text("service.instance.id", &format!("{:032x}", rand::random::<u128>())),
+            attribute("process.pid", Value::IntValue(std::process::id().into())),
+        ];
+        if let Ok(host) = std::fs::read_to_string("/proc/sys/kernel/hostname") {
+            attributes.push(text("host.name", host.trim()));
+        }
         Self {
             resource: Resource { attributes, ..Resource::default() },
             scope: InstrumentationScope { name: "scatter".into(), ..InstrumentationScope::default() },
@@ -120,6 +128,7 @@ fn told(span: &Span, (now, wall): (Instant, SystemTime)) -> proto::Span {
         kind: match span.kind {
             Kind::Asked => SpanKind::Server,
             Kind::Part => SpanKind::Internal,
+            Kind::Client => SpanKind::Client,
         }
         .into(),
         start_time_unix_nano: nanoseconds(begun),
@@ -157,6 +166,15 @@ mod tests {
         let mut first = Span::part(whole, "first", begun, Duration::from_millis(3));
         (first.status, first.is_failure) = (Some(503), true);
         [first, Span::part(whole, "second", begun, Duration::ZERO)]
+    }
+
+    #[test]
+    fn instances_of_one_program_have_different_ids() {
+        let id = || {
+            let mut attributes = Receiver::new(&PROGRAM).resource.attributes.into_iter();
+            attributes.find(|attribute| attribute.key == "service.instance.id").expect("an id")
+        };
+        assert_ne!(id(), id());
     }
 
     #[tokio::test]

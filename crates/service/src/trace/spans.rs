@@ -41,6 +41,8 @@ pub enum Kind {
     Asked,
     /// It is a part of something else.
     Part,
+    /// This program called another one.
+    Client,
 }
 
 /// Something that was done for a request, and how long it took.
@@ -82,6 +84,28 @@ impl Span {
             status: None,
             attributes: Vec::new(),
         }
+    }
+}
+
+/// A client span in progress. It is recorded when dropped, so the spans of a cancelled call still have their parent.
+#[derive(Debug)]
+pub struct Call(Span);
+
+impl Call {
+    pub(super) fn begin(parent: Context, name: &'static str) -> Self {
+        Self(Span { kind: Kind::Client, ..Span::part(parent, name, Instant::now(), Duration::ZERO) })
+    }
+
+    /// The parent for the spans of the called program.
+    #[must_use]
+    pub const fn context(&self) -> Context {
+        self.0.context
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        record(Span { took: self.0.begun.elapsed(), ..self.0.clone() });
     }
 }
 
