@@ -5,6 +5,7 @@ mod changing;
 mod command_line;
 mod files;
 mod kubernetes;
+mod logging;
 mod peer_port;
 
 use scatter_e2e::cluster::{Cluster, Member};

@@ -67,6 +67,7 @@ fn a_program_whose_certificate_has_ended_waits_for_a_new_one() {
         "{}",
         ready.text()
     );
+    gateway(&mut cluster).wait_said("finds this side's certificate expired");
     sign(Program::Gateway, issue::validity(now, issue::DAYS));
     gateway(&mut cluster).process().signal(libc::SIGHUP);
     put_patiently(data, "a", b"1");

@@ -1,11 +1,11 @@
 //! Service accounts as callers, against an API server of the test's own.
 
-use super::{ask, gateway};
+use super::{admin, ask, gateway, problems};
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use scatter_e2e::cluster::Cluster;
-use scatter_e2e::http::Proof;
+use scatter_e2e::http::{self, Proof};
 use scatter_e2e::secure::{CLUSTER, Security};
 use scatter_e2e::wait;
 use scatter_tls::{Mode, Port, Tls, TlsSettings, issue};
@@ -15,11 +15,11 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
 /// A token of a service account.
-fn token(key: &Ed25519KeyPair, account: &str, audience: &str) -> String {
+fn token(key: &Ed25519KeyPair, id: &str, account: &str, audience: &str) -> String {
     let end = SystemTime::now().duration_since(UNIX_EPOCH).expect("a time").as_secs() + 3600;
     let subject = format!("system:serviceaccount:shop:{account}");
     let claims = json!({ "iss": "https://cluster.example", "aud": [audience], "sub": subject, "exp": end });
-    let parts = [json!({ "alg": "EdDSA", "kid": "1" }), claims];
+    let parts = [json!({ "alg": "EdDSA", "kid": id }), claims];
     let text = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     format!("{text}.{}", URL_SAFE_NO_PAD.encode(key.sign(text.as_bytes())))
 }
@@ -46,9 +46,11 @@ fn a_service_account_is_known_by_the_keys_of_the_api_server() {
     let (mut cluster, security) = Cluster::prepare_secure(1);
     let account = Security::create(&cluster.folder().join("account"));
     let key = Ed25519KeyPair::generate().expect("a key");
-    let own = token(&key, "scatter", "api");
+    // As on Amazon EKS, the API server does not publish the key of the pod's own token.
+    let own = token(&key, "unpublished", "scatter", "api");
     account.write("token", &own);
-    account.write("ca.crt", &account.read(issue::AUTHORITY));
+    // The wrong root makes the first fetches fail.
+    account.write("ca.crt", &security.read(issue::AUTHORITY));
     let entries = format!(
         "[issuer.cluster]\nkubernetes = true\naudience = \"scatter\"\naccount = \"{}\"\n[role.bills]\nread = [\"bills/\"]\n\
          [who.billing]\nroles = [\"bills\"]\njwt = {{ issuer = \"cluster\", sub = \"system:serviceaccount:shop:billing\" }}",
@@ -68,13 +70,26 @@ fn a_service_account_is_known_by_the_keys_of_the_api_server() {
     let public = json!({ "kty": "OKP", "crv": "Ed25519", "kid": "1", "x": URL_SAFE_NO_PAD.encode(key.public_key()) });
     let tls = Tls::load(&settings, CLUSTER, false).expect("files");
     runtime.spawn(serve(listener, tls, own, json!({ "keys": [public] })));
-    cluster.start_all();
+    cluster.members().for_each(|member| member.start());
+    cluster.nodes[0].wait_ready();
+    admin(&mut cluster).wait_ready();
 
     let data = gateway(&mut cluster).http;
-    let status = |name, audience| {
-        let header = Some(format!("Authorization: Bearer {}", token(&key, name, audience)));
-        ask(&Proof { header, ..security.operator() }, data, "GET", "/v1/kv/bills/1").status
+    let get = |name, audience| {
+        let header = Some(format!("Authorization: Bearer {}", token(&key, "1", name, audience)));
+        ask(&Proof { header, ..security.operator() }, data, "GET", "/v1/kv/bills/1")
     };
-    wait::until_true("the keys are fetched", || status("billing", "scatter") == 404);
-    assert_eq!([status("other", "scatter"), status("billing", "api")], [403, 401]);
+    let ready = wait::until("the gateway listens", || http::get(data, "/readyz").ok());
+    assert!(ready.status == 503 && ready.text().contains("[issuer.cluster]"), "{}", ready.text());
+    let early = get("billing", "scatter");
+    assert_eq!((early.status, early.header("retry-after"), &early.json()["retryable"]), (503, Some("1"), &json!(true)));
+    gateway(&mut cluster).wait_said("is not signed by a trusted root");
+
+    account.write("ca.crt", &account.read(issue::AUTHORITY));
+    gateway(&mut cluster).wait_ready();
+    wait::until_true("the key is read", || get("billing", "scatter").status == 404);
+    assert_eq!([get("other", "scatter").status, get("billing", "api").status], [403, 401]);
+    gateway(&mut cluster).wait_said("https://cluster.example/keys");
+    let admin = admin(&mut cluster).http;
+    wait::until_true("it is a problem", || problems(admin, "files_not_taken").concat().contains("Amazon EKS"));
 }

@@ -1,0 +1,36 @@
+//! The lines that requests cause in the text log.
+
+use super::{admin, gateway};
+use scatter_e2e::cluster::Cluster;
+use scatter_e2e::http::{Proof, Request};
+use serde_json::{Value, json};
+
+#[test]
+fn strangers_cause_no_request_lines_and_audit_lines_stay_json() {
+    let (mut cluster, security) = Cluster::prepare_secure(1);
+    cluster.start_all();
+    let (operator, stranger) = (security.operator(), Proof { header: None, ..security.operator() });
+    let data = gateway(&mut cluster).http;
+    for (proof, path, id) in [
+        (&stranger, "/v1/kv/a", "refused"),
+        (&stranger, "/v1/kv/a?token=x", "malformed"),
+        (&stranger, "/livez", "probe"),
+        (&operator, "/v1/kv/a", "allowed"),
+    ] {
+        let headers = ["Scatter-Trace: times", &format!("X-Request-Id: {id}")];
+        Request::new("GET", path).with_proof(proof).with_headers(&headers).ask(data).expect("a reply");
+    }
+    gateway(&mut cluster).wait_said("request_id=allowed");
+    let log = gateway(&mut cluster).said();
+    assert_eq!(log.matches("request: answered").count(), 1, "{log}");
+
+    let body = json!({ "at": "\u{7f}\u{9b}\u{202e}" });
+    let admin = admin(&mut cluster);
+    Request::new("POST", "/v1/groups/1/split").with_body(body.to_string().as_bytes()).ask(admin.http).expect("a reply");
+    admin.wait_said("order_ended");
+    let log = log + &admin.said();
+    let lines = log.lines().filter_map(|line| line.split_once(" audit: "));
+    let events: Vec<Value> = lines.map(|(_, event)| serde_json::from_str(event).expect(event)).collect();
+    assert!(events.iter().any(|event| event["body"] == body) && !log.contains('\u{202e}'), "{log}");
+    assert!(events.iter().any(|event| event["request_id"] == "refused"), "{log}");
+}
