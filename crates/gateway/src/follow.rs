@@ -1,7 +1,7 @@
 //! Requests that are followed: from HTTP into the client library, and what that learned back into the reply.
 
 use scatter_client::{Client, SpanContext, Trace, TraceId};
-use scatter_service::trace::{self, Context, Followed, Note};
+use scatter_service::trace::{self, Call, Context, Followed, Note};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ struct Following {
     trace: Trace,
     client: Client,
     begun: Instant,
+    _call: Option<Call>,
 }
 
 impl<'a> Asker<'a> {
@@ -23,9 +24,11 @@ impl<'a> Asker<'a> {
     pub(crate) fn new(client: &'a Client) -> Self {
         let followed = trace::followed().and_then(|request| {
             let id = TraceId::new(request.id().to_owned().into())?;
-            let span = request.context().map(|Context { trace, span }| SpanContext { trace, span });
+            let call = request.call("call node");
+            let parent = call.as_ref().map(Call::context).or(request.context());
+            let span = parent.map(|Context { trace, span }| SpanContext { trace, span });
             let trace = Trace::new(id, span, request.asks_times());
-            Some(Following { request, client: client.traced(&trace), trace, begun: Instant::now() })
+            Some(Following { request, client: client.traced(&trace), trace, begun: Instant::now(), _call: call })
         });
         Self { client, followed }
     }

@@ -42,7 +42,7 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
     let site = Site::new(
         &process.program,
         registry,
-        guard.readiness(readiness(client.clone(), &settings)),
+        guard.gateway_readiness(readiness(client.clone(), &settings)),
         document,
         process.shutdown.clone(),
     );

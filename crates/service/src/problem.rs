@@ -251,6 +251,7 @@ impl From<Refusal> for Problem {
                 .with_header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"scatter\"")),
             RefusalKind::Forbidden => Self::new(Kind::Forbidden, refusal.text),
             RefusalKind::Quota => Self::new(Kind::Quota, refusal.text),
+            RefusalKind::Unavailable => Self::new(Kind::Unavailable, refusal.text),
         };
         problem.with_outcome(WriteOutcome::NotApplied).with_retry_after(refusal.retry_after)
     }

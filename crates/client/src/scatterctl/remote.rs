@@ -194,11 +194,9 @@ impl Remote {
             return Failure::new(Exit::Usage, format!("this cannot be asked over HTTP: {cause}"));
         }
         if error.is_connect() {
-            let text = format!("cannot reach the {name} at {place}: {cause}{}; {}", remedy(&cause), self.hint());
+            let text = format!("cannot reach the {name} at {place}: {cause}; {}", self.hint());
             // Somebody is there, and trying again will not help.
-            let is_mismatch =
-                ["invalid peer certificate", "InvalidContentType"].iter().any(|words| cause.contains(words));
-            return Failure::new(if is_mismatch { Exit::Usage } else { Exit::Unavailable }, text);
+            return Failure::new(if client::is_mismatch(error) { Exit::Usage } else { Exit::Unavailable }, text);
         }
         self.unheard(format!("no answer from the {name} at {place}: {cause}"), effect, Exit::Unavailable)
     }
@@ -233,24 +231,9 @@ fn is_key(url: &reqwest::Url) -> bool {
     url.path().contains("/v1/kv/")
 }
 
-/// The remedy for a handshake that failed so.
-fn remedy(cause: &str) -> &'static str {
-    if cause.contains("UnknownIssuer") {
-        "; --authority or $SCATTER_AUTHORITY names the roots that sign it"
-    } else if cause.contains("InvalidContentType") {
-        "; it may speak plain http"
-    } else {
-        ""
-    }
-}
-
 /// The last cause: what a person can do something about. Those above it name libraries.
 fn cause(error: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
-    }
-    cause.to_string()
+    client::cause(error, "the file of --authority or $SCATTER_AUTHORITY")
 }
 
 /// A key as it stands in a path; `None` for the two keys that no URL can name. A segment of one or two dots, encoded or

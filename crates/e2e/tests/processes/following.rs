@@ -2,6 +2,7 @@
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value as Text;
+use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use prost::Message as _;
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently};
 use scatter_e2e::http::{self, Request};
@@ -24,6 +25,7 @@ struct Seen {
     trace: Vec<u8>,
     span: Vec<u8>,
     parent: Vec<u8>,
+    kind: SpanKind,
 }
 
 /// A receiver of spans on a port of its own.
@@ -74,8 +76,8 @@ fn seen(from: opentelemetry_proto::tonic::trace::v1::ResourceSpans) -> Vec<Seen>
     let spans = from.scope_spans.into_iter().flat_map(|scope| scope.spans);
     let seen = spans.map(|span| {
         assert!(0 < span.start_time_unix_nano && span.start_time_unix_nano <= span.end_time_unix_nano, "{span:?}");
-        let program = program.clone();
-        Seen { program, name: span.name, trace: span.trace_id, span: span.span_id, parent: span.parent_span_id }
+        let (program, kind) = (program.clone(), span.kind());
+        Seen { program, kind, name: span.name, trace: span.trace_id, span: span.span_id, parent: span.parent_span_id }
     });
     seen.collect()
 }
@@ -102,7 +104,7 @@ fn the_spans_of_a_request_make_one_trace_over_all_programs() {
     let put =
         Request::new("PUT", "/v1/kv/a").with_body(b"traced").with_headers(&headers).ask(gateway).expect("an answer");
     assert_eq!((put.status, put.header("x-request-id")), (200, Some("4bf92f3577b34da6a3ce929d0e0e4736")));
-    let wanted = ["PUT /v1/kv/{key}", "write", "queue", "apply"];
+    let wanted = ["PUT /v1/kv/{key}", "call node", "write", "queue", "apply"];
     wait::until_true("all spans have come", || {
         let names: BTreeSet<String> = receiver.seen().into_iter().map(|span| span.name).collect();
         wanted.iter().all(|name| names.contains(*name))
@@ -113,7 +115,9 @@ fn the_spans_of_a_request_make_one_trace_over_all_programs() {
     let (whole, write, apply) = (named(wanted[0]), named("write"), named("apply"));
     assert_eq!((&*whole.program, &*write.program), ("scatter-gateway", "scatter-node"));
     assert_eq!(whole.parent, 0x00f0_67aa_0ba9_02b7_u64.to_be_bytes());
-    assert_eq!((&write.parent, &apply.parent), (&whole.span, &write.span));
+    let call = named("call node");
+    assert_eq!((&call.parent, &write.parent, &apply.parent), (&whole.span, &call.span, &write.span));
+    assert_eq!((call.kind, write.kind), (SpanKind::Client, SpanKind::Server));
     wait::until_true("they are counted", || http::metric(gateway, SENT).is_some_and(|sent| sent > 0));
     assert_eq!(http::metric(gateway, DROPPED), Some(0));
 }
