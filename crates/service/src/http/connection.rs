@@ -3,6 +3,7 @@
 use super::body::OnEnd;
 use super::cors::Cors;
 use super::door::Door;
+use super::large_writes::{LARGE_WRITE_BYTES, Place};
 use super::server::Shared;
 use super::{Body, Handler, Lease};
 use crate::trace;
@@ -186,6 +187,7 @@ struct Watched {
     ended: bool,
     /// Closing the socket sends a TCP reset.
     resets: bool,
+    large_write: Place,
 }
 
 impl Watched {
@@ -299,7 +301,8 @@ impl AsyncWrite for Watched {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if slices.iter().map(|slice| slice.len()).sum::<usize>() <= JOINED_BYTES {
+        let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
+        if bytes <= JOINED_BYTES {
             let mut joined = [MaybeUninit::uninit(); JOINED_BYTES];
             let mut joined = ReadBuf::uninit(&mut joined);
             slices.iter().for_each(|slice| joined.put_slice(slice));
@@ -307,6 +310,15 @@ impl AsyncWrite for Watched {
         }
         let this = self.get_mut();
         this.guard_unframed_reply()?;
+        let _turn = if bytes > LARGE_WRITE_BYTES {
+            if this.stream.socket().poll_write_ready(cx).is_pending() {
+                this.large_write = None;
+                return this.note(Poll::Pending);
+            }
+            Some(ready!(this.shared.large_writes.poll_turn(&mut this.large_write, cx)))
+        } else {
+            None
+        };
         let result = Pin::new(&mut this.stream).poll_write_vectored(cx, slices);
         this.wrote(result)
     }
@@ -383,6 +395,7 @@ pub(super) async fn run<H: Handler>(socket: TcpStream, watch: Arc<Watch>, shared
         stream,
         door,
         moved: 0,
+        large_write: None,
         before: Bytes::new(),
         watch,
         shared,
@@ -399,6 +412,7 @@ pub(super) async fn run<H: Handler>(socket: TcpStream, watch: Arc<Watch>, shared
         drop(parked.take());
         let (turn, returned) = Box::pin(turn(io, Arc::clone(&handler))).await;
         io = returned;
+        io.large_write = None;
         match turn {
             Turn::Parked => parked = Some(Parked::new(&io.shared)),
             Turn::Over => break,

@@ -10,6 +10,7 @@ mod connection;
 mod cors;
 mod door;
 mod head;
+mod large_writes;
 mod room;
 mod routes;
 mod server;

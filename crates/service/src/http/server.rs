@@ -1,6 +1,7 @@
 //! Accepting connections, watching over them, and letting them go.
 
 use super::connection::{self, Phase, Watch};
+use super::large_writes::LargeWrites;
 use super::room::{self, Complaint, OTHER_FILES, Refused};
 use super::{Handler, HttpSettings};
 use crate::Address;
@@ -199,6 +200,7 @@ pub(super) struct Shared {
     connections: Mutex<Connections>,
     /// Told of each connection that is gone.
     gone: Notify,
+    pub(super) large_writes: LargeWrites,
     pub(super) metrics: ServerMetrics,
 }
 
@@ -352,6 +354,7 @@ pub async fn serve<H: Handler>(
         settings: settings.clone(),
         guard: listener.guard.clone(),
         most_connections: room::most_connections(settings.maximum_connections, listener.other_files),
+        large_writes: LargeWrites::new(),
         started: Instant::now(),
         tick: AtomicU64::new(0),
         leaving: AtomicBool::new(false),
