@@ -14,6 +14,7 @@ use crate::reshape::{MembersOptions, ReshapeOptions, shift};
 use crate::search::keep_fresh;
 use crate::shared::{NO_FORWARDING, Shared};
 use crate::trace::Trace;
+use crate::write_windows::large_bytes;
 use bytes::Bytes;
 use scatter_core::command::{Condition, Idempotency, Operation, Write};
 use scatter_core::ops::claims::RecoveryOrder;
@@ -212,6 +213,16 @@ impl Client {
         };
         let _admitted = shared.in_flight.admit().ok_or_else(overloaded)?;
         let deadline = self.deadline(timeout);
+        let _room = match large_bytes(&operation) {
+            Some(bytes) => {
+                let group = shared.cache.view().owner(&key.position()).map(|route| route.group);
+                // A write that is sent just before its deadline would end with an unknown outcome.
+                let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
+                let room = tokio::time::timeout(max_wait, shared.write_windows.reserve(group, bytes));
+                room.await.map_err(|_| overloaded())?
+            }
+            None => None,
+        };
         let lane = match shared.lanes.try_open() {
             Some(lane) => lane,
             None => tokio::time::timeout_at(deadline, shared.lanes.open()).await.map_err(|_| overloaded())?,

@@ -52,6 +52,7 @@ mod survey;
 mod trace;
 mod wait;
 mod walk;
+mod write_windows;
 
 pub use client::Client;
 pub use config::ClientConfig;

@@ -10,6 +10,7 @@ use crate::read_routing::ReadRouting;
 use crate::search::Searches;
 use crate::shared_reads::SharedReads;
 use crate::wait::MAX_WAITING;
+use crate::write_windows::WriteWindows;
 use scatter_core::group::Descriptor;
 use scatter_core::types::{GroupId, NodeId, SessionId, Version};
 use scatter_wire::{
@@ -40,6 +41,7 @@ pub(crate) struct Shared {
     pub(crate) searches: Searches,
     pub(crate) reads: ReadRouting,
     pub(crate) shared_reads: SharedReads,
+    pub(crate) write_windows: WriteWindows,
 }
 
 impl Shared {
@@ -68,6 +70,7 @@ impl Shared {
             searches: Searches::default(),
             reads: ReadRouting::default(),
             shared_reads: SharedReads::default(),
+            write_windows: WriteWindows::default(),
             config,
         }
     }

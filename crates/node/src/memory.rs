@@ -80,7 +80,7 @@ impl Shares {
             ("storage.memtable_bytes (three of them)", memtable_bytes.saturating_mul(MOST_MEMTABLES)),
             ("consensus.queue_bytes", self.commands),
             ("consensus.log_memory_bytes", settings.consensus.log_memory_bytes),
-            ("api.maximum_buffered_bytes", self.bodies),
+            ("api.maximum_buffered_bytes (for bodies and for replies)", self.bodies.saturating_mul(2)),
             ("entries on their way to the disk", 4 * self.entries),
         ];
         let all = bounds.iter().fold(0, |all: u64, (_, bytes)| all.saturating_add(*bytes as u64));
