@@ -23,6 +23,7 @@ mod warning;
 pub use certificate::{Summary, Validity};
 pub use files::{FileError, is_open_to_all};
 pub use peer::{Peer, Program};
+pub use replace::follow_links;
 pub use settings::{Mode, Port, TlsSettings};
 pub use stream::{Detached, Stream};
 pub use tls::Tls;

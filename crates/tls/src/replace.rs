@@ -30,7 +30,7 @@ impl Replacement {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(unwritable(path, error)),
         };
-        let target = follow_links(path);
+        let target = follow_links(path).map_err(|error| unwritable(path, error))?;
         let temporary = target.with_added_extension(format!("{:08x}.new", rand::random::<u32>()));
         let mode = if is_secret { 0o600 } else { 0o644 };
         let file = File::options().write(true).create_new(true).mode(mode).open(&temporary);
@@ -59,15 +59,19 @@ fn unwritable(path: &Path, error: io::Error) -> FileError {
     FileError::new(None, path, format!("it cannot be written: {error}"))
 }
 
-/// Unlike `fs::canonicalize`, this accepts a link whose target does not exist yet.
-fn follow_links(path: &Path) -> PathBuf {
+/// The file to replace for `path`. Unlike `fs::canonicalize`, this accepts a link whose target does not exist yet.
+pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..MAX_LINKS {
         let Ok(target) = fs::read_link(&path) else { break };
         path.pop();
+        // `/dev/stdout` leads to the file that the shell opened, perhaps for appending.
+        if path.canonicalize().is_ok_and(|folder| folder.starts_with("/proc")) {
+            return Err(io::Error::other("it names an open file descriptor; give the path of a file"));
+        }
         path.push(target);
     }
-    path
+    Ok(path)
 }
 
 /// Keeps a renewed file readable by the service that read the old one.

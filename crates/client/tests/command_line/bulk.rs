@@ -168,7 +168,12 @@ async fn an_export_file_is_private_follows_links_and_resumes() {
     fs::write(path("out.partial.resume"), bookmark.to_string()).expect("written");
     server.page("b", None);
     server.expect(0, &resume, "").await;
-    assert_eq!((read("out").replace(' ', ""), mode(&link)), (format!("{}\n{}\n", row('a'), row('b')), 0o640));
+    assert_eq!((read("out"), mode(&link)), (format!("{}\n{}\n", row('a'), row('b')), 0o640));
+
+    // A descriptor's link must not lead to replacing the file behind it.
+    let open = fs::File::open(&link).expect("the export");
+    let descriptor = format!("/proc/{}/fd/{}", std::process::id(), std::os::fd::AsRawFd::as_raw_fd(&open));
+    assert!(server.expect(1, &["export", "--file", &descriptor], "").await.1.contains("file descriptor"));
 }
 
 #[tokio::test]

@@ -22,6 +22,9 @@ pub(super) struct Bookmark {
     pub(super) existing: u64,
     /// Of an export: where the scan goes on; `None` if it is through.
     pub(super) cursor: Option<String>,
+    /// Of an export: whether its ends are marked. An export that an earlier release began has no marks.
+    #[serde(default)]
+    pub(super) has_marks: bool,
 }
 
 /// The path with more letters at its end.

@@ -59,6 +59,7 @@ async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: boo
     let marked = beside(&target, ".partial.resume");
     let fresh = Bookmark { cursor: Some(String::new()), work, ..Bookmark::default() };
     let mut bookmark = if resumes { Bookmark::read(&marked, &fresh.work)? } else { fresh };
+    bookmark.has_marks |= bookmark.keys == 0;
     let mut out = PartialFile::open(&target, resumes)?;
     bookmark.write(&marked).map_err(failed("write", &marked))?;
     // The bookmark counts the open line as closed, so that it means the same in all releases.
@@ -80,7 +81,7 @@ async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: boo
             bookmark.write(&marked).map_err(failed("write", &marked))?;
             bar.set_position(bookmark.keys);
         }
-        out.append(&framing::ending(bookmark.keys))
+        out.append(&if bookmark.has_marks { framing::ending(bookmark.keys) } else { framing::LINE_END.to_vec() })
     };
     copy().await.map_err(|Failure { exit, text }| Failure::new(exit, format!("{text}; --resume goes on")))?;
     out.publish(&target)?;

@@ -7,9 +7,6 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-/// The longest chain of symbolic links that is followed, as in Linux.
-const MAX_LINKS: usize = 40;
-
 /// Follows symbolic links to the file that an export creates or replaces.
 pub(super) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
     match path.metadata() {
@@ -22,13 +19,7 @@ pub(super) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("write", path)(error)),
         Ok(_) | Err(_) => {}
     }
-    let mut path = path.to_owned();
-    for _ in 0..MAX_LINKS {
-        let Ok(target) = path.read_link() else { break };
-        path.pop();
-        path.push(target);
-    }
-    Ok(path)
+    scatter_tls::follow_links(path).map_err(failed("write", path))
 }
 
 /// `FILE.partial`, locked against other exports.
