@@ -271,6 +271,7 @@ impl Worker {
                 match work.recv_timeout(pause) {
                     Ok(job) => job,
                     Err(RecvTimeoutError::Timeout) => {
+                        self.progress.begin_step();
                         if is_short {
                             self.tell_space();
                         }
