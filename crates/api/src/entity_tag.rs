@@ -11,6 +11,8 @@ pub(crate) enum Tag {
     Weak(Version),
     /// Well formed, but never given out by this system: it matches nothing.
     Foreign,
+    /// `""`, which curl sends when it has no saved tag. It matches nothing either.
+    Empty,
 }
 
 /// What `If-Match` or `If-None-Match` says.
@@ -79,9 +81,9 @@ impl Tags {
         }
     }
 
-    /// Whether no value can match, as with the `""` that curl sends when it has no saved tag.
-    pub(crate) fn matches_nothing(&self) -> bool {
-        matches!(self, Self::List(tags) if tags.iter().all(|tag| *tag == Tag::Foreign))
+    /// Whether the client says that it has no value.
+    pub(crate) fn is_empty(&self) -> bool {
+        matches!(self, Self::List(tags) if tags.iter().all(|tag| *tag == Tag::Empty))
     }
 
     /// The versions that are meant, weak tags never, the latest first.
@@ -89,7 +91,7 @@ impl Tags {
         let Self::List(tags) = self else { return Vec::new() };
         let strong = |tag: &Tag| match tag {
             Tag::Strong(version) => Some(*version),
-            Tag::Weak(_) | Tag::Foreign => None,
+            Tag::Weak(_) | Tag::Foreign | Tag::Empty => None,
         };
         let mut versions: Vec<Version> = tags.iter().filter_map(strong).collect();
         versions.sort_unstable_by(|one, other| other.cmp(one));
@@ -127,6 +129,7 @@ fn tag(text: &[u8]) -> Result<(Tag, &[u8]), TagError> {
         return Err(TagError::Malformed);
     }
     let tag = match version(inner) {
+        None if inner.is_empty() => Tag::Empty,
         None => Tag::Foreign,
         Some(version) if weak => Tag::Weak(version),
         Some(version) => Tag::Strong(version),
@@ -157,7 +160,8 @@ mod tests {
         assert_eq!(Tags::parse(b" \"1\" "), list(&[one]));
         assert_eq!(Tags::parse(b"\"1\",W/\"2\""), list(&[one, two]));
         assert_eq!(Tags::parse(b"\"1\" , ,\tW/\"2\", "), list(&[one, two]));
-        for foreign in ["\"\"", "\"abc\"", "\"01\"", "\"+1\"", "\"18446744073709551616\"", "W/\"x,y\""] {
+        assert_eq!(Tags::parse(b"\"\""), list(&[Tag::Empty]));
+        for foreign in ["\"abc\"", "\"01\"", "\"+1\"", "\"18446744073709551616\"", "W/\"x,y\""] {
             assert_eq!(Tags::parse(foreign.as_bytes()), list(&[Tag::Foreign]), "{foreign}");
         }
     }

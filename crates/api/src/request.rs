@@ -211,7 +211,7 @@ impl Headers {
         let is_known = |tags: &Tags| match version {
             Some(version) => tags.matches_weakly(version),
             // A client that names no version has no value, so a missing key is no change for it.
-            None => tags.matches_nothing(),
+            None => tags.is_empty(),
         };
         self.if_match.as_ref().is_none_or(is_wanted) && !self.if_none_match.as_ref().is_some_and(is_known)
     }

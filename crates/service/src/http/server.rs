@@ -34,9 +34,9 @@ const PARK_TICKS: u64 = 20;
 const FULL_IDLE_DIVISOR: u64 = 10;
 
 /// The limit on unsent bytes in a socket. By default the kernel buffers megabytes for each client that does not read,
-/// outside of every budget.
+/// outside of every budget. It wakes the writer when half is sent, which must not exceed a budget's unit of progress.
 #[cfg(target_os = "linux")]
-const UNSENT_BYTES: u32 = 256 << 10;
+const UNSENT_BYTES: u32 = 128 << 10;
 
 /// Connections that the kernel may hold until they are accepted.
 const BACKLOG: u32 = 4096;
