@@ -218,6 +218,8 @@ impl Client {
                 let group = shared.cache.view().owner(&key.position()).map(|route| route.group);
                 // A write that is sent just before its deadline would end with an unknown outcome.
                 let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
+                // Writes that wait for one slow group must not take the places of all other requests.
+                let max_wait = if shared.in_flight.is_crowded() { Duration::ZERO } else { max_wait };
                 let room = tokio::time::timeout(max_wait, shared.write_windows.reserve(group, bytes));
                 room.await.map_err(|_| overloaded())?
             }

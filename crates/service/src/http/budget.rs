@@ -129,6 +129,11 @@ impl Lease {
         self.ledger().start_transfer(self.id);
     }
 
+    /// Suspends stall detection while the server delays the transfer.
+    pub(super) fn pause_transfer(&self) {
+        self.ledger().pause_transfer(self.id);
+    }
+
     /// Records progress of the transfer.
     pub(super) fn transferred(&self, bytes: usize) {
         self.ledger().transferred(self.id, bytes);

@@ -205,6 +205,20 @@ impl Watched {
         Ok(())
     }
 
+    /// Waits until the socket is writable, and then for a turn. Only the first wait counts against the client.
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<impl Sized + use<>> {
+        let writable = self.stream.socket().poll_write_ready(cx);
+        if self.note(writable).is_pending() {
+            self.large_write = None;
+            return Poll::Pending;
+        }
+        let turn = self.shared.large_writes.poll_turn(&mut self.large_write, cx);
+        if let Some(lease) = &*self.watch.reply.lock() {
+            if turn.is_ready() { lease.start_transfer() } else { lease.pause_transfer() }
+        }
+        turn
+    }
+
     fn wrote(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(written)) = result {
             self.moved += written as u64;
@@ -310,15 +324,7 @@ impl AsyncWrite for Watched {
         }
         let this = self.get_mut();
         this.guard_unframed_reply()?;
-        let _turn = if bytes > LARGE_WRITE_BYTES {
-            if this.stream.socket().poll_write_ready(cx).is_pending() {
-                this.large_write = None;
-                return this.note(Poll::Pending);
-            }
-            Some(ready!(this.shared.large_writes.poll_turn(&mut this.large_write, cx)))
-        } else {
-            None
-        };
+        let _turn = if bytes > LARGE_WRITE_BYTES { Some(ready!(this.poll_turn(cx))) } else { None };
         let result = Pin::new(&mut this.stream).poll_write_vectored(cx, slices);
         this.wrote(result)
     }

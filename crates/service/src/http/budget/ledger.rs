@@ -126,6 +126,10 @@ impl Ledger {
         self.entries.entry(id).and_modify(|entry| entry.progress = Some((Instant::now(), 0)));
     }
 
+    pub(super) fn pause_transfer(&mut self, id: u64) {
+        self.entries.entry(id).and_modify(|entry| entry.progress = None);
+    }
+
     pub(super) fn transferred(&mut self, id: u64, bytes: usize) {
         let Some(Entry { progress: Some((since, moved)), .. }) = self.entries.get_mut(&id) else { return };
         *moved += bytes;
