@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs Prometheus beside the cluster of `make run`, with the alerts in k8s/alerts, until Ctrl-C. It listens on 127.0.0.1 alone, and
-# forgets what it has seen when it ends.
+# Runs Prometheus beside the cluster of `make run`, with the alerts in k8s/chart/alerts, until Ctrl-C. It listens only
+# on 127.0.0.1, and deletes its data when it exits.
 #
 #   SECURE           as for scripts/run.sh (default: 1 if the cluster has certificates, unless its gateway answers without TLS)
 #   RUN_DATA         as for scripts/run.sh: whose nodes are watched (default: data)
@@ -63,7 +63,7 @@ job() {
 
 {
     echo "global: {scrape_interval: 5s, evaluation_interval: 5s}"
-    echo "rule_files: ['$PWD/k8s/alerts/*.yaml']"
+    echo "rule_files: ['$PWD/k8s/chart/alerts/*.yaml']"
     echo "scrape_configs:"
     job scatter-node "${ports[@]}"
     job scatter-gateway 8080
@@ -87,6 +87,6 @@ else
 fi
 cat <<END
   firing alerts              curl http://$address/api/v1/alerts
-  dashboards                 in your Grafana add http://$address as a data source, and import k8s/dashboards/*.json
+  dashboards                 add http://$address to Grafana as a data source; import k8s/chart/dashboards/*.json
 END
 wait "$pid"

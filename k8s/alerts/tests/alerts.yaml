@@ -1,5 +1,5 @@
 # Each alert: a case in which it fires, and one in which it must not. `promtool test rules k8s/alerts/tests/*.yaml` runs them.
-rule_files: [../scatter.yaml]
+rule_files: [../../chart/alerts/scatter.yaml]
 evaluation_interval: 15s
 tests:
   - name: "ScatterNoMajority: two groups for two minutes"

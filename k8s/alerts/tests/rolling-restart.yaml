@@ -1,6 +1,6 @@
 # Twelve nodes are restarted, one after the other. Each is away for a minute and the next one follows at once, so that something is
 # amiss for a quarter of an hour; a pair of releases run side by side, leaders change, and some requests fail. No alert fires.
-rule_files: [../scatter.yaml]
+rule_files: [../../chart/alerts/scatter.yaml]
 evaluation_interval: 15s
 tests:
   - name: a rolling restart fires nothing

@@ -1,5 +1,5 @@
 # The alerts on certificates, callers and the audit log: a case in which each fires, and one in which it must not.
-rule_files: [../scatter.yaml]
+rule_files: [../../chart/alerts/scatter.yaml]
 evaluation_interval: 1m
 tests:
   - name: "ScatterCertificateEnds: a fifth is left"

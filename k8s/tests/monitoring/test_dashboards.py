@@ -13,12 +13,9 @@ every_dashboard = pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: p
 LARGEST = 250_000
 
 
-def test_there_is_one_copy_of_each() -> None:
-    for kind, ending in (("dashboards", "json"), ("alerts", "yaml")):
-        shipped = sorted((TOP / "k8s/chart" / kind).glob(f"*.{ending}"))
-        shown = sorted((TOP / "k8s" / kind).glob(f"*.{ending}"))
-        assert shipped
-        assert [path.resolve() for path in shown] == shipped, f"k8s/{kind} has a link to each file of the chart's"
+def test_files_to_download_are_not_links() -> None:
+    assert DASHBOARDS
+    assert [path for path in (TOP / "k8s").rglob("*") if path.is_symlink()] == []
 
 
 @every_dashboard

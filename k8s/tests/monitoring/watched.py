@@ -10,8 +10,8 @@ import promql_parser
 import yaml
 
 TOP = Path(__file__).resolve().parents[3]
-DASHBOARDS = sorted((TOP / "k8s/dashboards").glob("*.json"))
-ALERTS = TOP / "k8s/alerts/scatter.yaml"
+DASHBOARDS = sorted((TOP / "k8s/chart/dashboards").glob("*.json"))
+ALERTS = TOP / "k8s/chart/alerts/scatter.yaml"
 # Prometheus' own.
 ITS_OWN = {"up", "ALERTS"}
 

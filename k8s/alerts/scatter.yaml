@@ -1,1 +1,0 @@
-../chart/alerts/scatter.yaml
