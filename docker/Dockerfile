@@ -4,10 +4,10 @@
 #
 # Targets: node, gateway, admin, ctl; and setup, which compose.yaml alone needs.
 
-# Compiles the programs: Rust and a C++ compiler on Debian 12, for its C library is the one of the images.
+# Compiles the programs: Rust and a C++ compiler on Debian. Its C library must not be newer than the images'.
 ARG RUST_IMAGE=docker.io/library/rust:1.95-bookworm
 # Carries them: C and C++ libraries, no shell.
-ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian12:nonroot
+ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13:nonroot
 # Has a shell.
 ARG SHELL_IMAGE=debian:12-slim
 # compile, or prebuilt: what scripts/dist.sh has put into dist/.

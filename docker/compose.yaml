@@ -22,6 +22,7 @@ x-program: &program
   labels:
     internal.scatter.security: ${SECURITY:-}
 
+# Only one service builds each image, because parallel builds of one tag can fail. The others must not pull it.
 x-build: &build
   context: ..
   dockerfile: docker/Dockerfile
@@ -35,9 +36,6 @@ x-healthy: &healthy
 x-node: &node
   <<: *program
   image: scatter-node:${SCATTER_VERSION:?docker/.env has it}
-  build:
-    <<: *build
-    target: node
   healthcheck:
     <<: *healthy
     test: ["CMD", "scatter-node", "--check", "ready"]
@@ -48,6 +46,19 @@ x-founder: &founder
 
 x-seeds: &seeds
   SCATTER_CLUSTER__SEEDS: node-1:7000,node-2:7000,node-3:7000
+
+# Without a budget, each node would size its caches by all of the host's memory.
+x-memory: &memory
+  SCATTER_NODE__MEMORY_BYTES: ${NODE_MEMORY_BYTES:-1073741824}
+
+x-gateway: &gateway
+  <<: *program
+  image: scatter-gateway:${SCATTER_VERSION:?docker/.env has it}
+  environment: *seeds
+  healthcheck:
+    <<: *healthy
+    test: ["CMD", "scatter-gateway", "--check", "ready"]
+  volumes: ["gateway-files:/etc/scatter:ro"]
 
 services:
   # Runs before the others, and alone has the root's key. It looks at the nodes' volumes to tell a new cluster from one that has clients.
@@ -78,59 +89,61 @@ services:
 
   node-1:
     <<: *node
+    build:
+      <<: *build
+      target: node
     environment:
-      <<: *founder
+      <<: [*founder, *memory]
       SCATTER_NODE__ZONE: a
       SCATTER_PEER__ADVERTISE: node-1:7000
     volumes: ["node-1:/var/lib/scatter", "node-files:/etc/scatter:ro"]
 
   node-2:
     <<: *node
+    pull_policy: never
     environment:
-      <<: *founder
+      <<: [*founder, *memory]
       SCATTER_NODE__ZONE: b
       SCATTER_PEER__ADVERTISE: node-2:7000
     volumes: ["node-2:/var/lib/scatter", "node-files:/etc/scatter:ro"]
 
   node-3:
     <<: *node
+    pull_policy: never
     environment:
-      <<: *founder
+      <<: [*founder, *memory]
       SCATTER_NODE__ZONE: c
       SCATTER_PEER__ADVERTISE: node-3:7000
     volumes: ["node-3:/var/lib/scatter", "node-files:/etc/scatter:ro"]
 
   node-4:
     <<: *node
+    pull_policy: never
     environment:
-      <<: *seeds
+      <<: [*seeds, *memory]
       SCATTER_NODE__ZONE: a
       SCATTER_PEER__ADVERTISE: node-4:7000
     volumes: ["node-4:/var/lib/scatter", "node-files:/etc/scatter:ro"]
 
   node-5:
     <<: *node
+    pull_policy: never
     environment:
-      <<: *seeds
+      <<: [*seeds, *memory]
       SCATTER_NODE__ZONE: b
       SCATTER_PEER__ADVERTISE: node-5:7000
     volumes: ["node-5:/var/lib/scatter", "node-files:/etc/scatter:ro"]
 
-  gateway-1: &gateway
-    <<: *program
-    image: scatter-gateway:${SCATTER_VERSION:?docker/.env has it}
+  gateway-1:
+    <<: *gateway
     build:
       <<: *build
       target: gateway
-    environment: *seeds
-    healthcheck:
-      <<: *healthy
-      test: ["CMD", "scatter-gateway", "--check", "ready"]
-    volumes: ["gateway-files:/etc/scatter:ro"]
     ports: ["127.0.0.1:${GATEWAY_1_PORT:-8080}:8080"]
 
   gateway-2:
     <<: *gateway
+    pull_policy: never
     ports: ["127.0.0.1:${GATEWAY_2_PORT:-8082}:8080"]
 
   admin:
