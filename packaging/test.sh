@@ -273,6 +273,16 @@ upgrade() {
     reads "$i"
 }
 
+reload_keeps_the_process() {
+    local unit pid
+    for unit in scatter-{node,gateway,admin}; do
+        pid=$(on 1 systemctl show --property MainPID --value "$unit")
+        on 1 systemctl reload "$unit" || fail "$unit cannot be reloaded"
+        reads 1
+        [ "$(on 1 systemctl show --property MainPID --value "$unit")" = "$pid" ] || fail "a reload ends $unit"
+    done
+}
+
 remove_and_purge() {
     on 3 apt-get remove -q -y scatter >/dev/null 2>&1
     if is_active 3 scatter-node; then fail "the node outlives its package"; fi
@@ -299,6 +309,7 @@ become_a_cluster
 say "a cluster of three; the key is written and read"
 for i in "${machines[@]}"; do upgrade "$i"; done
 is_closed
+reload_keeps_the_process
 say "upgraded to $(version_on 1), one after the other; the key is there"
 remove_and_purge
 say "removed and purged; the others go on"
