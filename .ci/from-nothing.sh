@@ -41,6 +41,7 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
+[ -n "$object" ] || exec c++ "${arguments[@]}"
 c++ -E -P "${arguments[@]}" >"$object"
 if grep -m 1 -F "$CARGO_HOME" "$object"; then echo "a path of this machine would be in the programs"; exit 1; fi
 cc -x c -c /dev/null -o "$object"
@@ -64,7 +65,7 @@ as_new() {
     local compiler=()
     [ "$mode" = full ] || compiler=("CXX=$scratch/bin/stand-in-c++")
     env -u XDG_CACHE_HOME -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC -u CARGO_TERM_COLOR -u MAKEFLAGS -u MAKELEVEL \
-        RUSTUP_HOME="${RUSTUP_HOME:-$HOME/.rustup}" HOME="$scratch/home" CARGO_HOME="$scratch/cargo" \
+        -u PREBUILT RUSTUP_HOME="${RUSTUP_HOME:-$HOME/.rustup}" HOME="$scratch/home" CARGO_HOME="$scratch/cargo" \
         SCATTER_CACHE="$scratch/cache" CARGO_TARGET_DIR="$scratch/target" PATH="$scratch/bin:$PATH" \
         RUN_DATA="$scratch/data" RUN_PORT_OFFSET="$offset" "${compiler[@]}" "$@"
 }

@@ -4,6 +4,9 @@
 #   scripts/deps.sh         what building and testing needs: cargo, a C++ compiler, libclang, flock
 #   scripts/deps.sh lint    rustfmt, clippy and shellcheck as well
 #
+#   CXX             the C++ compiler (default: c++)
+#   LIBCLANG_PATH   the folder of libclang.so, if it is in an unusual place
+#
 # Quiet and quick when nothing is missing. Rust itself is never installed: which toolchain, and how, is its owner's choice.
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -13,11 +16,39 @@ fail() { say "$*"; exit 1; }
 
 # RocksDB's bindings are made with libclang: the library, and the compiler's own headers that come with libclang-dev.
 has_libclang() {
-    if [ -n "${LIBCLANG_PATH:-}" ]; then return 0; fi
-    compgen -G '/usr/lib/llvm-*/lib/libclang*.so*' >/dev/null \
-        && compgen -G '/usr/lib/llvm-*/lib/clang/*/include/stddef.h' >/dev/null && return 0
-    # Other systems keep it elsewhere; a clang on the path knows its own headers.
-    command -v clang >/dev/null && command -v llvm-config >/dev/null
+    if [ -n "${LIBCLANG_PATH:-}" ]; then
+        [ -f "$LIBCLANG_PATH" ] || holds_libclang "$LIBCLANG_PATH" \
+            || fail "LIBCLANG_PATH is $LIBCLANG_PATH, which has no libclang.so; correct or unset it"
+        return 0
+    fi
+    local folder
+    # Debian; Arch, Fedora and SUSE; Gentoo; other installations.
+    for folder in /usr/lib/llvm-*/lib /usr/lib{,64} /usr/lib/llvm/*/lib{,64} /usr/local/lib{,64} \
+        "$(llvm-config --libdir 2>/dev/null)"; do
+        holds_libclang "$folder" || continue
+        if compgen -G "$folder/../lib*/clang/*/include/stddef.h" >/dev/null; then return 0; fi
+        # bindgen also asks clang where the headers are.
+        if command -v clang >/dev/null; then return 0; fi
+    done
+    return 1
+}
+
+holds_libclang() { compgen -G "$1/libclang.so*" >/dev/null || compgen -G "$1/libclang-[0-9]*.so*" >/dev/null; }
+
+# RocksDB needs C++20 and 128-bit integers, and the node recognizes I/O errors by glibc's wording.
+check_compiler() {
+    local compiler facts pointer_bytes glibc gcc clang
+    read -ra compiler <<<"${CXX:-c++}"
+    # The preprocessor leaves the name of an undefined macro as it is.
+    facts=$("${compiler[@]}" -x c++ -E -P - <<<'#include <climits>
+        __SIZEOF_POINTER__ __GLIBC__ __GNUC__ __clang_major__' | tail -n 1) \
+        || fail "the C++ compiler ${compiler[*]} does not work; set CXX to another one"
+    read -r pointer_bytes glibc gcc clang <<<"$facts"
+    [ "$pointer_bytes" = 8 ] || fail "Scatter needs a 64-bit system"
+    [ "$glibc" != __GLIBC__ ] || fail "Scatter needs glibc; on other systems use containers (docs/containers.md)"
+    [ "$clang" != __clang_major__ ] || clang=0
+    ((gcc >= 11 || clang >= 10)) \
+        || fail "${compiler[*]} is too old for RocksDB; install g++ 11 or clang++ 10 or newer, and set CXX to it"
 }
 
 check_rust() {
@@ -47,9 +78,13 @@ install_packages() {
 check_packages() {
     local missing=()
     command -v cc >/dev/null || missing+=(gcc)
-    command -v c++ >/dev/null || missing+=(g++)
+    [ -n "${CXX:-}" ] || command -v c++ >/dev/null || missing+=(g++)
     command -v flock >/dev/null || missing+=(util-linux)
-    has_libclang || missing+=(libclang-dev)
+    if ! has_libclang; then
+        say "libclang was not found. Its package is libclang-dev on Debian, clang-devel on Fedora and clang on Arch."
+        say "If it is installed, set LIBCLANG_PATH to the folder of libclang.so."
+        missing+=(libclang-dev)
+    fi
     [ ${#missing[@]} = 0 ] || install_packages "${missing[@]}"
 }
 
@@ -64,6 +99,8 @@ check_lint() {
     rustup component add "${missing[@]}" >&2 || fail "rustup could not add: ${missing[*]}"
 }
 
+[ "$(uname -s)" = Linux ] || fail "Scatter needs Linux; on other systems use containers (docs/containers.md)"
 check_rust
 check_packages
+check_compiler
 if [ "${1:-}" = lint ]; then check_lint; fi
