@@ -1,0 +1,77 @@
+"""Records the public interface of a release as lists of facts, or checks that a build still has all of them."""
+
+import argparse
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+
+import declared
+import library
+import observed
+from local_cluster import WAIT_SECONDS, Cluster, running_cluster
+
+# Replies vary with timing. Only facts that hold in all of this many rounds are recorded.
+RECORDED_ROUNDS = 5
+
+Source = Callable[[], Iterable[str]]
+
+
+def sections(cluster: Cluster, doc: Path) -> Iterator[tuple[str, Source, bool]]:
+    """Yields each list's name, the source of its facts, and whether they vary with timing."""
+    yield "library", lambda: library.items(doc), False
+    yield "flags", lambda: declared.flags(cluster.programs), False
+    yield "settings", lambda: declared.settings(cluster.programs), False
+    yield "routes", lambda: declared.routes(cluster), False
+    yield "data", lambda: observed.data(cluster), True
+    yield "operations", lambda: observed.operations(cluster), True
+    yield "status", lambda: observed.status(cluster), True
+    yield "metrics", lambda: observed.metrics(cluster), True
+    cluster.kill_node()
+    yield "problems", lambda: observed.problems(cluster), True
+
+
+def record(file: Path, source: Source, varies: bool) -> None:
+    facts = set.intersection(*(set(source()) for _ in range(RECORDED_ROUNDS if varies else 1)))
+    if not facts:
+        sys.exit(f"interface: found nothing for {file}")
+    file.parent.mkdir(exist_ok=True)
+    file.write_text("".join(f"{fact}\n" for fact in sorted(facts)))
+    print(f"interface: wrote {len(facts)} facts to {file}")
+
+
+def check(file: Path, source: Source, varies: bool) -> bool:
+    released = set(file.read_text().splitlines())
+    deadline = time.monotonic() + WAIT_SECONDS
+    missing = released.difference(source())
+    while missing and varies and time.monotonic() < deadline:
+        time.sleep(0.5)
+        missing.difference_update(source())
+    print(f"interface: {file.name}: {len(released) - len(missing)} of {len(released)} facts hold")
+    for fact in sorted(missing):
+        print(f"  removed or changed: {fact}")
+    return not missing
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("action", choices=["record", "check"])
+    parser.add_argument("release", help="the name of the lists' folder")
+    parser.add_argument("programs", type=Path, help="the folder of the programs")
+    parser.add_argument("doc", type=Path, help="the folder of scatter-client's rustdoc pages")
+    options = parser.parse_args()
+    lists = Path(__file__).parent / options.release
+    if options.action == "check" and not lists.is_dir():
+        parser.error(f"{lists} does not exist; `make interface-list` writes it")
+    passed = True
+    with running_cluster(options.programs.resolve()) as cluster:
+        for name, source, varies in sections(cluster, options.doc):
+            if options.action == "record":
+                record(lists / f"{name}.txt", source, varies)
+            else:
+                passed &= check(lists / f"{name}.txt", source, varies)
+    return int(not passed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

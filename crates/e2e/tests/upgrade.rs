@@ -1,0 +1,209 @@
+//! The last release and this checkout in one cluster. `SCATTER_RELEASED` names the folder of the released programs.
+
+use scatter_e2e::cluster::{BY_HAND, Cluster, Member, get_patiently, put_patiently};
+use scatter_e2e::operator::Operator;
+use scatter_e2e::workload::Workload;
+use scatter_e2e::{http, programs, wait};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Command;
+
+/// The number of writes and of reads that must succeed after each change.
+const PROGRESS: u64 = 20;
+/// The number of keys that are written before the upgrade and never changed.
+const FIXED_KEYS: usize = 20;
+
+/// Finds a program of one version by its name.
+type Version = fn(&str) -> PathBuf;
+const CURRENT: Version = programs::path;
+const RELEASED: Version =
+    |name| PathBuf::from(std::env::var_os("SCATTER_RELEASED").expect("run `make upgrade-test`")).join(name);
+
+/// A cluster under load through every node and through a gateway of each version.
+struct Upgrade {
+    workload: Workload,
+    cluster: Cluster,
+    released_gateway: Member,
+    operator: Operator,
+    addresses: Vec<SocketAddr>,
+}
+
+impl Upgrade {
+    /// Starts three released nodes with three groups.
+    fn start() -> Self {
+        let mut cluster = Cluster::prepare(3, &BY_HAND);
+        cluster.nodes.iter_mut().for_each(|node| node.run_as(RELEASED("scatter-node")));
+        cluster.prepare_admin().run_as(RELEASED("scatter-admin"));
+        cluster.prepare_gateway().run_as(RELEASED("scatter-gateway"));
+        cluster.start_all();
+        let released_gateway = cluster.gateway.take().expect("it was started");
+        let addresses = [cluster.addresses(), vec![released_gateway.http, cluster.start_gateway()]].concat();
+        let operator = Operator { admin: cluster.admin.as_ref().expect("it was started").http };
+        for number in 0..FIXED_KEYS {
+            put_patiently(released_gateway.http, &format!("fixed-{number}"), b"value");
+        }
+        // With five addresses, the workload would send each address only one of its five kinds of request.
+        let workload = Workload::start(4, &[&addresses[..], &addresses[4..]].concat());
+        let first = operator.led(1).remove(0);
+        operator.order(&first, "split", r#"{"at":"a0"}"#);
+        operator.order(&first, "split", r#"{"at":"50"}"#);
+        workload.wait_progress(PROGRESS);
+        Self { workload, cluster, released_gateway, operator, addresses }
+    }
+
+    /// Makes a node the leader of every group, and checks that every program is served by it.
+    fn lead_from(&self, node: usize) {
+        let id = self.cluster.nodes[node].id();
+        wait::until_true("the node leads every group", || {
+            let mut others = self.operator.settled_with(3);
+            others.retain(|group| group.leader != id);
+            for group in &others {
+                let _ = self.operator.try_order(&group.id, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
+            }
+            others.is_empty()
+        });
+        for (index, &address) in self.addresses.iter().enumerate() {
+            put_patiently(address, "probe", b"value");
+            assert_eq!(get_patiently(address, "fixed-0").as_deref(), Some(&b"value"[..]));
+            assert_eq!(self.count_fixed_keys(index), FIXED_KEYS);
+        }
+        self.workload.wait_progress(PROGRESS);
+    }
+
+    /// Scans each page through the next address, so that each version reads the cursors of the other.
+    fn count_fixed_keys(&self, first_address: usize) -> usize {
+        let (mut count, mut path) = (0, "/v1/kv?prefix=fixed-".to_owned());
+        for &address in self.addresses.iter().cycle().skip(first_address) {
+            let page = wait::until(&path, || http::get(address, &path).ok().filter(|reply| reply.status == 200)).json();
+            count += page["keys"].as_array().map_or(0, Vec::len);
+            let Some(cursor) = page["cursor"].as_str() else { break };
+            path = format!("/v1/kv?prefix=fixed-&cursor={cursor}");
+        }
+        count
+    }
+
+    /// Kills a node while it leads, and starts it as `version` once the other two have made progress.
+    fn kill_and_start(&mut self, node: usize, version: Version) {
+        self.lead_from(node);
+        let id = self.cluster.nodes[node].id();
+        self.cluster.nodes[node].kill();
+        self.workload.wait_progress(PROGRESS);
+        start_node(&mut self.cluster.nodes[node], version, &id);
+    }
+
+    fn split_and_merge(&self) {
+        let first = self.operator.settled_with(3).remove(0).id;
+        for (order, body, groups) in [("split", r#"{"at":"28"}"#, 4), ("merge", "", 3)] {
+            self.operator.order(&first, order, body);
+            let _ = self.operator.settled_with(groups);
+            self.workload.wait_progress(PROGRESS);
+        }
+    }
+
+    /// Adds a node of `version` to a group, which sends it a snapshot, and removes it again. Returns its index.
+    fn send_snapshot_to(&mut self, version: Version) -> usize {
+        let index = self.cluster.push_node(&BY_HAND);
+        let node = &mut self.cluster.nodes[index];
+        node.run_as(version("scatter-node"));
+        node.start();
+        let id = node.id();
+        self.operator.wait_node_state(&id, "alive");
+        let group = self.operator.settled_with(3).remove(2).id;
+        self.operator.order(&group, "members", &format!(r#"{{"add":["{id}"]}}"#));
+        self.operator.order(&group, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
+        self.workload.wait_progress(PROGRESS);
+        self.operator.order(&group, "members", &format!(r#"{{"remove":["{id}"]}}"#));
+        index
+    }
+
+    /// Exports with each version of `scatterctl` from the other version's gateway, and imports with the other version.
+    fn export_and_import(&self) {
+        let gateway = self.cluster.gateway.as_ref().expect("it was started").http;
+        for (writer, reader, gateway) in [(RELEASED, CURRENT, gateway), (CURRENT, RELEASED, self.released_gateway.http)]
+        {
+            let file = self.cluster.folder().join(format!("export-{}", gateway.port())).display().to_string();
+            scatterctl(writer, gateway, &["export", "fixed-", "--file", &file]);
+            scatterctl(writer, gateway, &["delete", "--prefix", "fixed-", "--yes"]);
+            assert_eq!(get_patiently(gateway, "fixed-0"), None);
+            scatterctl(reader, gateway, &["import", &file]);
+            assert!((0..FIXED_KEYS).all(|number| get_patiently(gateway, &format!("fixed-{number}")).is_some()));
+        }
+    }
+
+    /// Waits until the groups use the current formats. Reads at followers show that: they need feature level 3.
+    fn wait_for_new_formats(&self) {
+        wait::until_true("a follower serves a linearizable read", || {
+            let reads = |node: &Member| http::metric(node.http, "scatter_replica_reads_total{path=\"member\"}");
+            self.cluster.nodes.iter().any(|node| reads(node) > Some(0))
+        });
+    }
+}
+
+fn scatterctl(version: Version, gateway: SocketAddr, arguments: &[&str]) {
+    let mut command = Command::new(version("scatterctl"));
+    let output = command.args(arguments).args(["--gateway", &gateway.to_string()]).output().expect("it runs");
+    assert!(output.status.success(), "{command:?}: {output:?}");
+}
+
+fn start_node(node: &mut Member, version: Version, id: &str) {
+    node.run_as(version("scatter-node"));
+    node.start();
+    node.wait_ready();
+    assert_eq!(node.id(), id, "{} did not open its data", node.name);
+}
+
+fn replace_node(node: &mut Member, version: Version) {
+    let id = node.id();
+    assert!(node.terminate().success(), "{} did not shut down cleanly", node.name);
+    start_node(node, version, &id);
+}
+
+#[test]
+fn a_rolling_upgrade_with_kills_is_linearizable() {
+    let mut upgrade = Upgrade::start();
+    upgrade.send_snapshot_to(CURRENT);
+
+    // One of three voters is upgraded. Each version leads, reshapes the ring and is killed.
+    replace_node(&mut upgrade.cluster.nodes[0], CURRENT);
+    for (node, version) in [(0, CURRENT), (1, RELEASED)] {
+        upgrade.lead_from(node);
+        upgrade.split_and_merge();
+        upgrade.kill_and_start(node, version);
+    }
+
+    // The second voter replays a log that the release left in a crash.
+    upgrade.kill_and_start(1, CURRENT);
+    let admin = upgrade.cluster.admin.as_mut().expect("it was started");
+    admin.run_as(CURRENT("scatter-admin"));
+    admin.restart();
+    admin.wait_ready();
+    upgrade.kill_and_start(0, CURRENT);
+    upgrade.lead_from(0);
+    let added = upgrade.send_snapshot_to(RELEASED);
+    replace_node(&mut upgrade.cluster.nodes[added], CURRENT);
+    upgrade.kill_and_start(2, CURRENT);
+
+    // The released gateway and scatterctl keep working after the upgrade.
+    upgrade.export_and_import();
+    upgrade.wait_for_new_formats();
+    upgrade.cluster.nodes.iter_mut().for_each(Member::kill);
+    upgrade.cluster.start_nodes();
+    upgrade.cluster.wait_ready();
+    upgrade.lead_from(2);
+    upgrade.workload.finish(&upgrade.addresses);
+}
+
+#[test]
+fn an_unfinished_upgrade_with_tls_can_be_rolled_back() {
+    let (mut cluster, _security) = Cluster::prepare_secure(3);
+    cluster.nodes.iter_mut().for_each(|node| node.run_as(RELEASED("scatter-node")));
+    cluster.start_all();
+    let addresses = [cluster.addresses(), vec![cluster.gateway.as_ref().expect("it was started").http]].concat();
+    let workload = Workload::start(3, &addresses);
+    for (node, version) in [(0, CURRENT), (1, CURRENT), (2, RELEASED), (0, RELEASED), (1, RELEASED)] {
+        workload.wait_progress(PROGRESS);
+        replace_node(&mut cluster.nodes[node], version);
+    }
+    workload.wait_progress(PROGRESS);
+    workload.finish(&addresses);
+}
