@@ -1,6 +1,7 @@
 # Entry points. `make help` lists them. Each works as the first command on a fresh clone.
 #   CARGO_TARGET_DIR   where cargo builds, if set
 #   SCATTER_CACHE      where RocksDB's one build is kept (default ~/.cache/scatter)
+#   PREBUILT=1         tests use the programs and rustdoc pages in the target folder without building them first
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -8,7 +9,11 @@ MAKEFLAGS += --no-print-directory
 
 # cargo with RocksDB, for whatever includes the node; plain cargo does for core and simulator.
 CARGO := scripts/cargo.sh
+BUILD := $(if $(PREBUILT),true,$(CARGO) build)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
+
+# The last release.
+RELEASE := 53e02bc
 
 SEEDS ?= 200
 SEED ?=
@@ -16,6 +21,7 @@ ARGS ?=
 MODEL ?=
 
 .PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-full bench-scans bench-security bench-groups bench-scale bench-sites openapi scale churn clean browser images containers package package-test
+.PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
 # verify's steps go one after the other: each uses every core.
 .NOTPARALLEL:
@@ -43,8 +49,10 @@ BUILD_TESTS := $(CARGO) build --workspace --bins --tests
 WITH_PROGRAMS := SCATTER_PROGRAMS="$(abspath $(TARGET))/debug"
 NEXTEST := cargo nextest --version >/dev/null 2>&1
 
-test: deps ## Runs every test; ARGS goes to the test runner
+build-tests: deps
 	@$(BUILD_TESTS)
+
+test: build-tests ## Runs the tests; ARGS goes to the test runner
 	@$(CARGO) test --workspace --doc --quiet
 	@if $(NEXTEST); then \
 	    $(WITH_PROGRAMS) exec $(CARGO) nextest run --workspace $(ARGS); \
@@ -53,8 +61,7 @@ test: deps ## Runs every test; ARGS goes to the test runner
 	    $(MAKE) processes; \
 	fi
 
-unified: deps ## Shows that `make run` and `make test` compile nothing twice
-	@$(BUILD_TESTS)
+unified: build-tests ## Shows that `make run` and `make test` compile nothing twice
 	@if $(CARGO) build $(PROGRAMS) 2>&1 | grep Compiling | grep -v scatter-unify; then \
 	    echo "unified: the above were compiled twice; crates/unify/Cargo.toml lacks a feature"; exit 1; \
 	fi
@@ -63,6 +70,34 @@ verify: fmt-check shellcheck clippy doc deny test ## All that a change must pass
 	@$(MAKE) loom
 	@$(MAKE) sim SEEDS=$(SEEDS)
 	@echo "verify: everything passed"
+
+verify-all: ## Runs every step of CI, including chart, images, containers, package and Kubernetes (as root)
+	@exec bash .ci/run --all
+
+released: deps
+	@scripts/release.sh $(RELEASE)
+
+upgrade-test: deps ## Upgrades a cluster of the last release under load, with kills, and checks the histories
+	@$(BUILD) $(PROGRAMS)
+	@released=$$(scripts/release.sh $(RELEASE)); SCATTER_RELEASED=$$released $(WITH_PROGRAMS) \
+	    exec $(CARGO) test --workspace --test upgrade -- --test-threads=1 $(ARGS)
+
+INTERFACE := python3 -B crates/e2e/interface/interface.py
+
+interface-test: $(if $(PREBUILT),,doc) ## Checks that the public interface of the last release is still there
+	@$(BUILD) $(PROGRAMS)
+	@exec $(INTERFACE) check $(RELEASE) "$(TARGET)/debug" "$(TARGET)/doc/scatter_client"
+
+interface-list: deps ## Writes the lists for interface-test from the commit RELEASE
+	@programs=$$(scripts/release.sh $(RELEASE)); doc=$$(scripts/release.sh $(RELEASE) doc); \
+	    exec $(INTERFACE) record $(RELEASE) "$$programs" "$$doc"
+
+lint: ## Lints Python, JavaScript and YAML, and checks types
+	@exec scripts/lint.sh
+
+script-test: deps ## Tests the CI runner, the build scripts and the Compose file; ARGS goes to pytest
+	@python=$$(scripts/python.sh k8s/tests/requirements.txt); \
+	    exec "$$python/python" -B -m pytest -q -p no:cacheprovider scripts/tests $(ARGS)
 
 fmt-check: deps-lint
 	cargo fmt --all --check
@@ -75,6 +110,7 @@ shellcheck: deps-lint
 
 clippy: deps-lint
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --workspace --test upgrade -- -D warnings
 	$(CARGO) clippy -p scatter-sim -p scatter-core --all-targets --features scatter-sim/planted -- -D warnings
 
 doc: deps
@@ -96,11 +132,11 @@ chart: ## Tests the Helm chart and the manifests with the real Helm 3 and 4; ARG
 	@$(WITH_PROGRAMS) exec scripts/chart.sh test $(ARGS)
 
 browser: deps ## Tries the admin page in Debian's chromium, pictures of it come into target/browser; ARGS goes to pytest
-	@$(CARGO) build $(PROGRAMS)
+	@$(BUILD) $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec scripts/browser.sh $(ARGS)
 
 openapi: deps ## Makes a Python client from /openapi.json and uses it with a local cluster
-	@$(CARGO) build $(PROGRAMS)
+	@$(BUILD) $(PROGRAMS)
 	@python=$$(scripts/python.sh crates/api/clients/requirements.txt); exec "$$python/python" -B crates/api/clients/python.py "$(TARGET)/debug/scatterctl"
 
 manifests: ## Writes k8s/manifests from the Helm chart, and the table of its values
@@ -110,7 +146,7 @@ monitor: ## Runs Prometheus beside `make run`, with the alerts, on localhost
 	@exec scripts/monitor.sh
 
 dashboards: deps ## Tests dashboards and alerts with a cluster under load and a Prometheus; ARGS goes to pytest
-	@$(CARGO) build $(PROGRAMS)
+	@$(BUILD) $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec scripts/chart.sh dashboards $(ARGS)
 
 settings: deps ## Brings the settings of the sample files into docs/reference and the chart's schema
@@ -119,8 +155,7 @@ settings: deps ## Brings the settings of the sample files into docs/reference an
 sim: deps ## Simulates SEEDS=200 fault schedules, or replays SEED=n with its trace
 	@exec cargo run -q -p scatter-sim -- run $(if $(SEED),--seed $(SEED) --trace,--seeds $(SEEDS)) $(ARGS)
 
-processes: deps ## Runs only those tests that start real processes: kills, pauses, damage, full disks
-	@$(BUILD_TESTS)
+processes: build-tests ## Runs only those tests that start real processes: kills, pauses, damage, full disks
 	@if $(NEXTEST); then \
 	    $(WITH_PROGRAMS) exec $(CARGO) nextest run --workspace --filterset 'package(scatter-e2e) + (package(scatter-churn) & kind(test))' $(ARGS); \
 	else \
@@ -166,21 +201,18 @@ scale: deps ## Models a ring of 100,000 groups and rewrites its part of docs/ben
 	@exec cargo run --release -p scatter-scale -- --write $(ARGS)
 
 churn: deps ## Kills and replaces real nodes under load for two minutes; ARGS="--duration 1h --median-lifetime 10m"
-	@$(CARGO) build -p scatter-churn $(PROGRAMS)
+	@$(BUILD) -p scatter-churn $(PROGRAMS)
 	@exec "$(TARGET)/debug/scatter-churn" --out "$(TARGET)/churn" $(ARGS)
 
 images: deps ## Builds and checks the container images; FROM_SOURCE=1 compiles inside, ARGS=--debug takes the build of the tests
 	@exec scripts/images.sh $(ARGS)
 
-containers: deps ## Runs docker/compose.yaml and `make pods`, does harm to nodes, and judges what clients were told
-	@$(CARGO) build -p scatter-churn $(PROGRAMS)
-	@scripts/containers.sh $(or $(ARGS),--debug)
-	@if [ "$$(id -u)" = 0 ]; then exec scripts/pods.sh; fi; echo "containers: \`make pods\` was left out, it needs root's rights"
+containers: deps ## Runs docker/compose.yaml under load, with faults, and checks the histories
+	@$(BUILD) -p scatter-churn $(PROGRAMS)
+	@exec scripts/containers.sh $(or $(ARGS),--debug)
 
-.PHONY: pods
-pods: deps ## Installs the Helm chart into real containers, upgrades, scales and breaks it under load, and the manifests; ARGS="upgrade scale disaster manifests"
-	@$(CARGO) build -p scatter-churn $(PROGRAMS)
-	@scripts/images.sh --debug
+pods: deps ## Tests the chart and the manifests on a real single-host Kubernetes (as root); ARGS goes to scripts/pods.sh
+	@$(BUILD) -p scatter-churn $(PROGRAMS)
 	@exec scripts/pods.sh $(ARGS)
 
 package: deps ## Writes the Debian package into dist/

@@ -1,0 +1,178 @@
+"""Runs CI's steps side by side and reports the result of each."""
+
+import argparse
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from steps import RECORDS, Step, load
+
+POLL_SECONDS = 0.05
+# The time between SIGTERM and SIGKILL, in which a step removes its containers and mounts.
+CLEANUP_SECONDS = 60
+FAILURE_LINES = 30
+
+
+@dataclass
+class Job:
+    """One run of a step. It is over once it has a result."""
+
+    step: Step
+    log: Path
+    digest: str
+    result: str = ""
+    failed: bool = False
+    process: subprocess.Popen[bytes] | None = None
+    started: float = 0
+    seconds: float = 0
+    cpu_seconds: float = 0
+    stop_reason: str = ""
+    kill_at: float = 0
+
+    def start(self) -> None:
+        print(f"ci: started {self.step.name}")
+        priority = ["chrt", "--idle", "0"] if self.step.idle else []
+        command = [*priority, "bash", "-euo", "pipefail", "-c", self.step.run]
+        self.started = time.monotonic()
+        with self.log.open("wb") as log:
+            # Not a new session: Linux may share processors equally between sessions, whatever their priorities.
+            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0)
+
+    def send(self, number: int) -> bool:
+        """Signals the step's process group. Returns whether it has any process."""
+        assert self.process
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, number)
+            return True
+        return False
+
+    def stop(self, reason: str) -> None:
+        if not self.stop_reason:
+            self.stop_reason, self.kill_at = reason, time.monotonic() + CLEANUP_SECONDS
+            self.send(signal.SIGTERM)
+
+    def poll(self) -> None:
+        assert self.process
+        # A child's processor time is added to ours when it is reaped.
+        before = children_cpu_seconds()
+        code = self.process.poll()
+        self.cpu_seconds += children_cpu_seconds() - before
+        self.seconds = time.monotonic() - self.started
+        if self.stop_reason:
+            if not self.send(0) or time.monotonic() > self.kill_at:
+                self.send(signal.SIGKILL)
+                self.finish(self.stop_reason)
+        elif code is not None:
+            self.finish(f"exit code {code}" if code else "")
+        elif self.seconds > self.step.timeout:
+            self.stop("timed out")
+
+    def finish(self, failure: str) -> None:
+        self.failed = bool(failure)
+        self.result = f"FAILED: {failure}" if failure else "passed"
+        print(f"\n== ci: {self.step.name}: {self.result} ==", *self.output(), sep="\n")
+        if failure:
+            self.step.record_failure()
+        elif self.step.inputs:
+            self.step.record_pass(self.digest)
+            print(f"ci: commit {RECORDS / self.step.name} to skip this step until its inputs change")
+
+    def output(self) -> list[str]:
+        return self.log.read_text(errors="replace").splitlines()
+
+
+def children_cpu_seconds() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
+
+
+def running(jobs: list[Job]) -> list[Job]:
+    return [job for job in jobs if job.process and not job.result]
+
+
+def start_ready(jobs: list[Job], interrupted: bool) -> None:
+    for job in jobs:
+        if job.process or job.result:
+            continue
+        unmet = [other for other in jobs if other.step.name in job.step.needs and other.result != "passed"]
+        held = {lock for other in running(jobs) for lock in other.step.locks}
+        if interrupted:
+            job.result, job.failed = "not run: interrupted", True
+        elif blockers := [other.step.name for other in unmet if other.result]:
+            job.result, job.failed = f"not run: needs {blockers[0]}", True
+        elif not unmet and held.isdisjoint(job.step.locks):
+            job.start()
+
+
+def run(jobs: list[Job]) -> None:
+    received: set[int] = set()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda number, _: received.add(number))
+    try:
+        while not all(job.result for job in jobs):
+            start_ready(jobs, interrupted=bool(received))
+            time.sleep(POLL_SECONDS)
+            for job in running(jobs):
+                if received:
+                    job.stop("interrupted")
+                job.poll()
+    finally:
+        for job in running(jobs):
+            job.stop("interrupted")
+
+
+def summarize(jobs: list[Job], began: float) -> None:
+    for job in jobs:
+        if job.process and job.failed and not job.step.closing_lines:
+            print(f"\n== ci: the end of {job.log} ==", *job.output()[-FAILURE_LINES:], sep="\n")
+    print(f"\n== ci: steps, in seconds ==\n{'step':14} start  time   CPU  result")
+    for job in jobs:
+        times = f"{job.started - began:6.0f}{job.seconds:6.0f}{job.cpu_seconds:6.0f}" if job.process else ""
+        print(f"{job.step.name:14}{times:18}  {job.result}")
+    for job in jobs:
+        if job.process and job.step.closing_lines:
+            print(f"== ci: closing lines of {job.step.name} ==", *job.output()[-job.step.closing_lines :], sep="\n")
+    failed = [job.step.name for job in jobs if job.failed]
+    verdict = f"FAILED ({', '.join(failed)})" if failed else "PASSED"
+    print(f"ci: {verdict} in {time.monotonic() - began:.0f} s")
+
+
+def plan(step: Step, logs: Path, forced: bool) -> Job:
+    job = Job(step, logs / f"{step.name}.log", step.digest())
+    if step.inputs and not forced and step.has_passed_with(job.digest):
+        job.result = "skipped: inputs unchanged"
+    elif not step.can_run_here():
+        job.result, job.failed = f"not run: requires `{step.requires}`", forced
+    return job
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog=".ci/run", description=__doc__)
+    parser.add_argument("steps", nargs="*", metavar="STEP", help="run only these steps and those that they need")
+    parser.add_argument("--all", action="store_true", help="also run the steps whose inputs are unchanged")
+    parser.add_argument("--list", action="store_true", help="show the steps without running them")
+    parser.add_argument("--logs", type=Path, required=True, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    try:
+        jobs = [plan(step, options.logs, options.all or bool(options.steps)) for step in load(options.steps)]
+    except ValueError as error:
+        parser.error(str(error))
+    if options.list:
+        for job in jobs:
+            print(f"{job.step.name:14}{job.result or 'would run'}")
+        return 0
+    options.logs.mkdir(parents=True, exist_ok=True)
+    print(f"ci: a step's output is shown when it ends; follow it meanwhile in {options.logs}")
+    began = time.monotonic()
+    run(jobs)
+    summarize(jobs, began)
+    return int(any(job.failed for job in jobs))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,78 @@
+"""The definition of CI's steps, and the records of the inputs with which long steps last passed."""
+
+import hashlib
+import os
+import subprocess
+import tomllib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+STEPS = Path(".ci/steps.toml")
+RECORDS = Path(".ci/verified")
+
+
+@dataclass(frozen=True)
+class Step:
+    name: str
+    run: str
+    """A bash script."""
+    needs: Sequence[str] = ()
+    """Earlier steps that must pass first."""
+    locks: Sequence[str] = ()
+    """Steps that share a lock never run at the same time."""
+    idle: bool = False
+    """The step only gets processor time that the others leave unused."""
+    inputs: Sequence[str] = ()
+    """Git pathspecs. The step is skipped if it has passed with the same contents of these files."""
+    requires: str = ""
+    """A command that fails on a machine that cannot run the step."""
+    timeout: float = 1800
+    """Seconds after which the step is stopped and fails."""
+    closing_lines: int = 0
+    """The number of its last lines that the summary repeats."""
+
+    def digest(self) -> str:
+        """Hashes the command and the input files in the working tree, whether they are committed or not."""
+        digest = hashlib.sha256(self.run.encode())
+        for pathspec in self.inputs:
+            command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", pathspec]
+            names = set(subprocess.check_output(command, text=True).split("\0"))
+            files = sorted(filter(Path.is_file, map(Path, names)))
+            if not files:
+                raise ValueError(f"the input {pathspec} of step {self.name} matches no file")
+            for file in files:
+                digest.update(f"\0{file}\0{os.access(file, os.X_OK)}".encode())
+                digest.update(hashlib.sha256(file.read_bytes()).digest())
+        return digest.hexdigest()
+
+    def has_passed_with(self, digest: str) -> bool:
+        record = RECORDS / self.name
+        return record.exists() and record.read_text().strip() == digest
+
+    def record_pass(self, digest: str) -> None:
+        RECORDS.mkdir(exist_ok=True)
+        (RECORDS / self.name).write_text(digest + "\n")
+
+    def record_failure(self) -> None:
+        (RECORDS / self.name).unlink(missing_ok=True)
+
+    def can_run_here(self) -> bool:
+        return subprocess.run(["bash", "-c", self.requires], capture_output=True, check=False).returncode == 0
+
+
+def load(names: Sequence[str]) -> list[Step]:
+    """Returns the named steps and those that they need, in the file's order. No names select all steps."""
+    steps: dict[str, Step] = {}
+    for name, keys in tomllib.loads(STEPS.read_text()).items():
+        step = Step(name, **keys)
+        if missing := set(step.needs) - steps.keys():
+            raise ValueError(f"step {name} needs {min(missing)}, which is not an earlier step")
+        steps[name] = step
+    selected = set(names or steps)
+    if unknown := selected - steps.keys():
+        raise ValueError(f"there is no step {min(unknown)}; the steps are: {' '.join(steps)}")
+    for step in reversed(steps.values()):
+        if step.name in selected:
+            selected.update(step.needs)
+    return [step for step in steps.values() if step.name in selected]

@@ -1,0 +1,97 @@
+"""The CI runner, with stand-in commands as steps."""
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+
+def define(*steps: str) -> None:
+    Path(".ci/steps.toml").write_text("\n".join(steps))
+
+
+def ci(*arguments: str, code: int = 0) -> str:
+    done = subprocess.run(["bash", ".ci/run", *arguments], capture_output=True, text=True, check=False, timeout=120)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def results(output: str) -> dict[str, str]:
+    table = output.split("CPU  result\n")[1].split("==")[0]
+    return dict(re.findall(r"^(\w+) [ \d]+(.+)$", table, re.MULTILINE))
+
+
+def test_steps_run_side_by_side_unless_they_share_a_lock() -> None:
+    define(
+        'pipe = {run = "mkfifo pipe"}',
+        'reader = {run = "cat pipe", needs = ["pipe"], locks = ["x"], timeout = 60}',
+        'later = {run = "true", needs = ["pipe"], locks = ["x"]}',
+        'writer = {run = "chrt -p $$ >pipe", needs = ["pipe"], locks = ["y"], idle = true, timeout = 60}',
+    )
+    output = ci()
+    assert output.index("reader: passed") < output.index("started later")
+    assert "SCHED_IDLE" in output
+
+
+def test_a_failure_blocks_only_the_steps_that_need_it() -> None:
+    define(
+        'bad = {run = "false | cat; true", locks = ["x"]}',
+        'blocked = {run = "true", needs = ["bad"]}',
+        'tests = {run = "echo noise; echo all well", locks = ["x"], closing_lines = 1}',
+    )
+    output = ci(code=1)
+    assert results(output) == {"bad": "FAILED: exit code 1", "blocked": "not run: needs bad", "tests": "passed"}
+    assert re.search(r"==\nall well\nci: FAILED \(bad, blocked\) in \d+ s\n$", output)
+
+
+def test_named_steps_run_with_their_needs() -> None:
+    define('a.run = "true"', 'b = {run = "true", needs = ["a"]}', 'c = {run = "true", needs = ["b"]}', 'd.run = "true"')
+    assert list(results(ci("c"))) == ["a", "b", "c"]
+    assert "there is no step e" in ci("e", code=2)
+
+
+@pytest.mark.parametrize("change", ["echo 1 >in/a", "touch in/c", "rm in/a", "mv in/a in/aa", "chmod +x in/a"])
+def test_a_long_step_runs_when_its_inputs_change(change: str) -> None:
+    define('long = {run = "true", inputs = ["in"]}')
+    subprocess.run("mkdir in && touch in/a in/b", shell=True, check=True)
+    assert results(ci()) == {"long": "passed"}
+    subprocess.run("git add in && touch unrelated", shell=True, check=True)
+    assert results(ci()) == {"long": "skipped: inputs unchanged"}
+    subprocess.run(change, shell=True, check=True)
+    assert results(ci()) == {"long": "passed"}
+
+
+@pytest.mark.parametrize("force", ["--all", "long"])
+def test_a_failure_cancels_the_earlier_pass(force: str) -> None:
+    define('long = {run = "mkdir once", inputs = ["Cargo.toml"]}')
+    ci()
+    ci(force, code=1)
+    ci(code=1)
+
+
+def test_a_step_that_cannot_run_here_is_not_recorded() -> None:
+    define('long = {run = "true", inputs = ["Cargo.toml"], requires = "test -e engine"}')
+    assert results(ci()) == {"long": "not run: requires `test -e engine`"}
+    ci("--all", code=1)
+    Path("engine").touch()
+    assert results(ci()) == {"long": "passed"}
+
+
+def test_mistakes_in_the_steps_are_errors() -> None:
+    define('a = {run = "true", inputs = ["renamed"]}')
+    assert "matches no file" in ci(code=2)
+    define('a = {run = "true", needs = ["a"]}')
+    assert "not an earlier step" in ci(code=2)
+
+
+def test_a_stuck_step_times_out() -> None:
+    define('stuck = {run = "exec sleep 100", timeout = 0.1}')
+    assert results(ci(code=1)) == {"stuck": "FAILED: timed out"}
+
+
+def test_an_interrupted_run_lets_steps_clean_up() -> None:
+    script = "trap 'touch cleaned; exit' TERM; kill $PPID; while true; do sleep 0.1 || true; done"
+    define(f'a = {{run = "{script}", locks = ["x"]}}', 'b = {run = "true", locks = ["x"]}')
+    assert results(ci(code=1)) == {"a": "FAILED: interrupted", "b": "not run: interrupted"}
+    assert Path("cleaned").exists()
