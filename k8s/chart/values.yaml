@@ -178,7 +178,7 @@ ctl:
   affinity: {}
   # Who gives way to whom when room is short.
   priorityClassName: ""
-  # As of `node.merge`: Job, Pod.
+  # As of `node.merge`: ConfigMap, Job, Pod.
   merge: {}
 
 # TLS and callers. A mode that is empty is the strictest in a new installation, and stays as it is in an upgrade.
@@ -224,11 +224,12 @@ security:
     # Kubernetes as the issuer `cluster`, so that pods call with tokens of their service accounts.
     kubernetes:
       # Whether it is one. The programs get a projected token, with which they fetch its keys.
+      # Leave it off on Amazon EKS, and put the issuer into `file`: see docs/kubernetes.md.
       enabled: false
       # The audience of callers' tokens.
       audience: scatter
       # The API server's addresses, such as 192.0.2.1/32, where a namespace denies the way out. The programs' network policies
-      # then let them reach these, name servers and nodes, and nothing else.
+      # then let them reach these, name servers and nodes, and nothing else. That blocks fetching another issuer's keys.
       apiServer: []
   # As of `node.merge`: Secret, ConfigMap, Issuer, Certificate.
   merge: {}

@@ -43,6 +43,12 @@ LONG = "r" * 53
 RECORD = "scatter.internal/security"
 
 
+def over(under: dict, values: dict) -> dict:
+    """Merges values recursively, as Helm does."""
+    shared = [key for key in values if isinstance(under.get(key), dict) and isinstance(values[key], dict)]
+    return {**under, **values, **{key: over(under[key], values[key]) for key in shared}}
+
+
 def modes(tls: str, auth: str) -> dict:
     return {"security": {"peers": tls, "http": tls, "auth": auth}}
 
@@ -225,7 +231,8 @@ def objects_after(before: list[dict], values: Values, folder: Path) -> list[dict
 
 
 def steady(found: list[dict]) -> list[dict]:
-    """Objects without what chance and the day put into them."""
+    """Objects without the parts that depend on randomness, the date or Helm's version."""
+    found = json.loads(json.dumps(found).replace(",hook-succeeded", ""))
     found = [{**item, "data": sorted(item["data"])} if item["kind"] == "Secret" else item for item in found]
     return json.loads(re.sub(r'\d{4}-\d\d-\d\d( sha256:\w+)?|(?<=made-of": ")\w+', "", json.dumps(found)))
 

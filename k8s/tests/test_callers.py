@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 import tomllib
 
-from chart import BETWEEN, CLOSED, OPEN, SETS, Values, objects, objects_after, of_kind, pod_template
-from played.release import over
+from chart import BETWEEN, CLOSED, OPEN, SETS, Values, objects, objects_after, of_kind, over, pod_template
 from test_chart import environment_of, every_set, the
 
 WAYS_IN = {"gateway": {"ingress": {"enabled": True}}, "monitoring": {"serviceMonitors": {"enabled": True}}}
@@ -75,6 +74,8 @@ def test_hooks_and_proxies_speak_what_the_pods_take(tmp_path: Path) -> None:
     takes = {"off": {"http"}, "allow": {"http", "https"}, "require": {"https"}}
     found = objects(Values(OPEN))
     for steps in itertools.pairwise((OPEN, BETWEEN, CLOSED, BETWEEN, OPEN)):
+        # Only an upgrade that removes nodes has a hook.
+        the(found, "StatefulSet", "node")["spec"]["replicas"] = 5
         old, new = (takes[step["security"]["http"]] for step in steps)
         there = secrets(found)
         found = objects_after(found, Values(over(WAYS_IN, steps[1])), tmp_path)
@@ -106,8 +107,17 @@ def test_cert_manager_keeps_the_roots_key() -> None:
 
 def test_nothing_is_made_where_all_is_given() -> None:
     """So it can be rendered without a cluster, again and again."""
-    assert objects(SETS["own-secrets"], "3") == objects(SETS["own-secrets"])
+    assert objects(SETS["own-secrets"], "3", "--no-hooks") == objects(SETS["own-secrets"], "4", "--no-hooks")
     assert not secrets(objects(SETS["own-secrets"]))
+
+
+def test_only_keys_generated_without_a_cluster_are_immutable() -> None:
+    def immutable(values: Values) -> set[str]:
+        return {item["metadata"]["name"] for item in objects(values) if item.get("immutable")}
+
+    assert immutable(Values()) == {*secrets(objects(Values())), "scatter-security"}
+    assert immutable(SETS["everything-on"]) == {"scatter-tokens", "scatter-security"}
+    assert not immutable(SETS["own-secrets"])
 
 
 def test_kubernetes_as_an_issuer_can_be_asked() -> None:

@@ -24,6 +24,7 @@ from chart import (
     Values,
     helm,
     objects,
+    objects_after,
     of_kind,
     pod_template,
     rendered,
@@ -347,14 +348,42 @@ def test_openshift_chooses_the_users() -> None:
     assert all(context["runAsNonRoot"] for context in security(SETS["openshift"]))
 
 
-def test_nodes_are_emptied_before_they_are_taken_away() -> None:
-    found = objects(Values({"node": {"replicas": 4}}))
-    (job,) = of_kind(found, "Job")
+def jobs_by_hook(found: list[dict]) -> dict[str, dict]:
+    return {job["metadata"]["annotations"]["helm.sh/hook"]: job for job in of_kind(found, "Job")}
+
+
+@pytest.mark.parametrize("replicas", [3, 4])
+def test_an_upgrade_that_removes_no_node_runs_no_job(replicas: int, tmp_path: Path) -> None:
+    found = objects_after(objects(Values()), Values({"node": {"replicas": replicas}}), tmp_path)
+    assert jobs_by_hook(found).keys() == {"pre-rollback"}
+
+
+@pytest.mark.parametrize("hook", ["pre-upgrade", "pre-rollback"])
+def test_a_job_rendered_in_advance_reads_the_deployed_size(hook: str) -> None:
+    found = objects(SETS["scaled"])
+    variable = pod_template(jobs_by_hook(found)[hook])["spec"]["containers"][0]["env"][-1]
+    source, size = variable["valueFrom"]["configMapKeyRef"], the(found, "ConfigMap", "ctl")
+    assert (variable["name"], source["name"]) == ("SCATTER_CURRENT_PODS", size["metadata"]["name"])
+    assert size["data"][source["key"]] == "7"
+
+
+def test_each_test_pod_has_one_container_that_can_be_merged_into() -> None:
+    merged = {"spec": {"containers": [{"name": "doctor", "args": ["nodes"]}]}}
+    pods = of_kind(objects(Values({"ctl": {"merge": {"Pod": merged}, "podLabels": {"team": "a"}}})), "Pod")
+    pods.sort(key=lambda pod: pod["metadata"]["annotations"]["helm.sh/hook-weight"])
+    commands = [[one["args"][0] for one in pod["spec"]["initContainers"] + pod["spec"]["containers"]] for pod in pods]
+    assert commands == [["put"], ["get"], ["nodes"]]
+    assert all(pod["metadata"]["labels"]["team"] == "a" for pod in pods)
+
+
+def test_nodes_are_drained_before_they_are_removed(tmp_path: Path) -> None:
+    found = objects_after(objects(SETS["scaled"]), Values({"node": {"replicas": 4}}), tmp_path)
+    job = jobs_by_hook(found)["pre-upgrade"]
     (container,) = pod_template(job)["spec"]["containers"]
-    assert "pre-upgrade" in job["metadata"]["annotations"]["helm.sh/hook"].split(",")
     nodes = the(found, "StatefulSet", "node")["metadata"]["name"]
     assert container["args"][:3] == ["drain", f"--pods={nodes}", "--keep=4"]
-    assert {"--wait", "--if-reachable"} <= set(container["args"])
+    assert "--wait" in container["args"]
+    assert "--if-reachable" not in container["args"]
     admin = the(found, "Service", "admin")
     address = f"https://{admin['metadata']['name']}:{admin['spec']['ports'][0]['port']}"
     assert container["env"][0] == {"name": "SCATTER_ADMIN", "value": address}
@@ -391,7 +420,7 @@ def test_orders_come_from_the_own_release_and_from_who_watches() -> None:
     own, watching = the(found, "NetworkPolicy", "admin")["spec"]["ingress"]
     (source,) = own["from"]
     meant = source["podSelector"]["matchLabels"]
-    assert len(ctl) == 2
+    assert len(ctl) == 5
     assert all(selects(meant, labels) for labels in ctl)
     assert not any(selects(meant, labels) for labels in others)
     assert watching["from"] == [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]
@@ -456,7 +485,7 @@ def test_dashboards_and_alerts_are_taken_as_they_are(tmp_path: Path) -> None:
         (chart / f"alerts/{name}.yaml").write_text(yaml.safe_dump({"groups": [{"name": name, "rules": [rule]}]}))
     found = printed(EVERYTHING_ON)
     (config,) = of_kind(found, "ConfigMap")
-    assert config["data"] == {"one_ring.json": board}
+    assert config["data"] == {"scatter-one_ring.json": board}
     assert config["metadata"]["labels"]["grafana_dashboard"] == "1"
     (rules,) = of_kind(found, "PrometheusRule")
     assert rules["spec"]["groups"] == [{"name": name, "rules": [rule]} for name in ("a", "b")]
@@ -514,6 +543,7 @@ def test_the_notes_lead_to_what_there_is(tmp_path: Path) -> None:
     for kind, name in (("StatefulSet", "scatter-node"), ("Service", "scatter-admin"), ("Service", "scatter-gateway")):
         assert (kind, name) in names
         assert name in said
+    assert all(f"rollout status deployment/scatter-{name}" in said for name in ("gateway", "admin"))
     assert f"kubectl -n {NAMESPACE} port-forward svc/scatter-admin 8081" in said
 
 

@@ -24,10 +24,10 @@ EXCEPTIONS = {
     ): "tags are versions, which never change; whoever builds images of his own sets image.pullPolicy",
     ("CKV_K8S_43", "*"): "digests are known to whoever has pushed the images; image.digest takes them",
     ("CKV_K8S_40", "openshift/*"): "OpenShift gives each namespace users of its own, with high numbers",
-    ("CKV_K8S_8", "*/Pod.*-test"): "the test ends by itself",
-    ("CKV_K8S_9", "*/Pod.*-test"): "the test serves nobody",
-    ("CKV2_K8S_6", "*/Pod.*-test"): "the test listens nowhere",
-    ("CKV2_K8S_6", "*/Pod.*-drain.*"): "scatterctl listens nowhere",
+    ("CKV_K8S_8", "*/Pod.*-test*"): "the test ends by itself",
+    ("CKV_K8S_9", "*/Pod.*-test*"): "the test serves nobody",
+    ("CKV2_K8S_6", "*/Pod.*-test*"): "the test listens nowhere",
+    ("CKV2_K8S_6", "*/Pod.*-drain*"): "scatterctl listens nowhere",
 }
 
 

@@ -141,10 +141,15 @@ def securing(item: dict) -> dict | None:
     return {"apiVersion": item["apiVersion"], "kind": item["kind"], "metadata": item["metadata"], "spec": spec}
 
 
+def without_hooks(values: dict) -> list[dict]:
+    """The chart's objects, except for the hooks and their ConfigMap."""
+    found = objects(Values(values))
+    return [item for item in found if item["metadata"]["labels"]["app.kubernetes.io/component"] != "ctl"]
+
+
 def manifests() -> dict[Path, str]:
     """The files of kustomize's base, and of monitoring and security."""
-    base = objects(Values(OPEN), "4", "--no-hooks")
-    production = objects(Values(PRODUCTION), "4", "--no-hooks")
+    base, production = without_hooks(OPEN), without_hooks(PRODUCTION)
     patches = [patch for item in production if (patch := securing(item))]
     parts: dict[str, list[dict]] = {}
     for item in base:

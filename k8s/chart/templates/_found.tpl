@@ -1,4 +1,8 @@
-{{/* An object that the cluster has already, as JSON; an empty one if there is none, or no cluster. Takes (list $ kind name). */}}
+{{/*
+An existing object as JSON, or the list of its kind if the name is empty. The result is an empty object if there is no
+such object, or no cluster. Takes (list $ kind name).
+*/}}
 {{- define "scatter.found" -}}
-{{- lookup "v1" (index . 1) (index . 0).Release.Namespace (index . 2) | toJson -}}
+{{- $api := eq (index . 1) "StatefulSet" | ternary "apps/v1" "v1" -}}
+{{- lookup $api (index . 1) (index . 0).Release.Namespace (index . 2) | toJson -}}
 {{- end -}}

@@ -187,12 +187,15 @@ policyTypes: [Ingress]
 {{/* How a container of scatterctl reaches a program. Takes (list `running`-or-`wanted` variable host:port). */}}
 {{- define "scatter.ctl.access" -}}
 {{- $access := index . 0 -}}
+{{- if ne $access.http "off" -}}
+volumeMounts: [{name: security, mountPath: /etc/scatter/security, readOnly: true}]
+{{- end }}
+# Last, so that callers can append variables.
 env:
   - {name: {{ index . 1 }}, value: "{{ eq $access.http "off" | ternary "http" "https" }}://{{ index . 2 }}"}
 {{- if ne $access.http "off" }}
   - {name: SCATTER_AUTHORITY, value: /etc/scatter/security/authority.pem}
   - {name: SCATTER_TOKEN_FILE, value: /etc/scatter/security/operator.token}
-volumeMounts: [{name: security, mountPath: /etc/scatter/security, readOnly: true}]
 {{- end }}
 {{- end -}}
 
@@ -205,6 +208,7 @@ volumes:
       defaultMode: 288
       sources:
         - {{ include "scatter.security.root" . }}
-        - secret: {name: {{ .tokens }}, items: [{key: operator.token, path: operator.token}]}
+        # Optional, so that a missing token is reported by scatterctl and does not keep the pod from starting.
+        - secret: {name: {{ .tokens }}, optional: true, items: [{key: operator.token, path: operator.token}]}
 {{- end -}}
 {{- end -}}

@@ -1,28 +1,37 @@
-{{- include "scatter.objects" (list . "ctl" "Job" "Pod") }}
+{{- include "scatter.objects" (list . "ctl" "ConfigMap" "Job") }}
+
+{{/* The deployed number of nodes, for drain jobs that could not look it up when they were rendered. */}}
+{{- define "scatter.ctl.ConfigMap" -}}
+apiVersion: v1
+kind: ConfigMap
+metadata: {{ include "scatter.metadata" (list . "ctl" (print (include "scatter.name" .) "-size") dict) | nindent 2 }}
+data: {nodes: "{{ int .Values.node.replicas }}"}
+{{- end }}
 
 {{/*
-Empties nodes before they are taken away. If that cannot be, Helm changes nothing, and shows why. Before an upgrade it meets the admin
-program as that runs. A rollback to here comes from a later revision, which is nearer to this one than to the one before.
+Drains nodes before they are removed. If the job fails, Helm changes nothing.
+
+An upgrade that sees the StatefulSet runs the job only if it removes nodes. A rollback runs the job that was rendered
+with its target revision, and Argo CD renders without a cluster, so these jobs read the ConfigMap when they run.
 */}}
 {{- define "scatter.ctl.Job" -}}
 {{- if and .Values.admin.enabled .Values.node.drain.enabled }}
-{{- with .Values.security }}
-{{- if eq (include "scatter.ctl.volumes" .running) (include "scatter.ctl.volumes" .wanted) }}
-{{- include "scatter.ctl.drain" (list $ "drain" "pre-upgrade,pre-rollback" .wanted) }}
-{{- else }}
-{{- include "scatter.ctl.drain" (list $ "drain" "pre-upgrade" .running) }}
+{{- $nodes := fromJson (include "scatter.found" (list . "StatefulSet" (print (include "scatter.name" .) "-node"))) }}
+{{- $removesNodes := gt (int (dig "spec" "replicas" 0 $nodes)) (int .Values.node.replicas) }}
+{{- if or $removesNodes (not $nodes) }}
+{{- include "scatter.ctl.drain" (list . "drain" "pre-upgrade" .Values.security.running $removesNodes) }}
+{{- end }}
 ---
-{{- include "scatter.ctl.drain" (list $ "drain-back" "pre-rollback" .wanted) }}
-{{- end }}
-{{- end }}
+{{- include "scatter.ctl.drain" (list . "drain-back" "pre-rollback" .Values.security.wanted false) }}
 {{- end }}
 {{- end }}
 
-{{/* Takes (list $ name hooks `running`-or-`wanted`). */}}
+{{/* Takes (list $ name hook `running`-or-`wanted` isKnownToRemoveNodes). */}}
 {{- define "scatter.ctl.drain" -}}
 {{- $job := index . 1 }}
 {{- $when := index . 2 }}
 {{- $access := index . 3 }}
+{{- $removesNodes := index . 4 }}
 {{- with index . 0 }}
 {{- $name := include "scatter.name" . }}
 {{- $hook := dict "helm.sh/hook" $when "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-output-log-policy" "hook-failed" }}
@@ -31,6 +40,8 @@ kind: Job
 metadata: {{ include "scatter.metadata" (list . "ctl" (printf "%s-%s" $name $job) $hook) | nindent 2 }}
 spec:
   backoffLimit: 0
+  # Helm never deletes a failed job, not even on uninstall.
+  ttlSecondsAfterFinished: 86400
   template:
     metadata: {{ include "scatter.podMetadata" (list . "ctl") | nindent 6 }}
     spec:
@@ -45,43 +56,14 @@ spec:
             - --pods={{ $name }}-node
             - --keep={{ int .Values.node.replicas }}
             - --wait
+            {{- if not $removesNodes }}
             - --if-reachable
+            {{- end }}
             - --timeout={{ .Values.node.drain.timeout }}
           {{- include "scatter.ctl.access" (list $access "SCATTER_ADMIN" (print $name "-admin:8081")) | nindent 10 }}
-{{- end }}
-{{- end }}
-
-{{/* `helm test`: a key is written and read, and the cluster is asked what is wrong. */}}
-{{- define "scatter.ctl.Pod" -}}
-{{- if .Values.gateway.enabled }}
-{{- $name := include "scatter.name" . }}
-{{- $access := .Values.security.wanted }}
-{{- $gateway := include "scatter.ctl.access" (list $access "SCATTER_GATEWAY" (printf "%s-gateway:%d" $name (int .Values.gateway.service.port))) }}
-{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" }}
-{{- $pod := fromYaml (include "scatter.podMetadata" (list . "ctl")) }}
-apiVersion: v1
-kind: Pod
-metadata: {{ include "scatter.metadata" (list . "ctl" (printf "%s-test" $name) (merge $hook ($pod.annotations | default dict))) | nindent 2 }}
-spec:
-  {{- include "scatter.podSpec" (list . "ctl") | nindent 2 }}
-  restartPolicy: Never
-  {{- include "scatter.ctl.volumes" $access | nindent 2 }}
-  initContainers:
-    - name: put
-      {{- include "scatter.container" (list . "ctl") | nindent 6 }}
-      args: [put, helm-test/{{ .Release.Name }}, written by helm test, --ttl=10m]
-      {{- $gateway | nindent 6 }}
-  containers:
-    - name: get
-      {{- include "scatter.container" (list . "ctl") | nindent 6 }}
-      args: [get, helm-test/{{ .Release.Name }}]
-      {{- $gateway | nindent 6 }}
-    {{- if .Values.admin.enabled }}
-    - name: doctor
-      {{- include "scatter.container" (list . "ctl") | nindent 6 }}
-      # To `doctor` a cluster that is open is at fault, even if its values want it so.
-      args: {{ eq (list $access.peers $access.http $access.auth | join " ") "require require on" | ternary "[doctor]" "[ring, --check]" }}
-      {{- include "scatter.ctl.access" (list $access "SCATTER_ADMIN" (print $name "-admin:8081")) | nindent 6 }}
-    {{- end }}
+            {{- if not $removesNodes }}
+            - name: SCATTER_CURRENT_PODS
+              valueFrom: {configMapKeyRef: {name: {{ $name }}-size, key: nodes, optional: true}}
+            {{- end }}
 {{- end }}
 {{- end }}

@@ -26,7 +26,8 @@ apiVersion: v1
 kind: ConfigMap
 metadata: {{ include "scatter.metadata" (list $ "monitoring" $name dict $.Values.monitoring.dashboards.labels) | nindent 2 }}
 data:
-  {{ $file }}: {{ toString $bytes | toJson }}
+  # Grafana's sidecar writes the dashboards of all charts into one folder, under their keys.
+  scatter-{{ $file }}: {{ toString $bytes | toJson }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -12,6 +12,20 @@
 {{- end -}}
 {{- end -}}
 
+{{/*
+The metadata of an object with generated keys. Without a cluster every rendering has new keys, and applying them would
+lock out all clients. The object is then immutable, so the API server refuses. Takes (list $ name annotations).
+*/}}
+{{- define "scatter.security.generated" -}}
+{{- $annotations := index . 2 -}}
+{{- if not (fromJson (include "scatter.found" (list (index . 0) "Service" ""))) -}}
+{{- $warning := "Rendered without a cluster, with new keys. Replacing the keys of a running release causes an outage." -}}
+{{- $_ := set $annotations "scatter.internal/warning" (print $warning " See docs/kubernetes.md.") -}}
+immutable: true
+{{- end }}
+metadata: {{ include "scatter.metadata" (list (index . 0) "security" (index . 1) $annotations) | nindent 2 }}
+{{- end -}}
+
 {{- define "scatter.security.Secret" -}}
 {{- $name := include "scatter.name" . }}
 {{- $security := .Values.security }}
@@ -19,7 +33,7 @@
 {{- include "scatter.security.tokens" . }}
 apiVersion: v1
 kind: Secret
-metadata: {{ include "scatter.metadata" (list . "security" $security.wanted.tokens dict) | nindent 2 }}
+{{ include "scatter.security.generated" (list . $security.wanted.tokens dict) }}
 data:
   {{- range $caller, $token := $security.tokens }}
   {{ $caller }}.token: {{ b64enc $token }}
@@ -36,7 +50,7 @@ data:
 # No pod has this key.
 apiVersion: v1
 kind: Secret
-metadata: {{ include "scatter.metadata" (list . "security" (print $name "-authority") dict) | nindent 2 }}
+{{ include "scatter.security.generated" (list . (print $name "-authority") dict) }}
 type: kubernetes.io/tls
 data: {tls.crt: {{ b64enc $root.Cert }}, tls.key: {{ b64enc $root.Key }}}
 {{- range $component := list "node" "gateway" "admin" }}
@@ -55,7 +69,8 @@ data: {tls.crt: {{ b64enc $root.Cert }}, tls.key: {{ b64enc $root.Key }}}
 ---
 apiVersion: v1
 kind: Secret
-metadata: {{ include "scatter.metadata" (list $ "security" $secret (dict "scatter.internal/made-of" $madeOf "scatter.internal/renew-from" $due)) | nindent 2 }}
+{{- $annotations := dict "scatter.internal/made-of" $madeOf "scatter.internal/renew-from" $due }}
+{{ include "scatter.security.generated" (list $ $secret $annotations) }}
 type: kubernetes.io/tls
 data: {{ toJson $data }}
 {{- end }}
@@ -101,7 +116,13 @@ audience = {{ toJson $callers.kubernetes.audience }}
 {{- if .Values.security.wanted.hasFiles }}
 apiVersion: v1
 kind: ConfigMap
-metadata: {{ include "scatter.metadata" (list . "security" (printf "%s-security" (include "scatter.name" .)) dict) | nindent 2 }}
+{{- $name := print (include "scatter.name" .) "-security" }}
+{{- if .Values.security.callers.tokenSecret }}
+metadata: {{ include "scatter.metadata" (list . "security" $name dict) | nindent 2 }}
+{{- else }}
+# The auth file holds the hashes of the generated tokens.
+{{ include "scatter.security.generated" (list . $name dict) }}
+{{- end }}
 data:
   revoked.pem: {{ toJson .Values.security.certificates.revoked }}
   {{- with .Values.security.certificates.authority }}

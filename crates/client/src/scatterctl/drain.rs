@@ -21,6 +21,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How many groups are named where a person is told of them.
 const MOST_NAMED: usize = 5;
 
+/// The variable in which the Helm chart passes the deployed number of `--pods`.
+const CURRENT_PODS: &str = "SCATTER_CURRENT_PODS";
+
 /// Which nodes are meant.
 enum Whom {
     Node(String),
@@ -66,11 +69,15 @@ fn until_restart() -> Value {
 }
 
 async fn drain_pods(connections: &Connections, output: &Output, arguments: &Drain, whom: &Whom) -> Result<(), Failure> {
-    let (remote, limit) = connections.admin_for_long()?;
-    let deadline = Instant::now() + limit.unwrap_or(WAIT_LIMIT);
-    let leaving = match reach(&remote, whom, deadline).await {
-        Ok(leaving) => leaving,
-        Err(failure) if arguments.if_reachable && failure.exit == Exit::Unavailable => {
+    let removes_pods = current_pods()?.zip(arguments.keep).map(|(current, keep)| current > keep);
+    let reached = async {
+        let (remote, limit) = connections.admin_for_long()?;
+        let deadline = Instant::now() + limit.unwrap_or(WAIT_LIMIT);
+        reach(&remote, whom, deadline).await.map(|leaving| (remote, deadline, leaving))
+    };
+    let (remote, deadline, leaving) = match reached.await {
+        Ok(reached) => reached,
+        Err(failure) if arguments.if_reachable && may_skip(removes_pods, &failure) => {
             talk(&format!("warning: no node was drained: {}", failure.text));
             return output.done(&json!({ "nodes": [] }), "nobody answers");
         }
@@ -91,6 +98,19 @@ async fn drain_pods(connections: &Connections, output: &Output, arguments: &Drai
         return tell(output, &leaving, "told to empty; `scatterctl nodes` shows how far they are");
     }
     tell(output, &wait(&remote, whom, deadline).await?, "empty")
+}
+
+fn current_pods() -> Result<Option<u64>, Failure> {
+    let Some(text) = std::env::var_os(CURRENT_PODS).filter(|text| !text.is_empty()) else { return Ok(None) };
+    let text = text.to_string_lossy();
+    let invalid = |_| Failure::new(Exit::Usage, format!("${CURRENT_PODS} must be a number of pods, not {text:?}"));
+    text.parse().map(Some).map_err(invalid)
+}
+
+/// True if `--if-reachable` ignores this failure to list the nodes. They are listed even if no pod is expected to be
+/// removed, because `kubectl scale` adds pods that the chart does not know of.
+fn may_skip(removes_pods: Option<bool>, failure: &Failure) -> bool {
+    removes_pods.map_or(failure.exit == Exit::Unavailable, |removes| !removes)
 }
 
 /// Shows the nodes, and in words what became of them.
@@ -285,6 +305,15 @@ async fn held_back(remote: &Remote, nodes: &[Leaving]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_drain_is_never_skipped_when_pods_are_known_to_be_removed() {
+        let failures = [Exit::Unavailable, Exit::Refused].map(|exit| Failure::new(exit, ""));
+        let skipped = |removes_pods| failures.each_ref().map(|failure| may_skip(removes_pods, failure));
+        assert_eq!(skipped(Some(true)), [false, false]);
+        assert_eq!(skipped(Some(false)), [true, true]);
+        assert_eq!(skipped(None), [true, false]);
+    }
 
     #[test]
     fn hosts_are_known_by_their_first_label() {
