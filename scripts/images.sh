@@ -8,6 +8,9 @@
 #   RUNTIME_IMAGE, RUST_IMAGE, SHELL_IMAGE    what the Dockerfile begins with; without them the like is made of Debian's packages
 #   SCATTER_PROGRAMS             a folder with the programs: nothing is built
 #
+#   scripts/images.sh --archives SOURCE PROGRAMS TAG OUT
+#       only writes archives of the four programs' images into OUT, from the Dockerfile of the checkout SOURCE
+#
 # The images stay in the storage of buildah and podman, and as archives for `docker load` in target/images.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -45,22 +48,54 @@ base() {
     echo "localhost/scatter-base-$name"
 }
 
-build() {
-    local image=${image_of[$1]}:$version log=$out/$1.log layers=false
-    # Else each of them would compile everything.
-    [ "$binaries" = prebuilt ] || layers=true
-    buildah build --isolation chroot --format docker --layers="$layers" --file docker/Dockerfile \
-        --target "$1" --tag "$image" \
-        --build-arg "RUNTIME_IMAGE=$runtime" --build-arg "RUST_IMAGE=$rust" --build-arg "BINARIES=$binaries" \
-        --build-arg "SHELL_IMAGE=$shell" --build-arg "VERSION=$version" --build-arg "REVISION=$revision" . >"$log" 2>&1 \
-        || { tail -n 30 "$log" >&2; fail "$image was not built; the whole log: $log"; }
+# Buildah leaks a working container, and with it an image, for a stage without instructions. The log names the image.
+remove_leaked_stage() {
+    local stage
+    stage=$(sed -n 's/.*: FROM \([0-9a-f]\{64\}\) AS binaries$/\1/p' "$1")
+    [ -n "$stage" ] || return 0
+    buildah containers --quiet --filter "ancestor=$stage" | xargs -r buildah rm >/dev/null
+    # A compiled stage stays as a cache. Versions of buildah without the leak have removed the image already.
+    [ "$binaries" = compile ] || buildah rmi "$stage" >/dev/null 2>&1 || true
 }
 
-# What `docker load` takes.
+# build TARGET IMAGE CONTEXT
+build() {
+    local image=$2 log=$out/$1.log layers=false
+    # Without cached layers each target would compile everything again.
+    [ "$binaries" = prebuilt ] || layers=true
+    # The previous image would stay behind without a name.
+    buildah rmi "$image" >/dev/null 2>&1 || true
+    buildah build --isolation chroot --format docker --layers="$layers" --file "$3/docker/Dockerfile" \
+        --target "$1" --tag "$image" \
+        --build-arg "RUNTIME_IMAGE=$runtime" --build-arg "RUST_IMAGE=$rust" --build-arg "BINARIES=$binaries" \
+        --build-arg "SHELL_IMAGE=$shell" --build-arg "VERSION=$version" --build-arg "REVISION=$revision" \
+        "$3" >"$log" 2>&1 || { tail -n 30 "$log" >&2; fail "$image was not built; the whole log: $log"; }
+    remove_leaked_stage "$log"
+}
+
+# save TARGET IMAGE: writes an archive for `docker load`.
 save() {
-    local image=${image_of[$1]}
-    rm -f "$out/$image.tar"
-    buildah push --quiet "$image:$version" "docker-archive:$out/$image.tar:$image:$version" 2>"$out/$1.log" || fail "$(cat "$out/$1.log")"
+    local name=${image_of[$1]}
+    rm -f "$out/$name.tar"
+    buildah push --quiet "$2" "docker-archive:$out/$name.tar:$name:$version" 2>"$out/$1.log" \
+        || fail "$(cat "$out/$1.log")"
+}
+
+archives() {
+    local source=$1 programs=$2 version=$3 out=$4 context=$4/context image=scatter-archive-$$ target
+    local binaries=prebuilt rust=scratch shell=scratch runtime
+    scripts/tools.sh buildah mmdebstrap >/dev/null
+    runtime=$(base runtime "${RUNTIME_IMAGE:-}")
+    for target in node gateway admin ctl; do
+        mkdir -p "$context"/{docker,dist/data}
+        cp "$source/docker/Dockerfile" "$context/docker"
+        cp "$source/LICENSE" "$context"
+        strip -o "$context/dist/${image_of[$target]}" "$programs/${image_of[$target]}"
+        build $target "$image" "$context"
+        save $target "$image"
+        buildah rmi "$image" >/dev/null
+        rm -r "$context"
+    done
 }
 
 # Paths that tell of this machine, for images of a release to be free of. Others name where crates lie in their messages.
@@ -78,6 +113,11 @@ sizes() {
     done
 }
 
+if [ "${1:-}" = --archives ]; then
+    [ $# = 5 ] || fail "usage: scripts/images.sh --archives SOURCE PROGRAMS TAG OUT"
+    archives "${@:2}"
+    exit
+fi
 grep -q -x "SCATTER_VERSION=$version" docker/.env || fail "docker/.env names another version than Cargo.toml, which has $version"
 mkdir -p "$out"
 scripts/tools.sh buildah mmdebstrap >/dev/null
@@ -92,9 +132,9 @@ else
     scripts/dist.sh "$@"
 fi
 began=$SECONDS
-for target in "${targets[@]}"; do build "$target"; done
+for target in "${targets[@]}"; do build "$target" "${image_of[$target]}:$version" .; done
 say "built in $((SECONDS - began)) s"
 PRIVATE_PATHS=$(private_paths "$@") docker/check.sh "$version" "$runtime"
-for target in "${targets[@]}"; do save "$target"; done
+for target in "${targets[@]}"; do save "$target" "${image_of[$target]}:$version"; done
 sizes
 say "for Docker: docker load --input $out/NAME.tar"
