@@ -4,7 +4,6 @@
 #   scripts/chart.sh test [pytest's arguments]          with real Helm 3 and 4, in a Python environment of its own
 #   scripts/chart.sh dashboards [pytest's arguments]    dashboards and alerts, with a cluster under load and a Prometheus
 #   scripts/chart.sh write                              the chart's table of values and defaults, and k8s/manifests
-#   scripts/chart.sh lint                               format, lints and types of Python, and lints of YAML
 #
 #   SCATTER_CACHE      where tools and the environment are kept (default ~/.cache/scatter)
 #   SCATTER_PROGRAMS   the folder of the built programs, which judge the settings that the chart gives them, and make the cluster
@@ -13,7 +12,7 @@ cd "$(dirname "$0")/.."
 tests=k8s/tests
 export SCATTER_CACHE=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
 # Nothing is left behind beside the tests.
-export PYTHONDONTWRITEBYTECODE=1 RUFF_NO_CACHE=true
+export PYTHONDONTWRITEBYTECODE=1
 
 fail() { echo "chart: $*" >&2; exit 1; }
 
@@ -46,12 +45,5 @@ case ${1:-} in
         export HELM
         exec "$python/python" $tests/write.py
         ;;
-    lint)
-        sources=("$tests" crates/admin/browser crates/api/clients crates/bench/sites scripts)
-        "$python/ruff" check "${sources[@]}"
-        "$python/ruff" format --check "${sources[@]}"
-        "$python/mypy" --strict --python-version 3.11 --cache-dir /dev/null crates/bench/sites
-        "$python/yamllint" --strict -c $tests/yamllint.yaml k8s
-        ;;
-    *) fail "usage: scripts/chart.sh test|dashboards|write|lint" ;;
+    *) fail "usage: scripts/chart.sh test|dashboards|write" ;;
 esac

@@ -1,43 +1,60 @@
 #!/usr/bin/env bash
-# Installs the Helm chart into real containers, upgrades, scales and breaks it, while clients write and read and a checker judges
-# what they were told. No Kubernetes is needed: k8s/tests/pods.py plays it.
+# Installs, upgrades, scales and breaks the Helm chart on a real Kubernetes, under a load whose histories are checked.
 #
-#   scripts/pods.sh [PART...]    of `upgrade`, `scale`, `disaster`, `secure`, `manifests`; all of them without any
+#   scripts/pods.sh [SCENARIO...]    of k8s/tests/cluster/scenarios.py (default: all)
 #
-# Takes the images that scripts/images.sh left, and root's rights: a name server listens on port 53 of the test's own network, and
-# volumes are given to the user that the programs run as. What it makes in the engine goes at the end.
+#   SCATTER_PROGRAMS    the folder with the four programs and scatter-churn (default: the debug build)
+#
+# The script builds its own images, and has the requirements of scripts/kubernetes.sh. It removes the cluster when it
+# exits. A failed run leaves its logs in target/pods/logs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-target=${CARGO_TARGET_DIR:-target}
-cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
-requirements=k8s/tests/requirements.txt
-SCATTER_VERSION=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+programs=$(realpath -m "${SCATTER_PROGRAMS:-$target/debug}")
+version=$(sed -n 's/^appVersion: //p' k8s/chart/Chart.yaml)
+released=53e02bc
+work=$target/pods/work logs=$target/pods/logs
+export KUBERNETES_STATE=$target/pods/kubernetes
+scenarios=(env PYTHONPATH=k8s/tests "$(python3 -c 'import sys; print(sys.executable)')" -B -m cluster)
 
 fail() { echo "pods: $*" >&2; exit 1; }
 
-# What reads YAML; the tests of the chart need much more.
-install_yaml() {
-    local wanted
-    wanted=$(sed -n '/^pyyaml==/,/[^\\]$/p' $requirements)
-    yaml=$cache/tools/yaml-$(cat <(echo "$wanted") <(python3 --version) | sha256sum | cut -c 1-12)
-    [ ! -d "$yaml" ] || return 0
-    mkdir -p "$cache/tools"
-    python3 -m pip --disable-pip-version-check -q install --require-hashes --no-deps --target "$yaml.new" -r <(echo "$wanted") \
-        || fail "pip could not install PyYAML"
-    mv -T "$yaml.new" "$yaml"
+clean() {
+    scripts/kubernetes.sh down
+    rm -rf "$work"
 }
 
-[ "$(id -u)" = 0 ] || fail "this needs root's rights; try it with sudo"
-docker info >/dev/null 2>&1 || fail "no engine answers (docker info)"
-for program in scatter-churn scatterctl; do
-    [ -x "$target/debug/$program" ] || fail "$target/debug/$program is not there; \`make pods\` builds it"
+finish() {
+    local code=$?
+    [ "$code" = 0 ] || cp "$KUBERNETES_STATE"/log/*.log "$logs" 2>/dev/null || true
+    clean
+    if [ "$code" = 0 ]; then echo "pods: PASSED in $SECONDS s"; else echo "pods: FAILED after $SECONDS s; see $logs"; fi
+}
+
+selected=$("${scenarios[@]}" --list -- "$@")
+scripts/kubernetes.sh check
+for program in scatter-{node,gateway,admin,churn} scatterctl; do
+    [ -x "$programs/$program" ] || fail "$programs/$program is missing; \`make pods\` builds it"
 done
-for image in scatter-node scatter-gateway scatter-admin scatterctl; do
-    docker load --quiet --input "$target/images/$image.tar" >/dev/null || fail "there is no image $image; \`make images\` builds it"
-done
-install_yaml
-HELM=$(scripts/tools.sh helm)
-KUBECTL=$(scripts/tools.sh kubectl)
-SCATTER_PROGRAMS=$(realpath "$target/debug")
-export HELM KUBECTL SCATTER_PROGRAMS SCATTER_VERSION PYTHONPATH=$yaml PYTHONDONTWRITEBYTECODE=1
-exec python3 k8s/tests/pods.py "$@"
+mkdir -p "$target/pods"
+exec 9>"$target/pods/lock"
+flock --nonblock 9 || fail "another run is using $target/pods"
+# An earlier run may have been killed.
+clean
+rm -rf "$logs"
+mkdir -p "$work/released" "$logs"
+trap finish EXIT
+trap 'exit 130' INT
+trap 'exit 143' TERM HUP
+
+scripts/images.sh --archives . "$programs" "$version" "$work/images/current"
+if grep -q -x released <<<"$selected"; then
+    released_programs=$(scripts/release.sh $released)
+    git archive $released k8s/chart docker LICENSE | tar --extract --directory "$work/released"
+    scripts/images.sh --archives "$work/released" "$released_programs" released "$work/images/released"
+fi
+# The cluster must not hold the lock, or no later run could remove it.
+scripts/kubernetes.sh up "$work"/images/*/*.tar 9>&-
+# Bash handles signals at once only while it waits for a background job.
+scripts/kubernetes.sh run "${scenarios[@]}" --programs "$programs" --work "$work" --logs "$logs" "$@" 9>&- &
+wait $!

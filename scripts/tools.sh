@@ -102,56 +102,78 @@ find_chromium() { debian chromium chromium; }
 
 find_chromedriver() { debian chromedriver chromium-driver; }
 
-# The package would start a Prometheus of its own: only its files are taken.
-# prometheus_has PROGRAM: one of the two programs that are in it.
-prometheus_has() {
-    own "$1" && return
-    local folder=$cache/prometheus work as_root=()
+# unpacked PACKAGE PATH: a file or folder of a Debian package that is unpacked into the cache. Installing the package
+# would start a service, or replace parts of a running container engine.
+unpacked() {
+    local package=$1 folder=$cache/debian-$1 work as_root=()
     if [ ! -d "$folder" ]; then
-        command -v apt-get >/dev/null || fail "$1 is missing, and there is no apt-get here; install it by hand"
+        command -v apt-get >/dev/null || fail "$package is missing, and there is no apt-get here; install it by hand"
         [ "$(id -u)" = 0 ] || as_root=(sudo)
-        say "fetching $1 out of Debian's package prometheus"
+        say "fetching Debian's package $package"
         work=$(mktemp -d "$cache/fetch.XXXXXX")
-        # A new machine has no lists of packages.
-        (cd "$work" && { apt-get -q download prometheus || { "${as_root[@]}" apt-get -q update && apt-get -q download prometheus; }; }) >&2 \
-            || fail "apt-get could not fetch the package prometheus"
-        dpkg-deb -x "$work"/prometheus_*.deb "$work/out"
-        # Whoever fetched it at the same time has the same.
-        mv -T "$work/out/usr/bin" "$folder" 2>/dev/null || [ -d "$folder" ]
-        rm -rf "$work"
-    fi
-    echo "$folder/$1"
-}
-
-find_prometheus() { prometheus_has prometheus; }
-
-find_promtool() { prometheus_has promtool; }
-
-# Kubernetes' own servers, for tests, with the store that they need.
-# kubernetes_has PROGRAM: one of the programs that are in it.
-kubernetes_has() {
-    own "$1" && return
-    local folder=$cache/kubernetes-server-1.34.3 work name
-    if [ ! -d "$folder" ]; then
-        command -v micromamba >/dev/null || fail "$1 is missing, and there is no micromamba here that could install it"
-        say "fetching Kubernetes' API server and controllers"
-        work=$(mktemp -d "$cache/fetch.XXXXXX")
-        micromamba create -q -y -r "$work/root" -p "$work/all" --override-channels -c conda-forge kubernetes-server=1.34.3 etcd=3.4.16 >&2 \
-            || { rm -rf "$work"; fail "micromamba could not install kubernetes-server and etcd"; }
-        mkdir "$work/out"
-        for name in etcd kube-apiserver kube-controller-manager; do mv "$work/all/bin/$name" "$work/out"; done
-        # Whoever fetched it at the same time has the same.
+        # A new machine has no package lists.
+        env --chdir="$work" apt-get -q download "$package" >&2 \
+            || { "${as_root[@]}" apt-get -q update && env --chdir="$work" apt-get -q download "$package"; } >&2 \
+            || { rm -rf "$work"; fail "apt-get could not fetch the package $package"; }
+        dpkg-deb -x "$work"/*.deb "$work/out"
+        # A concurrent run may have finished first.
         mv -T "$work/out" "$folder" 2>/dev/null || [ -d "$folder" ]
         rm -rf "$work"
     fi
-    echo "$folder/$1"
+    echo "$folder/$2"
 }
 
-find_etcd() { kubernetes_has etcd; }
+find_prometheus() { own prometheus || unpacked prometheus usr/bin/prometheus; }
 
-find_kube-apiserver() { kubernetes_has kube-apiserver; }
+find_promtool() { own promtool || unpacked prometheus usr/bin/promtool; }
 
-find_kube-controller-manager() { kubernetes_has kube-controller-manager; }
+find_containerd() { own containerd || unpacked containerd usr/bin/containerd; }
+
+find_containerd-shim() { own containerd-shim-runc-v2 || unpacked containerd usr/bin/containerd-shim-runc-v2; }
+
+find_ctr() { own ctr || unpacked containerd usr/bin/ctr; }
+
+find_runc() { own runc || unpacked runc usr/sbin/runc; }
+
+# The folder of the network plugins.
+find_cni() { unpacked containernetworking-plugins usr/lib/cni; }
+
+find_ip() { debian ip iproute2; }
+
+find_iptables() { debian iptables iptables; }
+
+# conda PACKAGE=VERSION PROGRAM: a self-contained program from a conda-forge package.
+conda() {
+    own "$2" && return
+    local folder=$cache/conda-${1/=/-} work
+    if [ ! -d "$folder" ]; then
+        command -v micromamba >/dev/null || fail "$2 is missing, and there is no micromamba here that could install it"
+        say "fetching $1"
+        work=$(mktemp -d "$cache/fetch.XXXXXX")
+        micromamba create -q -y -r "$work/root" -p "$work/all" --no-deps --override-channels -c conda-forge "$1" >&2 \
+            || { rm -rf "$work"; fail "micromamba could not install $1"; }
+        # A concurrent run may have finished first.
+        mv -T "$work/all/bin" "$folder" 2>/dev/null || [ -d "$folder" ]
+        rm -rf "$work"
+    fi
+    echo "$folder/$2"
+}
+
+kubernetes=1.34.3
+
+find_etcd() { conda etcd=3.4.16 etcd; }
+
+find_coredns() { conda coredns=1.8.4 coredns; }
+
+find_kube-apiserver() { conda kubernetes-server=$kubernetes kube-apiserver; }
+
+find_kube-controller-manager() { conda kubernetes-server=$kubernetes kube-controller-manager; }
+
+find_kube-scheduler() { conda kubernetes-server=$kubernetes kube-scheduler; }
+
+find_kubelet() { conda kubernetes-node=$kubernetes kubelet; }
+
+find_kube-proxy() { conda kubernetes-node=$kubernetes kube-proxy; }
 
 [ $# -gt 0 ] || fail "usage: scripts/tools.sh NAME..., of $(declare -F | sed -n 's/.* find_//p' | paste -sd ' ')"
 for name in "$@"; do

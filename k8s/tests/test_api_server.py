@@ -1,4 +1,4 @@
-"""What a real API server and its controllers make of the chart and the manifests."""
+"""Checks the chart and the manifests against a real API server and its controllers. Tests in `cluster` run pods."""
 
 import contextlib
 import itertools
@@ -11,9 +11,20 @@ from pathlib import Path
 import pytest
 
 from api_server import ApiServer, FailedError, api_server, until
-from chart import BETWEEN, CHART, CLOSED, EVERYTHING_OFF, EVERYTHING_ON, MANIFESTS, OPEN, SETS, Values, objects, of_kind
-from host import Host
-from played.release import over
+from chart import (
+    BETWEEN,
+    CHART,
+    CLOSED,
+    EVERYTHING_OFF,
+    EVERYTHING_ON,
+    MANIFESTS,
+    OPEN,
+    SETS,
+    Values,
+    objects,
+    of_kind,
+    over,
+)
 from test_chart import OPERATORS
 
 # One server, and so one worker, for all.
@@ -61,11 +72,6 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
         for api, kinds in OPERATORS.items():
             stack.enter_context(further_kinds(server, api, *kinds))
         yield server
-
-
-@pytest.fixture(scope="module")
-def host(server: ApiServer) -> Host:
-    return Host(server)
 
 
 class Namespace:
@@ -142,15 +148,6 @@ def test_an_installation(name: str, server: ApiServer) -> None:
     )
 
 
-def test_volumes_outlast_their_release(server: ApiServer) -> None:
-    there = Namespace(server)
-    there.bring("install", {})
-    comes(there.sizes, {"node": 3, "gateway": 2, "admin": 1})
-    there.helm("uninstall", "scatter")
-    comes(there.pods, {})
-    assert there.names("persistentvolumeclaims") == {f"data-scatter-node-{number}" for number in range(3)}
-
-
 def test_the_server_tells_what_it_does_not_like(server: ApiServer) -> None:
     """Or else the others would prove nothing."""
     pod = {"hostNetwork": True}
@@ -178,58 +175,35 @@ def released_chart(folder: Path, release: str, for_life: dict) -> Path:
     return folder
 
 
-def is_done(item: dict) -> bool:
-    """Whether all pods of a StatefulSet or Deployment are ready, and as it says."""
-    status, wanted = item["status"], item["spec"]["replicas"]
-    counts = {status.get(count, 0) for count in ("replicas", "readyReplicas", "updatedReplicas")}
-    return status.get("observedGeneration") == item["metadata"]["generation"] and counts == {wanted}
+@pytest.mark.parametrize("helm", ["HELM3", "HELM"])
+def test_every_kind_of_upgrade(helm: str, server: ApiServer, tmp_path: Path) -> None:
+    there = Namespace(server, helm)
 
+    def replicas() -> dict[str, int]:
+        found = there.get("statefulsets", APPS) + there.get("deployments", APPS)
+        return {item["metadata"]["name"].removeprefix("scatter-"): item["spec"]["replicas"] for item in found}
 
-class Running:
-    """A release whose pods run, as far as the API can tell."""
-
-    def __init__(self, server: ApiServer, host: Host, helm: str = "HELM") -> None:
-        self.there, self.host = Namespace(server, helm), host
-
-    def work(self, starts: Callable[[dict], bool] = lambda _: True) -> list[tuple[str, str]]:
-        return self.host.work(self.there.name, starts)
-
-    def finish(self) -> list[tuple[str, str]]:
-        """Waits until every pod is ready as it is to be, and no other is left. Returns what became of pods."""
-        done = []
-
-        def finished() -> bool:
-            done.extend(self.work())
-            owners = [item for kind in ("statefulsets", "deployments") for item in self.there.get(kind, APPS)]
-            # No status counts pods that are ending, nor those whose owner is gone.
-            wanted = sum(item["spec"]["replicas"] for item in owners)
-            return all(map(is_done, owners)) and len(self.there.pods()) == wanted
-
-        until("end of the rollout", finished)
-        return done
-
-    def bring(self, order: str, values: dict, chart: Path = CHART) -> list[tuple[str, str]]:
-        self.there.bring(order, values, chart=chart)
-        return self.finish()
+    *_, (version, for_life) = json.loads((Path(__file__).parent / "released.json").read_text()).items()
+    there.bring("install", {}, chart=released_chart(tmp_path, version, for_life))
+    comes(there.sizes, {"node": 3})
+    claims = there.names("persistentvolumeclaims")
+    there.bring("upgrade", {"gateway": {"replicas": 6}})
+    for cpu in (70, 80):
+        # The autoscaler starts from the current number of gateways.
+        there.bring("upgrade", over(EVERYTHING_ON, {"gateway": {"autoscaling": {"cpu": cpu}}}))
+        assert replicas() == {"node": 3, "gateway": 6, "admin": 1}
+    there.bring("upgrade", EVERYTHING_OFF)
+    comes(replicas, {"node": 3})
+    there.helm("rollback", "scatter", "--no-hooks")
+    assert replicas() == {"node": 3, "gateway": 6, "admin": 1}
+    assert there.names("persistentvolumeclaims") == claims
 
 
 @pytest.mark.parametrize("helm", ["HELM3", "HELM"])
-def test_every_kind_of_upgrade(helm: str, server: ApiServer, host: Host, tmp_path: Path) -> None:
-    release = Running(server, host, helm)
-    *_, (version, for_life) = json.loads((Path(__file__).parent / "released.json").read_text()).items()
-    release.bring("install", {}, released_chart(tmp_path, version, for_life))
-    claims = release.there.names("persistentvolumeclaims")
-    release.bring("upgrade", {"gateway": {"replicas": 6}})
-    for cpu in (70, 80):
-        # The autoscaler begins with the gateways that there are.
-        release.bring("upgrade", over(EVERYTHING_ON, {"gateway": {"autoscaling": {"cpu": cpu}}}))
-        assert release.there.sizes() == {"node": 3, "gateway": 6, "admin": 1}
-    release.bring("upgrade", EVERYTHING_OFF)
-    assert release.there.sizes() == {"node": 3}
-    release.there.helm("rollback", "scatter", "--no-hooks")
-    release.finish()
-    assert release.there.sizes() == {"node": 3, "gateway": 6, "admin": 1}
-    assert release.there.names("persistentvolumeclaims") == claims
+def test_keys_installed_into_a_new_namespace_can_be_renewed(helm: str, server: ApiServer) -> None:
+    name = f"test-{next(numbers)}"
+    server.ask(helm, "install", "scatter", str(CHART), "--namespace", name, "--create-namespace")
+    assert {item.get("immutable") for item in server.items(f"/api/v1/namespaces/{name}/secrets")} == {None}
 
 
 @pytest.mark.parametrize("helm", ["HELM3", "HELM"])
@@ -262,47 +236,6 @@ def test_a_release_from_before_security_stays_open_until_told(helm: str, server:
     assert (peers(), secrets()) == ("allow", made)
 
 
-def test_nodes_are_replaced_one_at_a_time(server: ApiServer, host: Host) -> None:
-    release = Running(server, host)
-    release.bring("install", {})
-    nodes = [event for event in release.bring("upgrade", {"image": {"tag": "new"}}) if "-node-" in event[1]]
-    assert nodes == [(what, f"scatter-node-{number}") for number in (2, 1, 0) for what in ("ended", "ready")]
-
-
-def test_a_rollout_that_stands_still_is_taken_back(server: ApiServer, host: Host) -> None:
-    release = Running(server, host)
-    release.bring("install", {})
-    before = release.there.pods()
-    release.there.bring("upgrade", {"image": {"tag": "broken"}})
-
-    def is_sound(pod: dict) -> bool:
-        return not pod["spec"]["containers"][0]["image"].endswith(":broken")
-
-    def broken() -> set[str]:
-        release.work(is_sound)
-        return {pod["metadata"]["name"] for pod in release.there.get("pods") if not is_sound(pod)}
-
-    until("broken pod of each program", lambda: len(broken()) == 3)
-    release.there.helm("rollback", "scatter", "--no-hooks")
-    release.finish()
-    after = release.there.pods()
-    assert {name for name in before if before[name] != after.get(name)} == {"scatter-node-2"}
-
-
-def test_scaling_replaces_nobody(server: ApiServer, host: Host) -> None:
-    release = Running(server, host)
-    release.bring("install", {})
-    before = release.there.pods()
-    release.bring("upgrade", {"node": {"replicas": 5}, "gateway": {"replicas": 3}})
-    after = release.there.pods()
-    assert before.items() <= after.items()
-    assert {"scatter-node-3", "scatter-node-4"} <= after.keys()
-    release.bring("upgrade", {"node": {"replicas": 3}})
-    assert release.there.sizes() == {"node": 3, "gateway": 2, "admin": 1}
-    assert release.there.pods().items() <= after.items()
-    assert "data-scatter-node-4" in release.there.names("persistentvolumeclaims"), "a volume went with its node"
-
-
 def test_helm_takes_numbers_back_by_force(server: ApiServer) -> None:
     there = Namespace(server)
     there.bring("install", {"gateway": {"replicas": 3}})
@@ -313,14 +246,14 @@ def test_helm_takes_numbers_back_by_force(server: ApiServer) -> None:
     comes(lambda: there.sizes()["gateway"], 4)
 
 
-def test_volumes_grow(server: ApiServer, host: Host) -> None:
+def test_volumes_grow(server: ApiServer) -> None:
     """As docs/kubernetes.md says."""
-    release = Running(server, host)
-    there, sizes = release.there, ("10Gi", "50Gi")
+    there, sizes = Namespace(server), ("10Gi", "50Gi")
     before, after = ({"node": {"storage": {"size": size, "class": there.name}}} for size in sizes)
     about = {"metadata": {"name": there.name}, "provisioner": "kubernetes.io/no-provisioner"}
     server.request("POST", "/apis/storage.k8s.io/v1/storageclasses", {**about, "allowVolumeExpansion": True})
-    release.bring("install", before)
+    there.bring("install", before)
+    comes(there.sizes, {"node": 3, "gateway": 2, "admin": 1})
     claims = there.names("persistentvolumeclaims")
     for claim in claims:
         spec = {
@@ -340,25 +273,9 @@ def test_volumes_grow(server: ApiServer, host: Host) -> None:
     for claim in claims:
         there.kubectl("patch", "pvc", claim, "-p", '{"spec":{"resources":{"requests":{"storage":"50Gi"}}}}')
     there.kubectl("delete", "statefulset", "scatter-node", "--cascade=orphan")
-    release.bring("upgrade", after)
+    there.bring("upgrade", after)
+    comes(lambda: there.get("statefulsets", APPS)[0]["status"].get("updatedReplicas"), 3)
     assert there.pods() == pods
-
-
-def test_services_lead_to_their_pods(server: ApiServer, host: Host) -> None:
-    release = Running(server, host)
-    release.bring("install", {})
-
-    def found() -> dict[str, set[str]]:
-        return {
-            part["metadata"]["labels"]["kubernetes.io/service-name"]: {
-                one["targetRef"]["name"] for one in part["endpoints"] or [] if one["conditions"]["ready"]
-            }
-            for part in release.there.get("endpointslices", "apis/discovery.k8s.io/v1")
-        }
-
-    pods = release.there.pods()
-    services = {"scatter-peers": "node", "scatter-gateway": "gateway", "scatter-admin": "admin"}
-    comes(found, {name: {pod for pod in pods if f"-{part}-" in pod} for name, part in services.items()})
 
 
 # Without Helm.

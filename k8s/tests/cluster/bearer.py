@@ -1,6 +1,6 @@
-"""A proxy for clients that speak plain HTTP and have no token: it carries their requests on by TLS, with one.
+"""A proxy that adds TLS and a bearer token to the requests of plain HTTP clients.
 
-bearer.py AUTHORITY TOKEN_FILE HOST:PORT    prints where it listens, and runs until it is ended
+bearer.py AUTHORITY TOKEN_FILE HOST:PORT    prints its address and serves until it is stopped
 """
 
 import asyncio
@@ -9,23 +9,24 @@ import re
 import ssl
 import sys
 from pathlib import Path
+from typing import Any
 
 
 class Bearer:
-    """One connection onwards for each that comes, and both end together: a client learns no more than without it."""
+    """Opens one upstream connection per client connection and closes both together, so it hides no failure."""
 
     def __init__(self, address: str) -> None:
         self.host, self.port = address.rsplit(":", 1)
-        self.tls: dict = {}
+        self.tls: dict[str, Any] = {}
         self.header = b""
 
     def secure(self, authority: str, token: str, name: str) -> None:
-        """From now on connections are made by TLS, to a server of that name."""
+        """New connections use TLS and expect this server name."""
         self.tls = {"ssl": ssl.create_default_context(cadata=authority), "server_hostname": name}
         self.header = f"Authorization: Bearer {token.strip()}\r\n".encode()
 
     async def open(self) -> str:
-        """Begins to listen; its address."""
+        """Starts listening and returns the address."""
         self.server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
         return f"127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
 

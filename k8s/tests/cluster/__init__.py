@@ -1,0 +1,1 @@
+"""Scenarios that run the chart on a real Kubernetes. `scripts/pods.sh` starts them."""

@@ -1,0 +1,45 @@
+"""A light, steady load whose histories `scatter-churn judge` checks for linearizability."""
+
+import asyncio
+import json
+import subprocess
+import threading
+from pathlib import Path
+
+from cluster.bearer import Bearer
+from cluster.commands import TIMEOUT
+
+# At most about 20 requests a second.
+OPTIONS = ("--clients=3", "--pace=150ms", "--timeout=5s", f"--patience={TIMEOUT}s")
+# This many successful reads, and as many writes, show that the cluster serves.
+ENOUGH = 10
+
+
+class Load:
+    def __init__(self, program: Path, proxy: Bearer) -> None:
+        self.proxy = proxy
+        loop = asyncio.new_event_loop()
+        address = loop.run_until_complete(proxy.open())
+        threading.Thread(target=loop.run_forever, daemon=True).start()
+        self.process = subprocess.Popen(
+            [program, "judge", address, *OPTIONS], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        )
+
+    def checkpoint(self) -> tuple[int, int]:
+        """Waits until requests succeed. Returns how many succeeded and failed since the last checkpoint."""
+        assert self.process.stdin and self.process.stdout
+        print(ENOUGH, file=self.process.stdin, flush=True)
+        line = self.process.stdout.readline()
+        assert line.startswith("{"), f"the cluster stopped serving: {line}{self.process.stdout.read()}"
+        counts = json.loads(line)
+        return counts["answered"], counts["refused"] + counts["unheard"]
+
+    def finish(self) -> str:
+        """Reads every key once more and checks all histories. Returns the summary."""
+        summary, _ = self.process.communicate("")
+        assert self.process.returncode == 0, summary
+        return summary.strip()
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()

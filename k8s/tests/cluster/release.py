@@ -1,0 +1,176 @@
+"""One installation of Scatter in its own namespace, and the commands that an operator runs on it."""
+
+import base64
+import contextlib
+import json
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from cluster.bearer import Bearer
+from cluster.commands import TIMEOUT, CommandError, run, until
+from cluster.load import Load
+
+K8S = Path(__file__).resolve().parents[2]
+CHART = K8S / "chart"
+VALUES = (
+    # Several releases share one small host.
+    *(f"{component}.resources.requests.cpu=30m" for component in ("node", "gateway", "admin", "ctl")),
+    *(f"{component}.resources.requests.memory=64Mi" for component in ("node", "gateway")),
+    # By default the policies wait for minutes before they move replicas, and merge idle groups.
+    "node.config.policy.damping_ms=1000",
+    "node.config.policy.cool_down_ms=1000",
+    "node.config.policy.merge=false",
+)
+
+
+def settings(*values: str) -> list[str]:
+    return [f"--set={value}" for value in values]
+
+
+def is_rolled_out(workload: Any) -> bool:
+    status = workload["status"]
+    counts = {status.get(count, 0) for count in ("replicas", "readyReplicas", "updatedReplicas")}
+    is_current: bool = status.get("observedGeneration") == workload["metadata"]["generation"]
+    return is_current and counts == {workload["spec"]["replicas"]}
+
+
+class Release:
+    def __init__(self, namespace: str, programs: Path, work: Path) -> None:
+        self.namespace, self.programs, self.work = namespace, programs, work
+        self.folder = work / "credentials" / namespace
+        self.folder.mkdir(parents=True)
+        self.load: Load | None = None
+        self.is_installed = self.has_credentials = False
+        run("kubectl", "create", "namespace", namespace)
+        run("kubectl", "label", "namespace", namespace, "pod-security.kubernetes.io/enforce=restricted")
+
+    def say(self, text: str) -> None:
+        print(f"pods: [{self.namespace}] {text}\n", end="", flush=True)
+
+    def kubectl(self, *arguments: str | Path, stdin: str = "") -> str:
+        return run("kubectl", "--namespace", self.namespace, *arguments, stdin=stdin)
+
+    def get(self, *arguments: str) -> Any:
+        return json.loads(self.kubectl("get", *arguments, "--output=json"))
+
+    def helm(self, verb: str, *arguments: str | Path, program: str = "helm") -> str:
+        return run(program, verb, "scatter", *arguments, "--namespace", self.namespace, f"--timeout={TIMEOUT}s")
+
+    def scatterctl(self, *arguments: str) -> Any:
+        scheme = "https" if self.has_credentials else "http"
+        options = [
+            f"--{name}={scheme}://scatter-{name}.{self.namespace}.svc:{port}"
+            for name, port in (("gateway", 8080), ("admin", 8081))
+        ]
+        if self.has_credentials:
+            options += [f"--authority={self.folder}/ca.crt", f"--token-file={self.folder}/operator.token"]
+        return json.loads(run(self.programs / "scatterctl", *options, "-o", "json", *arguments))
+
+    def pods(self) -> dict[str, Any]:
+        """The pods by name, without those of hooks."""
+        pods = self.get("pods", "--selector=app.kubernetes.io/component!=ctl")["items"]
+        return {pod["metadata"]["name"]: pod for pod in pods}
+
+    def containers(self) -> dict[str, str]:
+        """The id of each pod's container, which changes with every restart."""
+        return {name: pod["status"]["containerStatuses"][0]["containerID"] for name, pod in self.pods().items()}
+
+    def node_id(self, pod: str) -> str:
+        nodes = self.scatterctl("nodes")["nodes"]
+        return str(next(node["id"] for node in nodes if node["peer"].startswith(f"{pod}.")))
+
+    def secret(self, name: str) -> dict[str, str]:
+        return {key: base64.b64decode(value).decode() for key, value in self.get("secret", name)["data"].items()}
+
+    def fetch_credentials(self) -> None:
+        """Gives scatterctl and the load the current root and tokens."""
+        files = {**self.secret("scatter-tokens"), "ca.crt": self.secret("scatter-node-tls")["ca.crt"]}
+        for name, text in files.items():
+            (self.folder / name).touch(0o600)
+            (self.folder / name).write_text(text)
+        self.has_credentials = True
+        if self.load:
+            self._secure(self.load.proxy)
+
+    def _secure(self, proxy: Bearer) -> None:
+        root, token = ((self.folder / name).read_text() for name in ("ca.crt", "app.token"))
+        proxy.secure(root, token, f"scatter-gateway.{self.namespace}.svc")
+
+    def install(self, *values: str, chart: Path = CHART) -> None:
+        """Installs the chart and starts the load, unless an earlier scenario has done so."""
+        if self.is_installed:
+            return
+        with self.step("install"):
+            self.helm("install", chart, *settings(*VALUES, *values))
+            self.wait_ready()
+        self.is_installed = True
+        if "security.http=off" not in values:
+            self.fetch_credentials()
+        self.start_load()
+
+    def upgrade(self, *values: str) -> None:
+        self.helm("upgrade", CHART, "--reuse-values", "--force-conflicts", *settings(*values))
+
+    def wait_ready(self) -> None:
+        """Waits until all pods are current and ready, and the old ones are gone."""
+
+        def is_ready() -> bool:
+            items = self.get("statefulsets,deployments,pods", "--selector=app.kubernetes.io/component!=ctl")["items"]
+            workloads = [item for item in items if item["kind"] != "Pod"]
+            pods = [item for item in items if item["kind"] == "Pod"]
+            return (
+                all(map(is_rolled_out, workloads))
+                and len(pods) == sum(workload["spec"]["replicas"] for workload in workloads)
+                and all(pod["status"].get("containerStatuses", [{}])[0].get("ready") for pod in pods)
+            )
+
+        until("all pods are ready", is_ready)
+
+    def wait_healthy(self) -> None:
+        """Waits until the ring has no problem and the node of every pod hosts replicas."""
+        count = self.get("statefulset", "scatter-node")["spec"]["replicas"]
+
+        def is_healthy() -> bool:
+            self.scatterctl("ring", "--check")
+            nodes = self.scatterctl("nodes")["nodes"]
+            return bool(count == sum(1 for node in nodes if node["state"] == "alive" and node["replicas"]))
+
+        until("the ring is healthy and uses every node", is_healthy)
+
+    def start_load(self) -> None:
+        self.wait_healthy()
+        until("the service routes to the gateways", lambda: self.scatterctl("put", "probe", "1"))
+        proxy = Bearer(f"{self.get('service', 'scatter-gateway')['spec']['clusterIP']}:8080")
+        if self.has_credentials:
+            self._secure(proxy)
+        self.load = Load(self.programs / "scatter-churn", proxy)
+        self.load.checkpoint()
+
+    @contextlib.contextmanager
+    def step(self, description: str, *, outage: bool = False) -> Iterator[None]:
+        """Reports a step. No request of the load may fail during it, unless an outage is expected."""
+        began = time.monotonic()
+        yield
+        report = f"{description}: {time.monotonic() - began:.0f} s"
+        if self.load:
+            succeeded, failed = self.load.checkpoint()
+            report += f", {failed} of {succeeded + failed} requests failed"
+            assert outage or not failed, report
+        self.say(report)
+
+    def save_diagnostics(self, folder: Path) -> None:
+        commands = {
+            "pods": ("describe", "pods"),
+            "events": ("events",),
+            "logs": ("logs", "--selector=app.kubernetes.io/name=scatter", "--prefix", "--tail=2000", "--ignore-errors"),
+        }
+        for name, command in commands.items():
+            with contextlib.suppress(CommandError):
+                (folder / f"{self.namespace}-{name}.txt").write_text(self.kubectl(*command))
+
+    def remove(self) -> None:
+        if self.load:
+            self.load.kill()
+        run("kubectl", "delete", "namespace", self.namespace, "--wait=false")
