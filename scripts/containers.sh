@@ -158,7 +158,7 @@ change_callers() {
 start_proxies() {
     local port
     for port in "$GATEWAY_1_PORT" "$GATEWAY_2_PORT"; do
-        python3 -B k8s/tests/played/bearer.py "$scratch/authority.pem" "$scratch/app.token" "127.0.0.1:$port" >"$scratch/proxy-$port" &
+        python3 -B k8s/tests/cluster/bearer.py "$scratch/authority.pem" "$scratch/app.token" "127.0.0.1:$port" >"$scratch/proxy-$port" &
         proxies+=($!)
         await "the proxy listens" test -s "$scratch/proxy-$port"
         addresses+=("$(cat "$scratch/proxy-$port")")
