@@ -20,7 +20,7 @@ SEED ?=
 ARGS ?=
 MODEL ?=
 
-.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-full bench-scans bench-security bench-groups bench-scale bench-sites openapi scale churn clean browser images containers package package-test
+.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale bench-sites openapi scale churn clean browser images containers package package-test
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
 # verify's steps go one after the other: each uses every core.
@@ -184,6 +184,9 @@ bench-scans: deps ## Measures scans against etcd, and one of 10 million keys; re
 
 bench-security: deps ## Measures what TLS, callers and crowds cost; rewrites its part of docs/benchmarks.md
 	@exec scripts/bench.sh security $(ARGS)
+
+bench-neighbours: deps ## Measures a small client beside demanding ones; rewrites its part of docs/benchmarks.md
+	@exec scripts/bench.sh neighbours $(ARGS)
 
 bench-groups: deps ## Measures what groups cost, split, merge and replace their dead; rewrites its part of docs/benchmarks.md
 	@$(CARGO) build --release -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench

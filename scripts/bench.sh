@@ -3,7 +3,7 @@
 #
 # Builds the release binaries, gets etcd through scripts/etcd.sh, and runs `scatter-bench compare`.
 # Arguments are handed on (`scripts/bench.sh --rounds 1 --connections 64,256`); a later one overrides these here.
-# `scripts/bench.sh scans` runs `scatter-bench scans` instead, and `security`, `full` and `scale` likewise.
+# `scripts/bench.sh scans` runs `scatter-bench scans` instead, and `security`, `neighbours`, `full` and `scale` likewise.
 #   ETCD   which etcd to measure (default: Debian 13's)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -12,7 +12,7 @@ if [ "${1:-}" = scale ] && [ "$(id -u)" != 0 ] && [[ " $* " != *" --render-only 
     echo "bench.sh: this benchmark sets CPU quotas with cgroups, which needs root" >&2
     exit 1
 fi
-[ "${1:-}" = security ] || etcd=$(scripts/etcd.sh)
+[[ ${1:-} =~ ^(security|neighbours)$ ]] || etcd=$(scripts/etcd.sh)
 ROCKSDB_LIB_DIR=$(scripts/rocksdb.sh)
 export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 echo "bench.sh: building the release binaries" >&2
@@ -25,7 +25,7 @@ if [ "$(id -u)" = 0 ] && command -v ip unshare >/dev/null; then
     # shellcheck disable=SC2016  # for the shell inside
     alone=(unshare --net sh -c 'ip link set lo up && exec "$@"' sh)
 fi
-if [ "${1:-}" = security ]; then
+if [ -z "${etcd:-}" ]; then
     exec "${alone[@]}" "$binaries/scatter-bench" "$@" --made-by "scripts/bench.sh $*" --write docs/benchmarks.md
 fi
 if [ "${1:-}" = scale ]; then
