@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes what the programs need of Debian 12 and nothing else: the C and C++ libraries, without a shell. For where no registry is at
-# hand; elsewhere the Dockerfile takes the like of it from there.
+# Packs the parts of Debian 12 that the programs need: the C and C++ libraries and the public root certificates,
+# without a shell. It replaces the Dockerfile's base image where no registry is available.
 #
 #   docker/runtime.sh FILE.tar
 set -euo pipefail
@@ -13,8 +13,12 @@ root=$scratch/root debian=$scratch/debian
 # The archives stay, for what they say of themselves.
 mmdebstrap --quiet --variant=extract --skip=cleanup/apt/cache --include="$packages" bookworm "$debian"
 
-mkdir -p "$root"/{etc,tmp,usr/lib,var/lib/dpkg/status.d}
+mkdir -p "$root"/{etc/ssl/certs,tmp,usr/lib,var/lib/dpkg/status.d}
 chmod 1777 "$root/tmp"
+# The keys of token issuers are fetched over HTTPS. A second tree keeps this package's dependencies out of the image.
+mmdebstrap --quiet --variant=extract --include=ca-certificates bookworm "$scratch/roots"
+cat "$scratch"/roots/usr/share/ca-certificates/mozilla/*.crt >"$root/etc/ssl/certs/ca-certificates.crt"
+(cd "$scratch/roots" && cp --parents usr/share/doc/ca-certificates/copyright "$root")
 cd "$debian"
 # Debian's files that say how this machine is called and whom it asks for names stay behind, with all that is run.
 find lib lib64 usr/lib usr/share/common-licenses usr/share/doc etc/os-release etc/debian_version etc/host.conf \
