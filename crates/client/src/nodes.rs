@@ -214,6 +214,8 @@ impl Nodes {
     }
 
     fn note_foreign(&self, node: NodeId, address: &Arc<str>) {
+        // A stale DNS record may have led to the other node: the next attempt must resolve the name again.
+        self.pool.forget(address);
         let mut book = self.book.lock();
         if let Some(addresses) = book.addresses.get_mut(&node) {
             addresses.retain(|known| known != address);
@@ -402,6 +404,17 @@ mod tests {
         assert!(nodes.confirm(NodeId(1), Some(ClusterId(1))));
         nodes.book.lock().met = Instant::now().checked_sub(GIVEN_UP_AFTER);
         assert!(!nodes.leave_cluster(), "it is connected");
+    }
+
+    #[tokio::test]
+    async fn an_address_that_reached_the_wrong_node_is_dialled_again() {
+        let (nodes, listener) = (nodes(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
+        let address = listener.local_addr().expect("bound").to_string();
+        nodes.heard(NodeId(2), &address);
+        let (link, _stream) = tokio::join!(nodes.connect(NodeId(2)), greet(&listener));
+        assert!(matches!(link, Err(Unreached::WrongNode { .. })));
+        assert!(nodes.pool.existing(&address).is_none());
+        assert!(nodes.existing(NodeId(1)).is_some_and(|link| !link.is_closed()));
     }
 
     #[tokio::test]

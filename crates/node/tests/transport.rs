@@ -282,6 +282,58 @@ fn a_peer_with_a_new_address_is_not_waited_for_at_the_old_one() {
     });
 }
 
+/// Introduces Bob to a node, under a name with the port of `listener`.
+async fn introduce_bob(to: &Node, listener: &Node) -> String {
+    let name = format!("bob.example:{}", listener.transport.local_address().port());
+    let from = scatter_wire::Identity { peer_address: name.clone(), ..identity(BOB) };
+    let _stream = raw_peer_as(to, from).await.expect("welcome");
+    until(|| to.transport.address(BOB).is_some()).await;
+    name
+}
+
+#[test]
+fn a_peer_whose_name_does_not_resolve_is_reached_at_its_source_address() {
+    local(async {
+        let dialler = Dialler::new(Arc::<NoNames>::default());
+        let (alice, bob) = (Node::start(ALICE, TransportConfig { dialler, ..config() }), Node::start(BOB, config()));
+        let name = introduce_bob(&alice, &bob).await;
+        for channel in [Channel::Control, Channel::Bulk] {
+            alice.transport.send(BOB, channel, payload(1, 1));
+            bob.sink.count(channel, 1).await;
+        }
+        assert_eq!(alice.transport.remote_address(BOB), Some(bob.transport.local_address()));
+        assert_eq!(alice.transport.probe(&name).await.expect("an answer").node, BOB);
+    });
+}
+
+/// Resolves every name to one address.
+#[derive(Debug)]
+struct Fixed(std::net::SocketAddr);
+
+impl Resolver for Fixed {
+    fn look_up(&self, _: String) -> LookUp {
+        Box::pin(std::future::ready(Ok(vec![self.0])))
+    }
+}
+
+#[test]
+fn a_source_address_that_leads_to_another_node_gives_way_to_the_name() {
+    local(async {
+        let (bob, other) = (Node::start(BOB, config()), Node::start(NodeId(77), config()));
+        for probes in [true, false] {
+            let dialler = Dialler::new(Arc::new(Fixed(bob.transport.local_address())));
+            let alice = Node::start(ALICE, TransportConfig { dialler, ..config() });
+            let name = introduce_bob(&alice, &other).await;
+            if probes {
+                assert_eq!(alice.transport.probe(&name).await.expect("an answer").node, BOB);
+            } else {
+                alice.transport.send(BOB, Channel::Control, payload(1, 1));
+                bob.sink.count(Channel::Control, 1).await;
+            }
+        }
+    });
+}
+
 #[test]
 fn a_better_address_is_taken_for_bulk_while_control_stands() {
     local(async {

@@ -100,14 +100,27 @@ impl Dialler {
     where
         F: Future<Output = Result<T, ConnectError>>,
     {
+        self.connect_with_hint(address, None, limit, greet).await
+    }
+
+    /// Like [`Self::connect`], but tries `hint` first, with a head start. Only one connection is greeted.
+    pub async fn connect_with_hint<T, F>(
+        &self,
+        address: &str,
+        hint: Option<SocketAddr>,
+        limit: Duration,
+        greet: impl FnOnce(Stream) -> F,
+    ) -> Result<T, ConnectError>
+    where
+        F: Future<Output = Result<T, ConnectError>>,
+    {
         let failed = |error| failure(address, limit, error);
-        let (reached, name) = match address.parse() {
-            Ok(socket) => (reach(socket, limit).await.map_err(failed)?, None),
-            Err(_) => {
-                let (name, candidates) = self.look_up(address).await.map_err(failed)?;
-                (race(&name, candidates, limit).await.map_err(failed)?, Some(name))
-            }
+        let by_address = self.reach_address(address, limit);
+        let reached = match hint {
+            Some(hint) => prefer(async { Ok((reach(hint, limit).await?, None)) }, by_address).await,
+            None => by_address.await,
         };
+        let (reached, name) = reached.map_err(failed)?;
         let greeted = async {
             let stream = match self.tls.connect(reached.stream).await.map_err(failed)? {
                 Some(stream) => stream,
@@ -121,6 +134,14 @@ impl Dialler {
             name.worked(reached.socket);
         }
         Ok(greeted)
+    }
+
+    async fn reach_address(&self, address: &str, limit: Duration) -> io::Result<(Reached, Option<Arc<Name>>)> {
+        if let Ok(socket) = address.parse() {
+            return Ok((reach(socket, limit).await?, None));
+        }
+        let (name, candidates) = self.look_up(address).await?;
+        Ok((race(&name, candidates, limit).await?, Some(name)))
     }
 
     /// The sockets that `address` (host:port) stands for, the most promising first; never none.
@@ -151,6 +172,25 @@ impl Dialler {
             false => io::Error::other(format!("its name has not been found within {} s", patience.as_secs())),
         })
     }
+}
+
+/// Returns the first success of two attempts, or the error of `second`. `first` has a head start.
+async fn prefer<T>(
+    first: impl Future<Output = io::Result<T>>,
+    second: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::pin!(first, second);
+    let result = match timeout(HEAD_START, &mut first).await {
+        Ok(result) => result,
+        Err(_) => tokio::select! {
+            result = &mut first => result,
+            result = &mut second => return match result {
+                Ok(reached) => Ok(reached),
+                Err(error) => first.await.or(Err(error)),
+            },
+        },
+    };
+    if result.is_ok() { result } else { second.await }
 }
 
 /// Connects to the first of several addresses of a name that answers. Each has a head start before the next, so that one that

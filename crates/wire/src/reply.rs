@@ -320,7 +320,8 @@ pub struct Description {
     pub node: NodeInfo,
     /// The groups it hosts or knows.
     pub descriptors: Vec<Descriptor>,
-    /// The other nodes it knows, without their replicas.
+    /// The other nodes it knows, without their replicas. A node that advertises a host name may have a second, later
+    /// entry with its current IP address.
     pub nodes: Vec<NodeInfo>,
 }
 

@@ -201,3 +201,14 @@ async fn a_name_that_is_never_found_is_given_up() {
     let error = heard(&dialler, Duration::from_millis(500)).await.expect_err("nothing is found").to_string();
     assert!(error.contains("has not been found within 30 s"), "{error}");
 }
+
+#[tokio::test]
+async fn a_hint_replaces_a_stale_name_and_a_stale_hint_does_not_hide_the_name() {
+    let (silent, _listener, _waiting) = swallower().await;
+    let right = speaker(b'a').await;
+    for (found, hint) in [(vec![silent], right), (vec![], right), (vec![right], silent)] {
+        let (_, dialler) = names(&found, Semaphore::MAX_PERMITS, Duration::ZERO);
+        let connected = tokio::time::timeout(PATIENT, dialler.connect_with_hint(NAME, Some(hint), PATIENT * 2, listen));
+        assert_eq!(connected.await.expect("not held up").expect("connected"), b'a');
+    }
+}

@@ -1,6 +1,7 @@
 //! Names and addresses by which nodes are reached.
 
 use scatter_e2e::cluster::{Cluster, Member, get_patiently, put_patiently, text};
+use scatter_e2e::operator::Operator;
 use scatter_e2e::{http, not_run, programs, wait};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
@@ -55,6 +56,7 @@ fn end_of_question(message: &[u8]) -> Option<usize> {
 }
 
 /// Answers that every name has the address 127.0.0.1, and one that begins with `all` also another machine's.
+/// A name that begins with `stale` has only the other machine's.
 fn serve_names(socket: UdpSocket) {
     let mut message = [0; 512];
     while let Ok((length, from)) = socket.recv_from(&mut message) {
@@ -62,6 +64,8 @@ fn serve_names(socket: UdpSocket) {
         let asks_for_v4 = message[end - 4..end - 2] == [0, 1];
         let found = if message[13..].starts_with(b"all") {
             vec![Ipv4Addr::LOCALHOST, ELSEWHERE]
+        } else if message[13..].starts_with(b"stale") {
+            vec![ELSEWHERE]
         } else {
             vec![Ipv4Addr::LOCALHOST]
         };
@@ -232,4 +236,29 @@ fn a_node_that_others_cannot_reach_says_so() {
     node.set("cluster.founders", &format!("{},192.0.2.1:7000", node.peer));
     node.start();
     node.wait_said("others cannot reach this node");
+}
+
+#[test]
+fn peers_and_clients_reach_a_node_whose_dns_record_is_stale() {
+    if !has_own_network("addresses::peers_and_clients_reach_a_node_whose_dns_record_is_stale") {
+        return;
+    }
+    let answering = UdpSocket::bind("127.0.0.2:53").expect("the first name server's address");
+    std::thread::spawn(|| serve_names(answering));
+    let mut cluster = Cluster::start(1);
+    // Both start first, so that their seeds lack the second node.
+    let (gateway, operator) = (cluster.start_gateway(), Operator { admin: cluster.start_admin() });
+    let second = cluster.push_node(&[]);
+    let node = &mut cluster.nodes[second];
+    let name = format!("stale.example:{}", node.peer.port());
+    node.set("peer.advertise", &name);
+    node.start();
+    let id = node.id();
+    operator.wait_node_state(&id, "alive");
+    wait::until_true("it votes", || operator.voters().iter().any(|voters| voters.contains(&id)));
+    node.restart();
+    node.wait_ready();
+    operator.order(&operator.settled()[0].id, "transfer-leader", &format!(r#"{{"to":"{id}"}}"#));
+    put_patiently(gateway, "a", b"1");
+    assert!(http::get(operator.admin, "/v1/nodes").expect("an answer").text().contains(&name));
 }

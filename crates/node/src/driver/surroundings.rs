@@ -182,11 +182,13 @@ impl Driver {
         self.look_around();
         let problem = self.problem();
         let replicas = self.node.status(crate::clock::now());
+        let nodes = self.hearsay.as_ref().map(Hearsay::nodes).unwrap_or_default();
         let view = NodeView {
             cluster: self.node.cluster(),
             catches_up: self.catching_up.look(&replicas, crate::clock::instant()),
             replicas,
-            nodes: self.hearsay.as_ref().map(Hearsay::nodes).unwrap_or_default(),
+            resolved: self.resolved(&nodes),
+            nodes,
             spoken_to: self.known.len(),
             draining: self.emptying || self.is_disk_worn,
             problem,

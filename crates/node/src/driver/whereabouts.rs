@@ -5,9 +5,10 @@ use crate::events::Event;
 use crate::hearsay::Hearsay;
 use rand::seq::IteratorRandom as _;
 use scatter_core::Input;
-use scatter_wire::{Channel, NodeState};
+use scatter_wire::{Channel, NodeInfo, NodeState};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::rc::Rc;
 
 /// Addresses at which somebody is being asked who lives there.
@@ -29,6 +30,16 @@ impl Driver {
                 transport.forget(*node);
             }
         }
+    }
+
+    /// Returns the connected peers that advertise a host name, each with its IP address instead. No node connects to
+    /// a client, so clients depend on these while their DNS cache is stale.
+    pub(super) fn resolved(&self, nodes: &[NodeInfo]) -> Vec<NodeInfo> {
+        let resolve = |info: &NodeInfo| {
+            let socket = self.transport.as_ref()?.remote_address(info.node)?;
+            Some(NodeInfo { peer_address: socket.to_string(), ..info.clone() })
+        };
+        nodes.iter().filter(|info| info.peer_address.parse::<SocketAddr>().is_err()).filter_map(resolve).collect()
     }
 
     /// Asks some node that gossip says to live.

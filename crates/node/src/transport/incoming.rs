@@ -1,6 +1,6 @@
 //! Connections that others open: the handshake, then a reader for peers or the service for clients.
 
-use super::{Inner, busy, check_target, clients, listen};
+use super::{Inner, Link, busy, check_target, clients, listen};
 use scatter_auth::Need;
 use scatter_core::types::NodeId;
 use scatter_tls::{Mode, Port, Program, Stream};
@@ -209,6 +209,9 @@ fn remember(inner: &Inner, hello: &PeerHello, from: SocketAddr) {
     };
     if !address.is_empty() {
         inner.set_address(hello.from.node, address);
+    }
+    if inner.sources.borrow_mut().record(hello.from.node, told, from) {
+        inner.for_links(hello.from.node, Link::readdress);
     }
 }
 

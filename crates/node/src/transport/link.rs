@@ -12,6 +12,7 @@ use scatter_tls::Stream;
 use scatter_wire::{Channel, ConnectError, Frame, socket};
 use std::cell::{Cell, RefCell};
 use std::io;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::error::TrySendError;
@@ -36,6 +37,7 @@ pub(super) struct Link {
     channel: Channel,
     queue: RefCell<FrameQueue>,
     writer: RefCell<Option<Rc<Writer>>>,
+    remote_address: Cell<Option<SocketAddr>>,
     /// The socket, or the mover, takes no more for the moment: the task waits until it does, and nobody else writes.
     blocked: Cell<bool>,
     /// Tells the task that the socket is blocked or broken.
@@ -76,6 +78,7 @@ impl Link {
             channel,
             queue: RefCell::new(FrameQueue::new(limits)),
             writer: RefCell::new(None),
+            remote_address: Cell::new(None),
             blocked: Cell::new(false),
             wake: Notify::new(),
             failed: Cell::new(false),
@@ -116,6 +119,10 @@ impl Link {
 
     pub(super) fn is_connected(&self) -> bool {
         self.writer.borrow().is_some()
+    }
+
+    pub(super) fn remote_address(&self) -> Option<SocketAddr> {
+        self.remote_address.get().filter(|_| self.is_connected())
     }
 
     pub(super) fn round_trip(&self) -> Option<Duration> {
@@ -247,6 +254,7 @@ impl Link {
 
     /// Keeps a connection until it breaks; says why it did.
     async fn keep(&self, stream: Stream) -> io::Error {
+        self.remote_address.set(stream.socket().peer_addr().ok());
         let (writer, mut other_end) = match self.take(stream) {
             Ok(halves) => halves,
             Err(error) => return error,

@@ -24,6 +24,7 @@ mod queue;
 mod repeats;
 mod responder;
 mod rights;
+mod sources;
 mod turns;
 
 pub use clients::ClientService;
@@ -50,6 +51,7 @@ use scatter_wire::{
     Channel, ConnectError, DEFAULT_FRAME_LIMIT, Dialler, Frame, Hello, Identity, PeerHello, Refused, RefusedReason,
     socket,
 };
+use sources::Sources;
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
@@ -153,6 +155,7 @@ struct Inner {
     intake: Intake,
     turns: Turns,
     addresses: RefCell<HashMap<NodeId, String>>,
+    sources: RefCell<Sources>,
     links: RefCell<HashMap<(NodeId, Channel), Rc<Link>>>,
     random: RefCell<SmallRng>,
     refusals: RefCell<Repeats>,
@@ -195,6 +198,7 @@ impl Transport {
             intake: Intake::default(),
             turns: Turns::default(),
             addresses: RefCell::default(),
+            sources: RefCell::default(),
             links: RefCell::default(),
             random: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
             refusals: RefCell::default(),
@@ -280,6 +284,12 @@ impl Transport {
         self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.is_connected())
     }
 
+    /// The remote address of the control connection, if it is open. The node has proved its identity there.
+    #[must_use]
+    pub fn remote_address(&self, node: NodeId) -> Option<SocketAddr> {
+        self.inner.links.borrow().get(&(node, Channel::Control))?.remote_address()
+    }
+
     /// The kernel's smoothed round-trip time on the control connection, if one stands.
     #[must_use]
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
@@ -342,7 +352,15 @@ impl Inner {
         channel: Channel,
     ) -> Result<(Stream, Identity), ConnectError> {
         let greet = |stream| self.greet(stream, address, to, channel);
-        self.config.dialler.connect(address, self.config.connect_timeout, greet).await
+        let (dialler, limit) = (&self.config.dialler, self.config.connect_timeout);
+        let hint = self.sources.borrow().hint(to, address);
+        if let Some((node, socket)) = hint {
+            match dialler.connect_with_hint(address, Some(socket), limit, greet).await {
+                Ok((stream, identity)) if identity.node == node => return Ok((stream, identity)),
+                Ok(_) | Err(_) => self.sources.borrow_mut().discard(node, socket),
+            }
+        }
+        dialler.connect(address, limit, greet).await
     }
 
     async fn greet(

@@ -1,0 +1,48 @@
+//! The IP addresses from which peers that advertise a host name have connected.
+//!
+//! A DNS cache can return the old address of a restarted peer for as long as its TTL. The source address of the peer's
+//! own connection is current, but may belong to a proxy or NAT. It is therefore only a hint: the handshake checks the
+//! node id, and a failed attempt discards the hint.
+
+use scatter_core::types::NodeId;
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
+/// The most peers with a hint. Hints of departed peers are never tried, so the table is cleared when it is full.
+const MAX_SOURCES: usize = 4096;
+
+/// Each peer's advertised address, and its source IP address with the advertised port.
+#[derive(Default)]
+pub(super) struct Sources(HashMap<NodeId, (String, SocketAddr)>);
+
+impl Sources {
+    /// Records the source of an accepted handshake. Returns true if the peer has a new hint.
+    pub(super) fn record(&mut self, node: NodeId, advertised: &str, from: SocketAddr) -> bool {
+        let before = self.0.remove(&node).map(|(_, socket)| socket);
+        let port = advertised.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        let Some(port) = port.filter(|_| advertised.parse::<SocketAddr>().is_err()) else { return false };
+        self.0.retain(|_, (name, _)| name != advertised);
+        if self.0.len() >= MAX_SOURCES {
+            self.0.clear();
+        }
+        let socket = SocketAddr::new(from.ip().to_canonical(), port);
+        self.0.insert(node, (advertised.to_owned(), socket));
+        before != Some(socket)
+    }
+
+    /// Returns the hint for the node `to`, or without one for the node that advertises `address`.
+    pub(super) fn hint(&self, to: Option<NodeId>, address: &str) -> Option<(NodeId, SocketAddr)> {
+        let (node, (_, socket)) = match to {
+            Some(node) => self.0.get_key_value(&node)?,
+            None => self.0.iter().find(|(_, (name, _))| name == address)?,
+        };
+        Some((*node, *socket))
+    }
+
+    /// Discards a hint, unless a newer one has replaced it.
+    pub(super) fn discard(&mut self, node: NodeId, socket: SocketAddr) {
+        if self.0.get(&node).is_some_and(|(_, known)| *known == socket) {
+            self.0.remove(&node);
+        }
+    }
+}
