@@ -16,6 +16,7 @@ pub mod ops;
 pub mod paxos;
 pub mod planted;
 pub mod policy;
+pub mod readiness;
 pub mod replica;
 pub mod ring;
 pub mod rng;

@@ -14,7 +14,7 @@ use crate::cover::{Beat, Beaten, Covers};
 use crate::durable::{Merger, NodeRecord, PeerRecord, Tombstones, Write};
 use crate::effects::{Effects, MachineOrder, Outgoing, Refused, Reply};
 use crate::entry::Room;
-use crate::group::{Configuration, Link, read_word::ReadWord};
+use crate::group::{Configuration, Link, Member, read_word::ReadWord};
 use crate::input::{Input, MachineReport};
 use crate::message::{Envelope, Message, PeerMessage};
 use crate::ops::Pending;
@@ -22,6 +22,7 @@ use crate::ops::messages::{GroupEnvelope, GroupMessage};
 use crate::ops::surroundings::{Looked, Looking};
 use crate::planted::{self, Bug};
 use crate::policy::{Busy, GroupLoad};
+use crate::readiness::Membership;
 use crate::replica::{Context, Replica, Role};
 use crate::ring::routing::{FarLinks, RoutingTable};
 use crate::rng::Rng;
@@ -115,6 +116,8 @@ pub struct ReplicaStatus {
     pub replica: ReplicaName,
     /// `leader`, `follower`, `candidate`, `learner`, `retired`, `merged` or `joining`.
     pub role: &'static str,
+    /// Whether it belongs to its group.
+    pub membership: Membership,
     /// Who leads, as far as it knows.
     pub leader: Option<NodeId>,
     /// The ballot it has promised.
@@ -305,6 +308,14 @@ impl Node {
         self.replicas.keys().copied()
     }
 
+    /// The members of each group with a replica here, and whether that replica knows a leader.
+    pub fn members(&self) -> impl Iterator<Item = (&Member, bool)> {
+        self.replicas.iter().flat_map(|(group, replica)| {
+            let has_leader = self.leadership(*group).is_some_and(|(leader, _)| leader.is_some());
+            replica.configuration.iter().flat_map(|known| &known.members).map(move |member| (member, has_leader))
+        })
+    }
+
     /// Who could lead a group instead of this node: of the voters that are `able` to, or of all if none is, the one that has most of
     /// the log. `None` unless this node leads it.
     #[must_use]
@@ -339,6 +350,7 @@ impl Node {
         ReplicaStatus {
             replica: replica.name,
             role,
+            membership: Membership::of(replica),
             leader,
             ballot: replica.promised,
             decided: replica.decided,

@@ -40,6 +40,7 @@ fn hint(node: &Node, capacity: u64) -> NodeHint {
             State::Suspect => Health::Suspect,
             State::Down => Health::Dead { since: node.since() },
         },
+        is_first_boot: node.identity().boot == 1,
         age: Duration::from_secs(load.uptime_seconds),
         load_permille: u32::try_from(busy).unwrap_or(u32::MAX).max(node.usage().map_or(0, |usage| usage.load_permille)),
         usage: node.usage(),

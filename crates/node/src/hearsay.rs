@@ -219,6 +219,14 @@ impl Hearsay {
         })
     }
 
+    /// The nodes that were draining when they stopped.
+    #[must_use]
+    pub fn departed(&self) -> Vec<NodeId> {
+        let down = self.gossip.nodes().filter(|node| node.state() == State::Down);
+        let drained = down.filter(|node| node.profile().is_some_and(|profile| profile.flags.has(Flags::DRAINING)));
+        drained.map(|node| node.identity().node).collect()
+    }
+
     /// What is known of all nodes, for people and clients.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeInfo> {

@@ -8,6 +8,7 @@
 //! * [`metrics`]: counters for dashboards; [`resources`]: the measured load; [`priority`]: which threads let others go
 //!   first.
 
+mod absence_file;
 pub mod apply;
 pub mod backend;
 pub mod boot;

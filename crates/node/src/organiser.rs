@@ -1,20 +1,22 @@
 //! Connects the core's policy [`Runner`] to the node: supplies its inputs, records its decisions, and carries them out
 //! like an operator's commands.
 
+use crate::absence_file::AbsenceFile;
 use crate::events::{Event, Inbox, Waiter};
 use crate::hearsay::Hearsay;
 use crate::serving::{Served, Serving};
 use scatter_core::node::Node;
 use scatter_core::ops::order::{Order, Side};
 use scatter_core::policy::{
-    Action, Boundary, Command, Decision, Host, LedGroup, NodeHint, Outcome, POLL_INTERVAL, Proposal, RoundTrips,
-    Runner, Sampler, Settings,
+    Absences, Action, Boundary, Command, Decision, Host, LedGroup, NodeHint, Outcome, POLL_INTERVAL, Proposal,
+    RoundTrips, Runner, Sampler, Settings,
 };
 use scatter_core::ring::Position;
 use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, NodeId};
 use scatter_wire::{NewMember, Refusal, ReplyBody};
 use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
@@ -34,6 +36,8 @@ pub struct PolicySettings {
     pub capacity: u64,
     /// The CPU that counts as the node's own, in thousandths of a core; 0 to detect it.
     pub cpu_millicores: u32,
+    /// The directory in which the absences of members are persisted.
+    pub data_dir: PathBuf,
 }
 
 /// A decision, to be shown.
@@ -158,6 +162,7 @@ pub struct Organiser {
     /// The policy state.
     pub runner: Runner,
     capacity: u64,
+    absence_file: AbsenceFile,
 }
 
 impl Organiser {
@@ -165,7 +170,10 @@ impl Organiser {
     #[must_use]
     pub fn new(settings: PolicySettings, seed: u64) -> Self {
         let interval = (settings.policy.replace_dead_after / 4).clamp(POLL_INTERVAL, GROUP_EVERY);
-        Self { runner: Runner::new(settings.policy, interval, seed), capacity: settings.capacity }
+        let absence_file = AbsenceFile::open(&settings.data_dir);
+        let mut runner = Runner::new(settings.policy, interval, seed);
+        runner.absences = Absences::restore(absence_file.stored());
+        Self { runner, capacity: settings.capacity, absence_file }
     }
 
     /// See [`PolicySettings::capacity`].
@@ -185,6 +193,8 @@ impl Organiser {
         for (node, round_trip) in measured_trips {
             round_trips.set_between(host.id(), *node, *round_trip);
         }
+        self.runner.absences.observe(host.now, host.node.members(), &hints);
+        self.absence_file.update(host.now, self.runner.absences.records(&self.runner.settings));
         let mut orders = Vec::new();
         for Decision { group, proposal, command } in self.runner.poll(host.now, host, hints, &round_trips) {
             let record = Record { group, at: SystemTime::now(), proposal: proposal.clone(), outcome: None };

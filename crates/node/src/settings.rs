@@ -335,7 +335,7 @@ impl NodeSettings {
             ..defaults
         };
         let (capacity, cpu_millicores) = (policy.node_operations_per_second, self.node.cpu_millicores);
-        PolicySettings { policy: settings, capacity, cpu_millicores }
+        PolicySettings { policy: settings, capacity, cpu_millicores, data_dir: self.node.data_dir.clone() }
     }
 
     /// The gossip's settings.

@@ -18,34 +18,16 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// How many groups are named where a person is told of them.
-const MOST_NAMED: usize = 5;
-
 /// Only replicas with at least this load are searched for a hot spot, which bounds the cost of a status request.
 const HOT_SPOT_FROM_PERMILLE: u64 = 100;
 
-/// Whether the node can serve something: it belongs to a cluster and, if it hosts groups, somebody leads one of them. One that
-/// nobody leads is no reason to send requests for the others elsewhere. Once after each start it has to catch up first.
+/// Whether the node belongs to a cluster and is ready by the rule in [`scatter_core::readiness`].
 pub fn ready(serving: &Serving) -> Result<(), String> {
     let view = serving.view.load();
     if view.cluster.is_none() {
         return Err(view.problem.clone().unwrap_or_else(|| "the node belongs to no cluster yet".to_owned()));
     }
-    let leaderless = serving.leaderless();
-    match without_leader(&leaderless) {
-        Some(problem) if leaderless.len() >= serving.groups.load().iter().len() => Err(problem),
-        Some(_) | None => view.catches_up.clone().map_or(Ok(()), Err),
-    }
-}
-
-/// Which groups nobody leads, in words.
-pub(crate) fn without_leader(groups: &[GroupId]) -> Option<String> {
-    let named: Vec<String> = groups.iter().take(MOST_NAMED).map(ToString::to_string).collect();
-    let more = match groups.len() - named.len() {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    (!named.is_empty()).then(|| format!("no leader is known of group {}{more}", named.join(", ")))
+    view.unready.clone().map_or(Ok(()), Err)
 }
 
 /// The routes of [`routes`] in the OpenAPI document.
@@ -68,6 +50,12 @@ pub fn paths() -> Value {
             "at_ms": { "type": "integer", "description": "The node's clock, in milliseconds since 1970." },
             "up_ms": { "type": "integer", "description": "Milliseconds since the process began to serve." },
             "security": { "type": "array", "items": { "type": "object" }, "description": "Problems of its security: kind and text." },
+            "unready": { "type": ["string", "null"], "description": "The reason why the node is not ready." },
+            "departed": {
+                "type": "array",
+                "items": { "type": "string" },
+                "description": "The ids of nodes that were draining when they stopped.",
+            },
             "problem": {
                 "type": ["string", "null"],
                 "description": "Why the node belongs to no cluster yet, finds nobody of it, or has groups that nobody leads.",
@@ -136,6 +124,8 @@ pub fn status(serving: &Serving, identity: &Identity) -> Value {
         "at_ms": milliseconds(std::time::SystemTime::now()),
         "up_ms": u64::try_from(serving.since.elapsed().as_millis()).unwrap_or(u64::MAX),
         "problem": view.problem,
+        "unready": ready(serving).err(),
+        "departed": names(&view.departed),
         "security": serving.guard.problems(),
     })
 }
@@ -308,17 +298,4 @@ pub fn plan_transfer(serving: &Serving, group: GroupId, to: Option<NodeId>) -> R
     }
     let leader = serving.descriptor(&served).leader.map(|node| node.to_string());
     Ok(json!({ "dry_run": true, "group": group.to_string(), "leader": leader, "to": to.map(|node| node.to_string()) }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_few_groups_without_a_leader_are_named_and_the_rest_counted() {
-        let groups: Vec<GroupId> = (1..=7).map(GroupId).collect();
-        assert_eq!(without_leader(&[]), None);
-        assert!(without_leader(&groups[..5]).is_some_and(|text| text.ends_with(&groups[4].to_string())));
-        assert!(without_leader(&groups).is_some_and(|text| text.ends_with(" and 2 more")));
-    }
 }

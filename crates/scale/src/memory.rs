@@ -26,6 +26,7 @@ pub(crate) fn hint(shape: &Shape, node: usize, replicas: u32, leaders: u32) -> N
         zone: zone_name(node, shape.zones),
         round_trips: Vec::new(),
         health: Health::Alive,
+        is_first_boot: false,
         // The older the lower its number, as if they had joined one after the other.
         age: Duration::from_secs(86_400 + 60 * (shape.nodes - node) as u64),
         load_permille: 100,

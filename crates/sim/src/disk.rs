@@ -7,6 +7,7 @@ use crate::store::HostStore;
 use bytes::Bytes;
 use scatter_core::durable::{HardState, NodeRecord, PeerRecord, Recovered, RecoveredReplica, Tombstone, Write};
 use scatter_core::entry::Entry;
+use scatter_core::policy::AbsenceRecords;
 use scatter_core::store::map::MapBatch;
 use scatter_core::store::{Batch, Read, Store, Visit};
 use scatter_core::types::{Ballot, GroupId, NodeId, ReplicaName, Slot, WriteId};
@@ -142,6 +143,8 @@ pub struct Disk {
     pub waiting: VecDeque<LogBatch>,
     /// The data.
     pub store: HostStore,
+    /// The persisted absences of members.
+    pub absences: AbsenceRecords,
 }
 
 /// A copy of a disk, to be put back or put elsewhere later.
@@ -221,7 +224,7 @@ impl Disk {
             batch.put(key, value);
         }
         store.write(batch).and_then(|()| store.flush()).expect("a fresh store does not fail");
-        Self { log: copy.log.clone(), syncing: Vec::new(), waiting: VecDeque::new(), store }
+        Self { log: copy.log.clone(), store, ..Self::default() }
     }
 }
 

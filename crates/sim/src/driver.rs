@@ -19,6 +19,7 @@ use scatter_core::group::GroupState;
 use scatter_core::input::Input;
 use scatter_core::message::{Message, PeerMessage};
 use scatter_core::node::{Boot, Node, RecoverError, ReplicaStatus};
+use scatter_core::readiness::CatchingUp;
 use scatter_core::stage::{Answered, AppliedEntry, Done, Stage};
 use scatter_core::store::StoreError;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, NodeId, RequestId, Slot};
@@ -89,6 +90,7 @@ impl World {
         let (id, boot) = (node.id(), node.record().boot);
         self.observer.lives(host, id);
         target.process = Some(Process {
+            catching_up: CatchingUp::new(node.groups()),
             node,
             stage,
             served: BTreeMap::new(),
@@ -241,7 +243,7 @@ impl World {
             let asked = asked.filter(had_not);
             let knew = asked.and_then(|(group, ..)| configuration_of(&process.node, group));
             let overtaken = overtaken_by(&process.node, &input);
-            process.node.step(clocks, input, &mut effects);
+            process.step(clocks, input, &mut effects);
             if let Some((group, ballot)) = overtaken {
                 let leads =
                     status_of(&process.node, group).is_some_and(|it| it.role == "leader" && it.ballot == ballot);

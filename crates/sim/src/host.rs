@@ -16,6 +16,7 @@ use scatter_core::group::read_word::{Glance, ReadWord};
 use scatter_core::input::Input;
 use scatter_core::message::PeerMessage;
 use scatter_core::node::Node;
+use scatter_core::readiness::CatchingUp;
 use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::stage::Stage as Machines;
 use scatter_core::store::map::MapView;
@@ -216,6 +217,8 @@ pub enum Connection {
 pub struct Process {
     /// The consensus part.
     pub node: Node,
+    /// The state of its readiness check.
+    pub catching_up: CatchingUp,
     /// The apply stage.
     pub stage: Machines<HostStore>,
     /// What readers see.

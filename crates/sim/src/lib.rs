@@ -16,6 +16,7 @@ pub mod network;
 pub mod plan;
 pub mod policies;
 pub mod random;
+pub mod readiness;
 pub mod releases;
 pub mod replays;
 pub mod ring;

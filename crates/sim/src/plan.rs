@@ -293,16 +293,21 @@ pub struct Plan {
     pub reads: Reads,
     /// All replicas are asked for a read right after each acknowledged write whose slot is a multiple of this.
     pub probes_every: Option<u64>,
+    /// Nodes count and persist the absences of members.
+    pub counts_absences: bool,
 }
 
 impl Plan {
     /// The plan of `seed`, in the given weather or in one drawn from the seed.
     #[must_use]
     pub fn draw(seed: u64, profile: Option<Profile>) -> Self {
-        Self::draw_with(seed, profile, Reads::AtVoters)
+        let plan = Self::draw_with(seed, profile, Reads::AtVoters);
+        let fits = plan.profile == Profile::Membership && plan.policies.is_none();
+        Self { counts_absences: true, trial: plan.trial.or(fits.then_some(Trial::OnlyLeftover)), ..plan }
     }
 
-    /// The same, with a choice of where clients read.
+    /// The plan for the search for planted bugs, with a choice of where clients read. It lacks the additions of
+    /// [`Self::draw`], which would change the schedules of the recorded seeds.
     #[must_use]
     pub fn draw_with(seed: u64, profile: Option<Profile>, reads: Reads) -> Self {
         let mut random = Random::new(seed);
@@ -370,6 +375,7 @@ impl Plan {
             misses_one: false,
             late_permille: 0,
             probes_every: None,
+            counts_absences: false,
         };
         // Nothing is drawn for it: all else would be drawn otherwise.
         plan.config.max_incoming = 1 + usize::try_from(seed % 4).unwrap_or_default();

@@ -11,8 +11,8 @@ use scatter_core::group::middle;
 use scatter_core::input::Input;
 use scatter_core::ops::order::{Order, Side};
 use scatter_core::policy::{
-    Boundary, Command, Decision, Host, LedGroup, Outcome, ReplicaCounters, RoundTrips, Runner, Sampler, Settings,
-    Switches, Traffic, Usage,
+    Absences, Boundary, Command, Decision, Host, LedGroup, Outcome, ReplicaCounters, RoundTrips, Runner, Sampler,
+    Settings, Switches, Traffic, Usage,
 };
 use scatter_core::ring::Position;
 use scatter_core::rng::Rng;
@@ -235,8 +235,12 @@ impl World {
         if self.policies_rest {
             return Ok(());
         }
+        let counts_absences = self.plan.counts_absences;
         let decisions = self.with_runner(host, &rules, |runner, process, now| {
             let hints = process.gossip.as_ref().map(|gossip| gossip.node_hints(rules.capacity)).unwrap_or_default();
+            if counts_absences {
+                runner.absences.observe(now, process.node.members(), &hints);
+            }
             let others = hints.iter().map(|hint| hint.node).filter(|_| rules.round_trips);
             let round_trips = round_trips(process.node.id(), others);
             runner.poll(now, &SimulatedHost { process, now }, hints, &round_trips)
@@ -259,12 +263,19 @@ impl World {
         call: impl FnOnce(&mut Runner, &mut Process, Instant) -> T,
     ) -> Option<T> {
         let now = self.hosts[host].clock.instant(self.now);
-        let process = self.hosts[host].process.as_mut()?;
+        let target = &mut self.hosts[host];
+        let process = target.process.as_mut()?;
         let policies = process.policies.as_mut()?;
-        let start = || Runner::new(Settings::default(), Duration::from_nanos(rules.period / 2), policies.rng.next());
+        let start = || {
+            let mut runner =
+                Runner::new(Settings::default(), Duration::from_nanos(rules.period / 2), policies.rng.next());
+            runner.absences = Absences::restore(&target.disk.absences);
+            runner
+        };
         let mut runner = policies.runner.take().unwrap_or_else(start);
         runner.settings = rules.settings.clone();
         let result = call(&mut runner, process, now);
+        target.disk.absences = runner.absences.records(&runner.settings);
         process.policies.as_mut()?.runner = Some(runner);
         Some(result)
     }

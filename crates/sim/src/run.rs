@@ -113,7 +113,8 @@ fn live(world: &mut World) -> Checked {
     converge(world)?;
     look_around(world)?;
     world.check_reads_answered()?;
-    judge(world)
+    judge(world)?;
+    (0..world.hosts.len()).try_for_each(|host| world.check_ready(host))
 }
 
 fn begin(world: &mut World) -> Checked {

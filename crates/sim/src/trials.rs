@@ -5,6 +5,7 @@ mod crowd;
 mod debts;
 mod full;
 mod hung;
+mod leftover;
 mod missed;
 mod outage;
 mod owed;
@@ -194,6 +195,8 @@ pub enum Trial {
     AskAcrossSplit,
     /// A covered group changes hands while another has reads.
     PromiseBetweenBeats,
+    /// A node holds only a removed replica of a group that was merged away while a voter is dead.
+    OnlyLeftover,
 }
 
 /// Some plans have a trial.
@@ -380,6 +383,7 @@ impl World {
             Some(Trial::AskBeforeBarrier) => self.with_trio(Self::ask_before_the_barrier),
             Some(Trial::AskAcrossSplit) => self.with_trio(Self::ask_across_a_split),
             Some(Trial::PromiseBetweenBeats) => self.with_trio(Self::promise_between_read_beats),
+            Some(Trial::OnlyLeftover) => self.with_trio(Self::return_with_a_leftover),
             Some(Trial::Leftovers) => self.with_trio(Self::miss_both_outcomes),
             Some(Trial::TakenTwice) => self.with_trio(Self::crash_after_two_takeovers),
         }

@@ -2,8 +2,9 @@
 
 use scatter_core::entry::EntryKind;
 use scatter_sim::nemesis::steps::{Fate, Step};
-use scatter_sim::plan::Profile;
+use scatter_sim::plan::{Plan, Profile};
 use scatter_sim::run::{catch_panics, run};
+use scatter_sim::trials::Trial;
 
 /// Seeds that once failed, each with its weather and what it showed.
 const REGRESSIONS: &str = include_str!("regressions.txt");
@@ -99,4 +100,16 @@ fn a_seed_is_a_run() {
         assert_eq!((quiet.digest, quiet.events), (first.digest, first.events), "keeping the text changes the run");
         assert_ne!(run(78, Some(profile), false).digest, first.digest);
     }
+}
+
+#[test]
+fn a_node_with_only_a_leftover_replica_is_ready() {
+    let profile = Some(Profile::Membership);
+    let mut seeds = (1..=300).filter(|seed| Plan::draw(*seed, profile).trial == Some(Trial::OnlyLeftover));
+    let is_reached = seeds.any(|seed| {
+        let report = run(seed, profile, true);
+        assert_eq!(report.failure, None, "replay: scatter-sim run --seed {seed} --profile membership --trace");
+        report.text.contains("is ready with a leftover replica")
+    });
+    assert!(is_reached, "no seed completes the trial");
 }

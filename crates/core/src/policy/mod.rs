@@ -27,6 +27,7 @@
 //! measure well inside the opposite threshold (*hysteresis*). A group rests after each operation. And the leaders on one
 //! node share a [`Budget`], the last part of which is kept for repairs.
 
+mod absence;
 mod balancer;
 mod capacity;
 mod facts;
@@ -46,6 +47,7 @@ mod settings;
 mod spread;
 mod traffic;
 
+pub use absence::{Absence, AbsenceRecords, Absences};
 pub use balancer::Blocked;
 pub use capacity::MAX_MEMBER_SETS;
 pub use facts::{Busy, GroupFacts, GroupLoad, Measure, Neighbour, RoundTrips, Side};
@@ -170,8 +172,7 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Memory, rng: &mut Rng) -> 
     }
     // Beside a repair nothing else is due: it changes what the rest would be judged by.
     let repairing = proposals.iter().any(|proposal| proposal.action.is_order());
-    // How long a member is unheard of only this leader knows: if others came to lead again and again, nobody would ever
-    // replace it.
+    // A new member, or a node of release 53e02bc, would count the absence of an unknown member from zero.
     let stays = roster.waits_for_news();
     if repairing || stays || !memory.may_try(now) || memory.rests(settings, now) || !budget.allows(settings, now, false)
     {

@@ -1,6 +1,6 @@
 //! What gossip says about the nodes of the cluster.
 
-use super::Action;
+use super::{Absence, AbsenceRecords, Action};
 use crate::codec_struct;
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -57,6 +57,8 @@ pub struct NodeHint {
     pub round_trips: Vec<(String, Duration)>,
     /// Whether it answers.
     pub health: Health,
+    /// True if its current process started on an empty disk.
+    pub is_first_boot: bool,
     /// How long it has been up. Of nodes with heavy-tailed lifetimes those up for longest live longest.
     pub age: Duration,
     /// How busy it is, in thousandths of what it can do, by its scarcest resource.
@@ -117,6 +119,7 @@ impl NodeHint {
 #[derive(Clone, Default, Debug)]
 pub struct Nodes {
     hints: Vec<NodeHint>,
+    lost: AbsenceRecords,
     fewest_replicas: Option<u32>,
     fewest_bytes: Option<u64>,
     least_disk_space_permille: Option<u32>,
@@ -134,6 +137,15 @@ impl Nodes {
         let mut nodes = Self { hints, median_lifetime, ..Self::default() };
         nodes.sum_up();
         nodes
+    }
+
+    /// Adds the members that [`super::Absences`] has given up.
+    pub(super) fn with_lost(self, lost: AbsenceRecords) -> Self {
+        Self { lost, ..self }
+    }
+
+    pub(super) fn lost(&self, node: NodeId) -> Option<Absence> {
+        self.lost.get(&node).copied()
     }
 
     fn sum_up(&mut self) {

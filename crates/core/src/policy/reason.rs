@@ -12,6 +12,8 @@ use std::time::Duration;
 pub enum Reason {
     /// A member has been dead for the time set.
     MemberLost { node: NodeId, silent_for: Duration, loss: Loss },
+    /// A member is dead, and a node with an empty disk has taken its address.
+    MemberSuperseded { node: NodeId, successor: NodeId },
     /// There are too few members.
     BelowTarget { size: usize, target: usize, loss: Loss },
     /// A member's node is to be emptied.
@@ -71,7 +73,7 @@ impl Reason {
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
-            Self::MemberLost { .. } => "member_lost",
+            Self::MemberLost { .. } | Self::MemberSuperseded { .. } => "member_lost",
             Self::BelowTarget { .. } => "below_target",
             Self::Draining { .. } => "draining",
             Self::LeaderDraining { .. } => "leader_draining",
@@ -107,6 +109,9 @@ impl fmt::Display for Reason {
         match self {
             Self::MemberLost { node, silent_for, loss } => {
                 write!(f, "node {node} has been dead for {} s; {loss}", silent_for.as_secs())
+            }
+            Self::MemberSuperseded { node, successor } => {
+                write!(f, "node {node} is dead, and node {successor} has started at its address with an empty disk")
             }
             Self::BelowTarget { size, target, loss } => write!(f, "{size} members of {target}; {loss}"),
             Self::Draining { node } => write!(f, "node {node} is to be emptied"),

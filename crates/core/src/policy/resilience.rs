@@ -6,6 +6,7 @@
 //! | seen | done |
 //! | --- | --- |
 //! | a member dead for the time set | replaced in one change, by a node in the zone that was lost if it can be |
+//! | a dead member whose address a node with an empty disk has taken | the same, within seconds |
 //! | fewer members than the target | grown to the target, in one change |
 //! | a draining node | its leaders move at once, its replicas as soon as there is a node for them; without one it waits |
 //! | nobody to replace a dead member | removed if that lets the others spare one more, and the minimum is kept |
@@ -90,7 +91,10 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
         .rev()
         .filter(|count| !added.is_empty() || wanted == 0 || roster.tolerance(0, &nodes[..*count]) > now)
         .find_map(|count| roster.change(situation, &added, nodes[..count].to_vec()).ok());
-    let reason = Reason::MemberLost { node: first.node(), silent_for, loss: loss(situation, roster.size()) };
+    let reason = match situation.nodes.lost(first.node()).and_then(|absence| absence.successor) {
+        Some(successor) => Reason::MemberSuperseded { node: first.node(), successor },
+        None => Reason::MemberLost { node: first.node(), silent_for, loss: loss(situation, roster.size()) },
+    };
     Some(proposal(action.ok_or(Reason::NoCandidate { wanted }), reason))
 }
 

@@ -15,7 +15,7 @@ pub(super) enum SeatState {
     Alive,
     /// It does not answer, but not for long enough to be given up.
     Doubtful,
-    /// It has been dead for the time set.
+    /// It has been dead for the time set, or a new node has taken its address.
     Lost {
         /// For how long.
         silent_for: Duration,
@@ -138,9 +138,12 @@ fn seat<'a>(situation: &Situation<'a>, member: &'a Member, memory: &mut Memory, 
         Some(Health::Dead { since }) if now.since(since) >= given_up => {
             SeatState::Lost { silent_for: now.since(since) }
         }
-        Some(Health::Suspect | Health::Dead { .. }) => SeatState::Doubtful,
+        Some(Health::Suspect) => SeatState::Doubtful,
         None if long_missing => SeatState::Lost { silent_for: given_up },
-        None => SeatState::Doubtful,
+        Some(Health::Dead { .. }) | None => match situation.nodes.lost(member.node) {
+            Some(absence) => SeatState::Lost { silent_for: absence.duration },
+            None => SeatState::Doubtful,
+        },
     };
     Seat { member, hint, state }
 }

@@ -9,8 +9,8 @@ use super::plan::Movable;
 use super::roster::{Roster, Seat};
 use super::traffic::{GroupWork, Meter};
 use super::{
-    Action, Budget, Busy, GroupFacts, GroupLoad, Measure, Memory, Neighbour, NodeHint, Nodes, Outcome, Proposal,
-    Reason, RoundTrips, Sampler, Settings, Side, Situation, decide, latency,
+    Absences, Action, Budget, Busy, GroupFacts, GroupLoad, Measure, Memory, Neighbour, NodeHint, Nodes, Outcome,
+    Proposal, Reason, RoundTrips, Sampler, Settings, Side, Situation, decide, latency,
 };
 use crate::group::{Descriptor, Link, Links};
 use crate::ops::order::{self, Order};
@@ -124,6 +124,8 @@ pub struct Runner {
     pub settings: Settings,
     /// The request rates of the node's replicas.
     pub meter: Meter,
+    /// The absent members of the node's groups. The caller updates it before each poll.
+    pub absences: Absences,
     /// The mean time between two decisions about a group.
     interval: Duration,
     led: BTreeMap<GroupId, Led>,
@@ -136,8 +138,8 @@ impl Runner {
     /// A runner that decides about each group once in `interval` on average.
     #[must_use]
     pub fn new(settings: Settings, interval: Duration, seed: u64) -> Self {
-        let (meter, led, budget, balancer) = Default::default();
-        Self { settings, meter, interval, led, budget, balancer, rng: Rng::new(seed) }
+        let (meter, absences, led, budget, balancer) = Default::default();
+        Self { settings, meter, absences, interval, led, budget, balancer, rng: Rng::new(seed) }
     }
 
     /// Completes a node's measurements with its work, for gossip.
@@ -179,7 +181,8 @@ impl Runner {
         for bytes in self.led.values().filter_map(|led| led.leaves) {
             (own.replicas, own.bytes) = (own.replicas.saturating_sub(1), own.bytes.saturating_sub(bytes));
         }
-        let mut poll = Poll { now, host, nodes: Nodes::new(hints), round_trips, decisions: Vec::new() };
+        let lost = self.absences.lost(&self.settings, &hints);
+        let mut poll = Poll { now, host, nodes: Nodes::new(hints).with_lost(lost), round_trips, decisions: Vec::new() };
         let due = self.led.iter().filter(|(_, led)| led.decide_at <= now).map(|(group, _)| *group);
         for group in due.collect::<Vec<_>>() {
             self.decide(group, &mut poll);

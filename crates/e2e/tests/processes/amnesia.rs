@@ -1,6 +1,6 @@
-//! A node whose disk was wiped is another node, and takes the old one's place only when it is told to.
+//! A node whose disk was wiped is another node, and replaces the old one by policy or on an operator's command.
 
-use scatter_e2e::cluster::{Cluster, get_patiently, put_patiently, text};
+use scatter_e2e::cluster::{BY_HAND, Cluster, get_patiently, put_patiently, text};
 use scatter_e2e::http::{self, Request};
 use scatter_e2e::operator::Operator;
 use scatter_e2e::{programs, wait};
@@ -17,13 +17,12 @@ fn wipe(cluster: &mut Cluster, index: usize) -> (String, String) {
     node.wait_ready();
     let after = node.id();
     assert_ne!(before, after, "an empty disk makes another node");
-    assert!(!node.is_running() || node.role().is_empty(), "it holds no replica");
     (before, after)
 }
 
 #[test]
 fn a_wiped_node_does_not_vote_and_replaces_its_former_self_on_order() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, &BY_HAND);
     let addresses = cluster.addresses();
     let admin = cluster.start_admin();
     for number in 0..20 {
@@ -62,6 +61,35 @@ fn a_wiped_node_does_not_vote_and_replaces_its_former_self_on_order() {
         }
         assert_eq!(get_patiently(address, "while").as_deref(), Some(&b"two of three"[..]));
     }
+}
+
+#[test]
+fn a_wiped_node_replaces_its_predecessor_without_the_usual_wait() {
+    let mut cluster = Cluster::start(3);
+    put_patiently(cluster.nodes[0].http, "a", b"1");
+    let (old, new) = wipe(&mut cluster, 2);
+    expect_three_voters(&cluster, &old, &new);
+    assert_eq!(get_patiently(cluster.nodes[2].http, "a").as_deref(), Some(&b"1"[..]));
+}
+
+#[test]
+fn the_absence_of_a_member_survives_a_restart_of_all_nodes() {
+    // A count from zero would take longer than the test waits.
+    let limit = wait::LIMIT + std::time::Duration::from_secs(5);
+    let mut cluster = Cluster::start_with(3, &[("policy.replace_dead_after_ms", &limit.as_millis().to_string())]);
+    let dead = cluster.nodes[2].id();
+    let _ports = cluster.remove_node(2);
+    let files: Vec<_> = cluster.nodes.iter().map(|node| node.data.join("absent-members")).collect();
+    wait::until_true("the leader and the follower have saved the absence", || {
+        files.iter().all(|file| std::fs::read_to_string(file).is_ok_and(|text| text.contains(&dead)))
+    });
+    for (node, file) in cluster.nodes.iter_mut().zip(files) {
+        node.kill();
+        std::fs::write(file, format!("{dead} {}\n", wait::LIMIT.as_secs())).expect("the count is advanced");
+    }
+    let spare = cluster.push_node(&[]);
+    cluster.start_nodes();
+    expect_three_voters(&cluster, &dead, &cluster.nodes[spare].id());
 }
 
 /// With `down` killed and `wiped` of no account, nobody may acknowledge a write.

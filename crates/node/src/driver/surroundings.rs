@@ -9,7 +9,9 @@ use crate::serving::NodeView;
 use scatter_core::Input;
 use scatter_core::entry::Room;
 use scatter_core::message::PeerMessage;
+use scatter_core::node::ReplicaStatus;
 use scatter_core::policy::{Health, POLL_INTERVAL};
+use scatter_core::readiness;
 use scatter_core::time::Instant;
 use scatter_wire::{Channel, Frame};
 use std::sync::Arc;
@@ -163,12 +165,12 @@ impl Driver {
     }
 
     /// Why the node belongs to no cluster, finds nobody of it, or has groups that nobody leads; logged if that lasts.
-    fn problem(&mut self) -> Option<String> {
+    fn problem(&mut self, replicas: &[ReplicaStatus]) -> Option<String> {
         let problem = self.node.birth_problem().map(str::to_owned);
         let awaited = awaited(&self.node.birth_awaits(), &self.node.seeds_awaited());
         let left_out = self.node.is_left_out().then(|| left_out(&self.identity.peer_address, awaited.as_deref()));
         let problem = problem.or(left_out).or(awaited);
-        let problem = problem.or_else(|| crate::status::without_leader(&self.serving.leaderless()));
+        let problem = problem.or_else(|| readiness::leaderless(replicas));
         if self.complaint.is_due(problem.is_some(), crate::clock::instant())
             && let Some(problem) = &problem
         {
@@ -180,15 +182,16 @@ impl Driver {
     pub(super) fn publish_view(&mut self) {
         self.measure(crate::clock::instant());
         self.look_around();
-        let problem = self.problem();
         let replicas = self.node.status(crate::clock::now());
+        let problem = self.problem(&replicas);
         let nodes = self.hearsay.as_ref().map(Hearsay::nodes).unwrap_or_default();
         let view = NodeView {
             cluster: self.node.cluster(),
-            catches_up: self.catching_up.look(&replicas, crate::clock::instant()),
+            unready: readiness::unready(&mut self.catching_up, &replicas, crate::clock::instant()),
             replicas,
             resolved: self.resolved(&nodes),
             nodes,
+            departed: self.hearsay.as_ref().map(Hearsay::departed).unwrap_or_default(),
             spoken_to: self.known.len(),
             draining: self.emptying || self.is_disk_worn,
             problem,

@@ -2,8 +2,8 @@
 
 use crate::group::{Configuration, Descriptor, Member, Role};
 use crate::policy::{
-    Action, Budget, Busy, GroupFacts, GroupLoad, Health, Memory, Neighbour, NodeHint, Nodes, Proposal, RoundTrips,
-    Settings, Situation, Switches, decide,
+    Absences, Action, Budget, Busy, GroupFacts, GroupLoad, Health, Memory, Neighbour, NodeHint, Nodes, Proposal,
+    RoundTrips, Settings, Situation, Switches, decide,
 };
 use crate::ring::{KeyRange, Position};
 use crate::rng::Rng;
@@ -27,6 +27,7 @@ pub(super) fn hint(node: u64) -> NodeHint {
         zone: String::new(),
         round_trips: Vec::new(),
         health: Health::Alive,
+        is_first_boot: false,
         age: Duration::from_secs(3600),
         load_permille: 100,
         usage: None,
@@ -64,6 +65,7 @@ pub(super) struct Scene {
     pub(super) round_trips: RoundTrips,
     pub(super) memory: Memory,
     pub(super) budget: Budget,
+    pub(super) absences: Absences,
 }
 
 impl Scene {
@@ -82,6 +84,7 @@ impl Scene {
             round_trips: RoundTrips::default(),
             memory: Memory::default(),
             budget: Budget::default(),
+            absences: Absences::default(),
         }
     }
 
@@ -119,6 +122,7 @@ impl Scene {
             round_trips: &self.round_trips,
         };
         let nodes = Nodes::new(self.nodes.iter().map(|hint| NodeHint { told: now, ..hint.clone() }).collect());
+        let nodes = nodes.with_lost(self.absences.lost(&self.settings, &self.nodes));
         let situation = Situation {
             group: &group,
             own: nodes.get(NodeId(1)).unwrap(),

@@ -1,0 +1,111 @@
+//! How long the members of a node's groups have been absent, and whether a new node has taken their address.
+//!
+//! Every replica counts, so a new leader continues the count. The caller persists [`Absences::records`], so a restart
+//! does too. Only time that this node has observed is counted, and only while one of the member's groups has a leader:
+//! a cluster that was switched off, or that waits for its majority, gives up nobody.
+
+use super::nodes::{Health, NodeHint};
+use super::settings::Settings;
+use crate::group::Member;
+use crate::time::Instant;
+use crate::types::NodeId;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The most time counted between two observations. A longer gap means that this process was suspended.
+const MAX_STEP: Duration = Duration::from_secs(2);
+
+/// How long a member whose address a new node has taken may take to appear at another address.
+const SUCCESSOR_GRACE: Duration = Duration::from_secs(5);
+
+/// After a restart a member has `replace_dead_after` divided by this to appear: the restored record may be outdated.
+const RESTART_GRACE_DIVISOR: u32 = 10;
+
+/// The absence of one member.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Absence {
+    /// The time counted since the member was last seen alive.
+    pub duration: Duration,
+    /// A node that started on an empty disk at the member's address.
+    pub successor: Option<NodeId>,
+}
+
+/// Absences by member.
+pub type AbsenceRecords = BTreeMap<NodeId, Absence>;
+
+#[derive(Clone, Copy, Default, Debug)]
+struct Tracked {
+    absence: Absence,
+    /// The part of the duration that this process has counted.
+    observed: Duration,
+}
+
+/// One node's count. It has at most one entry for each member of the node's groups.
+#[derive(Default, Debug)]
+pub struct Absences {
+    members: BTreeMap<NodeId, Tracked>,
+    observed_at: Option<Instant>,
+}
+
+impl Absences {
+    /// Continues from the records of an earlier process.
+    #[must_use]
+    pub fn restore(records: &AbsenceRecords) -> Self {
+        let members = records.iter().map(|(node, &absence)| (*node, Tracked { absence, observed: Duration::ZERO }));
+        Self { members: members.collect(), observed_at: None }
+    }
+
+    /// The records to persist, in whole seconds. They stop changing once a member is due for replacement.
+    #[must_use]
+    pub fn records(&self, settings: &Settings) -> AbsenceRecords {
+        let records = self.members.iter().map(|(node, Tracked { absence, .. })| {
+            let duration = Duration::from_secs(absence.duration.min(settings.replace_dead_after).as_secs());
+            (*node, Absence { duration, ..*absence })
+        });
+        records.filter(|(_, absence)| *absence != Absence::default()).collect()
+    }
+
+    /// Counts the time since the last call. `members` comes from [`crate::Node::members`].
+    pub fn observe<'a>(&mut self, now: Instant, members: impl Iterator<Item = (&'a Member, bool)>, hints: &[NodeHint]) {
+        let step = self.observed_at.replace(now).map_or(Duration::ZERO, |before| now.since(before).min(MAX_STEP));
+        let by_id: BTreeMap<NodeId, &NodeHint> = hints.iter().map(|hint| (hint.node, hint)).collect();
+        // Nodes that swap addresses have restarted, so none of them is in its first boot.
+        let mut new_nodes: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+        for hint in hints.iter().filter(|hint| hint.is_first_boot && hint.health == Health::Alive) {
+            new_nodes.entry(&hint.address).or_default().push(hint.node);
+        }
+        let before = std::mem::take(&mut self.members);
+        for (member, has_leader) in members {
+            let hint = by_id.get(&member.node);
+            // The address in a configuration is the one that the member had when it was added.
+            let address = hint.map_or(member.address.as_str(), |hint| &hint.address);
+            let successor = new_nodes.get(address).into_iter().flatten().copied().find(|node| *node != member.node);
+            let health = hint.map(|hint| hint.health);
+            let earlier = match health {
+                Some(Health::Alive) if successor.is_none() => continue,
+                // The successor may restart before gossip has noticed the member's death.
+                Some(Health::Alive) => Tracked::default(),
+                _ => before.get(&member.node).copied().unwrap_or_default(),
+            };
+            let tracked = self.members.entry(member.node).or_insert(earlier);
+            tracked.absence.successor = successor.or(tracked.absence.successor);
+            if has_leader && matches!(health, None | Some(Health::Dead { .. })) {
+                tracked.absence.duration = earlier.absence.duration.saturating_add(step);
+                tracked.observed = earlier.observed.saturating_add(step);
+            }
+        }
+    }
+
+    /// The members that are due for replacement.
+    pub(super) fn lost(&self, settings: &Settings, hints: &[NodeHint]) -> AbsenceRecords {
+        let limit = settings.replace_dead_after;
+        let is_alive = |node: &NodeId| hints.iter().any(|hint| hint.node == *node && hint.health == Health::Alive);
+        let lost = self.members.iter().filter_map(|(node, &Tracked { absence, observed })| {
+            // An operator who has stopped the successor may be about to mount the right disk.
+            let successor = absence.successor.filter(|node| observed >= SUCCESSOR_GRACE && is_alive(node));
+            let is_overdue = absence.duration >= limit && observed >= limit / RESTART_GRACE_DIVISOR;
+            (successor.is_some() || is_overdue).then_some((*node, Absence { successor, ..absence }))
+        });
+        lost.collect()
+    }
+}

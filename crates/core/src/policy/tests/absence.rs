@@ -1,0 +1,118 @@
+//! The replacement of member 3 across restarts, leader changes and lost disks. Node 4 is a spare.
+
+use super::scene::Scene;
+use crate::policy::{Absences, Health, Memory};
+use crate::time::Instant;
+use crate::types::NodeId;
+use std::time::Duration;
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+struct Cluster {
+    scene: Scene,
+    now: Instant,
+    has_leader: bool,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let mut scene = Scene::new(4).only(|switches| switches.resilience = true);
+        scene.dies(3);
+        Self { scene, now: Instant(0), has_leader: true }
+    }
+
+    /// Node 4 has the address of member 3.
+    fn with_address_taken(is_first_boot: bool) -> Self {
+        let mut cluster = Self::new();
+        cluster.scene.node(4).address = cluster.scene.node(3).address.clone();
+        cluster.scene.node(4).is_first_boot = is_first_boot;
+        cluster
+    }
+
+    /// Returns the second in which a replacement is proposed, if any. Each decision is that of a new leader.
+    fn run(&mut self, seconds: u64) -> Option<u64> {
+        (0..=seconds).find(|_| {
+            self.now = self.now.after(Duration::from_secs(1));
+            // Two groups with the same members must not count twice.
+            let members = self.scene.members.iter().chain(&self.scene.members);
+            self.scene.absences.observe(self.now, members.map(|member| (member, self.has_leader)), &self.scene.nodes);
+            self.scene.memory = Memory::default();
+            self.scene.decide_at(self.now, 1).iter().any(|proposal| proposal.action.is_order())
+        })
+    }
+
+    /// All nodes restart, so gossip forgets member 3.
+    fn restart(&mut self, clock: Instant) {
+        self.scene.absences = Absences::restore(&self.scene.absences.records(&self.scene.settings));
+        self.scene.nodes.retain(|hint| hint.node != NodeId(3));
+        self.scene.node(4).is_first_boot = false;
+        self.now = clock;
+    }
+}
+
+#[test]
+fn the_count_continues_after_restarts_whatever_the_clock_shows() {
+    let mut cluster = Cluster::new();
+    for clock in [Instant(0).after(DAY), Instant(0)] {
+        assert_eq!(cluster.run(120), None);
+        cluster.restart(clock);
+    }
+    assert_eq!(cluster.run(300), Some(60));
+    cluster.restart(Instant(0));
+    assert_eq!(cluster.run(300), Some(30), "the member may have returned while this node was down");
+}
+
+#[test]
+fn time_without_a_leader_and_suspended_time_do_not_count() {
+    let mut cluster = Cluster::new();
+    cluster.restart(Instant(0));
+    cluster.has_leader = false;
+    assert_eq!(cluster.run(1000), None);
+    (cluster.has_leader, cluster.now) = (true, cluster.now.after(DAY));
+    assert_eq!(cluster.run(300), Some(298));
+}
+
+#[test]
+fn a_member_that_returns_or_is_removed_is_forgotten() {
+    let endings: [fn(&mut Scene); 2] =
+        [|scene| scene.node(3).health = Health::Alive, |scene| scene.members.truncate(2)];
+    for end in endings {
+        let mut cluster = Cluster::new();
+        cluster.run(100);
+        assert_eq!(cluster.scene.absences.records(&cluster.scene.settings).len(), 1);
+        end(&mut cluster.scene);
+        cluster.run(0);
+        assert!(cluster.scene.absences.records(&cluster.scene.settings).is_empty());
+    }
+}
+
+#[test]
+fn an_empty_disk_at_the_same_address_ends_the_wait() {
+    assert_eq!(Cluster::with_address_taken(true).run(200), Some(5));
+
+    let mut unknown = Cluster::with_address_taken(true);
+    unknown.restart(Instant(0));
+    unknown.scene.node(4).is_first_boot = true;
+    assert_eq!(unknown.run(200), Some(5), "the disk was lost while all nodes were down");
+
+    let mut restarted = Cluster::with_address_taken(true);
+    restarted.scene.node(3).health = Health::Alive;
+    assert_eq!(restarted.run(200), None, "a member that answers stays");
+    restarted.restart(Instant(0));
+    assert_eq!(restarted.run(200), Some(5));
+}
+
+#[test]
+fn a_swapped_or_former_address_and_a_stopped_successor_are_no_evidence() {
+    assert_eq!(Cluster::with_address_taken(false).run(200), None);
+
+    let mut moved = Cluster::with_address_taken(true);
+    moved.scene.node(3).address = "elsewhere:7000".to_owned();
+    assert_eq!(moved.run(200), None);
+
+    let mut stopped = Cluster::with_address_taken(true);
+    stopped.scene.nodes.push(super::scene::hint(5));
+    assert_eq!(stopped.run(1), None);
+    stopped.scene.dies(4);
+    assert_eq!(stopped.run(200), None);
+}

@@ -1,0 +1,75 @@
+//! Readiness of nodes with made-up replicas.
+
+use super::*;
+use crate::types::{Ballot, GroupId, NodeId, ReplicaName, Slot};
+use std::time::Duration;
+
+fn status(group: u64, role: &'static str, applied: u64, decided: u64) -> ReplicaStatus {
+    ReplicaStatus {
+        replica: ReplicaName { group: GroupId(group), node: NodeId(1), incarnation: Incarnation(1) },
+        role,
+        membership: Membership::Member,
+        leader: None,
+        ballot: Ballot::ZERO,
+        decided: Slot(decided),
+        applied: Slot(applied),
+        flushed: Slot(0),
+        configuration: None,
+        pending: 0,
+        lease: Duration::ZERO,
+    }
+}
+
+fn at(seconds: u64) -> Instant {
+    Instant::default().after(Duration::from_secs(seconds))
+}
+
+#[test]
+fn it_waits_for_what_was_decided_at_first_and_for_nothing_later() {
+    let mut node = CatchingUp::new([GroupId(1)].into_iter());
+    assert!(node.look(&[status(1, "candidate", 3, 3)], at(100)).is_some(), "nobody leads");
+    // What was said to a former self comes first.
+    node.hear(GroupId(1), Slot(2), at(100));
+    assert!(node.look(&[status(1, "follower", 3, 3)], at(100)).is_some());
+    node.hear(GroupId(1), Slot(9), at(100));
+    node.hear(GroupId(1), Slot(20), at(101));
+    let told = node.look(&[status(1, "follower", 3, 3)], at(101)).expect("it lags");
+    assert!(told.contains("3 of the 9 entries"), "{told}");
+    assert!(node.look(&[status(1, "follower", 8, 8)], at(200)).is_some());
+    assert_eq!(node.look(&[status(1, "follower", 9, 9)], at(201)), None);
+    // Neither a new lag nor a replica that came later is waited for.
+    node.hear(GroupId(1), Slot(90), at(202));
+    assert_eq!(node.look(&[status(1, "follower", 9, 9), status(2, "joining", 0, 0)], at(202)), None);
+}
+
+#[test]
+fn a_group_without_a_leader_is_left_out_after_a_while() {
+    let mut node = CatchingUp::new([GroupId(1), GroupId(2)].into_iter());
+    let both = [status(1, "leader", 5, 5), status(2, "candidate", 1, 1)];
+    assert!(node.look(&both, at(50)).is_some_and(|told| told.contains("the leaders of 1 of its groups")));
+    assert!(node.look(&both, at(54)).is_some());
+    assert_eq!(node.look(&both, at(55)), None);
+}
+
+#[test]
+fn only_groups_of_which_the_node_is_a_member_count() {
+    for (membership, expected) in
+        [(Membership::Former, [true, true]), (Membership::Invited, [false, true]), (Membership::Member, [false, false])]
+    {
+        // Group 2 has left the node since its start.
+        let mut node = CatchingUp::new((1..=2).map(GroupId));
+        let replicas = [ReplicaStatus { membership, ..status(1, "follower", 1, 9) }];
+        let ready = [100, 105].map(|second| unready(&mut node, &replicas, at(second)).is_none());
+        assert_eq!(ready, expected, "{membership:?}");
+    }
+}
+
+#[test]
+fn one_group_with_a_leader_is_enough_and_a_few_without_are_named() {
+    let mut node = CatchingUp::new(std::iter::empty());
+    let mut replicas: Vec<_> = (1..=7).map(|group| status(group, "follower", 1, 1)).collect();
+    assert!(unready(&mut node, &replicas, at(1)).is_some_and(|text| text.ends_with("5 and 2 more")));
+    replicas[0].leader = Some(NodeId(2));
+    assert_eq!(unready(&mut node, &replicas, at(1)), None);
+    assert!(leaderless(&replicas[..6]).is_some_and(|text| text.ends_with('6')));
+}

@@ -1,0 +1,47 @@
+//! Checks the readiness of nodes with the rule that they ship with.
+
+use crate::history::Time;
+use crate::host::Process;
+use crate::invariants::{Checked, require};
+use crate::plan::{MILLISECOND, SECOND};
+use crate::run::describe;
+use crate::world::World;
+use scatter_core::time::Now;
+use scatter_core::{Effects, Input, readiness};
+
+/// How long a node of a cluster at rest may take to become ready.
+const READY_WITHIN: Time = 30 * SECOND;
+
+impl Process {
+    /// Steps the core, and notes how far leaders had decided, as the node's driver does.
+    pub(crate) fn step(&mut self, now: Now, input: Input, effects: &mut Effects) {
+        let heard = match &input {
+            Input::Message { from, message } => self.catching_up.listen(message).zip(Some(*from)),
+            _ => None,
+        };
+        self.node.step(now, input, effects);
+        if let Some(((group, decided), from)) = heard
+            && self.node.leadership(group).is_some_and(|(leader, _)| leader == Some(from))
+        {
+            self.catching_up.hear(group, decided, now.instant);
+        }
+    }
+}
+
+impl World {
+    /// I78: at rest, a running node becomes ready.
+    pub(crate) fn check_ready(&mut self, host: usize) -> Checked {
+        let end = self.now + READY_WITHIN;
+        while let Some(reason) = self.unready(host) {
+            require(78, self.now < end, || format!("host {host} is not ready: {reason}\n{}", describe(self)))?;
+            self.quietly_for(250 * MILLISECOND)?;
+        }
+        Ok(())
+    }
+
+    fn unready(&mut self, host: usize) -> Option<String> {
+        let now = self.hosts[host].clock.now(self.now);
+        let process = self.hosts[host].process.as_mut()?;
+        readiness::unready(&mut process.catching_up, &process.node.status(now), now.instant)
+    }
+}

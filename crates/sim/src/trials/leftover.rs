@@ -1,0 +1,44 @@
+//! A node returns with only a replica of a group that has removed it and was then merged away.
+
+use super::trio::Trio;
+use crate::invariants::Checked;
+use crate::plan::SECOND;
+use crate::world::World;
+use scatter_core::ops::order::Side;
+
+impl World {
+    /// I78: the node is ready, although a dead voter of the merge target delays the deletion of that replica.
+    pub(super) fn return_with_a_leftover(&mut self, trio: &Trio) -> Checked {
+        let Trio { group, hosts: [_, dead, removed], keys: [_, ref key, ..] } = *trio;
+        let Some(&spare) = self.strangers_to(&trio.hosts).first() else { return Ok(()) };
+        let Some(child) = self.split_at(group, key)? else { return Ok(()) };
+        let nodes = self.nodes_on(&[removed]);
+        let has = |world: &Self, group, nodes: &[_]| {
+            let configuration = world.observer.configuration(group);
+            configuration.is_some_and(|known| known.members.iter().any(|member| nodes.contains(&member.node)))
+        };
+        for other in self.groups().into_iter().filter(|other| ![group, child].contains(other)) {
+            if has(self, other, &nodes) && !self.replace(other, &[], &[removed])? {
+                return Ok(());
+            }
+        }
+        self.send_away(removed);
+        if !self.replace(group, &[spare], &[removed])? || !self.replace(child, &[spare], &[removed])? {
+            return Ok(());
+        }
+        self.send_away(dead);
+        if !self.merge_in(group, Side::Successor, key)? {
+            return Ok(());
+        }
+        for _ in 0..2 {
+            self.send_away(removed);
+            self.bring_back(removed)?;
+            self.quietly_for(10 * SECOND)?;
+            self.check_ready(removed)?;
+        }
+        if self.state_at(removed, child).is_some() {
+            self.note([0; 3], || format!("host {removed} is ready with a leftover replica"));
+        }
+        Ok(())
+    }
+}
