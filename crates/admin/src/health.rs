@@ -21,6 +21,8 @@ use tokio::time::Instant;
 pub(crate) struct Health {
     /// The release of the admin program.
     version: &'static str,
+    /// The admin program's clock, in milliseconds since 1970.
+    at_ms: u64,
     /// By id.
     nodes: Vec<Node>,
 }
@@ -40,6 +42,8 @@ struct Node {
     min_size: Option<u64>,
     /// Why it belongs to no cluster yet, finds nobody of it, or has groups that nobody leads.
     problem: Option<String>,
+    /// The reason why it is not ready.
+    unready: Option<String>,
 }
 
 /// The disk that holds a node's data.
@@ -67,6 +71,8 @@ pub(crate) struct Told {
     disk_full: Option<bool>,
     min_size: Option<u64>,
     problem: Option<String>,
+    unready: Option<String>,
+    pub(crate) departed: Vec<String>,
     #[serde(deserialize_with = "or_unknown")]
     load: Option<Load>,
     replicas: Vec<ToldReplica>,
@@ -133,7 +139,7 @@ pub(crate) async fn health(State(admin): State<Arc<Admin>>, RawQuery(query): Raw
     let nodes: Vec<NodeId> = admin.picture().await.answering().collect();
     // In the order of their ids.
     let asked = futures::stream::iter(nodes).map(|node| ask(&admin, node)).buffered(ASKED_AT_ONCE);
-    let health = Health { version: env!("CARGO_PKG_VERSION"), nodes: asked.collect().await };
+    let health = Health { version: env!("CARGO_PKG_VERSION"), at_ms: now_ms(), nodes: asked.collect().await };
     let (_, health) = last.insert((Instant::now(), health));
     Ok(document(health))
 }
@@ -142,8 +148,8 @@ async fn ask(admin: &Admin, node: NodeId) -> Node {
     let before = now_ms();
     let told = admin.told(node, admin.survey).await.unwrap_or_default();
     let clock = told.at_ms.map(|at| clock(before, at, now_ms()));
-    let Told { version, disk, disk_full, min_size, problem, .. } = told;
-    Node { id: node.to_string(), version, disk, disk_full, clock, min_size, problem }
+    let Told { version, disk, disk_full, min_size, problem, unready, .. } = told;
+    Node { id: node.to_string(), version, disk, disk_full, clock, min_size, problem, unready }
 }
 
 /// A node's clock against the own, read before the question and after the answer: the node read its own somewhere between.

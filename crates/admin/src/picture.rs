@@ -217,6 +217,10 @@ pub struct Picture {
     /// Where each group's replicas are found: who told of them, and their place in what it told.
     places: BTreeMap<GroupId, Vec<(NodeId, usize)>>,
     loads: Arc<BTreeMap<NodeId, NodeLoad>>,
+    /// Every position has a known owner, so `members` is complete.
+    is_covered: bool,
+    /// The nodes that were draining when they stopped.
+    departed: BTreeSet<NodeId>,
     ring: Ring,
 }
 
@@ -242,9 +246,22 @@ impl Picture {
                 places.entry(replica.group).or_default().push((*node, place));
             }
         }
-        let mut picture = Self { survey, view, descriptors, members, places, loads: Arc::default(), ring };
+        let mut picture = Self {
+            survey,
+            view,
+            descriptors,
+            members,
+            places,
+            loads: Arc::default(),
+            is_covered: false,
+            departed: BTreeSet::new(),
+            ring,
+        };
         picture.ring.groups = picture.in_ring_order().into_iter().map(|descriptor| picture.group(descriptor)).collect();
-        picture.ring.problems = picture.problems();
+        let mut problems = picture.ring_problems();
+        picture.is_covered = !problems.iter().any(|problem| matches!(problem.kind, "no_ring" | "gap"));
+        picture.find_unreached(&mut problems);
+        picture.ring.problems = problems;
         picture
     }
 
@@ -258,6 +275,11 @@ impl Picture {
     /// The same with the load of the nodes that report it.
     pub(crate) fn with_loads(self, loads: Arc<BTreeMap<NodeId, NodeLoad>>) -> Self {
         Self { loads, ..self }
+    }
+
+    /// Adds the nodes that were draining when they stopped.
+    pub(crate) fn with_departed(self, departed: BTreeSet<NodeId>) -> Self {
+        Self { departed, ..self }
     }
 
     /// Says of each problem since when it is known: what was wrong in the picture before as well keeps its time.
@@ -453,21 +475,26 @@ impl Picture {
         self.survey.descriptions.get(&node).map_or(0, |description| description.node.replicas.len())
     }
 
-    /// All nodes, but for the dead whose place others have taken.
+    /// All nodes, except those that have left the cluster.
     #[must_use]
     pub fn nodes(&self) -> Nodes {
-        let shown = self.node_ids().into_iter().filter(|id| !self.is_replaced(*id));
+        let shown = self.node_ids().into_iter().filter(|id| !self.has_left(*id));
         Nodes { nodes: shown.map(|id| self.node(id)).collect() }
     }
 
-    /// Whether a node is dead, no member of anything, and another one lives at its address: it lost its disk and came back as
-    /// somebody else. Nodes remember it for days, and nobody misses it.
-    fn is_replaced(&self, node: NodeId) -> bool {
-        let address = self.survey.hearsay.get(&node).map(|info| info.peer_address.as_str());
-        let lives_there = |told: &Description| Some(told.node.peer_address.as_str()) == address;
-        self.state(node) == Some(NodeState::Dead)
-            && !self.is_member(node)
-            && self.survey.descriptions.values().any(lives_there)
+    /// Whether a node is not missed, and was drained, has a successor at its address or is unknown to gossip.
+    fn has_left(&self, node: NodeId) -> bool {
+        let has_successor = |info: &NodeInfo| {
+            self.survey.descriptions.values().any(|other| other.node.peer_address == info.peer_address)
+        };
+        !self.is_missed(node)
+            && (self.departed.contains(&node) || self.survey.hearsay.get(&node).is_none_or(has_successor))
+    }
+
+    /// Whether a node may be alive or needed. Gossip forgets the dead when all nodes restart, but outdated descriptors
+    /// still name them. Such a node matters only if it may belong to an unknown group.
+    fn is_missed(&self, node: NodeId) -> bool {
+        self.is_member(node) || !self.is_gone(node) || !(self.has_word_of(node) || self.is_covered)
     }
 
     fn is_member(&self, node: NodeId) -> bool {
@@ -596,7 +623,7 @@ impl Picture {
         }
     }
 
-    fn problems(&self) -> Vec<Problem> {
+    fn ring_problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         if self.descriptors.is_empty() {
             problems.push(problem("no_ring", "no node that answered knows of any group".into()));
@@ -605,9 +632,11 @@ impl Picture {
         for descriptor in self.in_ring_order() {
             self.find_group_problems(descriptor, &mut problems);
         }
-        // The dead whom every group has replaced are missed by nobody.
-        let is_missed = |node| self.is_member(node) || self.state(node) != Some(NodeState::Dead);
-        for (node, why) in self.survey.unreached.iter().filter(|(node, _)| is_missed(**node)) {
+        problems
+    }
+
+    fn find_unreached(&self, problems: &mut Vec<Problem>) {
+        for (node, why) in self.survey.unreached.iter().filter(|(node, _)| self.is_missed(**node)) {
             let text = format!("node {node} does not answer: {why}");
             problems.push(Problem { node: Some(node.to_string()), ..problem("unreachable", text) });
         }
@@ -618,7 +647,6 @@ impl Picture {
         if self.survey.incomplete {
             problems.push(problem("incomplete", "the time was over before every node was asked".into()));
         }
-        problems
     }
 
     /// Gaps between arcs, and arcs that overlap.
@@ -682,7 +710,7 @@ impl Picture {
         let furthest = self.replicas(group).map(|(_, replica)| replica.decided.0).max().unwrap_or(0);
         for (node, replica) in self.replicas(group) {
             let behind = furthest.saturating_sub(replica.applied.0);
-            if behind > LAGGING_SLOTS {
+            if behind > LAGGING_SLOTS && descriptor.configuration.member(node).is_some() {
                 add("lagging", format!("node {node} is {behind} entries behind in group {group}"));
             }
         }

@@ -1,4 +1,4 @@
-//! One poll of the nodes' statuses, for their load and their security problems.
+//! One poll of the nodes' statuses, for their load, their security problems and the nodes that have left.
 
 use crate::load::NodeLoad;
 use crate::picture::{Picture, Problem};
@@ -6,7 +6,7 @@ use crate::routes::{ASKED_AT_ONCE, Admin};
 use futures::StreamExt as _;
 use scatter_core::types::NodeId;
 use scatter_service::guard::{SECURITY_PROBLEM_KINDS, SecurityProblem};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -20,6 +20,7 @@ pub(crate) struct Statuses {
     asked: Vec<NodeId>,
     problems: Vec<Problem>,
     loads: Arc<BTreeMap<NodeId, NodeLoad>>,
+    departed: BTreeSet<NodeId>,
 }
 
 impl Admin {
@@ -31,18 +32,22 @@ impl Admin {
             *last = self.poll(nodes).await;
         }
         let own = self.guard.problems().into_iter().filter_map(|problem| shown(problem, None));
-        picture.with_problems(last.problems.iter().cloned().chain(own).collect()).with_loads(Arc::clone(&last.loads))
+        picture
+            .with_problems(last.problems.iter().cloned().chain(own).collect())
+            .with_loads(Arc::clone(&last.loads))
+            .with_departed(last.departed.clone())
     }
 
     async fn poll(&self, nodes: Vec<NodeId>) -> Statuses {
         let ask = |node| async move { (node, self.told(node, self.survey).await.unwrap_or_default()) };
         let mut answers = futures::stream::iter(nodes.clone()).map(ask).buffered(ASKED_AT_ONCE);
-        let (mut problems, mut loads) = (Vec::new(), BTreeMap::new());
+        let (mut problems, mut loads, mut departed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         while let Some((node, told)) = answers.next().await {
             loads.extend(told.load().map(|load| (node, load)));
+            departed.extend(told.departed.iter().filter_map(|id| id.parse::<NodeId>().ok()));
             problems.extend(told.security.into_iter().filter_map(|problem| shown(problem, Some(node))));
         }
-        Statuses { at: Some(Instant::now()), asked: nodes, problems, loads: Arc::new(loads) }
+        Statuses { at: Some(Instant::now()), asked: nodes, problems, loads: Arc::new(loads), departed }
     }
 }
 

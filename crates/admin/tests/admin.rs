@@ -674,6 +674,7 @@ async fn nodes_tell_of_their_release_their_disk_and_their_clock() {
     // One of an earlier release.
     let silent = json!({
         "id": id(1), "version": null, "disk": null, "disk_full": null, "clock": null, "min_size": 3, "problem": null,
+        "unready": null,
     });
     assert_eq!(nodes[0], silent);
     let node = &nodes[1];

@@ -36,10 +36,28 @@ fn the_doctor_finds_nothing_until_a_node_is_lost() {
     wait::until_true("the lost node is found to be dead", || troubles(admin).iter().any(|kind| kind == "dead_node"));
     let told = String::from_utf8_lossy(&scatterctl(admin, &["doctor"]).stdout).into_owned();
     assert!(told.contains(&format!("scatterctl --admin http://{admin} remove-node {lost}")), "{told}");
+    cluster.nodes[1].kill();
+    wait::until_true("the last node is not ready", || troubles(admin).iter().any(|kind| kind == "not_ready"));
+    cluster.nodes[1].start();
     cluster.nodes[2].start();
     wait::until_true("the doctor finds nothing again", || troubles(admin).is_empty());
     cluster.admin.as_mut().expect("it was started").kill();
     assert_eq!(troubles(admin), ["no_admin"]);
+}
+
+#[test]
+fn a_node_that_was_drained_and_stopped_is_no_longer_listed() {
+    let mut cluster = Cluster::start_with(3, &REPAIRS);
+    let operator = Operator { admin: cluster.start_admin() };
+    let spare = cluster.push_node(&REPAIRS);
+    cluster.nodes[spare].start();
+    operator.wait_node_state(&cluster.nodes[spare].id(), "alive");
+    let id = cluster.nodes[2].id();
+    assert_eq!(operator.order_node(&id, "drain").status, 200);
+    operator.wait_node_state(&id, "drained");
+    cluster.nodes[2].terminate();
+    operator.wait_node_state(&id, "");
+    assert_eq!(operator.order_node(&id, "remove").status, 200);
 }
 
 /// An offset at which all ports of a cluster with two nodes are free, and the locks on some of them.

@@ -47,6 +47,12 @@ const TROUBLES = {
     notice: "Nothing, where a majority of each group is left. One more loss may stop groups.",
     todo: () => ["Start them again. One that will not come back: open it and remove it, and another takes its place at once."],
   },
+  superseded: {
+    grade: "weak",
+    title: (all) => many(all.length, "node has", "nodes have") + " another node at the same address",
+    notice: "Nothing, where a majority of each group is left. One more loss may stop groups.",
+    todo: () => ["After a lost disk the groups replace the old id within seconds. If it stays, open it and remove it."],
+  },
   unreachable: {
     grade: "weak",
     title: (all) => many(all.length, "node does", "nodes do") + " not answer",
@@ -137,6 +143,8 @@ function troubleOf(problem) {
       if (known.problems.some((one) => one.kind === "no_ring")) return "silent";
       if (!problem.node) return "silent_seed";
       const node = known.node.get(problem.node);
+      const answersThere = (other) => other.peer === node.peer && !["dead", "unreachable"].includes(other.state);
+      if (node && node.peer && known.nodes.some(answersThere)) return "superseded";
       return node && node.state === "dead" ? "dead" : "unreachable";
     }
     default:

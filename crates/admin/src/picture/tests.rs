@@ -268,4 +268,16 @@ fn the_dead_whose_place_others_have_taken_are_left_out() {
     };
     assert_eq!(shown(NodeState::Dead), [1, 2, 3, 6, 8]);
     assert_eq!(shown(NodeState::Suspect), [1, 2, 3, 6, 7, 8, 9]);
+    let drained = Picture::new("test", survey(NodeState::Dead)).with_departed([3, 6, 8].map(NodeId).into());
+    assert_eq!([3, 6, 8].map(|id| drained.has_left(NodeId(id))), [false, true, false]);
+}
+
+#[test]
+fn a_former_member_that_gossip_has_forgotten_matters_only_while_the_ring_has_a_gap() {
+    for (end, problems, nodes) in [(0, &[][..], 3), (100, &["gap", "unreachable"], 4)] {
+        let mut survey = picture(&[1, 2, 3], &[descriptor(1, 0, end, &[1, 2, 3])]).survey;
+        survey.unreached.insert(NodeId(9), "no answer".into());
+        let picture = Picture::new("test", survey);
+        assert_eq!((&kinds(&picture)[..], picture.nodes().nodes.len()), (problems, nodes));
+    }
 }

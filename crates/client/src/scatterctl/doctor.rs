@@ -24,12 +24,21 @@ const MOST_APART_MS: i64 = 1000;
 /// How many voters a group should have where no node says it.
 const USUAL_VOTERS: u64 = 3;
 
+/// A node that starts or restarts can be unreachable for this long, DNS caches included.
+const START_MS: u64 = 60_000;
+
+/// The kinds of trouble that a starting node causes.
+const KINDS_OF_A_START: [&str; 7] =
+    ["no_ring", "gap", "no_majority", "dead_node", "unreachable", "under_replicated", "silent_seed"];
+
 /// One kind of trouble, with all that has it.
 #[derive(Default)]
 struct Finding {
     what: Vec<String>,
     groups: Vec<String>,
     nodes: Vec<String>,
+    /// How long the admin program has known the oldest case, if a starting node can be the cause.
+    age_ms: Option<u64>,
 }
 
 /// By kind.
@@ -82,7 +91,6 @@ async fn examine(remote: &Remote, findings: &mut Findings, notes: &mut Findings)
     let ring = ask(remote, remote.question("/v1/ring"), "groups").await?;
     let nodes = ask(remote, remote.question("/v1/nodes"), "nodes").await?;
     let (groups, nodes) = (list(&ring, "groups"), list(&nodes, "nodes"));
-    problems(&ring, nodes, findings);
     for node in nodes.iter().filter(|node| node["state"] == "drained") {
         let id = cell(&node["id"]);
         findings.add("idle_node", format!("node {id} is drained and still runs"), None, Some(&id));
@@ -94,9 +102,12 @@ async fn examine(remote: &Remote, findings: &mut Findings, notes: &mut Findings)
             json!({})
         }
     };
+    problems(&ring, nodes, health["at_ms"].as_u64(), findings);
     let told = list(&health, "nodes");
     if groups.is_empty() {
         waits(told, findings);
+    } else {
+        unready(told, findings);
     }
     disks(told, findings);
     releases(told, findings);
@@ -104,21 +115,50 @@ async fn examine(remote: &Remote, findings: &mut Findings, notes: &mut Findings)
     sizes(groups, told, findings);
     *notes = load::notes(nodes, told);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
-    Ok(format!("{}, {}", counted(nodes.len(), "node"), counted(groups.len(), "group")))
+    Ok(format!(
+        "{}, {}",
+        counted(nodes.iter().filter(|node| answers(node)).count(), "node"),
+        counted(groups.len(), "group")
+    ))
+}
+
+fn answers(node: &Value) -> bool {
+    node["state"] != "dead" && node["state"] != "unreachable"
+}
+
+/// Describes the node that answers at the address of a silent one, if there is any.
+fn successor(id: &str, nodes: &[Value]) -> Option<String> {
+    let address = nodes.iter().find(|node| node["id"] == id)?["peer"].as_str()?;
+    let other = nodes.iter().find(|node| node["id"] != id && node["peer"] == address && answers(node))?;
+    Some(format!("node {id} is gone from {address}: node {} answers there now", cell(&other["id"])))
 }
 
 /// What the admin program itself finds wrong.
-fn problems(ring: &Value, nodes: &[Value], findings: &mut Findings) {
+fn problems(ring: &Value, nodes: &[Value], now_ms: Option<u64>, findings: &mut Findings) {
     let is_dead = |id: &str| nodes.iter().any(|node| node["id"] == id && node["state"] == "dead");
     for problem in list(ring, "problems") {
         let (kind, text) = (cell(&problem["kind"]), cell(&problem["text"]));
         let (group, node) = (problem["group"].as_str(), problem["node"].as_str());
+        let successor = node.filter(|_| kind == "unreachable").and_then(|node| successor(node, nodes));
         let kind = match (kind.as_str(), node) {
+            _ if successor.is_some() => "superseded_node",
             ("unreachable", None) => "silent_seed",
             ("unreachable", Some(node)) if is_dead(node) => "dead_node",
             (kind, _) => kind,
         };
-        findings.add(kind, text, group, node);
+        findings.add(kind, successor.unwrap_or(text), group, node);
+        if let Some(finding) = findings.0.get_mut(kind).filter(|_| KINDS_OF_A_START.contains(&kind)) {
+            let age_ms = now_ms.zip(problem["since_ms"].as_u64()).map(|(now, since)| now.saturating_sub(since));
+            finding.age_ms = finding.age_ms.max(age_ms);
+        }
+    }
+}
+
+fn unready(nodes: &[Value], findings: &mut Findings) {
+    for node in nodes {
+        if let (id, Some(reason)) = (cell(&node["id"]), node["unready"].as_str()) {
+            findings.add("not_ready", format!("node {id} is not ready: {reason}"), None, Some(&id));
+        }
     }
 }
 
@@ -215,7 +255,7 @@ fn tell(
     if output.is_json() {
         let shown = |(advice, kind, finding): &(Advice, String, Finding)| {
             json!({
-                "kind": kind, "what": finding.what, "why": advice.why, "next": advice.next,
+                "kind": kind, "what": finding.what, "why": advice.why, "next": next(advice, finding),
                 "command": command(advice, finding, scatterctl),
                 "groups": distinct(&finding.groups), "nodes": distinct(&finding.nodes),
             })
@@ -243,9 +283,19 @@ fn paragraphs(findings: &[(Advice, String, Finding)], scatterctl: &str) -> Strin
             text.push_str(&format!("And {} more of the kind.\n", finding.what.len() - MOST_TOLD));
         }
         let command = command(advice, finding, scatterctl);
-        text.push_str(&format!("  {}\n  {}\n      {command}\n\n", advice.why, advice.next));
+        text.push_str(&format!("  {}\n  {}\n      {command}\n\n", advice.why, next(advice, finding)));
     }
     text
+}
+
+/// The next step. For trouble that a starting node explains, the first step is to wait.
+fn next(advice: &Advice, finding: &Finding) -> String {
+    let Some(age_ms) = finding.age_ms.filter(|age_ms| *age_ms < START_MS) else { return advice.next.to_owned() };
+    format!(
+        "First seen {} s ago. If nodes were just started or restarted, wait a minute and check again. Otherwise: {}",
+        age_ms / 1000,
+        advice.next
+    )
 }
 
 fn distinct(ids: &[String]) -> BTreeSet<&String> {
@@ -299,6 +349,27 @@ mod tests {
         assert!(found(&[Value::Null, Value::Null]).is_empty());
         assert!(found(&["1".into(), "1".into()]).is_empty());
         assert_eq!(found(&["1".into(), Value::Null]), ["mixed_releases"]);
+    }
+
+    #[test]
+    fn the_advice_on_a_silent_node_depends_on_its_address_and_on_the_time() {
+        let ring = json!({ "problems": [{ "kind": "unreachable", "text": "silent", "node": "1", "since_ms": 1000 }] });
+        for (other, now_ms, expected, beginning) in [
+            ("a:1", Some(5000), "superseded_node", "After a lost disk"),
+            ("b:1", Some(5000), "dead_node", "First seen 4 s ago."),
+            ("b:1", Some(61_000), "dead_node", "Start it again."),
+            ("b:1", None, "dead_node", "Start it again."),
+        ] {
+            let nodes = [
+                json!({ "id": "1", "peer": "a:1", "state": "dead" }),
+                json!({ "id": "2", "peer": other, "state": "alive" }),
+            ];
+            let mut findings = Findings::default();
+            problems(&ring, &nodes, now_ms, &mut findings);
+            let (advice, kind, finding) = &findings.in_order()[0];
+            assert_eq!(kind, expected);
+            assert!(next(advice, finding).starts_with(beginning), "{}", next(advice, finding));
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ pub(super) struct Advice {
 }
 
 /// Kind, why, what next, and the command; the gravest first.
-const ALL: [(&str, &str, &str, &str); 29] = [
+const ALL: [(&str, &str, &str, &str); 31] = [
     (
         "no_admin",
         "Without the admin program nobody sees what is wrong with the ring, and no order reaches it. Reads and writes need it not.",
@@ -62,6 +62,12 @@ const ALL: [(&str, &str, &str, &str); 29] = [
         "scatterctl groups {group}",
     ),
     (
+        "superseded_node",
+        "Groups that still count the old id tolerate one failure less. A node that has lost its disk has a new id.",
+        "After a lost disk the groups replace the old id within seconds. If it stays and its data is gone, remove it:",
+        "scatterctl remove-node {node}",
+    ),
+    (
         "dead_node",
         "The groups that count on it have one member less to lose.",
         "Start it again. If it will not come back, have others take its place at once:",
@@ -78,6 +84,12 @@ const ALL: [(&str, &str, &str, &str); 29] = [
         "If more members are lost, its keys can be neither read nor written.",
         "Members that are dead for long are replaced by themselves, if there is a spare node. See who is missing, and who could come:",
         "scatterctl nodes",
+    ),
+    (
+        "not_ready",
+        "Its `/readyz` answers 503, so load balancers avoid it and a rolling upgrade waits for it.",
+        "A restarted node becomes ready once it has caught up. If this lasts, check that its groups have leaders:",
+        "scatterctl ring",
     ),
     (
         "below_target",
