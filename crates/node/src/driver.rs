@@ -12,7 +12,6 @@
 
 mod behind;
 mod brake;
-mod catching_up;
 mod ending;
 mod load;
 mod longest_turn;
@@ -36,7 +35,6 @@ use crate::transport::Transport;
 use behind::Behind;
 use brake::Brake;
 use bytes::Bytes;
-use catching_up::CatchingUp;
 use ending::{HAND_OVER_PATIENCE, HandedOver, Stage};
 use longest_turn::LongestTurn;
 use reads::Readers;
@@ -45,6 +43,7 @@ use scatter_core::durable::Write;
 use scatter_core::effects::{Apply, Outgoing, Refused, Reply};
 use scatter_core::entry::Room;
 use scatter_core::message::{Hello, HelloError, PeerMessage};
+use scatter_core::readiness::CatchingUp;
 use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, NodeId, RequestId, WriteId};
 use scatter_core::{Effects, Input, Node};

@@ -359,7 +359,7 @@ impl NodeService {
             cluster: view.cluster,
             node: own,
             descriptors: self.serving.known_descriptors(),
-            nodes: others.cloned().collect(),
+            nodes: others.chain(&view.resolved).cloned().collect(),
         }
     }
 

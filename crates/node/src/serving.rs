@@ -248,12 +248,16 @@ pub struct Queues {
 pub struct NodeView {
     /// The cluster, once there is one.
     pub cluster: Option<ClusterId>,
-    /// What the node has yet to catch up with since its start, in words.
-    pub catches_up: Option<String>,
+    /// The reason why the node is not ready, once it belongs to a cluster.
+    pub unready: Option<String>,
     /// How the replicas stand.
     pub replicas: Vec<ReplicaStatus>,
     /// What is known of the nodes.
     pub nodes: Vec<NodeInfo>,
+    /// The connected peers that advertise a host name, with their IP addresses instead.
+    pub resolved: Vec<NodeInfo>,
+    /// The nodes that were draining when they stopped.
+    pub departed: Vec<NodeId>,
     /// How many other nodes this one has spoken to.
     pub spoken_to: usize,
     /// This node is being emptied.
@@ -432,14 +436,6 @@ impl Serving {
     pub fn descriptors(&self) -> Vec<Descriptor> {
         let leadership = self.leadership.load();
         self.groups.load().iter().map(|served| descriptor(served, leadership.get(&served.group))).collect()
-    }
-
-    /// Groups here that no leader is known of.
-    #[must_use]
-    pub fn leaderless(&self) -> Vec<GroupId> {
-        let leadership = self.leadership.load();
-        let led = |group: &GroupId| leadership.get(group).is_some_and(|leadership| leadership.leader.is_some());
-        self.groups.load().iter().map(|served| served.group).filter(|group| !led(group)).collect()
     }
 
     /// What this node knows of one group.

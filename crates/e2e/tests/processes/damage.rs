@@ -21,7 +21,7 @@ const TORN_BYTES: u64 = 3;
 
 /// A cluster with data in its logs and its stores, and one of its followers.
 fn filled(settings: &[(&str, &str)]) -> (Cluster, usize) {
-    let cluster = Cluster::start_with(3, &[&SETTINGS, settings].concat());
+    let cluster = Cluster::start_with(3, &[&SETTINGS[..], &[("policy.resilience", "false")], settings].concat());
     let victim = (cluster.leader() + 1) % 3;
     fill(&cluster.nodes[victim]);
     (cluster, victim)
