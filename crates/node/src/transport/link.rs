@@ -205,7 +205,7 @@ impl Link {
     }
 
     async fn run(self: Rc<Self>) {
-        let mut failures = 0;
+        let mut failures = 0_u32;
         loop {
             let connected = tokio::select! {
                 connected = self.connect() => connected,
@@ -235,9 +235,15 @@ impl Link {
                     }
                 }
             }
-            let pause = self.inner.pause(failures);
+            let pause = async {
+                // Questions about a node that stays down become ever rarer.
+                if self.channel == Channel::Control && failures.is_power_of_two() {
+                    super::referral::find(&self.inner, self.node).await;
+                }
+                tokio::time::sleep(self.inner.pause(failures)).await;
+            };
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
+                () = pause => {}
                 () = self.hurry.notified() => {}
             }
         }

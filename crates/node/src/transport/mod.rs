@@ -21,6 +21,7 @@ mod listen;
 mod metrics;
 mod mover;
 mod queue;
+mod referral;
 mod repeats;
 mod responder;
 mod rights;
