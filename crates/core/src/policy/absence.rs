@@ -88,7 +88,10 @@ impl Absences {
                 _ => before.get(&member.node).copied().unwrap_or_default(),
             };
             let tracked = self.members.entry(member.node).or_insert(earlier);
-            tracked.absence.successor = successor.or(tracked.absence.successor);
+            // A successor that was found by an outdated address is dropped once gossip knows better.
+            let is_elsewhere =
+                |node: &NodeId| hint.is_some() && by_id.get(node).is_some_and(|it| it.address != address);
+            tracked.absence.successor = successor.or(tracked.absence.successor.filter(|node| !is_elsewhere(node)));
             if has_leader && matches!(health, None | Some(Health::Dead { .. })) {
                 tracked.absence.duration = earlier.absence.duration.saturating_add(step);
                 tracked.observed = earlier.observed.saturating_add(step);

@@ -357,7 +357,13 @@ impl Inner {
         let hint = self.sources.borrow().hint(to, address);
         if let Some((node, socket)) = hint {
             match dialler.connect_with_hint(address, Some(socket), limit, greet).await {
-                Ok((stream, identity)) if identity.node == node => return Ok((stream, identity)),
+                Ok((stream, identity)) if identity.node == node => {
+                    // The name has won the race, so the hint would only delay later attempts.
+                    if stream.socket().peer_addr().is_ok_and(|reached| reached != socket) {
+                        self.sources.borrow_mut().discard(node, socket);
+                    }
+                    return Ok((stream, identity));
+                }
                 Ok(_) | Err(_) => self.sources.borrow_mut().discard(node, socket),
             }
         }
