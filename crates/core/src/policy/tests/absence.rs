@@ -116,3 +116,11 @@ fn a_swapped_or_former_address_and_a_stopped_successor_are_no_evidence() {
     stopped.scene.dies(4);
     assert_eq!(stopped.run(200), None);
 }
+
+#[test]
+fn a_successor_is_dropped_when_the_member_proves_to_have_moved() {
+    let mut cluster = Cluster::with_address_taken(true);
+    assert_eq!(cluster.run(1), None);
+    cluster.scene.node(3).address = "elsewhere:7000".into();
+    assert_eq!(cluster.run(60), None);
+}
