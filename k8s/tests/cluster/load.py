@@ -4,13 +4,15 @@ import asyncio
 import json
 import subprocess
 import threading
+import time
 from pathlib import Path
 
 from cluster.bearer import Bearer
 from cluster.commands import TIMEOUT
 
+REQUEST_TIMEOUT_SECONDS = 5
 # At most about 20 requests a second.
-OPTIONS = ("--clients=3", "--pace=150ms", "--timeout=5s", f"--patience={TIMEOUT}s")
+OPTIONS = ("--clients=3", "--pace=150ms", f"--timeout={REQUEST_TIMEOUT_SECONDS}s", f"--patience={TIMEOUT}s")
 # This many successful reads, and as many writes, show that the cluster serves.
 ENOUGH = 10
 
@@ -33,6 +35,14 @@ class Load:
         assert line.startswith("{"), f"the cluster stopped serving: {line}{self.process.stdout.read()}"
         counts = json.loads(line)
         return counts["answered"], counts["refused"] + counts["unheard"]
+
+    def checkpoint_after_outage(self) -> tuple[int, int]:
+        """Like `checkpoint`, and also counts the requests that began during the outage and have yet to time out."""
+        counts = [self.checkpoint()]
+        all_ended = time.monotonic() + REQUEST_TIMEOUT_SECONDS
+        while time.monotonic() < all_ended:
+            counts.append(self.checkpoint())
+        return sum(succeeded for succeeded, _ in counts), sum(failed for _, failed in counts)
 
     def finish(self) -> str:
         """Reads every key once more and checks all histories. Returns the summary."""

@@ -155,7 +155,7 @@ class Release:
         yield
         report = f"{description}: {time.monotonic() - began:.0f} s"
         if self.load:
-            succeeded, failed = self.load.checkpoint()
+            succeeded, failed = self.load.checkpoint_after_outage() if outage else self.load.checkpoint()
             report += f", {failed} of {succeeded + failed} requests failed"
             assert outage or not failed, report
         self.say(report)
