@@ -14,14 +14,15 @@ use crate::reshape::{MembersOptions, ReshapeOptions, shift};
 use crate::search::keep_fresh;
 use crate::shared::{NO_FORWARDING, Shared};
 use crate::trace::Trace;
+use crate::write_windows::large_bytes;
 use bytes::Bytes;
 use scatter_core::command::{Condition, Idempotency, Operation, Write};
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ring::{Key, Position};
 use scatter_core::types::{GroupId, NodeId, RangeVersion};
 use scatter_wire::{
-    AdminRequest, Boundary, ClientBody, ConnectionMetrics, Description, MAX_BOUNDARY_BYTES, NewMember, Refusal,
-    ReplyBody, Side,
+    AdminRequest, Boundary, ClientBody, ConnectionMetrics, Consistency, Description, MAX_BOUNDARY_BYTES, NewMember,
+    Refusal, ReplyBody, Side,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,6 +31,9 @@ use tokio::time::Instant;
 
 /// What a request is told that is shed: when to come again.
 pub(crate) const SHED_RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// A read that cannot wait this long for the request of another makes its own at once.
+const MIN_SHARED_WAIT: Duration = Duration::from_millis(500);
 
 /// How often a client that waits for its ring asks for it.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
@@ -132,12 +136,33 @@ impl Client {
         Err(StartError::NoRing { waited: limit, last })
     }
 
-    /// Reads a key.
+    /// Reads a key. Concurrent linearizable reads of one large value share a request.
     pub async fn get(&self, key: &Key, options: ReadOptions) -> Result<ReadReply, ReadError> {
         let _admitted = self.admit_read()?;
-        let (shared, aim) = (&self.shared, Aim::of(options.consistency));
-        let work = ReadWork { key: key.clone(), consistency: options.consistency };
-        let reply = Drive::new(shared, Place::Key(key), aim, self.deadline(options.timeout), work)
+        let (deadline, is_large) = (self.deadline(options.timeout), self.shared.shared_reads.is_large(key));
+        let reply = if is_large && options.consistency == Consistency::Linearizable {
+            Box::pin(self.get_shared(key, deadline)).await?
+        } else {
+            self.get_alone(key, options.consistency, deadline).await?
+        };
+        self.shared.shared_reads.note_size(key, is_large, &reply);
+        Ok(reply)
+    }
+
+    /// A linearizable read that may use the request of another; see [`crate::shared_reads`].
+    pub(crate) async fn get_shared(&self, key: &Key, deadline: Instant) -> Result<ReadReply, ReadError> {
+        // Half of the time remains for a request of its own, which also tells why the key cannot be read.
+        let max_wait = deadline.saturating_duration_since(Instant::now()) / 2;
+        let request = async { Box::pin(self.get_alone(key, Consistency::Linearizable, deadline)).await };
+        if max_wait < MIN_SHARED_WAIT {
+            return request.await;
+        }
+        self.shared.shared_reads.read(key, max_wait, request).await
+    }
+
+    async fn get_alone(&self, key: &Key, consistency: Consistency, deadline: Instant) -> Result<ReadReply, ReadError> {
+        let work = ReadWork { key: key.clone(), consistency };
+        let reply = Drive::new(&self.shared, Place::Key(key), Aim::of(consistency), deadline, work)
             .or_member(self.member_reads)
             .traced(self.trace.as_ref())
             .run()
@@ -188,6 +213,18 @@ impl Client {
         };
         let _admitted = shared.in_flight.admit().ok_or_else(overloaded)?;
         let deadline = self.deadline(timeout);
+        let _room = match large_bytes(&operation) {
+            Some(bytes) => {
+                let group = shared.cache.view().owner(&key.position()).map(|route| route.group);
+                // A write that is sent just before its deadline would end with an unknown outcome.
+                let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
+                // Writes that wait for one slow group must not take the places of all other requests.
+                let max_wait = if shared.in_flight.is_crowded() { Duration::ZERO } else { max_wait };
+                let room = tokio::time::timeout(max_wait, shared.write_windows.reserve(group, bytes));
+                room.await.map_err(|_| overloaded())?
+            }
+            None => None,
+        };
         let lane = match shared.lanes.try_open() {
             Some(lane) => lane,
             None => tokio::time::timeout_at(deadline, shared.lanes.open()).await.map_err(|_| overloaded())?,

@@ -47,10 +47,12 @@ pub mod reshape;
 mod scan;
 mod search;
 mod shared;
+mod shared_reads;
 mod survey;
 mod trace;
 mod wait;
 mod walk;
+mod write_windows;
 
 pub use client::Client;
 pub use config::ClientConfig;

@@ -8,7 +8,9 @@ use crate::metrics::ClientMetrics;
 use crate::nodes::{Nodes, Unreached};
 use crate::read_routing::ReadRouting;
 use crate::search::Searches;
+use crate::shared_reads::SharedReads;
 use crate::wait::MAX_WAITING;
+use crate::write_windows::WriteWindows;
 use scatter_core::group::Descriptor;
 use scatter_core::types::{GroupId, NodeId, SessionId, Version};
 use scatter_wire::{
@@ -38,6 +40,8 @@ pub(crate) struct Shared {
     pub(crate) connections: Arc<ConnectionMetrics>,
     pub(crate) searches: Searches,
     pub(crate) reads: ReadRouting,
+    pub(crate) shared_reads: SharedReads,
+    pub(crate) write_windows: WriteWindows,
 }
 
 impl Shared {
@@ -65,6 +69,8 @@ impl Shared {
             connections,
             searches: Searches::default(),
             reads: ReadRouting::default(),
+            shared_reads: SharedReads::default(),
+            write_windows: WriteWindows::default(),
             config,
         }
     }

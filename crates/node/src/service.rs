@@ -7,6 +7,7 @@ mod drain_mark;
 mod pages;
 mod reads;
 
+pub(crate) use pages::MOST_PAGES;
 pub use reads::Here;
 
 use crate::apply::{Asker, WaitJob};
@@ -358,7 +359,7 @@ impl NodeService {
             cluster: view.cluster,
             node: own,
             descriptors: self.serving.known_descriptors(),
-            nodes: others.cloned().collect(),
+            nodes: others.chain(&view.resolved).cloned().collect(),
         }
     }
 

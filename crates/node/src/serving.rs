@@ -3,13 +3,14 @@
 //! The apply thread publishes the table of groups whenever tablets, range or members change; the driver publishes who
 //! leads. Readers take whichever is current; the read word tells whether that was still true at the end of the read.
 
+mod deferred;
 mod figures;
 mod hints;
 
 pub use figures::Figures;
 
 use crate::disk_reads::DiskReads;
-use crate::metrics::{NodeCounts, ServedRead};
+use crate::metrics::NodeCounts;
 use crate::organiser::Records;
 use crate::storage::rocks::{InMemory, RocksStore};
 use arc_swap::ArcSwap;
@@ -247,12 +248,16 @@ pub struct Queues {
 pub struct NodeView {
     /// The cluster, once there is one.
     pub cluster: Option<ClusterId>,
-    /// What the node has yet to catch up with since its start, in words.
-    pub catches_up: Option<String>,
+    /// The reason why the node is not ready, once it belongs to a cluster.
+    pub unready: Option<String>,
     /// How the replicas stand.
     pub replicas: Vec<ReplicaStatus>,
     /// What is known of the nodes.
     pub nodes: Vec<NodeInfo>,
+    /// The connected peers that advertise a host name, with their IP addresses instead.
+    pub resolved: Vec<NodeInfo>,
+    /// The nodes that were draining when they stopped.
+    pub departed: Vec<NodeId>,
     /// How many other nodes this one has spoken to.
     pub spoken_to: usize,
     /// This node is being emptied.
@@ -371,25 +376,14 @@ impl Serving {
     /// A linearizable read beside the loop, as far as the read word allows it.
     pub fn read(&self, served: &Served, key: &Key, depth: Depth) -> Result<Option<Found>, Unread> {
         let glance = served.word.admit(crate::clock::instant).ok_or(Unread::Barred)?;
-        let found = self.look_up(served, key, depth, glance)?;
-        self.on_read(served, key, ServedRead::Lease);
-        Ok(found)
+        self.look_up(served, key, depth, glance)
     }
 
     /// A linearizable read that the core has let go: a majority has confirmed the leader after it came, and all that was
     /// acknowledged by then is applied. Whoever was let go may sleep before it reads: what it finds is then younger.
-    /// `source` says whether this replica leads or follows, for the metrics.
-    pub fn read_confirmed(
-        &self,
-        served: &Served,
-        key: &Key,
-        source: ReadSource,
-        depth: Depth,
-    ) -> Result<Option<Found>, Unread> {
+    pub fn read_confirmed(&self, served: &Served, key: &Key, depth: Depth) -> Result<Option<Found>, Unread> {
         let glance = served.word.glance_at_rest().ok_or(Unread::Barred)?;
-        let found = self.look_up(served, key, depth, glance)?;
-        self.on_read(served, key, source.into());
-        Ok(found)
+        self.look_up(served, key, depth, glance)
     }
 
     /// A read of what this replica has applied, with how old that may be; `None` as the age says that nobody knows. Barred if that is
@@ -402,7 +396,6 @@ impl Serving {
         if most.is_some_and(|most| age.is_none_or(|age| age > most)) {
             return Err(Unread::Barred);
         }
-        self.on_read(served, key, ServedRead::Stale);
         Ok((found, age))
     }
 
@@ -426,9 +419,10 @@ impl Serving {
         found.filter(|_| served.word.confirms(glance)).ok_or(Unread::Barred)
     }
 
-    fn on_read(&self, served: &Served, key: &Key, way: ServedRead) {
+    /// Counts a read that is answered.
+    pub(crate) fn on_read(&self, served: &Served, key: &Key, source: ReadSource) {
         served.figures.on_read(key);
-        self.counts.on_read(way);
+        self.counts.on_read(source.into());
     }
 
     /// Whether a node leads a group, as far as is known here.
@@ -442,14 +436,6 @@ impl Serving {
     pub fn descriptors(&self) -> Vec<Descriptor> {
         let leadership = self.leadership.load();
         self.groups.load().iter().map(|served| descriptor(served, leadership.get(&served.group))).collect()
-    }
-
-    /// Groups here that no leader is known of.
-    #[must_use]
-    pub fn leaderless(&self) -> Vec<GroupId> {
-        let leadership = self.leadership.load();
-        let led = |group: &GroupId| leadership.get(group).is_some_and(|leadership| leadership.leader.is_some());
-        self.groups.load().iter().map(|served| served.group).filter(|group| !led(group)).collect()
     }
 
     /// What this node knows of one group.

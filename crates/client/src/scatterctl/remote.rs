@@ -7,7 +7,7 @@ use crate::{Exit, Failure};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
-use reqwest::{Client, Method, RequestBuilder, StatusCode};
+use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use scatter_client::Key;
 use scatter_tls::client;
 use std::ffi::OsStr;
@@ -143,7 +143,16 @@ impl Remote {
 
     /// Sends a request and takes the whole answer. Anything but success is a failure with the right exit code.
     pub(crate) async fn send(&self, request: RequestBuilder, effect: Effect) -> Result<Answer, Failure> {
-        let response = request.send().await.map_err(|error| self.unsent(&error, effect))?;
+        self.finish(self.begin(request, effect).await?, effect).await
+    }
+
+    /// The first half of [`Self::send`]: returns once the response's head has arrived.
+    pub(crate) async fn begin(&self, request: RequestBuilder, effect: Effect) -> Result<Response, Failure> {
+        request.send().await.map_err(|error| self.unsent(&error, effect))
+    }
+
+    /// The second half of [`Self::send`]: reads and checks the response.
+    pub(crate) async fn finish(&self, response: Response, effect: Effect) -> Result<Answer, Failure> {
         let (status, headers) = (response.status(), response.headers().clone());
         let is_page = response.url().path().ends_with("/v1/kv") && answer::is_page(status, &headers);
         let like = if response.url().path().ends_with("/v1/auth") && !is_key(response.url()) {
@@ -185,11 +194,9 @@ impl Remote {
             return Failure::new(Exit::Usage, format!("this cannot be asked over HTTP: {cause}"));
         }
         if error.is_connect() {
-            let text = format!("cannot reach the {name} at {place}: {cause}{}; {}", remedy(&cause), self.hint());
+            let text = format!("cannot reach the {name} at {place}: {cause}; {}", self.hint());
             // Somebody is there, and trying again will not help.
-            let is_mismatch =
-                ["invalid peer certificate", "InvalidContentType"].iter().any(|words| cause.contains(words));
-            return Failure::new(if is_mismatch { Exit::Usage } else { Exit::Unavailable }, text);
+            return Failure::new(if client::is_mismatch(error) { Exit::Usage } else { Exit::Unavailable }, text);
         }
         self.unheard(format!("no answer from the {name} at {place}: {cause}"), effect, Exit::Unavailable)
     }
@@ -224,24 +231,9 @@ fn is_key(url: &reqwest::Url) -> bool {
     url.path().contains("/v1/kv/")
 }
 
-/// The remedy for a handshake that failed so.
-fn remedy(cause: &str) -> &'static str {
-    if cause.contains("UnknownIssuer") {
-        "; --authority or $SCATTER_AUTHORITY names the roots that sign it"
-    } else if cause.contains("InvalidContentType") {
-        "; it may speak plain http"
-    } else {
-        ""
-    }
-}
-
 /// The last cause: what a person can do something about. Those above it name libraries.
 fn cause(error: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
-    }
-    cause.to_string()
+    client::cause(error, "the file of --authority or $SCATTER_AUTHORITY")
 }
 
 /// A key as it stands in a path; `None` for the two keys that no URL can name. A segment of one or two dots, encoded or

@@ -3,6 +3,7 @@
 use super::{NodeService, failed, whole_milliseconds};
 use crate::events::{Event, ReadAt, Reader, Waiter};
 use crate::serving::{Depth, Served, Unread};
+use crate::transport::Responder;
 use scatter_core::command::Found;
 use scatter_core::policy::is_leader_sample;
 use scatter_core::ring::{Key, Position};
@@ -35,6 +36,11 @@ impl Here {
         Self { served, found, path, staleness: Some(Duration::ZERO) }
     }
 
+    /// The size of the value.
+    pub(crate) fn bytes(&self) -> usize {
+        self.found.as_ref().map_or(0, |found| found.value.len())
+    }
+
     /// For those who asked over the network.
     pub(crate) fn into_reply(self) -> ReplyBody {
         let Self { served, found, path, staleness } = self;
@@ -64,6 +70,12 @@ impl NodeService {
     /// `None` if the replica cannot serve it, or if its disk takes longer than `within`. The wait for the majority has
     /// no limit here; see [`Self::stalled`].
     pub async fn read_here(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<Here> {
+        let here = self.find_here(key, consistency, within).await?;
+        self.serving.on_read(&here.served, key, here.path);
+        Some(here)
+    }
+
+    async fn find_here(&self, key: &Key, consistency: Consistency, within: Duration) -> Option<Here> {
         let served = self.serving.find(key)?;
         match self.look(&served, key, consistency, Depth::Memory) {
             Ok(here) => return Some(here),
@@ -91,10 +103,10 @@ impl NodeService {
         self.courier.send(Event::Read { group: served.group, at, reader: Reader::Beside(reader) });
         // Others may wait for it to be passed on, which need not wait for the store.
         drop(leave.await.ok()?);
-        let found = match self.serving.read_confirmed(&served, key, source, Depth::Memory) {
+        let found = match self.serving.read_confirmed(&served, key, Depth::Memory) {
             Err(Unread::NotInMemory) => {
                 let (serving, served, key) = (self.serving.clone(), served.clone(), key.clone());
-                self.unhurried(move || serving.read_confirmed(&served, &key, source, Depth::Disk), within).await?
+                self.unhurried(move || serving.read_confirmed(&served, &key, Depth::Disk), within).await?
             }
             found => found,
         };
@@ -149,17 +161,24 @@ impl NodeService {
     }
 
     /// Often called on the loop's thread, which waits for no disk.
-    pub(super) fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: Depth, waiter: Waiter) {
+    pub(super) fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: Depth, mut waiter: Waiter) {
         let Some(served) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
+        let again = |key, depth| {
+            let service = self.clone();
+            move |waiter| service.read(key, consistency, at, depth, waiter)
+        };
         match self.look(&served, &key, consistency, depth) {
-            Ok(here) => waiter.answer(here.into_reply()),
+            Ok(here) if waiter.try_reserve(here.bytes()) => {
+                self.serving.on_read(&served, &key, here.path);
+                waiter.answer(here.into_reply());
+            }
+            Ok(here) => self.serving.read_with_room(here.bytes(), waiter, again(key, Depth::Memory)),
             Err(Unread::Barred) => {
+                // The quorum may take long, and other reads need the room meanwhile.
+                waiter.responder().into_iter().for_each(Responder::release);
                 self.inbox.push(Event::Read { group: served.group, at, reader: Reader::Asks(key, waiter) });
             }
-            Err(Unread::NotInMemory) => {
-                let service = self.clone();
-                self.serving.disk_reads.read(move || service.read(key, consistency, at, Depth::Disk, waiter));
-            }
+            Err(Unread::NotInMemory) => self.serving.read_later(waiter, again(key, Depth::Disk)),
             Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
         }
     }

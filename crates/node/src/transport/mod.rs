@@ -21,15 +21,20 @@ mod listen;
 mod metrics;
 mod mover;
 mod queue;
+mod referral;
 mod repeats;
+mod responder;
 mod rights;
+mod sources;
+mod turns;
 
-pub use clients::{ClientService, Incoming, Responder};
+pub use clients::ClientService;
 pub use gatekeeper::{Gatekeeper, check_introduction, check_target};
 pub use intake::Pressure;
 pub use link::Sent;
 pub use metrics::{Counter, TransportMetrics};
 pub use queue::QueueLimits;
+pub use responder::{Incoming, Responder};
 pub use rights::Asked;
 
 use bytes::Bytes;
@@ -47,6 +52,7 @@ use scatter_wire::{
     Channel, ConnectError, DEFAULT_FRAME_LIMIT, Dialler, Frame, Hello, Identity, PeerHello, Refused, RefusedReason,
     socket,
 };
+use sources::Sources;
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
@@ -55,6 +61,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
+use turns::Turns;
 
 /// Limits and times of the transport.
 #[derive(Clone, Debug)]
@@ -147,7 +154,9 @@ struct Inner {
     metrics: Arc<TransportMetrics>,
     mover: Mover,
     intake: Intake,
+    turns: Turns,
     addresses: RefCell<HashMap<NodeId, String>>,
+    sources: RefCell<Sources>,
     links: RefCell<HashMap<(NodeId, Channel), Rc<Link>>>,
     random: RefCell<SmallRng>,
     refusals: RefCell<Repeats>,
@@ -188,7 +197,9 @@ impl Transport {
             metrics,
             mover,
             intake: Intake::default(),
+            turns: Turns::default(),
             addresses: RefCell::default(),
+            sources: RefCell::default(),
             links: RefCell::default(),
             random: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
             refusals: RefCell::default(),
@@ -274,6 +285,12 @@ impl Transport {
         self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.is_connected())
     }
 
+    /// The remote address of the control connection, if it is open. The node has proved its identity there.
+    #[must_use]
+    pub fn remote_address(&self, node: NodeId) -> Option<SocketAddr> {
+        self.inner.links.borrow().get(&(node, Channel::Control))?.remote_address()
+    }
+
     /// The kernel's smoothed round-trip time on the control connection, if one stands.
     #[must_use]
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
@@ -336,7 +353,21 @@ impl Inner {
         channel: Channel,
     ) -> Result<(Stream, Identity), ConnectError> {
         let greet = |stream| self.greet(stream, address, to, channel);
-        self.config.dialler.connect(address, self.config.connect_timeout, greet).await
+        let (dialler, limit) = (&self.config.dialler, self.config.connect_timeout);
+        let hint = self.sources.borrow().hint(to, address);
+        if let Some((node, socket)) = hint {
+            match dialler.connect_with_hint(address, Some(socket), limit, greet).await {
+                Ok((stream, identity)) if identity.node == node => {
+                    // The name has won the race, so the hint would only delay later attempts.
+                    if stream.socket().peer_addr().is_ok_and(|reached| reached != socket) {
+                        self.sources.borrow_mut().discard(node, socket);
+                    }
+                    return Ok((stream, identity));
+                }
+                Ok(_) | Err(_) => self.sources.borrow_mut().discard(node, socket),
+            }
+        }
+        dialler.connect(address, limit, greet).await
     }
 
     async fn greet(
