@@ -29,7 +29,7 @@ const HOT_FOR: Duration = Duration::from_secs(2);
 /// How long a member gets no reads after it refused one or did not answer.
 const AVOID_FOR: Duration = Duration::from_secs(1);
 
-/// The number of reads that are worth a frame of their own. A frame costs a node about as much CPU as this many reads.
+/// The number of reads that are worth a frame of their own. Its socket calls cost a node far more than one read.
 const BATCH: usize = 16;
 
 /// The maximum size of each table. A full table is cleared, because all entries are hints that replies restore.

@@ -28,7 +28,7 @@ fn at(seconds: u64) -> Instant {
 fn it_waits_for_what_was_decided_at_first_and_for_nothing_later() {
     let mut node = CatchingUp::new([GroupId(1)].into_iter());
     assert!(node.look(&[status(1, "candidate", 3, 3)], at(100)).is_some(), "nobody leads");
-    // What was said to a former self comes first.
+    // A message that was queued for the previous process arrives first.
     node.hear(GroupId(1), Slot(2), at(100));
     assert!(node.look(&[status(1, "follower", 3, 3)], at(100)).is_some());
     node.hear(GroupId(1), Slot(9), at(100));

@@ -98,8 +98,8 @@ pub struct TransportConfig {
     pub max_client_requests: usize,
     /// The most bytes of those requests.
     pub max_client_request_bytes: usize,
-    /// The most bytes of replies that wait for one client to read them. Past it values are withheld and the client is
-    /// told that the node is overloaded.
+    /// The most bytes of replies that wait for one client to read them. Past it large replies are withheld and the
+    /// client is told that the node is overloaded.
     pub max_client_reply_bytes: usize,
 }
 
