@@ -63,7 +63,7 @@ test: build-tests ## Runs the tests; ARGS goes to the test runner
 
 unified: build-tests ## Shows that `make run` and `make test` compile nothing twice
 	@if $(CARGO) build $(PROGRAMS) 2>&1 | grep Compiling | grep -v scatter-unify; then \
-	    echo "unified: the above were compiled twice; crates/unify/Cargo.toml lacks a feature"; exit 1; \
+	    echo "unified: the above were compiled twice; crates/dev/unify/Cargo.toml lacks a feature"; exit 1; \
 	fi
 
 verify: fmt-check shellcheck clippy doc deny test ## All that a change must pass: format, lints, docs, licences, tests, simulator
@@ -82,7 +82,7 @@ upgrade-test: deps ## Upgrades a cluster of the last release under load, with ki
 	@released=$$(scripts/release.sh $(RELEASE)); SCATTER_RELEASED=$$released $(WITH_PROGRAMS) \
 	    exec $(CARGO) test --workspace --test upgrade -- --test-threads=1 $(ARGS)
 
-INTERFACE := python3 -B crates/e2e/interface/interface.py
+INTERFACE := python3 -B crates/dev/e2e/interface/interface.py
 
 interface-test: $(if $(PREBUILT),,doc) ## Checks that the public interface of the last release is still there
 	@$(BUILD) $(PROGRAMS)
@@ -198,7 +198,7 @@ bench-scale: deps ## Measures how throughput grows with added nodes under CPU qu
 
 bench-sites: deps ## Measures linearizable reads at three distant zones (as root); see docs/benchmarks-zones.md
 	@$(CARGO) build --release -p scatter-node -p scatter-gateway
-	@exec python3 -B crates/bench/sites/sites.py --binaries "$(TARGET)/release" $(ARGS)
+	@exec python3 -B crates/dev/bench/sites/sites.py --binaries "$(TARGET)/release" $(ARGS)
 
 scale: deps ## Models a ring of 100,000 groups and rewrites its part of docs/benchmarks.md
 	@exec cargo run --release -p scatter-scale -- --write $(ARGS)

@@ -29,7 +29,7 @@ else
     compose() { docker-compose --file docker/compose.yaml "$@"; }
 fi
 
-# Sets the variable named to a free port. As in crates/e2e: below those for outgoing connections, and locked through a file.
+# Sets the variable named to a free port. As in crates/dev/e2e: below those for outgoing connections, and locked through a file.
 take_port() {
     local port lock folder=${TMPDIR:-/tmp}/scatter-e2e-ports
     mkdir -p "$folder"

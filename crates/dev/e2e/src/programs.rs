@@ -58,7 +58,7 @@ fn once_a_run(folder: &Path, build: impl FnOnce()) {
 }
 
 fn build(folder: &Path) {
-    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     let mut command = Command::new(top.join("scripts/cargo.sh"));
     command.current_dir(&top).args(["build", "--quiet", "--bins", "--target-dir"]);
     command.arg(folder.parent().expect("the target directory"));

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-TOP = Path(__file__).resolve().parents[3]
+TOP = Path(__file__).resolve().parents[4]
 WAIT_SECONDS = 60
 PORTS = {"node": 7101, "gateway": 8080, "admin": 8081}
 # With these off, only the test's own operations change the ring.

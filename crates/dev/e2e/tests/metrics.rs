@@ -30,7 +30,7 @@ fn the_reference_lists_every_metric() {
         put_patiently(gateway, &format!("users/{number}"), b"value");
         assert!(get_patiently(gateway, &format!("users/{number}")).is_some());
     }
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(DOCUMENT);
+    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(DOCUMENT);
     let document = std::fs::read_to_string(document).expect("the document");
     // What a node shows of its peers is made anew four times a second.
     let node = cluster.nodes[0].http;
