@@ -172,35 +172,35 @@ loom: deps ## Checks the read word under every interleaving of threads
 	CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 RUSTFLAGS="--cfg loom" \
 	    cargo test --release --target-dir "$(TARGET)/loom" -p scatter-core --test loom_read_word $(ARGS)
 
-bench: deps ## Measures Scatter against etcd and rewrites docs/benchmarks.md
+bench: deps ## Measures Scatter against etcd and rewrites docs/reference/benchmarks.md
 	@exec scripts/bench.sh $(ARGS)
 
-bench-full: deps ## Measures stores of 10 million keys against etcd, then of larger values; rewrites its parts of docs/benchmarks.md
+bench-full: deps ## Measures stores of 10 million keys against etcd, then of larger values; rewrites its parts of docs/reference/benchmarks.md
 	@scripts/bench.sh full --apart $(ARGS)
 	@exec scripts/bench.sh full --keys 2500000 --value-bytes 1024 $(ARGS)
 
-bench-scans: deps ## Measures scans against etcd, and one of 10 million keys; rewrites its part of docs/benchmarks.md
+bench-scans: deps ## Measures scans against etcd, and one of 10 million keys; rewrites its part of docs/reference/benchmarks.md
 	@exec scripts/bench.sh scans $(ARGS)
 
-bench-security: deps ## Measures what TLS, callers and crowds cost; rewrites its part of docs/benchmarks.md
+bench-security: deps ## Measures what TLS, callers and crowds cost; rewrites its part of docs/reference/benchmarks.md
 	@exec scripts/bench.sh security $(ARGS)
 
-bench-neighbours: deps ## Measures a small client beside demanding ones; rewrites its part of docs/benchmarks.md
+bench-neighbours: deps ## Measures a small client beside demanding ones; rewrites its part of docs/reference/benchmarks.md
 	@exec scripts/bench.sh neighbours $(ARGS)
 
-bench-groups: deps ## Measures what groups cost, split, merge and replace their dead; rewrites its part of docs/benchmarks.md
+bench-groups: deps ## Measures what groups cost, split, merge and replace their dead; rewrites its part of docs/reference/benchmarks.md
 	@$(CARGO) build --release -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench
 	@exec "$(TARGET)/release/scatter-bench" groups --made-by 'make bench-groups$(if $(ARGS), ARGS="$(ARGS)")' \
-	    --json "$(TARGET)/release/groups.json" --write docs/benchmarks.md $(ARGS)
+	    --json "$(TARGET)/release/groups.json" --write docs/reference/benchmarks.md $(ARGS)
 
-bench-scale: deps ## Measures how throughput grows with added nodes under CPU quotas (as root); rewrites its part of docs/benchmarks.md
+bench-scale: deps ## Measures how throughput grows with added nodes under CPU quotas (as root); rewrites its part of docs/reference/benchmarks.md
 	@exec scripts/bench.sh scale $(ARGS)
 
 bench-sites: deps ## Measures linearizable reads at three distant zones (as root); see docs/benchmarks-zones.md
 	@$(CARGO) build --release -p scatter-node -p scatter-gateway
 	@exec python3 -B crates/dev/bench/sites/sites.py --binaries "$(TARGET)/release" $(ARGS)
 
-scale: deps ## Models a ring of 100,000 groups and rewrites its part of docs/benchmarks.md
+scale: deps ## Models a ring of 100,000 groups and rewrites its part of docs/reference/benchmarks.md
 	@exec cargo run --release -p scatter-scale -- --write $(ARGS)
 
 churn: deps ## Kills and replaces real nodes under load for two minutes; ARGS="--duration 1h --median-lifetime 10m"

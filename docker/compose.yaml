@@ -4,7 +4,7 @@
 #   docker compose -f docker/compose.yaml run --rm ctl ring
 #   docker compose -f docker/compose.yaml --profile monitoring up --wait
 #
-# Everything listens on 127.0.0.1 alone, and wants TLS and a token; `setup` makes them. docs/containers.md tells how to fetch them, how to
+# Everything listens on 127.0.0.1 alone, and wants TLS and a token; `setup` makes them. docs/how-to/docker.md tells how to fetch them, how to
 # do harm to the cluster, and how it heals.
 
 x-service: &service

@@ -89,7 +89,7 @@ TOML
     targets gateway gateway-1:8080 gateway-2:8080
     targets admin admin:8081
     echo "setup: security is '$mode'"
-    [ "$mode" = require ] || echo "setup: this cluster is not protected; SECURITY=require changes that, see docs/containers.md"
+    [ "$mode" = require ] || echo "setup: this cluster is not protected; SECURITY=require changes that, see docs/how-to/docker.md"
 }
 
 case ${1:-} in

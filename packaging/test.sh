@@ -172,7 +172,7 @@ reads() { [ "$(on "$1" scatterctl get greeting)" = hello ] || fail "machine $1 d
 
 install_on() { on "$1" apt-get install -q -y "/root/$2.deb" >"$work/install" 2>&1 || { cat "$work/install"; fail "it does not install"; }; }
 
-# As docs/packages.md says: a further machine gets its files from the first before it installs.
+# As docs/how-to/debian.md says: a further machine gets its files from the first before it installs.
 give_files() {
     local i=$1
     on 1 scatterctl certs sign node --dir /etc/scatter/authority --out "node-$i" --host "127.0.0.$i" >/dev/null

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures Scatter against etcd and a bare HTTP server on this machine and writes docs/benchmarks.md.
+# Measures Scatter against etcd and a bare HTTP server on this machine and writes docs/reference/benchmarks.md.
 #
 # Builds the release binaries, gets etcd through scripts/etcd.sh, and runs `scatter-bench compare`.
 # Arguments are handed on (`scripts/bench.sh --rounds 1 --connections 64,256`); a later one overrides these here.
@@ -26,15 +26,15 @@ if [ "$(id -u)" = 0 ] && command -v ip unshare >/dev/null; then
     alone=(unshare --net sh -c 'ip link set lo up && exec "$@"' sh)
 fi
 if [ -z "${etcd:-}" ]; then
-    exec "${alone[@]}" "$binaries/scatter-bench" "$@" --made-by "scripts/bench.sh $*" --write docs/benchmarks.md
+    exec "${alone[@]}" "$binaries/scatter-bench" "$@" --made-by "scripts/bench.sh $*" --write docs/reference/benchmarks.md
 fi
 if [ "${1:-}" = scale ]; then
     exec "${alone[@]}" "$binaries/scatter-bench" scale --etcd "$etcd" --made-by "scripts/bench.sh $*" \
-        --json "$binaries/growth.json" --write docs/benchmarks.md "${@:2}"
+        --json "$binaries/growth.json" --write docs/reference/benchmarks.md "${@:2}"
 fi
 if [ "${1:-}" = scans ] || [ "${1:-}" = full ]; then
-    exec "${alone[@]}" "$binaries/scatter-bench" "$@" --etcd "$etcd" --made-by "scripts/bench.sh $*" --write docs/benchmarks.md
+    exec "${alone[@]}" "$binaries/scatter-bench" "$@" --etcd "$etcd" --made-by "scripts/bench.sh $*" --write docs/reference/benchmarks.md
 fi
 exec "${alone[@]}" "$binaries/scatter-bench" compare --etcd "$etcd" --gap-trials 5 \
     --made-by "scripts/bench.sh${*:+ $*}" --json "$binaries/benchmarks.json" \
-    --write docs/benchmarks.md "$@"
+    --write docs/reference/benchmarks.md "$@"

@@ -45,7 +45,7 @@ check_compiler() {
         || fail "the C++ compiler ${compiler[*]} does not work; set CXX to another one"
     read -r pointer_bytes glibc gcc clang <<<"$facts"
     [ "$pointer_bytes" = 8 ] || fail "Scatter needs a 64-bit system"
-    [ "$glibc" != __GLIBC__ ] || fail "Scatter needs glibc; on other systems use containers (docs/containers.md)"
+    [ "$glibc" != __GLIBC__ ] || fail "Scatter needs glibc; on other systems use containers (docs/how-to/docker.md)"
     [ "$clang" != __clang_major__ ] || clang=0
     ((gcc >= 11 || clang >= 10)) \
         || fail "${compiler[*]} is too old for RocksDB; install g++ 11 or clang++ 10 or newer, and set CXX to it"
@@ -99,7 +99,7 @@ check_lint() {
     rustup component add "${missing[@]}" >&2 || fail "rustup could not add: ${missing[*]}"
 }
 
-[ "$(uname -s)" = Linux ] || fail "Scatter needs Linux; on other systems use containers (docs/containers.md)"
+[ "$(uname -s)" = Linux ] || fail "Scatter needs Linux; on other systems use containers (docs/how-to/docker.md)"
 check_rust
 check_packages
 check_compiler

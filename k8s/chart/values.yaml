@@ -33,7 +33,7 @@ node:
   # The chart sets those of addresses, data and zone, an `http.linger_ms` of 5000, and a quarter of the memory as cache.
   config: {}
   storage:
-    # Of each node's volume. Larger later: see docs/kubernetes.md.
+    # Of each node's volume. Larger later: see docs/how-to/kubernetes.md.
     size: 10Gi
     # The storage class; without it the cluster's default.
     class: ""
@@ -224,7 +224,7 @@ security:
     # Kubernetes as the issuer `cluster`, so that pods call with tokens of their service accounts.
     kubernetes:
       # Whether it is one. The programs get a projected token, with which they fetch its keys.
-      # Leave it off on Amazon EKS, and put the issuer into `file`: see docs/kubernetes.md.
+      # Leave it off on Amazon EKS, and put the issuer into `file`: see docs/how-to/kubernetes.md.
       enabled: false
       # The audience of callers' tokens.
       audience: scatter

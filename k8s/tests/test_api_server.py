@@ -247,7 +247,7 @@ def test_helm_takes_numbers_back_by_force(server: ApiServer) -> None:
 
 
 def test_volumes_grow(server: ApiServer) -> None:
-    """As docs/kubernetes.md says."""
+    """As docs/how-to/kubernetes.md says."""
     there, sizes = Namespace(server), ("10Gi", "50Gi")
     before, after = ({"node": {"storage": {"size": size, "class": there.name}}} for size in sizes)
     about = {"metadata": {"name": there.name}, "provisioner": "kubernetes.io/no-provisioner"}

@@ -146,7 +146,7 @@ def test_each_monitor_finds_one_service(name: str) -> None:
 
 
 def for_life(found: list[dict]) -> dict:
-    """What Kubernetes lets nobody change of a StatefulSet, but for its claims' size and class (docs/kubernetes.md)."""
+    """What Kubernetes lets nobody change of a StatefulSet, but for its claims' size and class (docs/how-to/kubernetes.md)."""
     spec = copy.deepcopy(of_kind(found, "StatefulSet")[0]["spec"])
     free = ("replicas", "template", "updateStrategy", "persistentVolumeClaimRetentionPolicy")
     for field in (*free, "minReadySeconds", "revisionHistoryLimit", "ordinals"):

@@ -10,7 +10,7 @@ from conftest import PICTURES, eventually
 from front import page as document
 
 MOST_BYTES = 100 * 1024
-# What is measured on a machine with nothing else to do is in docs/performance.md; here others may work beside it.
+# What is measured on a machine with nothing else to do is in docs/internals/performance.md; here others may work beside it.
 MOST_MS = {"first picture": 3000, "refresh": 250}
 
 REFRESH = """

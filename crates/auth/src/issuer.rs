@@ -113,7 +113,7 @@ impl Issuer {
         Some(format!(
             "the API server does not publish the key that signed this pod's token, as on Amazon EKS; in \
              `[issuer.{name}]` replace `kubernetes = true` by `issuer = \"{issuer}\"` and the URL of its keys, on EKS \
-             `keys = \"{issuer}/keys\"` (docs/security.md#amazon-eks)"
+             `keys = \"{issuer}/keys\"` (docs/how-to/secure.md#amazon-eks)"
         ))
     }
 

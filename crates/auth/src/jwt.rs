@@ -112,7 +112,7 @@ impl Verifier {
         if candidates.is_empty() {
             issuer.is_missed.store(true, Ordering::Relaxed);
             return Err(refused(if by.lacks_own_key {
-                "names a key that the Kubernetes API server does not publish; see docs/security.md#amazon-eks"
+                "names a key that the Kubernetes API server does not publish; see docs/how-to/secure.md#amazon-eks"
             } else {
                 "names a key that is not known; the issuer's keys are fetched anew within 30 s"
             }));

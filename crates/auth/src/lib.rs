@@ -1,4 +1,4 @@
-//! Callers and their rights. `docs/security.md` is the manual.
+//! Callers and their rights. `docs/how-to/secure.md` is the manual.
 //!
 //! ```text
 //!   header, certificate ──► Visit::caller ───► Caller ──► Caller::allow(request) ──► Allowed<request> ──► backend

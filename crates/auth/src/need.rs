@@ -4,7 +4,7 @@ use std::fmt;
 
 /// An operator's order. Its dry run takes the same right.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "the orders of docs/reference/orders.md")]
+#[allow(missing_docs, reason = "the orders of docs/reference/admin-api.md")]
 pub enum Order {
     Split,
     Merge,

@@ -45,7 +45,7 @@ fn a_fault_is_told_with_its_line_and_no_secret() {
 
 #[test]
 fn the_manuals_file_is_good() {
-    let manual = include_str!("../../../docs/security.md");
+    let manual = include_str!("../../../docs/how-to/secure.md");
     let text =
         manual.split("```toml\n").find(|block| block.starts_with("[role.shop]")).unwrap().split("```").next().unwrap();
     let policy = Policy::read(None, file(text).path()).unwrap();
@@ -124,7 +124,7 @@ fn a_caller_lasts_as_long_as_its_last_token() {
 
 #[test]
 fn the_manuals_entry_for_the_admin_program_allows_every_operation() {
-    let mut blocks = include_str!("../../../docs/security.md").split("```");
+    let mut blocks = include_str!("../../../docs/how-to/secure.md").split("```");
     let text = blocks.find(|block| block.contains("[who.page]")).unwrap().strip_prefix("toml").unwrap();
     let policy = Policy::read(None, file(text).path()).unwrap();
     for need in Order::ALL.map(Need::Order).into_iter().chain([Need::Status, Need::Read(b"a")]) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// Where documents are, from the top of the repository.
-const PLACES: [&str; 4] = ["README.md", "docs", "crates", "k8s"];
+const PLACES: [&str; 5] = ["README.md", "CONTRIBUTING.md", "docs", "crates", "k8s"];
 
 fn documents(place: &Path, found: &mut Vec<PathBuf>) {
     if place.is_dir() {

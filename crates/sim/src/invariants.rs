@@ -1,4 +1,4 @@
-//! What must always hold, checked after every step. `docs/invariants.md` tells each in words; the numbers are the same.
+//! What must always hold, checked after every step. `docs/internals/invariants.md` tells each in words; the numbers are the same.
 
 use crate::disk::Log;
 use crate::history::Time;
@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("invariant I{number}: {text}")]
 pub struct Broken {
-    /// Which, as `docs/invariants.md` counts them.
+    /// Which, as `docs/internals/invariants.md` counts them.
     pub number: u32,
     /// What was seen.
     pub text: String,

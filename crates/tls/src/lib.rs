@@ -1,4 +1,4 @@
-//! TLS for both ports of Scatter's programs. `docs/security.md` is the manual.
+//! TLS for both ports of Scatter's programs. `docs/how-to/secure.md` is the manual.
 //!
 //! A [`Tls`] holds what the PEM files of [`TlsSettings`] said when they last fitted together. It turns sockets into [`Stream`]s, plain or
 //! not as its [`Mode`]s allow, and tells who is at the other end ([`Peer`]). When [`Tls::reload`] takes new files it cuts off whoever they no longer

@@ -20,7 +20,7 @@ lock out all clients. The object is then immutable, so the API server refuses. T
 {{- $annotations := index . 2 -}}
 {{- if not (fromJson (include "scatter.found" (list (index . 0) "Service" ""))) -}}
 {{- $warning := "Rendered without a cluster, with new keys. Replacing the keys of a running release causes an outage." -}}
-{{- $_ := set $annotations "scatter.internal/warning" (print $warning " See docs/kubernetes.md.") -}}
+{{- $_ := set $annotations "scatter.internal/warning" (print $warning " See docs/how-to/kubernetes.md.") -}}
 immutable: true
 {{- end }}
 metadata: {{ include "scatter.metadata" (list (index . 0) "security" (index . 1) $annotations) | nindent 2 }}

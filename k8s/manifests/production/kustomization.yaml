@@ -7,7 +7,7 @@
 #   kubectl create configmap scatter-callers --from-file=security/auth.toml
 #   kubectl create secret generic scatter-tokens --from-file=security/prometheus.token
 #
-# A cluster that runs without them must get there in steps: see docs/kubernetes.md.
+# A cluster that runs without them must get there in steps: see docs/how-to/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -117,7 +117,7 @@ const TROUBLES = {
     grade: "weak",
     title: (all) => many(all.length, "program stands", "programs stand") + " open to the network",
     notice: "Anybody who reaches them can read and change all data.",
-    todo: () => ["Turn TLS and callers on, one restart at a time, as ", code("docs/security.md"), " tells."],
+    todo: () => ["Turn TLS and callers on, one restart at a time, as ", code("docs/how-to/secure.md"), " tells."],
   },
 };
 const other = {

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Every arrow may be lost or repeated; every word in brackets is an entry of the group's own log, checked when it is
-//! applied. `docs/protocol/group-operations.md` tells why this is safe. Here: the bodies of the entries and what a group
+//! applied. `docs/internals/merge-and-repartition.md` tells why this is safe. Here: the bodies of the entries and what a group
 //! keeps of them; [`transitions`]: what they do to a group's state; [`messages`]: what groups say to each other;
 //! [`coordinator`], [`participant`], [`links`], [`order`], [`recovery`]: what a leader does about it; [`claims`]: what a recovery leaves to others; [`surroundings`]: what it
 //! hears of other groups beside that.

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Unsafe, because what only the lost members had is gone, and because they may not be lost at all: then there are two
-//! owners until they hear of it. `docs/protocol/recovery.md` tells what holds nevertheless. Nothing is served while it lasts.
+//! owners until they hear of it. `docs/internals/recovery.md` tells what holds nevertheless. Nothing is served while it lasts.
 //! It lives with the replica that took the order; what it had decided when that one goes is found by the next attempt.
 
 use super::claims::{self, Claim, Left, MAX_CLAIMS, RecoveryOrder};

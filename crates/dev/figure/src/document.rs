@@ -3,9 +3,9 @@
 use std::io;
 use std::path::Path;
 
-const DOCUMENT: &str = "benchmarks.md";
+const DOCUMENT: &str = "reference/benchmarks.md";
 
-/// A program's part of `docs/benchmarks.md`, between `<!-- name:begin -->` and `<!-- name:end -->`, and its figure
+/// A program's part of `docs/reference/benchmarks.md`, between `<!-- name:begin -->` and `<!-- name:end -->`, and its figure
 /// `docs/figures/name.svg`.
 #[derive(Clone, Copy, Debug)]
 pub struct Section {

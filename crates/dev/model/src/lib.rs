@@ -19,7 +19,7 @@
 //! - **A replica** is a log on disk, a store, and what of the store a crash would leave.
 //! - **Names of nodes** mean nothing: states are explored up to exchanging them.
 //!
-//! `docs/protocol/model.md` says what is left out, and why that is fair.
+//! `docs/internals/model.md` says what is left out, and why that is fair.
 
 pub mod action;
 pub mod canonical;

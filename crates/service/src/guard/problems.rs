@@ -78,7 +78,7 @@ impl Guard {
             lines.push(r#"auth.mode = "on""#);
             lines.extend(self.auth().file().is_none().then_some(r#"auth.file = "auth.toml""#));
         }
-        let way = "docs/security.md tells how to get there while the cluster runs";
+        let way = "docs/how-to/secure.md tells how to get there while the cluster runs";
         (!open.is_empty()).then(|| format!("{}. The settings lack {}; {way}", open.join("; "), lines.join(", ")))
     }
 }

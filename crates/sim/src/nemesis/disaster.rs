@@ -2,7 +2,7 @@
 //!
 //! What only the lost members had is lost, and no protocol brings it back. So a disaster strikes only where one survivor's disk
 //! holds all that was decided in every group that loses its majority: then a recovery has to lose nothing, and everything
-//! that is checked must hold through it. The operator does as `docs/protocol/recovery.md` says: condemns the lost nodes everywhere,
+//! that is checked must hold through it. The operator does as `docs/internals/recovery.md` says: condemns the lost nodes everywhere,
 //! and orders the recovery once all survivors know. One of the lost comes back with its disk.
 
 mod outdated;

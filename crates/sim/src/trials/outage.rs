@@ -86,7 +86,7 @@ impl World {
         self.run_until(self.now + EXPIRES_WITHIN - SECOND / 10)?;
         let due = self.workload.take_due(self.now);
         if leaders.len() > 1 || leaders.iter().any(|host| is_excused[*host]) {
-            // The next leader failed at once, or cannot tell how old a deadline is: the outage need not count (docs/api.md).
+            // The next leader failed at once, or cannot tell how old a deadline is: the outage need not count (docs/reference/http-api.md).
             return Ok(());
         }
         for (key, version) in due {
@@ -157,7 +157,7 @@ impl World {
         self.network.heal();
         self.quietly_until(LED_WITHIN, |world| world.is_settled() && world.is_there(&short).is_some())?;
         self.quietly_for(EXPIRES_WITHIN)?;
-        // A leader that lacked the decision cannot tell when that was made (docs/protocol/paxos.md).
+        // A leader that lacked the decision cannot tell when that was made (docs/internals/consensus.md).
         let lacked = decided.contains(&true) && self.leader_of(gainer).is_some_and(|host| !decided[host]);
         require(41, lacked || self.is_there(&short) != Some(true), || {
             format!("{short:?} was due while it was sealed")

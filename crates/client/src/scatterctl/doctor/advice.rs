@@ -148,7 +148,7 @@ const ALL: [(&str, &str, &str, &str); 31] = [
     (
         "unprotected",
         "Anybody who reaches those ports can read and change all data.",
-        "Turn TLS and callers on, one restart at a time, as docs/security.md tells. It begins with:",
+        "Turn TLS and callers on, one restart at a time, as docs/how-to/secure.md tells. It begins with:",
         "scatterctl certs new",
     ),
     (
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn there_is_advice_on_every_problem_in_the_documents() {
-        let top = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations.md");
+        let top = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/how-to/operate.md");
         let document = std::fs::read_to_string(top).expect("the document");
         let rows = document.lines().skip_while(|line| !line.starts_with("| kind of problem |")).skip(2);
         let rows = rows.take_while(|line| line.starts_with('|'));

@@ -138,9 +138,10 @@ fn limits_are_named_and_a_program_that_ends_sends_those_away_who_wait() {
     assert_eq!((write.status, write.is_not_applied(), read.status), (503, true, 503));
 }
 
-/// Runs the script that stands behind a heading of `docs/api.md`.
+/// Runs the script that stands behind a heading of `docs/reference/http-api.md`.
 fn example(heading: &str, gateway: SocketAddr, cluster: &Cluster) -> Child {
-    let (_, section) = include_str!("../../../../../docs/api.md").split_once(&format!("# {heading}\n")).expect(heading);
+    let (_, section) =
+        include_str!("../../../../../docs/reference/http-api.md").split_once(&format!("# {heading}\n")).expect(heading);
     let script = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("a script");
     let mut shell = Command::new("sh");
     shell.args(["-ec", &script.replace("127.0.0.1:8080", &gateway.to_string())]).env("no_proxy", "*");

@@ -1,7 +1,7 @@
 //! The consensus log: what [`Write`]s were handed out, on disk, synced before anybody hears of them.
 //!
 //! [`Log`] is what the node needs of an engine. [`SegmentLog`] is the engine: preallocated files written front to back,
-//! recycled when nothing in them is live. `docs/log-engine.md` has the figures behind the choice.
+//! recycled when nothing in them is live. `docs/internals/log-engine.md` has the figures behind the choice.
 //!
 //! # Life of a segment
 //!

@@ -78,7 +78,7 @@ fn the_manuals_commands_for_openssl_make_a_nodes_certificate() {
     if Command::new("openssl").arg("version").output().is_err() {
         return scatter_e2e::not_run("the commands for openssl", "there is no openssl");
     }
-    let manual = include_str!("../../../../../../docs/security.md");
+    let manual = include_str!("../../../../../../docs/how-to/secure.md");
     let lines =
         manual.split("```sh\n").find(|block| block.starts_with("new=")).and_then(|block| block.split("```").next());
     let (mut cluster, _security) = Cluster::prepare_secure(1);
