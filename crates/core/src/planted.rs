@@ -474,6 +474,18 @@ bugs! {
     LeftOutUnforgotten => "left-out-unforgotten",
 }
 
+/// Plants a bug in a value or a condition.
+pub trait OrBug: Sized {
+    /// Returns `self`, the correct value. Returns `wrong()` only while the simulator has enabled `bug`.
+    #[inline(always)]
+    #[must_use]
+    fn or_bug(self, bug: Bug, wrong: impl FnOnce() -> Self) -> Self {
+        if on(bug) { wrong() } else { self }
+    }
+}
+
+impl<T> OrBug for T {}
+
 #[cfg(feature = "planted")]
 mod switch {
     use super::Bug;
