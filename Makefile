@@ -170,7 +170,7 @@ model: deps ## Explores the model of the operations between groups, every state 
 
 loom: deps ## Checks the read word under every interleaving of threads
 	CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 RUSTFLAGS="--cfg loom" \
-	    cargo test --release --target-dir "$(TARGET)/loom" -p scatter-core --test loom_read_word $(ARGS)
+	    cargo test --release --target-dir "$(TARGET)/loom" -p scatter-core --test loom_read_gate $(ARGS)
 
 bench: deps ## Measures Scatter against etcd and rewrites docs/reference/benchmarks.md
 	@exec scripts/bench.sh $(ARGS)

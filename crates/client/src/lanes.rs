@@ -4,7 +4,7 @@
 
 use parking_lot::Mutex;
 use scatter_core::command::LaneUse;
-use scatter_core::types::{SessionId, Version};
+use scatter_core::types::{ClientId, Version};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -21,7 +21,7 @@ struct Lane {
 /// All lanes of one session.
 #[derive(Debug)]
 pub(crate) struct Lanes {
-    session: SessionId,
+    session: ClientId,
     count: u32,
     free: Mutex<Vec<Lane>>,
     permits: Arc<Semaphore>,
@@ -31,7 +31,7 @@ pub(crate) struct Lanes {
 
 impl Lanes {
     /// `count` lanes of a session.
-    pub(crate) fn new(session: SessionId, count: u32) -> Self {
+    pub(crate) fn new(session: ClientId, count: u32) -> Self {
         let free = (0..count).rev().map(|number| Lane { number, sequence: 0 }).collect();
         Self {
             session,
@@ -124,7 +124,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_lane_is_held_by_one_operation_and_its_sequence_rises() {
-        let lanes = Arc::new(Lanes::new(SessionId(1), 2));
+        let lanes = Arc::new(Lanes::new(ClientId(1), 2));
         let (first, second) = (lanes.open().await, lanes.open().await);
         assert_ne!(first.lane_use().lane, second.lane_use().lane);
         assert_eq!(lanes.in_use(), 2);
@@ -143,9 +143,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_put_back_with_its_memory_names_its_operations_anew() {
-        let before = Arc::new(Lanes::new(SessionId(1), 1));
+        let before = Arc::new(Lanes::new(ClientId(1), 1));
         drop(before.open().await);
-        let copy = Lanes { free: Mutex::new(before.free.lock().clone()), ..Lanes::new(SessionId(1), 1) };
+        let copy = Lanes { free: Mutex::new(before.free.lock().clone()), ..Lanes::new(ClientId(1), 1) };
         let (first, again) = (before.open().await.lane_use(), Arc::new(copy).open().await.lane_use());
         assert_eq!((first.session, first.lane), (again.session, again.lane));
         assert_ne!(first.sequence, again.sequence);
@@ -153,7 +153,7 @@ mod tests {
 
     #[tokio::test]
     async fn no_lane_use_repeats_under_concurrency() {
-        let lanes = Arc::new(Lanes::new(SessionId(1), 3));
+        let lanes = Arc::new(Lanes::new(ClientId(1), 3));
         let tasks: Vec<_> = (0..200)
             .map(|_| {
                 let lanes = Arc::clone(&lanes);
@@ -173,7 +173,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_stamp_is_what_was_heard_before_the_first_attempt() {
-        let lanes = Arc::new(Lanes::new(SessionId(1), 1));
+        let lanes = Arc::new(Lanes::new(ClientId(1), 1));
         lanes.heard(Version(5));
         lanes.heard(Version(3));
         let mut open = lanes.open().await;

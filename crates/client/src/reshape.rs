@@ -3,7 +3,7 @@
 use crate::cache::RingView;
 use crate::error::Reason;
 use scatter_core::group::Descriptor;
-use scatter_core::ops::order::Side;
+use scatter_core::ops::admin::Side;
 use scatter_core::ring::Position;
 use scatter_core::types::{ConfigurationVersion, GroupId, RangeVersion};
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use crate::shared_reads::SharedReads;
 use crate::wait::MAX_WAITING;
 use crate::write_windows::WriteWindows;
 use scatter_core::group::Descriptor;
-use scatter_core::types::{GroupId, NodeId, SessionId, Version};
+use scatter_core::types::{ClientId, GroupId, NodeId, Version};
 use scatter_wire::{
     Boundary, ClientBody, Connection, ConnectionMetrics, ConnectionOptions, Description, Epoch, ReplicaRole, ReplyBody,
 };
@@ -60,7 +60,7 @@ impl Shared {
         Self {
             cache: RingCache::default(),
             nodes: Nodes::new(options),
-            lanes: Arc::new(Lanes::new(SessionId(rand::random()), config.lanes)),
+            lanes: Arc::new(Lanes::new(ClientId(rand::random()), config.lanes)),
             in_flight: Arc::new(InFlight::new(config.max_in_flight)),
             waiting: Arc::new(InFlight::new(MAX_WAITING)),
             leaderless: Leaderless::default(),

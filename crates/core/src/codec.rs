@@ -6,8 +6,8 @@
 
 use crate::time::{Instant, LogTime, Wall};
 use crate::types::{
-    Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, LinksVersion, NodeId,
-    OperationCounter, RangeVersion, ReplicaName, RequestId, SessionId, Slot, TabletId, Version, WriteId,
+    Ballot, ClientId, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, LinksVersion, NodeId,
+    OperationCounter, RangeVersion, ReplicaName, RequestId, Slot, TabletId, Version, WriteId,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -120,7 +120,7 @@ wrapped!(
     NodeId,
     GroupId,
     ClusterId,
-    SessionId,
+    ClientId,
     Slot,
     Incarnation,
     ConfigurationVersion,

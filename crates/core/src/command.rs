@@ -4,7 +4,7 @@
 //! until it is applied. Decoding slices the same buffer.
 
 use crate::ring::Key;
-use crate::types::{SessionId, Version};
+use crate::types::{ClientId, Version};
 use crate::{codec_enum, codec_struct};
 use bytes::Bytes;
 
@@ -134,7 +134,7 @@ impl Operation {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LaneUse {
     /// Whose lane.
-    pub session: SessionId,
+    pub session: ClientId,
     /// Which of the session's lanes.
     pub lane: u32,
     /// Which operation in the lane, from 1.

@@ -26,7 +26,7 @@ pub struct Config {
     pub read_mode: ReadMode,
     /// How often a leader speaks when it has nothing to say.
     pub heartbeat: Duration,
-    /// Whether nodes speak for groups that have nothing to say themselves ([`crate::cover`]).
+    /// Whether nodes speak for groups that have nothing to say themselves ([`crate::heartbeats`]).
     pub covers: bool,
     /// The least time without a leader before a replica stands for election. Drawn anew for every wait.
     pub election_min: Duration,

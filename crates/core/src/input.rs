@@ -3,8 +3,8 @@
 use crate::entry::Room;
 use crate::group::{GroupState, Link};
 use crate::message::{PeerMessage, Piece};
+use crate::ops::admin::Order;
 use crate::ops::claims::RecoveryOrder;
-use crate::ops::order::Order;
 use crate::time::LogTime;
 use crate::types::{
     ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, RangeVersion, ReplicaName, RequestId,

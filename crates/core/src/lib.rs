@@ -1,14 +1,15 @@
 //! Scatter's protocol, without any input or output.
 
-pub mod birth;
+pub mod applier;
+pub mod bootstrap;
 pub mod codec;
 pub mod command;
 pub mod config;
-pub mod cover;
 pub mod durable;
 pub mod effects;
 pub mod entry;
 pub mod group;
+pub mod heartbeats;
 pub mod input;
 pub mod message;
 pub mod node;
@@ -21,13 +22,12 @@ pub mod replica;
 pub mod ring;
 pub mod rng;
 pub mod scan;
-pub mod stage;
 pub mod store;
 pub mod time;
 pub mod types;
 pub mod wait;
 
-pub use birth::Origin;
+pub use bootstrap::Origin;
 pub use config::{Config, ReadMode};
 pub use effects::Effects;
 pub use input::Input;

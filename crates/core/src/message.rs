@@ -3,10 +3,10 @@
 //! A message may be lost, repeated, delayed and reordered; nothing here relies on the transport for more than keeping the
 //! bytes of one message together. Every message between replicas carries both full names.
 
-use crate::cover::Covered;
 use crate::durable::{Binding, PeerRecord};
 use crate::entry::{Entry, Room};
 use crate::group::Configuration;
+use crate::heartbeats::Covered;
 use crate::ops::messages::GroupEnvelope;
 use crate::time::Instant;
 use crate::types::{Ballot, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, NodeId, ReplicaName, Slot};
@@ -313,7 +313,7 @@ pub enum PeerMessage {
         /// The slot at which it did.
         at: Slot,
     },
-    /// Asks to speak for groups that the sender leads and the receiver follows in ([`crate::cover`]).
+    /// Asks to speak for groups that the sender leads and the receiver follows in ([`crate::heartbeats`]).
     Cover {
         /// A number that no process of the sender uses twice; rises.
         proposal: u64,

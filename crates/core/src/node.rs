@@ -4,22 +4,22 @@
 //! effects. What one burst brought in shares entries, messages and the sync.
 
 mod index;
-mod passing;
+mod lifecycle;
 mod peers;
 mod start;
 
-use crate::birth::{Birth, Origin};
+use crate::bootstrap::{Birth, Origin};
 use crate::config::Config;
-use crate::cover::{Beat, Beaten, Covers};
 use crate::durable::{Merger, NodeRecord, PeerRecord, Tombstones, Write};
 use crate::effects::{Effects, MachineOrder, Outgoing, Refused, Reply};
 use crate::entry::Room;
-use crate::group::{Configuration, Link, Member, read_word::ReadWord};
+use crate::group::{Configuration, Link, Member, read_gate::ReadGate};
+use crate::heartbeats::{Beat, Beaten, Covers};
 use crate::input::{Input, MachineReport};
 use crate::message::{Envelope, Message, PeerMessage};
 use crate::ops::Pending;
 use crate::ops::messages::{GroupEnvelope, GroupMessage};
-use crate::ops::surroundings::{Looked, Looking};
+use crate::ops::neighbour_probes::{Looked, Looking};
 use crate::planted::{self, Bug};
 use crate::policy::{Busy, GroupLoad};
 use crate::readiness::Membership;
@@ -220,7 +220,7 @@ impl Node {
 
     /// The read word of a replica; the same for the replica's life in this process.
     #[must_use]
-    pub fn read_word(&self, group: GroupId) -> Option<Arc<ReadWord>> {
+    pub fn read_gate(&self, group: GroupId) -> Option<Arc<ReadGate>> {
         self.replicas.get(&group).map(|replica| replica.word.clone())
     }
 
@@ -692,7 +692,7 @@ impl Node {
     /// wait behind it for as long as the disk is full: so something follows that has a right to the reserve.
     fn press_outstanding(&mut self, effects: &mut Effects) {
         let bytes: usize = self.outstanding.iter().map(|batch| batch.bytes).sum();
-        if bytes > 0 && crate::paxos::room::fits_reserve(bytes) && !planted::on(Bug::FullDiskHeldUp) {
+        if bytes > 0 && crate::paxos::disk_space::fits_reserve(bytes) && !planted::on(Bug::FullDiskHeldUp) {
             self.taken += bytes;
             self.write_record(effects);
         }

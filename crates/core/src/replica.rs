@@ -5,22 +5,22 @@
 
 use crate::codec::Decode;
 use crate::config::Config;
-use crate::cover::Covers;
 use crate::durable::{HardState, Merger, NodeRecord, RecoveredReplica, Tombstones, Write};
 use crate::effects::{Apply, Effects, LogRead, Outgoing, Refused, Reply};
 use crate::entry::{Entry, EntryKind, Room};
-use crate::group::{Configuration, read_word::ReadWord};
+use crate::group::{Configuration, read_gate::ReadGate};
+use crate::heartbeats::Covers;
 use crate::input::MachineReport;
 use crate::message::{Envelope, Message, PeerMessage};
+use crate::ops::neighbour_probes::Looking;
 use crate::ops::recovery::Recovery;
-use crate::ops::surroundings::Looking;
 use crate::ops::{Gain, MAX_GAINED, Pending};
 use crate::paxos::acceptor::{Acknowledgement, Cursor, Grant, Unsynced};
 use crate::paxos::catch_up::Fetch;
 use crate::paxos::election::{Candidate, Follower};
 use crate::paxos::freshness::Freshness;
-use crate::paxos::hand_over::HandingOver;
 use crate::paxos::leader::Leader;
+use crate::paxos::leader_transfer::HandingOver;
 use crate::paxos::log::Log;
 use crate::paxos::member_reads::MemberReads;
 use crate::paxos::retirement::{Removal, Retired};
@@ -193,7 +193,7 @@ pub struct Replica {
     /// Truncation waits for these: each pulls a snapshot taken at the slot or later, until then.
     pub(crate) pins: BTreeMap<ReplicaName, (Slot, Instant)>,
     pub(crate) report: Option<MachineReport>,
-    pub(crate) word: Arc<ReadWord>,
+    pub(crate) word: Arc<ReadGate>,
     pub(crate) freshness: Freshness,
     pub(crate) member_reads: MemberReads,
     /// How many reads members have reported in their asks while this replica led.
@@ -260,7 +260,7 @@ impl Replica {
             pins: BTreeMap::new(),
             handed_over: None,
             report: None,
-            word: Arc::new(ReadWord::default()),
+            word: Arc::new(ReadGate::default()),
             freshness: Freshness::default(),
             member_reads: MemberReads::default(),
             reported_reads: 0,

@@ -67,7 +67,7 @@ id! {
 }
 id! {
     /// One client session: the owner of numbered lanes.
-    SessionId(u128), "32"
+    ClientId(u128), "32"
 }
 number! {
     /// A position in one group's log, from 1. Zero means "before the first".

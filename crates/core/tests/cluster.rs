@@ -11,8 +11,8 @@ use scatter_core::effects::{Refused, Reply};
 use scatter_core::group::{GroupState, Machine};
 use scatter_core::message::{Envelope, Message, PeerMessage};
 use scatter_core::ops::OperationId;
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ops::messages::{GroupEnvelope, GroupMessage};
-use scatter_core::ops::order::{Order, Side};
 use scatter_core::ring::Position;
 use scatter_core::store::Store;
 use scatter_core::types::{GroupId, RequestId, Slot, TabletId};
@@ -33,7 +33,7 @@ fn three_founders_elect_a_leader_and_decide() {
     cluster.run(20);
     assert!(requests.iter().all(|request| written(&cluster, *request)), "{:?}", cluster.replies);
     let group = cluster.group();
-    let word = cluster.process(leader).node.read_word(group).unwrap();
+    let word = cluster.process(leader).node.read_gate(group).unwrap();
     let now = cluster.clock(leader).instant;
     assert!(word.admit(|| now).is_some(), "the lease lets readers through");
 
@@ -68,7 +68,7 @@ fn a_former_leader_knows_how_old_its_data_is() {
     cluster.run(3000);
     assert_eq!(cluster.leader(), None);
     let group = cluster.group();
-    let word = cluster.process(leader).node.read_word(group).unwrap();
+    let word = cluster.process(leader).node.read_gate(group).unwrap();
     let fresh = word.fresh().expect("it has led");
     let lease = harness::config(leader).lease;
     assert!(fresh.after(lease) >= left && fresh <= left.after(lease), "{fresh:?} {left:?}");

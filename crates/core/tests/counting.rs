@@ -4,13 +4,13 @@
 
 use bytes::Bytes;
 use scatter_core::Input;
+use scatter_core::applier::Stage;
 use scatter_core::codec::{Decode, Encode};
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::effects::{Apply, MachineOrder};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{Configuration, Correction, GroupState, Limits, Machine, Member, Role};
 use scatter_core::ring::Key;
-use scatter_core::stage::Stage;
 use scatter_core::store::map::MapStore;
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, TabletId};

@@ -9,7 +9,7 @@ use harness::Cluster;
 use scatter_core::command::Outcome;
 use scatter_core::effects::{Refused, Reply};
 use scatter_core::entry::Room;
-use scatter_core::ops::order::Order;
+use scatter_core::ops::admin::Order;
 use scatter_core::ring::Position;
 use scatter_core::types::{GroupId, RequestId};
 use scatter_core::{Config, Input};

@@ -9,7 +9,7 @@ use harness::Cluster;
 use harness::network::{Fate, Rule};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::{Key, Position};
 use scatter_core::types::{FeatureLevel, GroupId, Incarnation, ReplicaName, RequestId};
 use scatter_core::{Config, Input, ReadMode};

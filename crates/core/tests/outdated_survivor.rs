@@ -9,7 +9,7 @@ use bytes::Bytes;
 use harness::Cluster;
 use proptest::prelude::*;
 use scatter_core::group::GroupState;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Position;
 use scatter_core::types::GroupId;
 use std::collections::BTreeMap;

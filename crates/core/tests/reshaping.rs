@@ -8,6 +8,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use scatter_core::Input;
+use scatter_core::applier::{Done, Stage};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Idempotency, LaneUse, Operation};
 use scatter_core::effects::{Apply, MachineOrder};
@@ -16,12 +17,11 @@ use scatter_core::group::{Configuration, GroupState, Limits, Machine, Member, Ro
 use scatter_core::message::Piece;
 use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, Resolve, Split, Surrender, Takeover};
 use scatter_core::ring::{Key, KeyRange, Position};
-use scatter_core::stage::{Done, Stage};
 use scatter_core::store::map::{Fault, MapStore};
 use scatter_core::store::{Store, StoreError};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{
-    ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, SessionId, Slot, Version,
+    ClientId, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -208,7 +208,7 @@ impl World {
             let value = Bytes::from(format!("value {}", self.sequence));
             let operation = Operation::Put { key: key(*index), value, ttl_ms: *ttl_ms, condition: Condition::Always };
             let lane = laned.then_some(LaneUse {
-                session: SessionId((index % 9).into()),
+                session: ClientId((index % 9).into()),
                 lane: 0,
                 sequence: self.sequence,
                 stamp: Version(u64::MAX / 4),
@@ -636,7 +636,7 @@ fn a_late_copy_of_a_write_is_not_applied_again_after_a_takeover() {
         let lower = |index: &u32| key(*index).position().0[0] < 0x80;
         let (low, high) = ((0..KEYS).find(lower).unwrap(), (0..KEYS).find(|index| !lower(index)).unwrap());
         let lane = |session: u128, sequence: u64, stamp: u64| LaneUse {
-            session: SessionId(session),
+            session: ClientId(session),
             lane: 0,
             sequence,
             stamp: Version(stamp),

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::Input;
+use scatter_core::applier::{Answered, Stage};
 use scatter_core::codec::{DecodeError, Encode};
 use scatter_core::command::{Command, Condition, Idempotency, LaneUse, Operation, Outcome};
 use scatter_core::effects::{Apply, MachineOrder};
@@ -14,12 +15,11 @@ use scatter_core::group::{
     highest_tablet, read, unused_spans,
 };
 use scatter_core::ring::Key;
-use scatter_core::stage::{Answered, Stage};
 use scatter_core::store::map::{Fault, MapBatch, MapStore, MapView};
 use scatter_core::store::{Batch, Loading, Read, Store, StoreError, Visit};
 use scatter_core::time::{Instant, LogTime};
 use scatter_core::types::{
-    ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, SessionId, TabletId, Version,
+    ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, RequestId, TabletId, Version,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ fn fill(machine: &mut Machine<MapStore>) {
     for index in 0..20u32 {
         let mut command = put(&format!("k{index}"), &[7; 30], index.is_multiple_of(3).then_some(5));
         let stamp = machine.state().stamp;
-        command.lane = Some(LaneUse { session: SessionId(index.into()), lane: index, sequence: 1, stamp });
+        command.lane = Some(LaneUse { session: ClientId(index.into()), lane: index, sequence: 1, stamp });
         if index == 5 {
             command.idempotency = Some(Idempotency { key: Bytes::from_static(b"once"), method: b'P', digest: 3 });
         }

@@ -18,8 +18,8 @@ use scatter_core::store::map::{Fault, MapStore};
 use scatter_core::store::{Store, StoreError};
 use scatter_core::time::LogTime;
 use scatter_core::types::{
-    ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, OperationCounter, RangeVersion,
-    ReplicaName, SessionId, Slot, TabletId, Version,
+    ClientId, ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, OperationCounter,
+    RangeVersion, ReplicaName, Slot, TabletId, Version,
 };
 use std::collections::BTreeMap;
 
@@ -752,7 +752,7 @@ impl Model {
             let known = self.lanes.get(&session).map_or(1, |lane| lane.0);
             let base = if what.stamp.0 { self.stamp } else { self.forgotten };
             LaneUse {
-                session: SessionId(session.into()),
+                session: ClientId(session.into()),
                 lane: 0,
                 sequence: known.saturating_add_signed(offset),
                 stamp: Version(base.saturating_add_signed(what.stamp.1)),

@@ -9,16 +9,16 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use scatter_core::Input;
+use scatter_core::applier::{Answered, Done, Stage};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Idempotency, Operation};
 use scatter_core::effects::{Apply, MachineOrder};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
-use scatter_core::group::read_word::ReadWord;
+use scatter_core::group::read_gate::ReadGate;
 use scatter_core::group::{Configuration, GroupState, Holding, Limits, Member, Role};
 use scatter_core::ops::claims::Kept;
 use scatter_core::ops::{Begin, Decide, OperationId, Pending, Prepare, Recover, Resolve, Split, Takeover};
 use scatter_core::ring::{Key, KeyRange, Position};
-use scatter_core::stage::{Answered, Done, Stage};
 use scatter_core::store::map::{MapBatch, MapStore, MapView};
 use scatter_core::store::{Read, Store, StoreError, Visit};
 use scatter_core::time::{Instant, LogTime};
@@ -167,7 +167,7 @@ fn told(mut input: Input) -> Option<String> {
 struct Node {
     store: Flaky,
     stage: Stage<Flaky>,
-    words: BTreeMap<GroupId, Arc<ReadWord>>,
+    words: BTreeMap<GroupId, Arc<ReadGate>>,
     told: Told,
 }
 

@@ -50,7 +50,7 @@ use harness::disk::{Disk, copy_store};
 use harness::network::{Fate, Rule};
 use harness::{Cluster, address, config, render};
 use scatter_core::entry::Room;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::policy::GroupLoad;
 use scatter_core::ring::{Key, Position};
 use scatter_core::store::map::MapStore;

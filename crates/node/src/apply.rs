@@ -17,15 +17,15 @@ use crate::storage::rocks::RocksStore;
 use progress::Progress;
 use reader::Reader;
 use scatter_core::Input;
+use scatter_core::applier::{Answered, Done, Stage};
 use scatter_core::command::Outcome;
 use scatter_core::effects::{Apply, MachineOrder};
 use scatter_core::entry::{Entry, Room};
 use scatter_core::group::Descriptor;
-use scatter_core::group::read_word::ReadWord;
+use scatter_core::group::read_gate::ReadGate;
 use scatter_core::input::MachineReport;
 use scatter_core::ops::Pending;
 use scatter_core::ring::Key;
-use scatter_core::stage::{Answered, Done, Stage};
 use scatter_core::store::{Store, StoreError};
 use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot, Version};
 use scatter_core::wait::Waits;
@@ -62,11 +62,11 @@ pub enum Job {
     /// An order of the core.
     Order(MachineOrder),
     /// A read that the replica with this read word has permitted.
-    Read(GroupId, Arc<ReadWord>, Key, Waiter),
+    Read(GroupId, Arc<ReadGate>, Key, Waiter),
     /// Something about requests that wait for a key.
     Wait(Box<WaitJob>),
     /// A replica's read word.
-    Attach(GroupId, Arc<ReadWord>),
+    Attach(GroupId, Arc<ReadGate>),
     /// The store has loaded something: pieces of snapshots may have waited for it.
     Loaded,
     /// What has been applied by each group, for a flush that begins after the answer.
@@ -205,7 +205,7 @@ struct Worker {
     inbox: Arc<Inbox>,
     reader: Reader,
     slices: Slices,
-    words: BTreeMap<GroupId, Arc<ReadWord>>,
+    words: BTreeMap<GroupId, Arc<ReadGate>>,
     figures: BTreeMap<GroupId, Arc<Figures>>,
     /// The operations that hold groups here, each with the version of the group's range when it began.
     held: BTreeMap<GroupId, (Held, RangeVersion)>,
@@ -639,7 +639,7 @@ impl Worker {
         figures.lanes.store(self.lanes(group), Ordering::Relaxed);
     }
 
-    fn read(&mut self, group: GroupId, word: &Arc<ReadWord>, key: &Key, waiter: Waiter) {
+    fn read(&mut self, group: GroupId, word: &Arc<ReadGate>, key: &Key, waiter: Waiter) {
         let position = key.position();
         // A replica that was removed and added again since the permission may hold older data.
         let is_same_replica = self.words.get(&group).is_some_and(|current| Arc::ptr_eq(current, word));
@@ -690,7 +690,7 @@ impl Worker {
                 held,
                 recovered: state.recovered.clone(),
                 absorbed: state.absorbed.iter().map(|(group, _)| *group).collect(),
-                word: self.words.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadWord::shut())),
+                word: self.words.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::shut())),
                 figures,
             }));
         }

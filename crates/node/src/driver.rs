@@ -541,7 +541,7 @@ impl Driver {
     fn attach_words(&mut self) {
         self.changed = self.node.take_changed();
         for group in self.changed.clone() {
-            match self.node.read_word(group) {
+            match self.node.read_gate(group) {
                 Some(word) => {
                     if self.attached.insert(group) {
                         self.push_job(Job::Attach(group, word));

@@ -3,7 +3,7 @@
 
 use crate::serving::{Served, Serving};
 use scatter_core::group::Link;
-use scatter_core::ops::order::Side;
+use scatter_core::ops::admin::Side;
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::store::{Store, StoreError};
 use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};

@@ -6,7 +6,7 @@ use crate::events::{Event, Inbox, Waiter};
 use crate::hearsay::Hearsay;
 use crate::serving::{Served, Serving};
 use scatter_core::node::Node;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::policy::{
     Absences, Action, Boundary, Command, Decision, Host, LedGroup, NodeHint, Outcome, POLL_INTERVAL, Proposal,
     RoundTrips, Runner, Sampler, Settings,

@@ -16,10 +16,10 @@ use crate::storage::rocks::{InMemory, RocksStore};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use scatter_core::command::Found;
-use scatter_core::group::read_word::{Glance, ReadWord};
+use scatter_core::group::read_gate::{Glance, ReadGate};
 use scatter_core::group::{Configuration, Descriptor, Links, TabletMap};
 use scatter_core::node::ReplicaStatus;
-use scatter_core::ops::surroundings::Looked;
+use scatter_core::ops::neighbour_probes::Looked;
 use scatter_core::ops::{OperationId, Pending, Recovered};
 use scatter_core::ring::routing::{MAX_NODE_ROUTES, RoutingTable};
 use scatter_core::ring::{Key, KeyRange, Position};
@@ -81,7 +81,7 @@ pub struct Served {
     /// Where its data lies, as far as it may be read.
     pub tablets: TabletMap,
     /// Whether it may be read.
-    pub word: Arc<ReadWord>,
+    pub word: Arc<ReadGate>,
     /// What moves with every batch.
     pub figures: Arc<Figures>,
 }

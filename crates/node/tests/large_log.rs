@@ -5,11 +5,11 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
+use scatter_core::applier::Stage;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::group::Limits;
 use scatter_core::ring::Key;
-use scatter_core::stage::Stage;
 use scatter_core::store::Store;
 use scatter_core::time::Now;
 use scatter_core::types::{GroupId, NodeId, RequestId, Slot};

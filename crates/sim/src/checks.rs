@@ -44,7 +44,7 @@ impl World {
         };
         let process = self.hosts[host].process.as_ref();
         let covered = process
-            .and_then(|process| process.node.read_word(envelope.from.group))
+            .and_then(|process| process.node.read_gate(envelope.from.group))
             .is_none_or(|word| word.covers(*decided));
         require(24, covered, || format!("host {host} shows slot {decided} as decided while its readers may not see it"))
     }
@@ -79,7 +79,7 @@ impl World {
                 continue;
             }
             let structural = entries.iter().any(|entry| entry.kind.is_structural());
-            let turned_back = process.node.read_word(*group).is_none_or(|word| word.is_withdrawn());
+            let turned_back = process.node.read_gate(*group).is_none_or(|word| word.is_withdrawn());
             require(25, !structural || turned_back, || {
                 format!("host {host} proposes a change of group {group} while readers are let through")
             })?;
@@ -287,7 +287,7 @@ impl World {
         for group in &self.observer.living() {
             let leased = |host: usize, process: &Process| {
                 let clock = self.hosts[host].clock.instant(self.now);
-                process.node.read_word(*group).is_some_and(|word| !word.glance().remaining(clock).is_zero())
+                process.node.read_gate(*group).is_some_and(|word| !word.glance().remaining(clock).is_zero())
             };
             if !leased(host, process) {
                 continue;

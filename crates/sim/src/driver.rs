@@ -11,6 +11,7 @@ use crate::policies::Policies;
 use crate::turns::Turns;
 use crate::visitors::Heard;
 use crate::world::{Event, World};
+use scatter_core::applier::{Answered, AppliedEntry, Done, Stage};
 use scatter_core::command::Outcome;
 use scatter_core::durable::Write;
 use scatter_core::effects::{Apply, Effects, LogRead, MachineOrder, Reply};
@@ -20,7 +21,6 @@ use scatter_core::input::Input;
 use scatter_core::message::{Message, PeerMessage};
 use scatter_core::node::{Boot, Node, RecoverError, ReplicaStatus};
 use scatter_core::readiness::CatchingUp;
-use scatter_core::stage::{Answered, AppliedEntry, Done, Stage};
 use scatter_core::store::StoreError;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, NodeId, RequestId, Slot};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -677,7 +677,7 @@ impl World {
         let groups: BTreeSet<GroupId> = process.node.groups().collect();
         let new: Vec<Work> = groups
             .difference(&process.attached)
-            .filter_map(|group| Some(Work::Attach(*group, process.node.read_word(*group)?)))
+            .filter_map(|group| Some(Work::Attach(*group, process.node.read_gate(*group)?)))
             .collect();
         process.attached = groups;
         new.into_iter().for_each(|work| self.queue_work(host, work));

@@ -8,17 +8,17 @@ use crate::replays::Replay;
 use crate::store::HostStore;
 use crate::turns::Turns;
 use crate::visitors::serving::{Caller, Visits, WaitWork};
+use scatter_core::applier::Stage as Machines;
 use scatter_core::config::Config;
 use scatter_core::effects::{Apply, MachineOrder};
 use scatter_core::entry::Room;
 use scatter_core::group::TabletMap;
-use scatter_core::group::read_word::{Glance, ReadWord};
+use scatter_core::group::read_gate::{Glance, ReadGate};
 use scatter_core::input::Input;
 use scatter_core::message::PeerMessage;
 use scatter_core::node::Node;
 use scatter_core::readiness::CatchingUp;
 use scatter_core::ring::{Key, KeyRange, Position};
-use scatter_core::stage::Stage as Machines;
 use scatter_core::store::map::MapView;
 use scatter_core::time::Instant;
 use scatter_core::types::{Ballot, ConfigurationVersion, GroupId, NodeId, RangeVersion, RequestId, Slot};
@@ -34,7 +34,7 @@ pub enum Work {
     /// Carry out an order.
     Order(MachineOrder),
     /// Keep this replica's read word up to date.
-    Attach(GroupId, Arc<ReadWord>),
+    Attach(GroupId, Arc<ReadGate>),
     /// Read for a reader that the loop let go on.
     Read(u64),
     /// Something about a request that waits.
@@ -53,7 +53,7 @@ pub struct Served {
     /// See `range`.
     pub range_version: RangeVersion,
     /// Whether it may be read.
-    pub word: Arc<ReadWord>,
+    pub word: Arc<ReadGate>,
 }
 
 /// Who waits for the answer to a request of the loop.
@@ -224,7 +224,7 @@ pub struct Process {
     /// What readers see.
     pub served: BTreeMap<GroupId, Served>,
     /// The words that the apply stage has.
-    pub words: BTreeMap<GroupId, Arc<ReadWord>>,
+    pub words: BTreeMap<GroupId, Arc<ReadGate>>,
     /// How old each replica last said that its data is at most.
     pub ages: BTreeMap<GroupId, Instant>,
     /// Groups whose word was handed to the apply stage.
@@ -340,7 +340,7 @@ impl Process {
             let tablets = self.stage.served(group)?;
             let state = self.stage.state(group)?;
             let (range, range_version) = (state.range.clone(), state.range_version);
-            let word = self.words.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadWord::shut()));
+            let word = self.words.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::shut()));
             Some((group, Served { tablets, range, range_version, word }))
         });
         self.served = served.collect();

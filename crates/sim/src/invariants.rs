@@ -12,7 +12,7 @@ use scatter_core::message::{Envelope, Message};
 use scatter_core::ops::{Obligation, OperationId, Pending};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::time::LogTime;
-use scatter_core::types::{Ballot, ClusterId, GroupId, NodeId, ReplicaName, SessionId, Slot, Version};
+use scatter_core::types::{Ballot, ClientId, ClusterId, GroupId, NodeId, ReplicaName, Slot, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -107,7 +107,7 @@ impl GroupRecord {
 pub struct Observer {
     groups: BTreeMap<GroupId, GroupRecord>,
     /// What became of each lane's operations, in whichever group.
-    lanes: BTreeMap<(SessionId, u32, u64), Outcome>,
+    lanes: BTreeMap<(ClientId, u32, u64), Outcome>,
     /// Nodes whose disk was wiped, rolled back or cloned: what they held is not counted on, and not missed.
     condemned: BTreeSet<NodeId>,
     /// The cluster that was founded.

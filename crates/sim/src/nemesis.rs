@@ -21,7 +21,7 @@ use crate::random::Random;
 use crate::transport::Packet;
 use crate::world::{Event, World};
 use losses::Ordered;
-use scatter_core::birth::Origin;
+use scatter_core::bootstrap::Origin;
 use scatter_core::config::ReadMode;
 use scatter_core::entry::Room;
 use scatter_core::group::Role;

@@ -9,7 +9,7 @@ use crate::world::{Event, World};
 use scatter_core::effects::Reply;
 use scatter_core::group::middle;
 use scatter_core::input::Input;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::policy::{
     Absences, Boundary, Command, Decision, Host, LedGroup, Outcome, ReplicaCounters, RoundTrips, Runner, Sampler,
     Settings, Switches, Traffic, Usage,

@@ -3,8 +3,8 @@
 use crate::host::Host;
 use crate::invariants::{Checked, require};
 use crate::world::World;
+use scatter_core::applier::Done;
 use scatter_core::input::Input;
-use scatter_core::stage::Done;
 use scatter_core::types::{GroupId, NodeId, ReplicaName, Slot};
 use std::collections::BTreeMap;
 

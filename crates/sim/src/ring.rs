@@ -9,7 +9,7 @@ use crate::world::{Event, World};
 use bytes::{BufMut, BytesMut};
 use scatter_core::group::{Configuration, GroupState};
 use scatter_core::input::Input;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::types::{GroupId, NodeId, Slot};
 

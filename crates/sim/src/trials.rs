@@ -31,7 +31,7 @@ use crate::world::World;
 use bytes::Bytes;
 use scatter_core::group::GroupState;
 use scatter_core::ops::Pending;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Position;
 use scatter_core::types::{GroupId, NodeId};
 

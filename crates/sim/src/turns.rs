@@ -3,9 +3,9 @@
 use crate::history::Time;
 use crate::invariants::{Checked, require};
 use crate::plan::SECOND;
+use scatter_core::applier::Done;
 use scatter_core::input::Input;
 use scatter_core::message::Piece;
-use scatter_core::stage::Done;
 use scatter_core::types::{GroupId, ReplicaName, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 

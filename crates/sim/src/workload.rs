@@ -17,7 +17,7 @@ use scatter_core::effects::Refused;
 use scatter_core::entry::Entry;
 use scatter_core::planted::{self, Bug};
 use scatter_core::ring::Key;
-use scatter_core::types::{SessionId, Version};
+use scatter_core::types::{ClientId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first of the keys that are written once, for a short time.
@@ -66,7 +66,7 @@ struct Current {
     write: Option<(Asked, Option<Idempotency>)>,
     stale: bool,
     /// The session it began in: a repeat names the same.
-    session: SessionId,
+    session: ClientId,
     stamp: Version,
     deadline: Time,
     /// The attempt that is not answered yet.
@@ -94,7 +94,7 @@ struct Worker {
 /// One session.
 #[derive(Debug)]
 struct Session {
-    id: SessionId,
+    id: ClientId,
     /// The highest version heard of.
     held: Version,
     /// Who leads the owner of a key, as far as it heard.
@@ -193,7 +193,7 @@ impl Workload {
     #[must_use]
     pub fn new(plan: &Plan, mut random: Random) -> Self {
         let sessions = (0..plan.sessions)
-            .map(|_| Session { id: SessionId(u128::from(random.next())), held: Version(0), leaders: BTreeMap::new() })
+            .map(|_| Session { id: ClientId(u128::from(random.next())), held: Version(0), leaders: BTreeMap::new() })
             .collect();
         let workers = (0..plan.sessions * plan.lanes)
             .map(|index| Worker {
@@ -541,7 +541,7 @@ impl Workload {
     fn begin(&mut self, worker: usize, now: Time) {
         if self.random.permille(self.mix.new_sessions) {
             let session = self.workers[worker].session;
-            self.sessions[session].id = SessionId(u128::from(self.random.next()));
+            self.sessions[session].id = ClientId(u128::from(self.random.next()));
             self.sessions[session].held = Version(0);
         }
         if self.only_reads {

@@ -13,7 +13,7 @@ use scatter_core::ring::{Key, KeyRange, Position};
 use scatter_core::scan::{Page, RowsBuilder};
 use scatter_core::time::LogTime;
 use scatter_core::types::{
-    Ballot, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, SessionId, Slot,
+    Ballot, ClientId, ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, RangeVersion, RequestId, Slot,
     Version,
 };
 use scatter_wire::frame::decode_batch;
@@ -62,7 +62,7 @@ pub(crate) enum Trick {
 #[derive(Default)]
 pub(crate) struct Group {
     pub(crate) data: BTreeMap<Bytes, (Bytes, Version)>,
-    pub(crate) lanes: HashMap<(SessionId, u32), (u64, Outcome)>,
+    pub(crate) lanes: HashMap<(ClientId, u32), (u64, Outcome)>,
     pub(crate) version: u64,
     /// Every command that changed something, with its lane.
     pub(crate) applied: Vec<(LaneUse, Operation)>,

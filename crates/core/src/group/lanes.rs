@@ -12,7 +12,7 @@ use crate::codec_struct;
 use crate::command::{LaneUse, Outcome};
 use crate::planted::{self, Bug};
 use crate::store::{Batch, Read, StoreError, Visit};
-use crate::types::{GroupId, SessionId, Slot, Version};
+use crate::types::{ClientId, GroupId, Slot, Version};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,7 +28,7 @@ const DELETE_STEP: usize = 64;
 const NONE: u32 = u32::MAX;
 
 /// Whose lane, and which.
-pub(super) type LaneKey = (SessionId, u32);
+pub(super) type LaneKey = (ClientId, u32);
 
 /// What the group remembers of one lane.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -480,7 +480,7 @@ mod tests {
     const GROUP: GroupId = GroupId(9);
 
     fn attempt(session: u8, sequence: u64) -> LaneUse {
-        LaneUse { session: SessionId(session.into()), lane: 0, sequence, stamp: Version(0) }
+        LaneUse { session: ClientId(session.into()), lane: 0, sequence, stamp: Version(0) }
     }
 
     fn limits(max_lanes: usize, lane_log_slack: usize) -> Limits {
@@ -505,8 +505,8 @@ mod tests {
         assert_eq!(lanes.record(&attempt(2, 1), Version(11), &Outcome::NotFound, &limits), None);
         assert_eq!(lanes.record(&attempt(1, 2), Version(12), &Outcome::NotFound, &limits), None);
         assert_eq!(lanes.record(&attempt(3, 1), Version(13), &Outcome::NotFound, &limits), Some(Version(11)));
-        assert!(lanes.get((SessionId(2), 0)).is_none());
-        assert_eq!(lanes.get((SessionId(1), 0)).unwrap().sequence, 2);
+        assert!(lanes.get((ClientId(2), 0)).is_none());
+        assert_eq!(lanes.get((ClientId(1), 0)).unwrap().sequence, 2);
     }
 
     /// Two groups whose clocks lie far apart have both used a lane.
@@ -518,7 +518,7 @@ mod tests {
         theirs.record(&attempt(1, 9), Version(10), &Outcome::NotFound, &limits);
         theirs.record(&attempt(2, 0), Version(2000), &Outcome::NotFound, &limits);
         assert_eq!(own.gain(theirs.encode_all(), true, &limits).unwrap(), None);
-        let lane = |session: u8| own.get((SessionId(session.into()), 0)).map(|lane| (lane.sequence, lane.stamp));
+        let lane = |session: u8| own.get((ClientId(session.into()), 0)).map(|lane| (lane.sequence, lane.stamp));
         assert_eq!((lane(1), lane(2)), (Some((9, Version(1000))), Some((1, Version(2000)))));
         let forgotten = own.record(&attempt(3, 1), Version(2001), &Outcome::NotFound, &limits);
         assert_eq!(forgotten, Some(Version(1000)), "a late repeat of the eighth does not pass for new");
@@ -546,7 +546,7 @@ mod tests {
             let mut lanes = Lanes::new();
             let mut forgotten = None;
             for number in 1.. {
-                let lane = LaneUse { session: SessionId(7), lane: number, sequence: 1, stamp: Version(1) };
+                let lane = LaneUse { session: ClientId(7), lane: number, sequence: 1, stamp: Version(1) };
                 forgotten = forgotten.or(lanes.record(&lane, Version(number.into()), &outcome, &limits));
                 if forgotten.is_some() {
                     break;

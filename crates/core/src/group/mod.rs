@@ -10,7 +10,7 @@ mod layout;
 pub mod machine;
 mod middle;
 mod page;
-pub mod read_word;
+pub mod read_gate;
 mod release;
 mod reshape;
 pub mod snapshot;

@@ -307,7 +307,7 @@ fn parse_lane_cursor(mut cursor: &[u8]) -> Result<LaneKey, DecodeError> {
     let session = cursor.try_get_u128().map_err(|_| DecodeError::Short("lane cursor"))?;
     let lane = cursor.try_get_u32().map_err(|_| DecodeError::Short("lane cursor"))?;
     if cursor.is_empty() {
-        Ok((crate::types::SessionId(session), lane))
+        Ok((crate::types::ClientId(session), lane))
     } else {
         Err(DecodeError::Trailing(cursor.len()))
     }

@@ -1,15 +1,15 @@
 //! A node comes up: its record, its replicas, and what the store holds of them.
 
 use super::index::Index;
-use super::passing::another_member;
+use super::lifecycle::another_member;
 use super::{AfterSync, Boot, Machines, Node, RecoverError};
-use crate::birth::Birth;
+use crate::bootstrap::Birth;
 use crate::config::Config;
-use crate::cover::Covers;
 use crate::durable::{HardState, MAX_NONCES, NodeRecord, Recovered, RecoveredReplica, Tombstones, Write};
 use crate::effects::{Effects, MachineOrder};
 use crate::entry::Room;
-use crate::ops::surroundings::Looking;
+use crate::heartbeats::Covers;
+use crate::ops::neighbour_probes::Looking;
 use crate::replica::Replica;
 use crate::rng::Rng;
 use crate::time::Now;

@@ -2,8 +2,8 @@
 //!
 //! Everything here follows from the applied state, so the next leader goes on where this one stopped; only timers begin anew.
 
+use super::admin::{UnderWay, all_applied};
 use super::messages::{GroupEnvelope, GroupMessage, Standing, Vote};
-use super::order::{UnderWay, all_applied};
 use super::recovery::slot_here;
 use super::{Decide, Obligation, OperationId, Pending, Prepare, Surrender, Takeover};
 use crate::codec::Encode;
@@ -64,7 +64,7 @@ pub(crate) struct Operations {
     /// What the neighbours were told.
     pub(crate) telling: super::links::Telling,
     /// What was heard of the groups around.
-    pub(crate) surroundings: super::surroundings::Surroundings,
+    pub(crate) surroundings: super::neighbour_probes::Surroundings,
 }
 
 impl Operations {

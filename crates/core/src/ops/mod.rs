@@ -15,14 +15,14 @@
 //! [`coordinator`], [`participant`], [`links`], [`order`], [`recovery`]: what a leader does about it; [`claims`]: what a recovery leaves to others; [`surroundings`]: what it
 //! hears of other groups beside that.
 
+pub mod admin;
 pub mod claims;
 pub mod coordinator;
 pub mod links;
 pub mod messages;
-pub mod order;
+pub mod neighbour_probes;
 pub mod participant;
 pub mod recovery;
-pub mod surroundings;
 pub mod transitions;
 
 use crate::codec::{Decode, DecodeError, Encode};

@@ -799,7 +799,7 @@ fn lanes_that_a_commit_leaves_out_count_as_forgotten() {
     let [mut gainer, mut loser] = ring(&[10, 20]).try_into().unwrap();
     let (_, surrender) = lock(&mut gainer, &mut loser, range(20, 30));
     let lane = |stamp: u64| {
-        let key = (crate::types::SessionId(stamp.into()), 0_u32);
+        let key = (crate::types::ClientId(stamp.into()), 0_u32);
         [key.to_bytes(), 1_u64.to_bytes(), Version(stamp).to_bytes(), crate::command::Outcome::NotFound.to_bytes()]
             .concat()
     };

@@ -28,7 +28,7 @@ use crate::effects::{Refused, Reply};
 use crate::entry::{Entry, EntryKind, MAX_ENTRY_BYTES, Room};
 use crate::ops::coordinator::Operations;
 use crate::paxos::counting::Count;
-use crate::paxos::hand_over::HandingOver;
+use crate::paxos::leader_transfer::HandingOver;
 use crate::paxos::membership::{Change, Structural};
 use crate::paxos::round::{Due, Rounds};
 use crate::planted::{self, Bug};

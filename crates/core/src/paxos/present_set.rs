@@ -5,9 +5,9 @@
 
 use crate::entry::Room;
 use crate::group::Configuration;
+use crate::paxos::disk_space::may_take;
 use crate::paxos::election::majority;
 use crate::paxos::leader::Peer;
-use crate::paxos::room::may_take;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::types::NodeId;

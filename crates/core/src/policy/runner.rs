@@ -13,7 +13,7 @@ use super::{
     Proposal, Reason, RoundTrips, Sampler, Settings, Side, Situation, decide, latency,
 };
 use crate::group::{Descriptor, Link, Links};
-use crate::ops::order::{self, Order};
+use crate::ops::admin::{self, Order};
 use crate::ring::Position;
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -80,13 +80,13 @@ pub enum Command {
     /// Take over all of the successor.
     Merge,
     /// Cut a range at `boundary`: the group's own, or with `from` that of a neighbour.
-    Cut { boundary: Boundary, from: Option<order::Side>, range_version: RangeVersion },
+    Cut { boundary: Boundary, from: Option<admin::Side>, range_version: RangeVersion },
 }
 
 impl Command {
     /// The order for a [`Command::Cut`] whose boundary is `at`.
     #[must_use]
-    pub fn cut(from: Option<order::Side>, at: Position) -> Order {
+    pub fn cut(from: Option<admin::Side>, at: Position) -> Order {
         match from {
             None => Order::Split { at },
             Some(from) => Order::TakeOver { from, boundary: Some(at) },
@@ -399,9 +399,9 @@ fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &i
         }
         Action::Repartition { toward, by, take_permille } => {
             let (from, link, permille) = match toward {
-                Side::Successor => (order::Side::Successor, &state.links.successor, *take_permille),
+                Side::Successor => (admin::Side::Successor, &state.links.successor, *take_permille),
                 Side::Predecessor => {
-                    (order::Side::Predecessor, &state.links.predecessor, 1000_u16.saturating_sub(*take_permille))
+                    (admin::Side::Predecessor, &state.links.predecessor, 1000_u16.saturating_sub(*take_permille))
                 }
             };
             let boundary = match by {

@@ -3,13 +3,13 @@
 //! They live beside the [`Stage`], on its thread: between looking at a key and noting who waits for it no entry is applied.
 
 use super::{Ask, LONGEST_ASK, Until, Woken};
+use crate::applier::{AppliedEntry, Done, Stage};
 use crate::codec::Decode;
 use crate::command::{Command, Outcome};
 use crate::entry::EntryKind;
 use crate::group::Expiry;
 use crate::planted::{self, Bug};
 use crate::ring::Key;
-use crate::stage::{AppliedEntry, Done, Stage};
 use crate::store::{Store, StoreError};
 use crate::time::{Instant, Now};
 use crate::types::{GroupId, Version};

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use disk::Disk;
 use network::Network;
 use render::Names;
+use scatter_core::applier::{Done, Stage};
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, Operation, Outcome};
 use scatter_core::durable::Write;
@@ -22,10 +23,9 @@ use scatter_core::effects::{Apply, LogRead, MachineOrder, Outgoing, Reply};
 use scatter_core::group::{self, GroupState, Limits, Link, Role};
 use scatter_core::message::HelloError;
 use scatter_core::node::{Boot, ReplicaStatus};
+use scatter_core::ops::admin::Order;
 use scatter_core::ops::claims::{Claim, RecoveryOrder};
-use scatter_core::ops::order::Order;
 use scatter_core::ring::Key;
-use scatter_core::stage::{Done, Stage};
 use scatter_core::store::Store;
 use scatter_core::store::map::MapStore;
 use scatter_core::time::{Instant, Now, Wall};
@@ -328,7 +328,7 @@ impl Cluster {
         let now = self.clock(letter).instant;
         let request = self.request(format!("read {key}"));
         let parsed = Key::new(key.as_bytes().to_vec()).unwrap();
-        let word = self.process(letter).node.read_word(group);
+        let word = self.process(letter).node.read_gate(group);
         let glance = word.as_ref().and_then(|word| word.admit(|| now));
         if glance.is_some() {
             let value = self.look_up(letter, group, &parsed);
@@ -350,7 +350,7 @@ impl Cluster {
     pub(crate) fn bounded_read(&mut self, letter: char, group: GroupId, key: &str) {
         let now = self.clock(letter).instant;
         let parsed = Key::new(key.as_bytes().to_vec()).unwrap();
-        let fresh = self.process(letter).node.read_word(group).and_then(|word| word.fresh());
+        let fresh = self.process(letter).node.read_gate(group).and_then(|word| word.fresh());
         let value = self.look_up(letter, group, &parsed);
         let age =
             fresh.map_or("of unknown age".to_owned(), |at| format!("at most {} ms old", now.since(at).as_millis()));
@@ -600,7 +600,7 @@ impl Cluster {
         }
         process.node.flush(now, &mut effects);
         for group in process.node.groups().collect::<Vec<_>>() {
-            if let Some(word) = process.node.read_word(group) {
+            if let Some(word) = process.node.read_gate(group) {
                 process.stage.attach(group, word);
             }
         }

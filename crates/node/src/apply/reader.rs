@@ -5,7 +5,7 @@ use crate::priority::give_way;
 use crate::serving::Serving;
 use crate::storage::rocks::RocksView;
 use scatter_core::Input;
-use scatter_core::stage::Reading;
+use scatter_core::applier::Reading;
 use scatter_core::store::StoreError;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};

@@ -145,7 +145,7 @@ fn answered(mut answer: Answer) -> ReplyBody {
 #[test]
 fn a_read_that_an_earlier_replica_permitted_is_refused() {
     let mut scene = Scene::new();
-    let (earlier, current) = (Arc::new(ReadWord::shut()), Arc::new(ReadWord::shut()));
+    let (earlier, current) = (Arc::new(ReadGate::shut()), Arc::new(ReadGate::shut()));
     scene.worker.words.insert(GAINER, current.clone());
     let in_gainer = |key: &Key| key.position().0[0] < 0x80;
     let key = (0..).map(|number| Key::new(format!("k{number}")).unwrap()).find(in_gainer).unwrap();

@@ -24,7 +24,7 @@ use crate::serving::{Depth, Served, Serving, Unread};
 use crate::transport::Responder;
 use scatter_core::Input;
 use scatter_core::config::ReadMode;
-use scatter_core::group::read_word::ReadWord;
+use scatter_core::group::read_gate::ReadGate;
 use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
 use scatter_wire::{ReadSource, Refusal, ReplyBody};
@@ -92,7 +92,7 @@ impl Driver {
                 Reader::Lists(told) => drop(told.send(Ok(source))),
                 Reader::Asks(key, waiter) => {
                     let served = served.get_or_insert_with(|| self.serving.group(group));
-                    let Some(word) = word.get_or_insert_with(|| self.node.read_word(group)).clone() else {
+                    let Some(word) = word.get_or_insert_with(|| self.node.read_gate(group)).clone() else {
                         waiter.answer(ReplyBody::refused(Refusal::NotOwner));
                         continue;
                     };
@@ -131,7 +131,7 @@ impl Driver {
 struct Permit {
     served: Arc<Served>,
     /// Identifies the replica.
-    word: Arc<ReadWord>,
+    word: Arc<ReadGate>,
     source: ReadSource,
 }
 

@@ -2,11 +2,11 @@
 
 use prometheus::core::Collector;
 use prometheus::{Gauge, Registry};
+use scatter_core::applier::Done;
 use scatter_core::effects::{Apply, MachineOrder, Refused, Reply};
 use scatter_core::input::Input;
 use scatter_core::message::Piece;
 use scatter_core::policy::Outcome as PolicyOutcome;
-use scatter_core::stage::Done;
 use scatter_service::metrics::{Counters, Durations, Sizes};
 use scatter_wire::ReadSource;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -11,7 +11,7 @@ use crate::plan::{Fault, MICROSECOND, MILLISECOND, Profile, SECOND};
 use crate::world::{Event, World};
 use scatter_core::group::Machine;
 use scatter_core::ops::Pending;
-use scatter_core::ops::order::Side;
+use scatter_core::ops::admin::Side;
 use scatter_core::types::{GroupId, Incarnation, NodeId, RangeVersion};
 use std::collections::BTreeSet;
 

@@ -8,11 +8,11 @@ use crate::invariants::voters;
 use crate::network::Cut;
 use crate::plan::{MICROSECOND, MILLISECOND, SECOND};
 use crate::world::{Event, World};
+use scatter_core::applier::Done;
 use scatter_core::durable::Write;
 use scatter_core::entry::EntryKind;
 use scatter_core::input::Input;
 use scatter_core::ops::Pending;
-use scatter_core::stage::Done;
 use scatter_core::types::GroupId;
 
 /// A step that a host takes on a group's behalf.

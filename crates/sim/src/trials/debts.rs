@@ -7,7 +7,7 @@ use crate::invariants::{Broken, Checked, require};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
 

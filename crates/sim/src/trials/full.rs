@@ -11,7 +11,7 @@ use scatter_core::codec::Decode as _;
 use scatter_core::durable::Write;
 use scatter_core::entry::{EntryKind, Room};
 use scatter_core::ops::Decide;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::types::{FeatureLevel, GroupId};
 
 /// A reserve holds one such value, and not two.

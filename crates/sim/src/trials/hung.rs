@@ -13,7 +13,7 @@ use crate::world::World;
 use scatter_core::entry::Room;
 use scatter_core::input::Input;
 use scatter_core::ops::MAX_CHILDREN;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Position;
 use scatter_core::time::nanos;
 use scatter_core::types::GroupId;

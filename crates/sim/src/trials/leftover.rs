@@ -4,7 +4,7 @@ use super::trio::Trio;
 use crate::invariants::Checked;
 use crate::plan::SECOND;
 use crate::world::World;
-use scatter_core::ops::order::Side;
+use scatter_core::ops::admin::Side;
 
 impl World {
     /// I78: the node is ready, although a dead voter of the merge target delays the deletion of that replica.

@@ -9,7 +9,7 @@ use crate::plan::{MILLISECOND, SECOND};
 use crate::run::{describe, progress};
 use crate::world::World;
 use scatter_core::ops::Pending;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Position;
 use scatter_core::types::GroupId;
 

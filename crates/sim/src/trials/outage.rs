@@ -11,7 +11,7 @@ use crate::workload::key_of;
 use crate::world::World;
 use scatter_core::durable::Write;
 use scatter_core::entry::{Entry, EntryKind};
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::time::nanos;
 use scatter_core::types::{Ballot, GroupId, Slot};
 use std::collections::BTreeSet;

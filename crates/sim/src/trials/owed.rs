@@ -9,7 +9,7 @@ use crate::invariants::{Broken, Checked, require, voters};
 use crate::plan::{MILLISECOND, SECOND};
 use crate::run::describe;
 use crate::world::World;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Key;
 use scatter_core::time::nanos;
 use scatter_core::types::{GroupId, NodeId};

@@ -9,7 +9,7 @@ use crate::world::World;
 use scatter_core::codec::Encode;
 use scatter_core::command::{Command, Condition, LaneUse, Operation};
 use scatter_core::input::Input;
-use scatter_core::ops::order::Order;
+use scatter_core::ops::admin::Order;
 use scatter_core::ring::Key;
 use scatter_core::types::GroupId;
 

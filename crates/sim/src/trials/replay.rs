@@ -27,7 +27,7 @@ impl World {
             let is_dishonest = self.quietly_until(SECOND * 3 / 2, |world| {
                 let target = &world.hosts[host];
                 let Some(process) = &target.process else { return false };
-                let fresh = process.node.read_word(group).and_then(|word| word.fresh());
+                let fresh = process.node.read_gate(group).and_then(|word| word.fresh());
                 let is_young = fresh.is_some_and(|fresh| target.clock.showed(fresh) > written_at);
                 is_young && process.stage.machine(group).is_some() && matches!(process.stage.read(group, key), Ok(None))
             })?;

@@ -5,7 +5,7 @@ use crate::invariants::Checked;
 use crate::plan::SECOND;
 use crate::world::World;
 use scatter_core::input::Input;
-use scatter_core::ops::order::Order;
+use scatter_core::ops::admin::Order;
 use scatter_core::types::{GroupId, RangeVersion};
 
 impl World {

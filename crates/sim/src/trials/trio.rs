@@ -8,7 +8,7 @@ use crate::plan::SECOND;
 use crate::run::progress;
 use crate::world::World;
 use scatter_core::group::GroupState;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Key;
 use scatter_core::types::{GroupId, NodeId};
 

@@ -6,9 +6,9 @@ use crate::plan::SECOND;
 use crate::world::World;
 use bytes::Bytes;
 use scatter_core::command::{Condition, LaneUse, Operation};
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ring::Key;
-use scatter_core::types::SessionId;
+use scatter_core::types::ClientId;
 
 /// With more lanes it would take too long until one is forgotten.
 pub(super) const MOST_LANES: usize = 16;
@@ -26,7 +26,7 @@ impl World {
         if self.split_at(gainer, &moves)?.is_none() {
             return Ok(());
         }
-        let session = SessionId(u128::from(self.random.next()));
+        let session = ClientId(u128::from(self.random.next()));
         let second = self.use_lane(&stays, session, 0, 2)?;
         for lane in (1..).take(self.plan.lanes_kept) {
             self.use_lane(&stays, session, lane, 1)?;
@@ -44,7 +44,7 @@ impl World {
         if self.split_at(gainer, moves)?.is_none() {
             return Ok(());
         }
-        let session = SessionId(u128::from(self.random.next()));
+        let session = ClientId(u128::from(self.random.next()));
         let oldest = self.use_lane(moves, session, 0, 1)?;
         for lane in (1..).take(self.plan.config.entry_bytes / LEAST_LANE_BYTES + 1) {
             self.use_lane(moves, session, lane, 1)?;
@@ -55,7 +55,7 @@ impl World {
     }
 
     /// Writes with a stamp that the key's group accepts.
-    fn use_lane(&mut self, key: &Key, session: SessionId, lane: u32, sequence: u64) -> Result<LaneUse, Broken> {
+    fn use_lane(&mut self, key: &Key, session: ClientId, lane: u32, sequence: u64) -> Result<LaneUse, Broken> {
         let state = self.server_of(&key.position()).and_then(|group| self.observer.newest(group));
         let stamp = state.map(|state| state.stamp.max(state.forgotten.next())).unwrap_or_default();
         let lane = LaneUse { session, lane, sequence, stamp };

@@ -3,7 +3,7 @@
 use super::probes::STEP;
 use crate::invariants::{Checked, require};
 use crate::world::World;
-use scatter_core::ops::order::{Order, Side};
+use scatter_core::ops::admin::{Order, Side};
 
 /// More than all that clients keep: a child that has this value is estimated at less.
 const LARGE: usize = 64 << 10;

@@ -24,7 +24,7 @@ pub(crate) struct Peer {
     /// The newest stamp it echoed, and until when (by the leader's clock) it promises nobody else.
     pub(crate) stamp: Instant,
     pub(crate) granted_until: Instant,
-    /// Until when beats say what the group's own heartbeat would ([`crate::cover`]).
+    /// Until when beats say what the group's own heartbeat would ([`crate::heartbeats`]).
     pub(crate) spared_until: Instant,
     pub(crate) answered_at: Instant,
     /// When it last told of a further entry of this leader's on its disk.

@@ -3,7 +3,7 @@
 //! Level `i` is the group about `2^i` groups ahead; level 0 is the successor. Level `i + 1` is learned by asking the group
 //! at level `i` for *its* level `i` (pointer doubling, the routing of Chord and of skip lists). One level is asked for at a
 //! time, in turn, so upkeep is one small message and one answer per group and interval, however large the ring is. Who asks, and
-//! when: [`crate::ops::surroundings`].
+//! when: [`crate::ops::neighbour_probes`].
 //!
 //! A group that hears of a split or a merge far away notices it when the level's turn comes; until then the link is a few
 //! groups off, which costs nothing: it is only used if it lies before the position sought.

@@ -5,7 +5,7 @@ use crate::command::LaneUse;
 use crate::group::{Link, layout, merged_replicas, release};
 use crate::ops::{Begin, Decide, OperationId, Pending, Prepare, Resolve, Split, Surrender, Takeover};
 use crate::store::map::Fault;
-use crate::types::{NodeId, SessionId};
+use crate::types::{ClientId, NodeId};
 use std::collections::BTreeMap;
 
 const GAINER: u64 = 1;
@@ -42,7 +42,7 @@ fn command(index: u32, sequence: u64, value: &str, stamp: Version) -> Command {
     };
     let idempotency =
         Idempotency { key: Bytes::copy_from_slice(value.as_bytes()), method: b'P', digest: sequence.into() };
-    let lane = LaneUse { session: SessionId(index.into()), lane: 7, sequence, stamp };
+    let lane = LaneUse { session: ClientId(index.into()), lane: 7, sequence, stamp };
     Command { lane: Some(lane), idempotency: Some(idempotency), operation }
 }
 

@@ -54,7 +54,7 @@ impl Glance {
 /// The word. One per replica; shared by the loop, which writes all but `applied`, the apply stage, which writes that, and
 /// any number of readers.
 #[derive(Debug)]
-pub struct ReadWord {
+pub struct ReadGate {
     generation: AtomicU64,
     deadline: AtomicU64,
     floor: AtomicU64,
@@ -63,7 +63,7 @@ pub struct ReadWord {
     moving: AtomicU64,
 }
 
-impl Default for ReadWord {
+impl Default for ReadGate {
     fn default() -> Self {
         Self {
             generation: AtomicU64::new(0),
@@ -76,7 +76,7 @@ impl Default for ReadWord {
     }
 }
 
-impl ReadWord {
+impl ReadGate {
     /// A word that never lets anybody through, for data whose replica's own word is not known yet: nobody would turn its readers
     /// back when the data moves.
     #[must_use]
@@ -119,7 +119,7 @@ impl ReadWord {
         self.generation.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// The apply stage, before it replaces or destroys data: no reader gets through until [`ReadWord::end_move`].
+    /// The apply stage, before it replaces or destroys data: no reader gets through until [`ReadGate::end_move`].
     pub fn begin_move(&self) {
         self.moving.store(1, Ordering::SeqCst);
         self.withdraw();

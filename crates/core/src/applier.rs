@@ -22,7 +22,7 @@ use crate::command::{Found, Outcome};
 use crate::durable::Merger;
 use crate::effects::{Apply, MachineOrder};
 use crate::entry::{Entry, EntryKind};
-use crate::group::read_word::ReadWord;
+use crate::group::read_gate::ReadGate;
 use crate::group::{
     Beside, GroupState, Limits, Machine, TabletMap, forget_merged, highest_tablet, merged_replicas, was_merged,
 };
@@ -114,7 +114,7 @@ pub struct Stage<S: Store> {
     store: S,
     limits: Limits,
     machines: BTreeMap<GroupId, Machine<S>>,
-    words: BTreeMap<GroupId, Arc<ReadWord>>,
+    words: BTreeMap<GroupId, Arc<ReadGate>>,
     /// Groups whose replica here had no machine when the stage was opened and has none yet: one that was born and not flushed
     /// is born again by its parent's log.
     unborn: BTreeSet<GroupId>,
@@ -198,7 +198,7 @@ impl<S: Store> Stage<S> {
     }
 
     /// A replica's read word, which the stage keeps up to date from now on.
-    pub fn attach(&mut self, group: GroupId, word: Arc<ReadWord>) {
+    pub fn attach(&mut self, group: GroupId, word: Arc<ReadGate>) {
         if let Some(machine) = self.machines.get(&group) {
             word.set_applied(machine.state().applied);
         }

@@ -9,7 +9,7 @@
 use loom::sync::Arc;
 use loom::sync::atomic::{AtomicU64, Ordering};
 use loom::thread;
-use scatter_core::group::read_word::ReadWord;
+use scatter_core::group::read_gate::ReadGate;
 use scatter_core::time::Instant;
 use scatter_core::types::Slot;
 
@@ -36,7 +36,7 @@ enum Reader {
 }
 
 struct World {
-    word: ReadWord,
+    word: ReadGate,
     clock: AtomicU64,
     /// Written with release and read with acquire: a real store orders at least its own accesses so.
     data: AtomicU64,
@@ -48,7 +48,7 @@ impl World {
     /// A leader with a lease, everything applied, readers let through.
     fn leading() -> Arc<Self> {
         let world = Self {
-            word: ReadWord::default(),
+            word: ReadGate::default(),
             clock: AtomicU64::new(1),
             data: AtomicU64::new(OLD),
             revealed: AtomicU64::new(OLD),
