@@ -30,7 +30,6 @@
 //! `walk` along the ring finds it; [`attempts`] decides what
 //! may be said of a write; `lanes` makes its repeats harmless.
 
-pub mod attempts;
 pub mod cache;
 mod client;
 mod config;
@@ -61,6 +60,8 @@ pub use metrics::{ClientMetrics, MOST_HOPS};
 pub use requests::{BatchWritten, Deleted, ReadOptions, ReadReply, Served, WriteOptions, WriteReply, Written};
 pub use reshape::{MembersOptions, ReshapeOptions};
 pub use scan::{PageReply, ScanInterrupted, ScanOptions};
+#[doc(inline)]
+pub use scatter_core::attempts;
 pub use scatter_core::command::{Condition, Found, Idempotency, Operation, Outcome, Write};
 pub use scatter_core::ops::claims::{Claim, RecoveryOrder};
 pub use scatter_core::ring::{Key, Position};

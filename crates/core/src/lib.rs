@@ -1,6 +1,7 @@
 //! Scatter's protocol, without any input or output.
 
 pub mod applier;
+pub mod attempts;
 pub mod bootstrap;
 pub mod codec;
 pub mod command;

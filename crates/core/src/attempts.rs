@@ -14,8 +14,8 @@
 //!
 //! The machine is pure: it knows neither clock nor network.
 
-use scatter_core::command::Outcome;
-use scatter_core::types::Version;
+use crate::command::Outcome;
+use crate::types::Version;
 
 /// How one attempt ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
