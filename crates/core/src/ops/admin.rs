@@ -15,8 +15,8 @@ use crate::codec_enum;
 use crate::effects::{Refused, Reply};
 use crate::entry::{EntryKind, Room};
 use crate::group::{Configuration, GroupState, Link, Role as MemberRole};
-use crate::paxos::election::majority;
 use crate::paxos::leader::{Leader, Peer};
+use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::ring::{KeyRange, Position};
@@ -214,7 +214,7 @@ impl Replica {
     /// Whether this leader knows that a majority has applied a slot, so that no crash takes it back.
     pub(super) fn most_have_applied(&self, state: &GroupState, slot: Slot, cx: &Context<'_>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        majority(&state.configuration, |node: NodeId| match leader.peers.get(&node) {
+        Quorum::majority(&state.configuration).is_met(|node: NodeId| match leader.peers.get(&node) {
             Some(peer) => peer.applied >= slot,
             None => node == self.name.node && self.assembled_through(cx) >= slot,
         })

@@ -22,6 +22,7 @@ use crate::entry::{Entry, EntryKind};
 use crate::group::{Configuration, GroupState, Member, Role as MemberRole};
 use crate::message::Message;
 use crate::ops::messages::Standing;
+use crate::paxos::quorum::{Quorum, majority_of};
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::ring::KeyRange;
@@ -88,7 +89,7 @@ impl Recovery {
             EntryKind::Recover => Recover::from_all(entry.body.clone()).is_ok_and(|found| {
                 let Ok(Left::Part(kept)) = self.left(state) else { return false };
                 let left = found.survivors.iter().filter(|node| self.survivors.contains(node)).count();
-                if left * 2 <= found.survivors.len() {
+                if left < majority_of(found.survivors.len()) {
                     // The group that would be born has lost its majority, too.
                     return false;
                 }
@@ -284,16 +285,9 @@ impl Replica {
         }
     }
 
-    /// Whether enough voters of a set are among those counted: a majority; in a recovery, all that are left.
-    pub(crate) fn is_quorum(&self, configuration: &Configuration, counted: impl Fn(NodeId) -> bool) -> bool {
-        match &self.recovery {
-            None => crate::paxos::election::majority(configuration, counted),
-            Some(recovery) => {
-                let all = recovery.quorum(self.name.node).all(|node| votes_in(configuration, node) && counted(node));
-                let own = !recovery.stands_for(configuration);
-                all || own && crate::paxos::election::majority(configuration, counted)
-            }
-        }
+    /// Returns the quorum that elects and decides: a majority, or all survivors during an unsafe recovery.
+    pub(crate) fn quorum<'a>(&'a self, configuration: &'a Configuration) -> Quorum<'a> {
+        Quorum::majority(configuration).recovering(self.recovery.as_ref(), self.name.node)
     }
 
     /// Takes the next step: once this replica leads and nothing is open any more, the entry that ends the group.

@@ -6,10 +6,10 @@
 
 use crate::effects::{Refused, Reply};
 use crate::entry::{Entry, Room};
-use crate::paxos::election::majority;
 use crate::paxos::leader::Peer;
 use crate::paxos::log::Log;
 use crate::paxos::membership::Change;
+use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::types::{NodeId, Slot};
@@ -78,13 +78,8 @@ impl Replica {
             let peer = peer.filter(|peer| !hears || cx.now.instant.since(peer.answered_at) <= lately);
             peer.map_or(Room::Reserve, |peer| peer.room)
         };
-        leader.room = if let Some(recovery) = recovery {
-            recovery.quorum(own).map(of).min().unwrap_or(cx.room)
-        } else {
-            let mut rooms: Vec<Room> = configuration.voters().map(|voter| of(voter.node)).collect();
-            rooms.sort_unstable_by(|a, b| b.cmp(a));
-            rooms.get(configuration.majority() - 1).copied().unwrap_or(cx.room)
-        };
+        let quorum = Quorum::majority(configuration).recovering(recovery, own);
+        leader.room = quorum.value(|voter| of(voter.node)).unwrap_or(cx.room);
         let room = leader.room.min(cx.room);
         if room < leader.queue_room {
             for (request, command) in std::mem::take(&mut leader.queue) {
@@ -168,7 +163,7 @@ impl Replica {
             |peer: &Peer| peer.room < leader.room && peer.through <= held && now.since(peer.answered_at) <= lately;
         let lacks = |peer: &Peer| refuses(peer) || is_spared(peer) && !planted::on(Bug::FullestNotCounted);
         // Of an even number of voters half are enough to keep it undecided.
-        let is_refused = !majority(configuration, |node| !leader.peers.get(&node).is_some_and(lacks));
+        let is_refused = !Quorum::majority(configuration).is_met(|node| !leader.peers.get(&node).is_some_and(lacks));
         if is_refused {
             self.hand_over_to_best(refuses, cx);
             self.no_promise_before = self.no_promise_before.max(now.after(cx.config.election_max * 2));

@@ -22,6 +22,7 @@ use crate::group::Configuration;
 use crate::message::{AcceptedEntry, Message, Refusal, Ticket};
 use crate::paxos::acceptor::Unsynced;
 use crate::paxos::leader::Leader;
+use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
@@ -106,7 +107,7 @@ impl Candidate {
     /// Whether the votes of those who are behind count. Not at first, nor soon if they are a majority by themselves: whoever they elect
     /// serves at once, while this one would have to copy all that the group holds.
     fn counts_laggards(&self, configuration: &Configuration) -> bool {
-        let without = majority(configuration, |node| self.behind.contains(&node));
+        let without = Quorum::majority(configuration).is_met(|node| self.behind.contains(&node));
         let enough = if without { MOST_SPARED } else { 1 };
         self.spared >= enough
     }
@@ -361,7 +362,7 @@ impl Replica {
         let Stage::Asking(granted) = &candidate.stage else { return };
         let laggards = candidate.counts_laggards(&configuration);
         let votes = |node| granted.contains(&node) || laggards && candidate.behind.contains(&node);
-        if !self.is_quorum(&configuration, votes) {
+        if !self.quorum(&configuration).is_met(votes) {
             return;
         }
         let (ballot, ticket) = (candidate.ballot, candidate.ticket);
@@ -445,7 +446,7 @@ impl Replica {
         let enough = if planted::on(Bug::SmallerPrepareQuorum) {
             promises.from.len() + 1 >= configuration.majority()
         } else {
-            self.is_quorum(&configuration, |node| promises.from.contains_key(&node))
+            self.quorum(&configuration).is_met(|node| promises.from.contains_key(&node))
         };
         if !enough {
             return;
@@ -453,7 +454,7 @@ impl Replica {
         // What somebody ahead knows decided, a majority has accepted: any other that has promised reports it. So those who are ahead are needed
         // only where the others are too few.
         let no_further = |node| promises.from.get(&node).is_some_and(|decided| *decided <= self.decided);
-        let others = self.is_quorum(&configuration, no_further);
+        let others = self.quorum(&configuration).is_met(no_further);
         let (known, who) = promises.decided;
         if known > self.decided && !others && !planted::on(Bug::CandidateSkipsCatchUp) {
             if let Some(who) = who {
@@ -638,10 +639,4 @@ impl Promises {
             }
         }
     }
-}
-
-/// Whether the voters that `counted` names are a majority.
-pub(crate) fn majority(configuration: &crate::group::Configuration, counted: impl Fn(NodeId) -> bool) -> bool {
-    let counted = configuration.voters().filter(|member| counted(member.node)).count();
-    counted >= configuration.majority()
 }

@@ -507,7 +507,7 @@ impl Replica {
     pub(crate) fn hears_majority(&self, patience: Duration, cx: &Context<'_>) -> bool {
         let Some(configuration) = &self.configuration else { return false };
         let Role::Leader(leader) = &self.role else { return false };
-        self.is_quorum(configuration, |node| {
+        self.quorum(configuration).is_met(|node| {
             node == self.name.node
                 || leader.peers.get(&node).is_some_and(|peer| cx.now.instant.since(peer.answered_at) <= patience)
         })

@@ -9,8 +9,10 @@
 //! decided, for the majority may be another.
 
 use crate::config::ReadMode;
+use crate::group::Member;
 use crate::paxos::acceptor::Grant;
-use crate::planted::{self, Bug};
+use crate::paxos::quorum::{Miscount, Quorum};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
 
@@ -28,41 +30,30 @@ impl Replica {
             return Instant(0);
         }
         let term = if planted::on(Bug::LeaseNotCut) { cx.config.lease } else { cx.config.cut(cx.config.lease) };
-        let mut until: Vec<Instant> = configuration
-            .members
-            .iter()
-            .filter(|member| member.role == crate::group::Role::Voter || planted::on(Bug::LearnerGrantCounts))
-            .map(|member| {
-                if member.node == self.name.node {
-                    let own = self.grant.ballot == leader.ballot && self.grant.stamp > leader.lease_after;
-                    return if own { self.grant.stamp.after(term) } else { Instant(0) };
-                }
-                leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.granted_until)
-            })
-            .collect();
-        until.sort_unstable_by(|a, b| b.cmp(a));
-        until.get(configuration.majority() - 1).copied().unwrap_or_default()
+        let granted_until = |member: &Member| {
+            if member.node == self.name.node {
+                let own = self.grant.ballot == leader.ballot && self.grant.stamp > leader.lease_after;
+                return if own { self.grant.stamp.after(term) } else { Instant(0) };
+            }
+            leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.granted_until)
+        };
+        let quorum = Quorum::majority(configuration);
+        let quorum = quorum.or_bug(Bug::LearnerGrantCounts, || quorum.miscounted(Miscount::WithLearners));
+        quorum.value(granted_until).unwrap_or_default()
     }
 
     /// The newest stamp that a majority has echoed: this leader still led after it was sent.
     pub(crate) fn confirmed_stamp(&self) -> Instant {
         let Role::Leader(leader) = &self.role else { return Instant(0) };
         let pending = leader.structural.as_ref().and_then(|structural| self.proposed_configuration(structural.slot));
-        let confirmed = |configuration: &crate::group::Configuration| {
-            let mut stamps: Vec<Instant> = configuration
-                .voters()
-                .map(|member| {
-                    if member.node == self.name.node {
-                        return Instant(u64::MAX);
-                    }
-                    leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.stamp)
-                })
-                .collect();
-            stamps.sort_unstable_by(|a, b| b.cmp(a));
-            stamps.get(configuration.majority() - 1).copied().unwrap_or_default()
+        let Some(configuration) = &self.configuration else { return Instant(0) };
+        let echoed = |member: &Member| {
+            if member.node == self.name.node {
+                return Instant(u64::MAX);
+            }
+            leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.stamp)
         };
-        let current = self.configuration.as_ref().map_or(Instant(0), confirmed);
-        pending.as_ref().map_or(current, |next| current.min(confirmed(next)))
+        Quorum::majority(configuration).joint(pending.as_ref()).value(echoed).unwrap_or_default()
     }
 
     /// The leader grants to itself what it asks of others.

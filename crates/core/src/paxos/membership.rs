@@ -25,10 +25,10 @@ use crate::message::Ticket;
 use crate::ops::Obligation;
 use crate::ops::recovery::slot_here;
 use crate::paxos::disk_space::may_take;
-use crate::paxos::election::majority;
 use crate::paxos::leader::Peer;
 use crate::paxos::leader_transfer::HandingOver;
 use crate::paxos::progress::Progress;
+use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
@@ -426,7 +426,7 @@ impl Replica {
                     leader.peers.get(&node).is_some_and(|peer| peer.applied >= slot)
                 }
             };
-            if majority(&configuration, knows) {
+            if Quorum::majority(&configuration).is_met(knows) {
                 leader.change = None;
                 cx.reply_to(request, Reply::Done);
             } else if is_overdue {
@@ -553,14 +553,15 @@ impl Replica {
             let carries = |peer: &Peer| answers(peer) && peer.through >= near && peer.level >= level && fits(peer);
             let counts =
                 |node: NodeId| if node == own { own_fits } else { leader.peers.get(&node).is_some_and(carries) };
-            add.iter().all(|(node, _)| counts(*node)) && majority(&next, counts)
+            add.iter().all(|(node, _)| counts(*node)) && Quorum::majority(&next).is_met(counts)
         };
         let is_full = |peer: &Peer| peer.room < Room::Enough;
         let is_behind = |peer: &Peer| is_full(peer) && peer.through < decided;
         let has_assembled = |peer: &Peer| peer.applied >= reshaped;
         // The present set has to decide it too. A leader that is cut off from it would leave behind a set that somebody adopts when the
         // newcomers are long gone.
-        let decides = majority(configuration, |node| node == own || leader.peers.get(&node).is_some_and(answers));
+        let decides =
+            Quorum::majority(configuration).is_met(|node| node == own || leader.peers.get(&node).is_some_and(answers));
         if !(decides && is_carried(own_assembled, &|peer| has_assembled(peer) || is_behind(peer))) {
             return change.stand_back();
         }

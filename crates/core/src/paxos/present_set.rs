@@ -6,8 +6,8 @@
 use crate::entry::Room;
 use crate::group::Configuration;
 use crate::paxos::disk_space::may_take;
-use crate::paxos::election::majority;
 use crate::paxos::leader::Peer;
+use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::types::NodeId;
@@ -36,7 +36,7 @@ impl Replica {
             let works = |peer: &Peer| peer.has_answered_lately(cx) && (all || writes(peer));
             self.is_assembled(node, cx) && leader.peers.get(&node).is_none_or(works)
         };
-        majority(configuration, counts) || planted::on(Bug::UnassembledSetDecides)
+        Quorum::majority(configuration).is_met(counts) || planted::on(Bug::UnassembledSetDecides)
     }
 
     /// Voters that lag for want of room, and would count once they are pressed to take what they lack.

@@ -5,7 +5,7 @@ use crate::durable::{Merger, Write};
 use crate::effects::Reply;
 use crate::group::Configuration;
 use crate::message::Message;
-use crate::paxos::election::majority;
+use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
@@ -185,7 +185,7 @@ impl Replica {
             retired.told.insert(from.node, version);
         }
         let told = &retired.told;
-        if majority(&newest, |node| told.contains_key(&node)) {
+        if Quorum::majority(&newest).is_met(|node| told.contains_key(&node)) {
             self.answer_for_removal(cx);
             self.forget(cx);
         }
@@ -220,7 +220,7 @@ impl Replica {
             removal.newest = configuration.clone();
         }
         let (newest, told) = (&removal.newest, &removal.told);
-        if majority(newest, |node| told.contains_key(&node)) {
+        if Quorum::majority(newest).is_met(|node| told.contains_key(&node)) {
             return self.removal.take().map(|removal| removal.told);
         }
         if is_newer {

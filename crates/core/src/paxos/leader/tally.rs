@@ -1,23 +1,26 @@
 //! The count of acknowledgements, by which slots are decided.
 
-use crate::planted::{self, Bug};
+use crate::group::Member;
+use crate::paxos::quorum::{Miscount, Quorum};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, Role};
-use crate::types::{NodeId, Slot};
+use crate::types::Slot;
 
 impl Replica {
     /// Counts acknowledgements.
     pub(crate) fn try_decide(&mut self, cx: &mut Context<'_>) {
         let Some(configuration) = &self.configuration else { return };
         let Role::Leader(leader) = &self.role else { return };
-        let tally = self.tally(configuration);
+        let quorum = self.quorum(configuration);
+        let tally = self.tally(quorum);
         let decided = match &leader.structural {
             Some(structural) if structural.members && !planted::on(Bug::OldMajorityDecidesConfiguration) => {
                 let before = Slot(structural.slot.0 - 1);
                 let next = self.proposed_configuration(structural.slot);
-                let held = |set| self.assembled_tally(set, cx) >= structural.slot;
+                let held = |next| self.assembled_tally(quorum.joint(Some(next)), cx) >= structural.slot;
                 // Only who has applied all before it knows of what the members must have assembled.
                 let knows = self.applied >= before || planted::on(Bug::UnassembledCounts);
-                let both = knows && held(configuration) && next.as_ref().is_some_and(held);
+                let both = knows && next.as_ref().is_some_and(held);
                 if both { structural.slot } else { tally.min(before) }
             }
             _ => tally,
@@ -33,18 +36,19 @@ impl Replica {
     pub(in crate::paxos) fn is_accepted(&self, slot: Slot, cx: &Context<'_>) -> bool {
         let next = self.proposed_configuration(slot);
         let assembles = next.is_some() && !planted::on(Bug::UnassembledKeepsLeader);
-        let tally = |set| if assembles { self.assembled_tally(set, cx) } else { self.tally(set) };
-        self.configuration.iter().chain(&next).all(|set| tally(set) >= slot)
+        let Some(configuration) = &self.configuration else { return true };
+        let quorum = self.quorum(configuration).joint(next.as_ref());
+        slot <= if assembles { self.assembled_tally(quorum, cx) } else { self.tally(quorum) }
     }
 
     /// The last slot that a majority of `configuration` has on disk, with everything before it.
-    fn tally(&self, configuration: &crate::group::Configuration) -> Slot {
-        self.tally_of(configuration, Slot(0), self.applied)
+    fn tally(&self, quorum: Quorum<'_>) -> Slot {
+        self.tally_of(quorum, Slot(0), self.applied)
     }
 
     /// The same, of those that hold all the positions the group has: what decides who may leave.
-    fn assembled_tally(&self, configuration: &crate::group::Configuration, cx: &Context<'_>) -> Slot {
-        self.tally_of(configuration, self.to_assemble(), self.assembled_through(cx))
+    fn assembled_tally(&self, quorum: Quorum<'_>, cx: &Context<'_>) -> Slot {
+        self.tally_of(quorum, self.to_assemble(), self.assembled_through(cx))
     }
 
     /// The slot that a member must have applied to hold all the positions of the group.
@@ -54,9 +58,9 @@ impl Replica {
     }
 
     /// The last slot that a majority of `configuration` has on disk, of members that have applied `needed`.
-    fn tally_of(&self, configuration: &crate::group::Configuration, needed: Slot, own_applied: Slot) -> Slot {
+    fn tally_of(&self, quorum: Quorum<'_>, needed: Slot, own_applied: Slot) -> Slot {
         let Role::Leader(leader) = &self.role else { return Slot(0) };
-        let held_by = |member: &crate::group::Member| {
+        let held_by = |member: &Member| {
             if member.node == self.name.node {
                 let own =
                     if planted::on(Bug::OwnVoteBeforeSync) { Some(self.cursor.through) } else { self.cursor.durable };
@@ -66,22 +70,9 @@ impl Replica {
             let peer = leader.peers.get(&member.node).filter(|peer| peer.name.incarnation == member.incarnation);
             peer.filter(|peer| peer.applied >= needed).map_or(Slot(0), |peer| peer.through)
         };
-        let survivors = self.recovery.as_ref().map(|recovery| {
-            let voter = |node: NodeId| configuration.voters().find(|member| member.node == node);
-            let held = recovery.quorum(self.name.node).map(|node| voter(node).map_or(Slot(0), held_by));
-            (held.min().unwrap_or_default(), recovery.stands_for(configuration))
-        });
-        if let Some((held, true)) = survivors {
-            return held;
-        }
-        let counts = |member: &&crate::group::Member| {
-            member.role == crate::group::Role::Voter || planted::on(Bug::LearnerVoteCounts)
-        };
-        let mut through: Vec<Slot> = configuration.members.iter().filter(counts).map(held_by).collect();
-        through.sort_unstable_by(|a, b| b.cmp(a));
-        let needed =
-            configuration.majority() - usize::from(planted::on(Bug::SmallerQuorum) && configuration.majority() > 1);
-        let majority = through.get(needed - 1).copied().unwrap_or_default();
-        survivors.map_or(majority, |(held, _)| majority.max(held))
+        let quorum = quorum
+            .or_bug(Bug::LearnerVoteCounts, || quorum.miscounted(Miscount::WithLearners))
+            .or_bug(Bug::SmallerQuorum, || quorum.miscounted(Miscount::OneShort));
+        quorum.value(held_by).unwrap_or_default()
     }
 }

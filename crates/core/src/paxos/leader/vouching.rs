@@ -8,7 +8,8 @@ use super::{Leader, Peer};
 use crate::group::Configuration;
 use crate::message::Message;
 use crate::paxos::member_reads::MAX_OPEN_ASKS;
-use crate::planted::{self, Bug};
+use crate::paxos::quorum::{Miscount, Quorum};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
 use crate::types::{Ballot, NodeId, ReplicaName, Slot};
@@ -35,9 +36,11 @@ impl Leader {
     fn confirms(&self, configuration: &Configuration, asker: &Peer, ask: &PendingAsk) -> bool {
         let echoed = |node: NodeId| self.peers.get(&node).is_some_and(|peer| peer.stamp > ask.after);
         let counts = |node: NodeId| node == self.ballot.node || node == asker.name.node || echoed(node);
-        let learner = planted::on(Bug::LearnerAskCounts) && !configuration.is_voter(asker.name);
-        let confirmed = configuration.voters().filter(|voter| counts(voter.node)).count() + usize::from(learner);
-        confirmed >= configuration.majority() || planted::on(Bug::VouchWithoutMajority)
+        let quorum = Quorum::majority(configuration);
+        let quorum = quorum.or_bug(Bug::LearnerAskCounts, || {
+            if configuration.is_voter(asker.name) { quorum } else { quorum.miscounted(Miscount::OneShort) }
+        });
+        quorum.is_met(counts).or_bug(Bug::VouchWithoutMajority, || true)
     }
 }
 

@@ -1,0 +1,132 @@
+//! Quorum arithmetic: majorities, joint majorities, and the survivors of an unsafe recovery.
+//!
+//! Elections, the decided slot, leases, ReadIndex rounds and the disk space of a group are all computed here.
+
+use crate::group::{Configuration, Member, Role};
+use crate::ops::recovery::Recovery;
+use crate::types::NodeId;
+
+/// Returns the size of a majority of `voters`.
+#[must_use]
+pub const fn majority_of(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
+/// The rule that determines which sets of members may act for a group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Quorum<'a> {
+    current: &'a Configuration,
+    /// A proposed configuration whose majority is needed too.
+    next: Option<&'a Configuration>,
+    /// The unsafe recovery in progress, and the node that runs it.
+    recovery: Option<(&'a Recovery, NodeId)>,
+    miscount: Option<Miscount>,
+}
+
+/// A wrong way to count a majority, for planted bugs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Miscount {
+    WithLearners,
+    OneShort,
+}
+
+impl<'a> Quorum<'a> {
+    /// Requires a majority of the voters of `current`.
+    pub(crate) fn majority(current: &'a Configuration) -> Self {
+        Self { current, next: None, recovery: None, miscount: None }
+    }
+
+    /// Also requires a majority of `next`, if given.
+    pub(crate) fn joint(self, next: Option<&'a Configuration>) -> Self {
+        Self { next, ..self }
+    }
+
+    /// Requires all survivors in place of the lost majority, if `recovery` is given. For a configuration newer than the
+    /// lost one, either all survivors or its own majority suffice.
+    pub(crate) fn recovering(self, recovery: Option<&'a Recovery>, own: NodeId) -> Self {
+        Self { recovery: recovery.map(|recovery| (recovery, own)), ..self }
+    }
+
+    pub(crate) fn miscounted(self, miscount: Miscount) -> Self {
+        Self { miscount: Some(miscount), ..self }
+    }
+
+    /// Returns the highest value that every member of some quorum has reached; `None` if no quorum exists.
+    pub(crate) fn value<T: Ord + Copy>(&self, of: impl Fn(&Member) -> T) -> Option<T> {
+        self.combine(&of, |configuration| {
+            let mut values: Vec<T> = self.voters(configuration).map(&of).collect();
+            values.sort_unstable_by(|a, b| b.cmp(a));
+            values.get(self.needed(configuration) - 1).copied()
+        })
+    }
+
+    /// Returns true if the nodes that satisfy `counts` contain a quorum.
+    pub(crate) fn is_met(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        let majority = |configuration| {
+            Some(self.voters(configuration).filter(|voter| counts(voter.node)).count() >= self.needed(configuration))
+        };
+        self.combine(|member| counts(member.node), majority) == Some(true)
+    }
+
+    /// Applies the joint and recovery rules to the value of a plain majority.
+    fn combine<T: Ord>(
+        &self,
+        of: impl Fn(&Member) -> T,
+        majority: impl Fn(&'a Configuration) -> Option<T>,
+    ) -> Option<T> {
+        let value = |configuration: &'a Configuration| {
+            let Some((recovery, own)) = self.recovery else { return majority(configuration) };
+            let voter = |node| configuration.voters().find(|voter| voter.node == node);
+            let survivors = recovery.quorum(own).map(|node| voter(node).map(&of)).min().flatten();
+            if recovery.stands_for(configuration) { survivors } else { survivors.max(majority(configuration)) }
+        };
+        self.next.into_iter().map(&value).fold(value(self.current), Ord::min)
+    }
+
+    fn voters(&self, configuration: &'a Configuration) -> impl Iterator<Item = &'a Member> {
+        let counts = |member: &&Member| member.role == Role::Voter || self.miscount == Some(Miscount::WithLearners);
+        configuration.members.iter().filter(counts)
+    }
+
+    fn needed(&self, configuration: &Configuration) -> usize {
+        (configuration.majority() - usize::from(self.miscount == Some(Miscount::OneShort))).max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{ConfigurationVersion, Incarnation};
+
+    fn configuration(voters: &[u8], learners: &[u8]) -> Configuration {
+        let member = |id: &u8| Member {
+            node: NodeId((*id).into()),
+            incarnation: Incarnation(1),
+            role: if voters.contains(id) { Role::Voter } else { Role::Learner },
+            address: String::new(),
+        };
+        Configuration { version: ConfigurationVersion(1), members: voters.iter().chain(learners).map(member).collect() }
+    }
+
+    /// Checks both ways of counting, with each node's id as its progress.
+    fn assert_reaches(quorum: Quorum<'_>, id: u8) {
+        let reached = NodeId(id.into());
+        assert_eq!(quorum.value(|member| member.node), Some(reached));
+        assert!(quorum.is_met(|node| node >= reached));
+        assert!(!quorum.is_met(|node| node > reached));
+    }
+
+    #[test]
+    fn majority_is_more_than_half_of_the_voters() {
+        assert_reaches(Quorum::majority(&configuration(&[1], &[])), 1);
+        assert_reaches(Quorum::majority(&configuration(&[1, 2, 3, 4], &[])), 2);
+        assert_reaches(Quorum::majority(&configuration(&[1, 2, 3], &[8, 9])), 2);
+    }
+
+    #[test]
+    fn joint_quorum_needs_both_majorities() {
+        let (low, high) = (configuration(&[1, 2, 3], &[]), configuration(&[3, 4, 5], &[]));
+        assert_reaches(Quorum::majority(&low).joint(Some(&high)), 2);
+        assert_reaches(Quorum::majority(&high).joint(Some(&low)), 2);
+    }
+}
