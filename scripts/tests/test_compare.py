@@ -1,0 +1,34 @@
+"""scripts/compare.py, with shell scripts in place of the two simulators."""
+
+import runpy
+from pathlib import Path
+
+import pytest
+
+compare = runpy.run_path(str(Path(__file__).parents[1] / "compare.py"))["compare"]
+
+
+def simulator(path, line="Accept { slot: 7, lease: true }", digest="ab", status=0):
+    path.write_text(f'#!/bin/sh\n[ -z "$4" ] || echo "{line}"\necho "seed $3 (calm): digest {digest}"\nexit {status}\n')
+    path.chmod(0o755)
+    return path
+
+
+@pytest.mark.parametrize(
+    ("change", "printed"),
+    [
+        ({"line": "Append { index: 7, leased: true }"}, "are equal"),
+        ({"line": "Accept { slot: 8, lease: true }"}, "line 1 of the trace differs"),
+        ({"line": "Accept { slot: 7, lease: false }"}, "line 1 of the trace differs"),
+        ({"digest": "ac"}, "digest ab became ac"),
+    ],
+)
+def test_only_renames_are_equal(tmp_path, capsys, change, printed):
+    is_equal = compare(simulator(tmp_path / "old"), simulator(tmp_path / "new", **change), 3, 1)
+    assert printed in capsys.readouterr().out
+    assert is_equal == (printed == "are equal")
+
+
+def test_failing_seed_is_an_error(tmp_path):
+    with pytest.raises(SystemExit, match="--seed 1 failed"):
+        compare(simulator(tmp_path / "old"), simulator(tmp_path / "new", status=1), 1, 0)
