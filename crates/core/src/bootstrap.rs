@@ -15,12 +15,9 @@
 //! founder that lost its disk, can never make a second ring: some founder stays bound to the first, or answers that there is
 //! a cluster already. Slot 1 is a function of the binding ([`crate::group::GroupState::genesis`]).
 
-use crate::durable::Binding;
-use crate::durable::Write;
-use crate::effects::Outgoing;
-use crate::effects::{Effects, MachineOrder};
-use crate::group::GroupState;
-use crate::group::{Configuration, Member, Role as MemberRole};
+use crate::durable::{Binding, Write};
+use crate::effects::{Effects, MachineOrder, Outgoing};
+use crate::group::{Configuration, GroupState, Member, Role as MemberRole};
 use crate::message::PeerMessage;
 use crate::node::{AfterSync, Node};
 use crate::planted::{self, Bug};
@@ -193,7 +190,7 @@ impl Node {
         let silent = |since: Instant| self.now.instant.since(since) > SEARCH;
         match &replica.role {
             Role::Leader(leader) => leader.peers.values().any(|peer| silent(peer.answered_at)),
-            Role::Follower(follower) => follower.leader.is_none() || replica.report.is_none(),
+            Role::Follower(follower) => follower.leader.is_none() || replica.state.report.is_none(),
             Role::Candidate(_) => true,
             Role::Retired(retired) => silent(retired.since),
             Role::Merged(_) => false,
@@ -283,19 +280,17 @@ impl Node {
         let seeks = |replica: &Replica| match &replica.role {
             Role::Candidate(_) | Role::Retired(_) => true,
             // A learner never stands, and one that was removed would wait for ever.
-            Role::Follower(_) => replica.configuration.is_none() || !replica.votes(),
+            Role::Follower(_) => replica.state.configuration.is_none() || !replica.state.votes(),
             // Those whom a set needs that it found may be gone, after others took their places.
-            Role::Leader(leader) => {
-                leader.structural.is_some_and(|structural| structural.adopted) && !planted::on(Bug::AdoptedAsksNobody)
-            }
-            Role::Merged(_) => replica.configuration.is_none(),
+            Role::Leader(leader) => leader.awaits_adopted_configuration() && !planted::on(Bug::AdoptedAsksNobody),
+            Role::Merged(_) => replica.state.configuration.is_none(),
         };
         let asks = |group: &GroupId| self.replicas.get(group).is_some_and(|replica| seeks(replica));
         let asking: Vec<GroupId> = self.index.lonely.iter().copied().filter(asks).collect();
         for group in asking {
             self.with(now, group, effects, |replica, cx| {
                 let name = ReplicaName { group, node, incarnation: Incarnation(1) };
-                replica.ask_membership_of(name, cx);
+                replica.state.ask_membership_of(name, cx);
             });
         }
     }
@@ -435,7 +430,7 @@ impl Node {
         let now = self.now;
         let mut cx = self.context(now, effects);
         let mut replica = Replica::blank(name, Slot(1), &mut cx);
-        replica.on_disk = true;
+        replica.state.on_disk = true;
         self.replicas.entry(name.group).or_insert_with(|| Box::new(replica));
     }
 }

@@ -29,9 +29,9 @@ use crate::durable::NodeRecord;
 use crate::effects::{Effects, Outgoing};
 use crate::message::PeerMessage;
 use crate::node::Node;
-use crate::paxos::leader::Peer;
+use crate::paxos::leader::{Leader, Leading, Peer};
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::{Instant, Now, nanos};
 use crate::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName};
 use read_beats::{ReadBeats, is_read_stamp, periodic_stamp};
@@ -263,7 +263,7 @@ impl Node {
         let mut cx = self.context(now, effects);
         for covered in &given.groups {
             if let Some(replica) = replicas.get_mut(&covered.group) {
-                replica.on_beaten(from, covered, beaten, &mut cx);
+                replica.if_leading(|leading| leading.on_beaten(from, covered, beaten, &mut cx));
             }
         }
         self.replicas = replicas;
@@ -273,7 +273,7 @@ impl Node {
 
     /// Groups that came to rest under a cover have something for the disk.
     fn touch_resting<'a>(&mut self, covered: impl Iterator<Item = &'a Covered>) {
-        let rests = |covered: &&Covered| self.replicas.get(&covered.group).is_some_and(|replica| replica.rests);
+        let rests = |covered: &&Covered| self.replicas.get(&covered.group).is_some_and(|replica| replica.state.rests);
         let resting: Vec<GroupId> = covered.filter(rests).map(|covered| covered.group).collect();
         self.touched.extend(resting);
     }
@@ -310,11 +310,13 @@ impl Covers {
             let (vouches, asked_at) = (given.vouches(cx.config), given.asked_at);
             let mut except = Vec::new();
             let holds = given.groups.iter().all(|covered| {
-                let Some(replica) = replicas.get_mut(&covered.group) else { return false };
-                if vouches != 0 && !replica.vouches(node, generation, asked_at, cx) {
+                let Some(mut leading) = replicas.get_mut(&covered.group).and_then(|replica| replica.leading()) else {
+                    return false;
+                };
+                if vouches != 0 && !leading.vouches(node, generation, asked_at, cx) {
                     except.push(covered.group);
                 }
-                replica.beats(node, covered, stamp)
+                leading.beats(node, covered, stamp)
             });
             if holds {
                 given.beat_at = now.after(cx.config.heartbeat);
@@ -335,12 +337,12 @@ impl Covers {
         }
         let mut wanted: BTreeMap<NodeId, BTreeSet<Covered>> = BTreeMap::new();
         for replica in replicas.values() {
-            let Role::Leader(leader) = &replica.role else { continue };
+            let Some(leader) = replica.as_leader() else { continue };
             for peer in leader.peers.values() {
                 let incarnation = peer.name.incarnation;
-                let covered = Covered { group: replica.name.group, incarnation, ballot: leader.ballot };
+                let covered = Covered { group: replica.state.name.group, incarnation, ballot: leader.ballot };
                 let given = self.given.get(&peer.name.node).is_some_and(|given| given.groups.contains(&covered));
-                if given || replica.is_idle(peer, cx) {
+                if given || leader.is_idle(&replica.state, peer, cx) {
                     wanted.entry(peer.name.node).or_default().insert(covered);
                 }
             }
@@ -378,10 +380,10 @@ impl Replica {
     /// Whether it follows `from` in this ballot, for all that the disk knows.
     fn follows(&self, from: NodeId, covered: &Covered) -> bool {
         let Role::Follower(follower) = &self.role else { return false };
-        let leader = ReplicaName { node: from, incarnation: covered.ballot.incarnation, ..self.name };
-        let durable = self.cursor.ballot == covered.ballot && self.cursor.durable.is_some();
-        let named = self.name.incarnation == covered.incarnation && covered.ballot.node == from;
-        named && self.promised == covered.ballot && durable && follower.leader == Some(leader)
+        let leader = ReplicaName { node: from, incarnation: covered.ballot.incarnation, ..self.state.name };
+        let durable = self.state.cursor.ballot == covered.ballot && self.state.cursor.durable.is_some();
+        let named = self.state.name.incarnation == covered.incarnation && covered.ballot.node == from;
+        named && self.state.promised == covered.ballot && durable && follower.leader == Some(leader)
     }
 
     /// A beat is an Accept without entries; `fresh` is the moment before which everything acknowledged is vouched to be applied
@@ -394,80 +396,71 @@ impl Replica {
         fresh: Option<Instant>,
         cx: &mut Context<'_>,
     ) -> bool {
-        if self.gone || !self.follows(from, covered) {
+        if self.state.gone || !self.follows(from, covered) {
             return false;
         }
-        let leader = ReplicaName { node: from, incarnation: covered.ballot.incarnation, ..self.name };
+        let leader = ReplicaName { node: from, incarnation: covered.ballot.incarnation, ..self.state.name };
         self.follow(leader, cx);
         if let Some(at) = fresh {
             // The speaker goes by what was applied here once; a process that started anew may have yet to do it again.
-            self.freshness.note(self.heard_decided.max(self.decided), at);
-            self.settle_freshness();
+            self.state.freshness.note(self.state.heard_decided.max(self.state.decided), at);
+            self.state.settle_freshness();
             if planted::on(Bug::FreshBeforeReplay) {
-                self.word.set_fresh(at);
+                self.state.word.set_fresh(at);
             }
         }
-        self.note_rest(cx);
-        !self.grant_lease(covered.ballot, beat.stamp, beat.lease_nanos, cx)
+        self.state.note_rest(cx);
+        !self.state.grant_lease(covered.ballot, beat.stamp, beat.lease_nanos, cx)
     }
+}
 
+impl Leading<'_> {
     /// Whether a beat may be sent for this group; it counts as a message of its leader's.
     fn beats(&mut self, node: NodeId, covered: &Covered, stamp: Instant) -> bool {
-        let Role::Leader(leader) = &mut self.role else { return false };
-        let peer = leader.peers.get(&node).is_some_and(|peer| peer.name.incarnation == covered.incarnation);
-        let leads = leader.ballot == covered.ballot && leader.hand_over.is_none() && leader.leases;
+        let peer = self.leader.peers.get(&node).is_some_and(|peer| peer.name.incarnation == covered.incarnation);
+        let leads = self.leader.ballot == covered.ballot && self.leader.hand_over.is_none() && self.leader.leases;
         if leads && peer {
-            leader.last_stamp = leader.last_stamp.max(stamp);
+            self.leader.last_stamp = self.leader.last_stamp.max(stamp);
         }
         leads && peer
     }
 
     /// Whether everything acknowledged so far is applied at a member ([`crate::paxos::freshness`]).
     fn vouches(&self, node: NodeId, generation: u64, asked_at: Instant, cx: &Context<'_>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let holds = leader.peers.get(&node).is_some_and(|peer| peer.gave(generation) && peer.applied >= self.decided);
+        let holds = self
+            .leader
+            .peers
+            .get(&node)
+            .is_some_and(|peer| peer.gave(generation) && peer.applied >= self.state.decided);
         holds && self.may_vouch(asked_at, cx)
     }
 
     /// The answer to a beat is an Accepted that tells of no slot.
     fn on_beaten(&mut self, from: NodeId, covered: &Covered, beaten: &Beaten, cx: &mut Context<'_>) {
-        let Role::Leader(leader) = &mut self.role else { return };
         let name = ReplicaName { group: covered.group, node: from, incarnation: covered.incarnation };
-        if leader.ballot != covered.ballot || leader.peers.get(&from).is_none_or(|peer| peer.name != name) {
+        if self.leader.ballot != covered.ballot || self.leader.peers.get(&from).is_none_or(|peer| peer.name != name) {
             return;
         }
-        leader.granted(from, beaten.stamp, beaten.lease_nanos, cx);
-        if let Some(peer) = leader.peers.get_mut(&from).filter(|peer| peer.gave(beaten.generation)) {
+        self.leader.granted(from, beaten.stamp, beaten.lease_nanos, cx);
+        if let Some(peer) = self.leader.peers.get_mut(&from).filter(|peer| peer.gave(beaten.generation)) {
             peer.spared_until = cx.now.instant.after(spared_for(cx.config));
         }
         // Deadlines within the group want its own ticks.
-        let expires = self.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
+        let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
         // So does a machine that may hang.
-        let decided = self.decided == self.cursor.through && self.applied >= self.handed;
-        let Role::Leader(leader) = &mut self.role else { return };
-        let spared = leader.peers.values().all(|peer| peer.is_spared(self.decided, cx.now.instant));
-        if spared && decided && !expires && leader.is_quiet() {
-            let until = leader.peers.values().map(|peer| peer.spared_until).min();
-            leader.heartbeat_at = until.map_or(leader.heartbeat_at, |until| until.max(leader.heartbeat_at));
+        let decided = self.state.decided == self.state.cursor.through && self.state.applied >= self.state.handed;
+        let spared = self.leader.peers.values().all(|peer| peer.is_spared(self.state.decided, cx.now.instant));
+        if spared && decided && !expires && self.leader.is_quiet() {
+            let until = self.leader.peers.values().map(|peer| peer.spared_until).min();
+            self.leader.heartbeat_at =
+                until.map_or(self.leader.heartbeat_at, |until| until.max(self.leader.heartbeat_at));
         }
-        self.note_rest(cx);
+        self.state.note_rest(cx);
         self.renew_own_grant(cx);
         self.publish(cx);
         if cx.config.read_mode == ReadMode::Quorum {
             self.vouch_for_itself(cx);
         }
-    }
-
-    /// Whether a member needs nothing but to be told now and then that its leader is there.
-    fn is_idle(&self, peer: &Peer, cx: &Context<'_>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let settled =
-            leader.is_quiet_but_for_reads() && self.applied >= leader.barrier && self.decided == self.cursor.through;
-        let answers = match cx.config.read_mode {
-            ReadMode::Lease => peer.granted_until > cx.now.instant,
-            ReadMode::Quorum => cx.now.instant.since(peer.answered_at) < spared_for(cx.config),
-        };
-        settled && answers && peer.holds_all(self.decided)
     }
 }
 
@@ -479,5 +472,18 @@ impl Peer {
     /// Whether the group's own heartbeat to this member would say nothing that a beat has not said.
     pub(crate) fn is_spared(&self, decided: crate::types::Slot, now: Instant) -> bool {
         now < self.spared_until && self.holds_all(decided)
+    }
+}
+
+impl Leader {
+    /// Whether a member needs nothing but to be told now and then that its leader is there.
+    fn is_idle(&self, state: &ReplicaState, peer: &Peer, cx: &Context<'_>) -> bool {
+        let settled =
+            self.is_quiet_but_for_reads() && state.applied >= self.barrier && state.decided == state.cursor.through;
+        let answers = match cx.config.read_mode {
+            ReadMode::Lease => peer.granted_until > cx.now.instant,
+            ReadMode::Quorum => cx.now.instant.since(peer.answered_at) < spared_for(cx.config),
+        };
+        settled && answers && peer.holds_all(state.decided)
     }
 }

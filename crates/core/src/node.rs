@@ -13,13 +13,15 @@ use crate::config::Config;
 use crate::durable::{Merger, NodeRecord, PeerRecord, Tombstones, Write};
 use crate::effects::{Effects, MachineOrder, Outgoing, Refused, Reply};
 use crate::entry::Room;
-use crate::group::{Configuration, Link, Member, read_gate::ReadGate};
+use crate::group::read_gate::ReadGate;
+use crate::group::{Configuration, Link, Member};
 use crate::heartbeats::{Beat, Beaten, Covers};
 use crate::input::{Input, MachineReport};
 use crate::message::{Envelope, Message, PeerMessage};
 use crate::ops::Pending;
 use crate::ops::messages::{GroupEnvelope, GroupMessage};
 use crate::ops::neighbour_probes::{Looked, Looking};
+use crate::paxos::leader::Leading;
 use crate::planted::{self, Bug};
 use crate::policy::{Busy, GroupLoad};
 use crate::readiness::Membership;
@@ -221,7 +223,7 @@ impl Node {
     /// The read word of a replica; the same for the replica's life in this process.
     #[must_use]
     pub fn read_gate(&self, group: GroupId) -> Option<Arc<ReadGate>> {
-        self.replicas.get(&group).map(|replica| replica.word.clone())
+        self.replicas.get(&group).map(|replica| replica.state.word.clone())
     }
 
     /// Who leads a group, as far as its replica here knows, and the highest ballot it has promised.
@@ -229,11 +231,11 @@ impl Node {
     pub fn leadership(&self, group: GroupId) -> Option<(Option<NodeId>, Ballot)> {
         let replica = self.replicas.get(&group)?;
         let leader = match &replica.role {
-            Role::Leader(_) => Some(replica.name.node),
+            Role::Leader(_) => Some(replica.state.name.node),
             Role::Follower(follower) => follower.leader.map(|name| name.node),
             Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => None,
         };
-        Some((leader, replica.promised))
+        Some((leader, replica.state.promised))
     }
 
     /// What keeps a group that is led here from anything new, if something does.
@@ -244,8 +246,8 @@ impl Node {
 
     /// How busy a group that is led here is, for its neighbours to hear.
     pub fn note_load(&mut self, group: GroupId, load: GroupLoad) {
-        if let Some(leader) = self.replicas.get_mut(&group).and_then(|replica| replica.role.leader_mut()) {
-            leader.operations.surroundings.note_load(load);
+        if let Some(leading) = self.replicas.get_mut(&group).and_then(|replica| replica.leading()) {
+            leading.leader.operations.surroundings.note_load(load);
         }
     }
 
@@ -271,10 +273,7 @@ impl Node {
     /// What a group that is led here knows of groups ahead of it.
     #[must_use]
     pub fn far_links(&self, group: GroupId) -> Option<&FarLinks> {
-        match &self.replicas.get(&group)?.role {
-            Role::Leader(leader) => Some(leader.operations.surroundings.far_links()),
-            Role::Follower(_) | Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => None,
-        }
+        Some(self.replicas.get(&group)?.as_leader()?.operations.surroundings.far_links())
     }
 
     /// How often leaders here have asked other groups, and how often nobody answered in time.
@@ -286,17 +285,24 @@ impl Node {
     /// The groups led here with a neighbour or a loser whom nobody answers for, although asked several times: all members that are known of it
     /// may be gone. Whoever has routes should say what [`Node::hints`] makes of them ([`Input::Found`]).
     pub fn seeking_neighbours(&self) -> impl Iterator<Item = GroupId> + '_ {
-        let seeks = |replica: &Replica| replica.seeks_neighbour() || replica.sought_losers().next().is_some();
-        self.replicas.values().filter(move |replica| seeks(replica)).map(|replica| replica.name.group)
+        let seeks = |replica: &Replica| {
+            replica.as_leader().is_some_and(|leader| {
+                leader.operations.telling.seeks_neighbour()
+                    || leader.operations.sought_losers(&replica.state).next().is_some()
+            })
+        };
+        self.replicas.values().filter(move |replica| seeks(replica)).map(|replica| replica.state.name.group)
     }
 
     /// The groups among these routes that lie next to one that is led here, or where a loser that it seeks has been.
     #[must_use]
     pub fn hints(&self, group: GroupId, routes: &RoutingTable) -> Vec<Link> {
-        let Some((replica, report)) = self.replicas.get(&group).and_then(|it| Some((it, it.report.as_ref()?))) else {
+        let Some((replica, report)) = self.replicas.get(&group).and_then(|it| Some((it, it.state.report.as_ref()?)))
+        else {
             return Vec::new();
         };
-        let traces = replica.sought_losers().flat_map(|loser| {
+        let sought = replica.as_leader().into_iter().flat_map(|leader| leader.operations.sought_losers(&replica.state));
+        let traces = sought.flat_map(|loser| {
             let ends = [routes.owner(&loser.range.start), routes.closest_before(&loser.range.end).next()];
             routes.group(loser.group).into_iter().chain(ends.into_iter().flatten())
         });
@@ -312,7 +318,7 @@ impl Node {
     pub fn members(&self) -> impl Iterator<Item = (&Member, bool)> {
         self.replicas.iter().flat_map(|(group, replica)| {
             let has_leader = self.leadership(*group).is_some_and(|(leader, _)| leader.is_some());
-            replica.configuration.iter().flat_map(|known| &known.members).map(move |member| (member, has_leader))
+            replica.state.configuration.iter().flat_map(|known| &known.members).map(move |member| (member, has_leader))
         })
     }
 
@@ -321,8 +327,8 @@ impl Node {
     #[must_use]
     pub fn successor(&self, group: GroupId, able: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let replica = self.replicas.get(&group)?;
-        let Role::Leader(leader) = &replica.role else { return None };
-        let configuration = replica.configuration.as_ref()?;
+        let leader = replica.as_leader()?;
+        let configuration = replica.state.configuration.as_ref()?;
         let voters = leader.peers.values().filter(|peer| configuration.is_voter(peer.name));
         let best = voters.max_by_key(|peer| (able(peer.name.node), peer.through, peer.answered_at));
         best.map(|peer| peer.name.node)
@@ -335,30 +341,34 @@ impl Node {
     }
 
     fn replica_status(&self, replica: &Replica, now: Now) -> ReplicaStatus {
-        let learner = replica.configuration.as_ref().is_some_and(|known| known.has(replica.name) && !replica.votes());
+        let learner = replica
+            .state
+            .configuration
+            .as_ref()
+            .is_some_and(|known| known.has(replica.state.name) && !replica.state.votes());
         let role = match &replica.role {
             Role::Merged(_) => "merged",
-            _ if replica.report.is_none() => "joining",
+            _ if replica.state.report.is_none() => "joining",
             Role::Leader(_) => "leader",
             Role::Candidate(_) => "candidate",
             Role::Retired(_) => "retired",
             Role::Follower(_) if learner => "learner",
             Role::Follower(_) => "follower",
         };
-        let leader = self.leadership(replica.name.group).and_then(|(leader, _)| leader);
-        let leads = matches!(replica.role, Role::Leader(_));
+        let leader = self.leadership(replica.state.name.group).and_then(|(leader, _)| leader);
+        let leads = replica.is_leader();
         ReplicaStatus {
-            replica: replica.name,
+            replica: replica.state.name,
             role,
             membership: Membership::of(replica),
             leader,
-            ballot: replica.promised,
-            decided: replica.decided,
-            applied: replica.applied,
-            flushed: replica.flushed,
-            configuration: replica.configuration.clone(),
-            pending: if leads { replica.cursor.through.0.saturating_sub(replica.decided.0) } else { 0 },
-            lease: if leads { replica.word.glance().remaining(now.instant) } else { std::time::Duration::ZERO },
+            ballot: replica.state.promised,
+            decided: replica.state.decided,
+            applied: replica.state.applied,
+            flushed: replica.state.flushed,
+            configuration: replica.state.configuration.clone(),
+            pending: if leads { replica.state.cursor.through.0.saturating_sub(replica.state.decided.0) } else { 0 },
+            lease: if leads { replica.state.word.glance().remaining(now.instant) } else { std::time::Duration::ZERO },
         }
     }
 
@@ -388,14 +398,14 @@ impl Node {
     /// the group's decided entries to the state machine at once, including those that it has held back.
     #[must_use]
     pub fn awaits_apply_for_read(&self, group: GroupId) -> bool {
-        self.replicas.get(&group).is_some_and(|replica| !replica.member_reads.is_empty())
+        self.replicas.get(&group).is_some_and(|replica| !replica.state.member_reads.is_empty())
     }
 
     /// How many reads other members have reported to this node's replica while it led the group. The count never falls
     /// during the replica's life in this process; it is zero without a replica.
     #[must_use]
     pub fn member_reads(&self, group: GroupId) -> u64 {
-        self.replicas.get(&group).map_or(0, |replica| replica.reported_reads)
+        self.replicas.get(&group).map_or(0, |replica| replica.state.reported_reads)
     }
 
     /// One thing happened.
@@ -423,28 +433,32 @@ impl Node {
                 self.short = short;
                 let groups: Vec<GroupId> = self.replicas.keys().copied().filter(|_| short).collect();
                 for group in groups {
-                    self.with(now, group, effects, Replica::truncate);
+                    self.with(now, group, effects, |replica, cx| replica.state.truncate(cx));
                 }
             }
             Input::Congested { congested } => self.congested = congested,
             Input::RolledBack { by: _ } => self.give_up(effects),
             Input::Answered { address, node, cluster } => self.on_answered(address, node, cluster, now, effects),
             Input::Propose { request, group, command } => {
-                self.request(now, group, request, effects, |replica, cx| replica.on_propose(request, command, cx));
+                self.leader_request(now, group, request, effects, |leading, cx| {
+                    leading.on_propose(request, command, cx)
+                });
             }
             Input::Read { request, group } => {
-                self.request(now, group, request, effects, |replica, cx| replica.on_read(request, cx));
+                self.leader_request(now, group, request, effects, |leading, cx| leading.on_read(request, cx));
             }
             Input::MemberRead { request, group, reads } => {
                 self.request(now, group, request, effects, |replica, cx| replica.on_member_read(request, reads, cx));
             }
             Input::ChangeMembers { request, group, add, remove, version } => {
-                self.request(now, group, request, effects, |replica, cx| {
-                    replica.on_change_members(request, add, remove, version, cx);
+                self.leader_request(now, group, request, effects, |leading, cx| {
+                    leading.on_change_members(request, add, remove, version, cx);
                 });
             }
             Input::HandOver { request, group, to } => {
-                self.request(now, group, request, effects, |replica, cx| replica.on_order_hand_over(request, to, cx));
+                self.leader_request(now, group, request, effects, |leading, cx| {
+                    leading.on_order_hand_over(request, to, cx)
+                });
             }
             Input::Applied { group, report } | Input::Installed { group, report } if !self.is_own(group, &report) => {
                 // A machine that is to be destroyed told of itself.
@@ -464,17 +478,17 @@ impl Node {
                 self.settle_merged(now, Some(group), effects);
             }
             Input::Flushed { group, slot } => {
-                self.with(now, group, effects, |replica, cx| replica.on_flushed(slot, cx));
+                self.with(now, group, effects, |replica, cx| replica.state.on_flushed(slot, cx));
                 self.settle_merged(now, Some(group), effects);
             }
             Input::Stalled { group, slot } => {
-                self.with(now, group, effects, |replica, cx| replica.on_stalled(slot, cx));
+                self.with(now, group, effects, |replica, cx| replica.state.on_stalled(slot, cx));
             }
             Input::Born { child, leader, report } => self.on_born(now, child, leader, report, effects),
             Input::Merged { loser, into, at } => self.on_merged(now, loser, Merger { into, at }, effects),
             Input::Reshape { request, group, order, range_version, loser } => {
-                self.request(now, group, request, effects, |replica, cx| {
-                    replica.on_order(request, order, (range_version, loser), cx);
+                self.leader_request(now, group, request, effects, |leading, cx| {
+                    leading.on_order(request, order, (range_version, loser), cx);
                 });
             }
             Input::Recover { request, group, order } => {
@@ -484,7 +498,9 @@ impl Node {
                 });
             }
             Input::Found { group, links } => {
-                self.with(now, group, effects, |replica, cx| replica.on_found(&links, cx));
+                self.with(now, group, effects, |replica, cx| {
+                    replica.if_leading(|leading| leading.on_found(&links, cx))
+                });
             }
             Input::Condemn { request, nodes } => {
                 self.condemn(&nodes, effects);
@@ -492,16 +508,22 @@ impl Node {
                 self.after_sync.push_back((self.next_write, AfterSync::Condemned(request)));
             }
             Input::Expired { group, body, next_expiry } => {
-                self.with(now, group, effects, |replica, _| replica.on_expired(body, next_expiry));
+                self.with(now, group, effects, |replica, _| {
+                    replica.if_leading(|leading| leading.on_expired(body, next_expiry))
+                });
             }
             Input::Counted { group, count, correction } => {
-                self.with(now, group, effects, |replica, cx| replica.on_counted(count, correction, cx));
+                self.with(now, group, effects, |replica, cx| {
+                    replica.if_leading(|leading| leading.on_counted(count, correction, cx))
+                });
             }
             Input::SnapshotRead { group, to, piece } => {
                 self.with(now, group, effects, |replica, cx| replica.on_snapshot_read(to, piece, cx));
             }
             Input::SnapshotStored { group, snapshot, cursor, awaits } => {
-                self.with(now, group, effects, |replica, cx| replica.on_snapshot_stored(snapshot, cursor, awaits, cx));
+                self.with(now, group, effects, |replica, cx| {
+                    replica.state.on_snapshot_stored(snapshot, cursor, awaits, cx)
+                });
             }
             Input::LogRead { group, to, first, entries } => {
                 self.with(now, group, effects, |replica, cx| replica.on_log_read(to, first, entries, cx));
@@ -511,7 +533,7 @@ impl Node {
 
     /// Whether a report is of the machine of the replica that is here, or of no replica.
     fn is_own(&self, group: GroupId, report: &MachineReport) -> bool {
-        self.replicas.get(&group).is_none_or(|replica| replica.name.incarnation == report.incarnation)
+        self.replicas.get(&group).is_none_or(|replica| replica.state.name.incarnation == report.incarnation)
     }
 
     /// A program does not serve a group whose entries it may misunderstand.
@@ -526,7 +548,7 @@ impl Node {
         self.now = now;
         let groups: Vec<GroupId> = self.groups().collect();
         for group in groups {
-            self.with(now, group, effects, |replica, cx| replica.settle(cx));
+            self.with(now, group, effects, |replica, cx| replica.state.settle(cx));
         }
     }
 
@@ -569,7 +591,7 @@ impl Node {
             } else {
                 self.eager.remove(&group);
             }
-            if self.replicas.get(&group).is_some_and(|replica| replica.gone) {
+            if self.replicas.get(&group).is_some_and(|replica| replica.state.gone) {
                 self.bury(group, effects);
                 self.settle_merged(now, None, effects);
             }
@@ -641,12 +663,12 @@ impl Node {
     ) -> bool {
         let Some(mut replica) = self.replicas.remove(&group) else { return false };
         self.touched.insert(group);
-        if replica.gone {
+        if replica.state.gone {
             // Its tombstone is among the writes: nothing may follow it there.
             self.replicas.insert(group, replica);
             return false;
         }
-        let is_braked = self.congested && (replica.stalled.is_some() || planted::on(Bug::CongestionBrakesAll));
+        let is_braked = self.congested && (replica.state.stalled.is_some() || planted::on(Bug::CongestionBrakesAll));
         let mut cx = self.context(now, effects);
         if is_braked {
             cx.room = cx.room.min(Room::Removals);
@@ -670,6 +692,17 @@ impl Node {
         if !self.with(now, group, effects, act) {
             effects.replies.push((request, Reply::Refused(Refused::NoReplica)));
         }
+    }
+
+    fn leader_request(
+        &mut self,
+        now: Now,
+        group: GroupId,
+        request: RequestId,
+        effects: &mut Effects,
+        act: impl FnOnce(&mut Leading<'_>, &mut Context<'_>),
+    ) {
+        self.request(now, group, request, effects, |replica, cx| replica.serve_as_leader(request, cx, act));
     }
 
     fn on_tick(&mut self, now: Now, effects: &mut Effects) {
@@ -783,7 +816,11 @@ impl Node {
             effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
             return;
         }
-        if self.with(now, target, effects, |replica, cx| replica.on_group_message(from, (group, to), message, cx)) {
+        let is_hosted = self.with(now, target, effects, |replica, cx| match replica.leading() {
+            Some(mut leading) => leading.on_group_message(from, (group, to), message, cx),
+            None => replica.state.point_on(from, (group, to), &message, cx),
+        });
+        if is_hosted {
             return;
         }
         let gone = self.tombstones.get(target);
@@ -801,10 +838,10 @@ impl Node {
             return;
         }
         match self.replicas.get(&to.group) {
-            Some(replica) if replica.name == to || planted::on(Bug::IncarnationIgnored) => {}
-            Some(replica) if replica.name.incarnation < to.incarnation => {
+            Some(replica) if replica.state.name == to || planted::on(Bug::IncarnationIgnored) => {}
+            Some(replica) if replica.state.name.incarnation < to.incarnation => {
                 // The group speaks to a later incarnation: this one was removed and should learn it.
-                self.with(now, to.group, effects, |replica, cx| replica.ask_membership_of(from, cx));
+                self.with(now, to.group, effects, |replica, cx| replica.state.ask_membership_of(from, cx));
                 return;
             }
             Some(_) => {

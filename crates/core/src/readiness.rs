@@ -29,12 +29,12 @@ pub enum Membership {
 impl Membership {
     pub(crate) fn of(replica: &Replica) -> Self {
         // One peer's report is too little to delete data, but it is true: peers report only decided changes.
-        let was_told = replica.told_merged || replica.dismissed || replica.removal.is_some();
+        let was_told = replica.state.told_merged || replica.state.dismissed || replica.state.removal.is_some();
         if was_told || matches!(replica.role, Role::Retired(_) | Role::Merged(_)) {
             return Self::Former;
         }
-        let is_initial = replica.name.incarnation == Incarnation(1);
-        let is_member = replica.configuration.as_ref().map_or(is_initial, |known| known.has(replica.name));
+        let is_initial = replica.state.name.incarnation == Incarnation(1);
+        let is_member = replica.state.configuration.as_ref().map_or(is_initial, |known| known.has(replica.state.name));
         if is_member { Self::Member } else { Self::Invited }
     }
 }

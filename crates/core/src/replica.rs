@@ -8,7 +8,8 @@ use crate::config::Config;
 use crate::durable::{HardState, Merger, NodeRecord, RecoveredReplica, Tombstones, Write};
 use crate::effects::{Apply, Effects, LogRead, Outgoing, Refused, Reply};
 use crate::entry::{Entry, EntryKind, Room};
-use crate::group::{Configuration, read_gate::ReadGate};
+use crate::group::Configuration;
+use crate::group::read_gate::ReadGate;
 use crate::heartbeats::Covers;
 use crate::input::MachineReport;
 use crate::message::{Envelope, Message, PeerMessage};
@@ -19,7 +20,7 @@ use crate::paxos::acceptor::{Acknowledgement, Cursor, Grant, Unsynced};
 use crate::paxos::catch_up::Fetch;
 use crate::paxos::election::{Candidate, Follower};
 use crate::paxos::freshness::Freshness;
-use crate::paxos::leader::Leader;
+use crate::paxos::leader::{Leader, Leading};
 use crate::paxos::leader_transfer::HandingOver;
 use crate::paxos::log::Log;
 use crate::paxos::member_reads::MemberReads;
@@ -112,19 +113,16 @@ pub(crate) enum Role {
     Merged(Merger),
 }
 
-impl Role {
-    /// The leader's part, if that is what the replica is.
-    pub(crate) fn leader_mut(&mut self) -> Option<&mut Leader> {
-        match self {
-            Self::Leader(leader) => Some(leader),
-            Self::Follower(_) | Self::Candidate(_) | Self::Retired(_) | Self::Merged(_) => None,
-        }
-    }
-}
-
 /// One replica.
 #[derive(Debug)]
 pub struct Replica {
+    pub(crate) state: ReplicaState,
+    pub(crate) role: Role,
+}
+
+/// The state that a replica has in every role.
+#[derive(Debug)]
+pub(crate) struct ReplicaState {
     pub(crate) name: ReplicaName,
     pub(crate) log: Log,
     /// No lower ballot is accepted or promised.
@@ -176,7 +174,7 @@ pub struct Replica {
     pub(crate) no_promise_before: Instant,
     /// An acknowledgement owed to the leader.
     pub(crate) owed: Option<Acknowledgement>,
-    pub(crate) role: Role,
+
     /// It has let another member lead, and waits to hear that it does.
     pub(crate) handed_over: Option<HandingOver>,
     pub(crate) fetch: Option<Fetch>,
@@ -221,7 +219,7 @@ pub struct Replica {
 impl Replica {
     /// A replica with nothing but its name, waiting for its first snapshot or its machine.
     pub(crate) fn blank(name: ReplicaName, after: Slot, cx: &mut Context<'_>) -> Self {
-        Self {
+        let state = ReplicaState {
             name,
             log: Log::new(after),
             promised: Ballot::ZERO,
@@ -250,7 +248,7 @@ impl Replica {
             grant: Grant::default(),
             no_promise_before: Instant(0),
             owed: None,
-            role: Role::Follower(Follower::waiting(cx)),
+
             fetch: None,
             awaits: None,
             removal: None,
@@ -273,19 +271,20 @@ impl Replica {
             recovery: None,
             merger: None,
             gone: false,
-        }
+        };
+        Self { state, role: Role::Follower(Follower::waiting(cx)) }
     }
 
     /// A replica as the disk remembers it. `report` is what its machine holds, if it has one.
     pub(crate) fn recover(recovered: RecoveredReplica, report: Option<MachineReport>, cx: &mut Context<'_>) -> Self {
         let mut replica = Self::blank(recovered.replica, recovered.truncated, cx);
-        replica.inviter = recovered.inviter;
-        replica.on_disk = true;
-        replica.promised = recovered.hard.promised;
-        replica.hard = recovered.hard;
-        replica.decided_on_disk = recovered.hard.decided;
+        replica.state.inviter = recovered.inviter;
+        replica.state.on_disk = true;
+        replica.state.promised = recovered.hard.promised;
+        replica.state.hard = recovered.hard;
+        replica.state.decided_on_disk = recovered.hard.decided;
         for (slot, ballot, entry) in recovered.entries {
-            replica.log.set(slot, ballot, entry);
+            replica.state.log.set(slot, ballot, entry);
         }
         let term = if planted::on(Bug::RestartWaitOfTodaysTerm) {
             cx.config.lease
@@ -293,33 +292,339 @@ impl Replica {
             std::time::Duration::from_nanos(cx.record.longest_lease_nanos)
         };
         if !planted::on(Bug::NoRestartWait) {
-            replica.no_promise_before = cx.now.instant.after(term);
+            replica.state.no_promise_before = cx.now.instant.after(term);
         }
         if let Some(report) = report {
-            replica.word.set_applied(report.applied);
-            replica.decided = report.applied;
-            replica.handed = report.applied;
-            replica.applied = report.applied;
-            replica.flushed = report.applied;
-            replica.configuration = Some(report.state.configuration.clone());
-            replica.configuration_slot = report.applied;
-            replica.report = Some(report);
-            replica.close_gap(cx);
-            replica.reset_cursor(cx);
+            replica.state.word.set_applied(report.applied);
+            replica.state.decided = report.applied;
+            replica.state.handed = report.applied;
+            replica.state.applied = report.applied;
+            replica.state.flushed = report.applied;
+            replica.state.configuration = Some(report.state.configuration.clone());
+            replica.state.configuration_slot = report.applied;
+            replica.state.report = Some(report);
+            replica.state.close_gap(cx);
+            replica.state.reset_cursor(cx);
             let decided = recovered.hard.decided;
             replica.advance_decided(decided, cx);
-            replica.resume_stream(cx);
+            replica.state.resume_stream(cx);
         } else {
-            replica.reset_cursor(cx);
+            replica.state.reset_cursor(cx);
         }
-        let mut held = replica.log.truncated().max(replica.applied);
-        while held < recovered.hard.decided && replica.log.get(held.next()).is_some() {
+        let mut held = replica.state.log.truncated().max(replica.state.applied);
+        while held < recovered.hard.decided && replica.state.log.get(held.next()).is_some() {
             held = held.next();
         }
-        replica.replays_through = recovered.hard.decided.min(held);
+        replica.state.replays_through = recovered.hard.decided.min(held);
         replica
     }
 
+    /// Returns the handle for leader duties, if this replica leads.
+    pub(crate) fn leading(&mut self) -> Option<Leading<'_>> {
+        let Role::Leader(leader) = &mut self.role else { return None };
+        Some(Leading { leader, state: &mut self.state })
+    }
+
+    /// Returns the leader's state for reading, if this replica leads.
+    pub(crate) fn as_leader(&self) -> Option<&Leader> {
+        let Role::Leader(leader) = &self.role else { return None };
+        Some(leader)
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.as_leader().is_some()
+    }
+
+    /// Runs `act` if this replica leads.
+    pub(crate) fn if_leading(&mut self, act: impl FnOnce(&mut Leading<'_>)) {
+        if let Some(mut leading) = self.leading() {
+            act(&mut leading);
+        }
+    }
+
+    /// Passes a request to `act` if this replica leads, and redirects the client otherwise.
+    pub(crate) fn serve_as_leader(
+        &mut self,
+        request: RequestId,
+        cx: &mut Context<'_>,
+        act: impl FnOnce(&mut Leading<'_>, &mut Context<'_>),
+    ) {
+        match self.leading() {
+            Some(mut leading) => act(&mut leading, cx),
+            None => cx.reply(request, Reply::Refused(self.refused_not_leader())),
+        }
+    }
+
+    /// Returns the leader that this replica follows, if it is a follower and knows one.
+    pub(crate) fn followed_leader(&self) -> Option<ReplicaName> {
+        let Role::Follower(follower) = &self.role else { return None };
+        follower.leader
+    }
+
+    /// Takes a message to its handler. The names have been checked.
+    pub(crate) fn on_message(&mut self, from: ReplicaName, message: Message, cx: &mut Context<'_>) {
+        if let Role::Merged(_) = &self.role {
+            return self.answer_merged(from, message, cx);
+        }
+        match message {
+            Message::PreVote { ballot, configuration, decided, ticket } => {
+                self.on_pre_vote(from, ballot, configuration, decided, ticket, cx);
+            }
+            Message::PreVoted { ballot, refusal, promised, decided } => {
+                self.on_pre_voted(from, ballot, refusal, promised, decided, cx);
+            }
+            Message::Prepare { ballot, configuration, decided: _, ticket } => {
+                self.on_prepare(from, ballot, configuration, ticket, cx);
+            }
+            Message::Promise { ballot, decided, truncated, accepted } => {
+                self.on_promise(from, ballot, decided, truncated, accepted, cx);
+            }
+            Message::Refuse { ballot, refusal, promised, decided } => {
+                self.on_refuse(from, ballot, refusal, promised, decided, cx);
+            }
+            Message::Accept { ballot, stamp, lease_nanos, first, entries, decided, vouches, press } => {
+                let accept = crate::paxos::acceptor::Accept {
+                    ballot,
+                    stamp,
+                    lease_nanos,
+                    first,
+                    entries,
+                    decided,
+                    vouches,
+                    press,
+                };
+                self.on_accept(from, accept, cx);
+            }
+            Message::Accepted { ballot, stamp, lease_nanos, through, want, applied, level, ask, room } => {
+                use crate::paxos::leader::Accepted;
+                let accepted = Accepted { ballot, stamp, lease_nanos, through, want, applied, level, ask, room };
+                if self.leading().is_some_and(|mut leading| leading.on_accepted(from, accepted, cx)) {
+                    self.try_decide(cx);
+                }
+            }
+            Message::CatchUp { first } => self.on_catch_up(from, first, cx),
+            Message::Decided { first, entries, decided } => self.on_decided(from, first, entries, decided, cx),
+            Message::Truncated { through } => self.on_truncated(from, through, cx),
+            Message::SnapshotPull { snapshot, cursor } => self.on_snapshot_pull(from, snapshot, cursor, cx),
+            Message::SnapshotChunk { piece, children } => {
+                if !self.state.awaits_children(from, piece.slot, &children, cx) {
+                    self.state.on_snapshot_chunk(from, piece, cx);
+                }
+            }
+            Message::HandOver { ticket } => self.on_hand_over(from, ticket, cx),
+            Message::AskMembership { configuration } => self.on_ask_membership(from, configuration, cx),
+            Message::Membership { configuration } => self.on_membership(from, configuration, cx),
+            Message::Merged { decided } => self.state.on_merged_away(from, decided, cx),
+            Message::ReadAsk { ballot, ask, reads } => {
+                self.if_leading(|leading| leading.on_read_ask(from, ballot, ask, reads))
+            }
+            Message::ReadVouch { ballot, ask, slot } => self.on_read_vouch(ballot, ask, slot, cx),
+        }
+    }
+
+    /// Learns that everything up to `to` is decided. Each slot above the known mark must hold its decided entry.
+    pub(crate) fn advance_decided(&mut self, to: Slot, cx: &mut Context<'_>) {
+        while self.state.decided < to {
+            let slot = self.state.decided.next();
+            let Some((_, entry)) = self.state.log.get(slot) else { break };
+            if entry.kind == EntryKind::Configuration
+                && let Ok(configuration) = Configuration::from_all(entry.body.clone())
+            {
+                self.state.adopt_configuration(configuration, slot);
+            }
+            self.state.decided = slot;
+            self.state.barren = 0;
+        }
+        self.state.cursor.through = self.state.cursor.through.max(self.state.decided);
+        self.hand_to_machine(cx);
+        if self.state.is_removed() && !matches!(self.role, Role::Retired(_) | Role::Leader(_) | Role::Merged(_)) {
+            self.retire(cx);
+        }
+    }
+
+    /// Hands decided entries to the machine, with those who wait for them.
+    pub(crate) fn hand_to_machine(&mut self, cx: &mut Context<'_>) {
+        if self.state.report.is_none() || self.state.handed >= self.state.decided {
+            return;
+        }
+        let entries: Vec<(Slot, Entry)> = self
+            .state
+            .log
+            .above(self.state.handed)
+            .take_while(|(slot, _, _)| *slot <= self.state.decided)
+            .map(|(slot, _, entry)| (slot, entry.clone()))
+            .collect();
+        let Some((last, _)) = entries.last() else { return };
+        assert_eq!(entries.len() as u64, last.0 - self.state.handed.0, "decided entries are handed out without a gap");
+        if self.state.applied >= self.state.handed {
+            self.state.moved_at = cx.now.instant;
+        }
+        self.state.handed = *last;
+        let mut waiting = Vec::new();
+        if let Role::Leader(leader) = &mut self.role {
+            while let Some(first) = leader.waiting.first_entry() {
+                if *first.key() > self.state.handed {
+                    break;
+                }
+                waiting.push(first.remove_entry());
+            }
+        }
+        cx.effects.applies.push(Apply { group: self.state.name.group, entries, waiting });
+    }
+
+    /// The machine applied what it was handed.
+    pub(crate) fn on_applied(&mut self, report: MachineReport, cx: &mut Context<'_>) {
+        if report.applied < self.state.applied {
+            return;
+        }
+        (self.state.applied, self.state.moved_at) = (report.applied, cx.now.instant);
+        self.state.report = Some(report);
+        self.state.stalled = self.state.stalled.filter(|(slot, _)| *slot > self.state.applied);
+        let marked = if planted::on(Bug::LogReadPastMark) { self.state.decided } else { self.state.decided_on_disk };
+        self.state.log.trim(self.state.applied.min(marked), cx.log_memory());
+        if planted::on(Bug::TruncatedTooFar) {
+            self.state.flushed = self.state.applied;
+        }
+        self.after_apply(cx);
+        self.state.settle_freshness();
+    }
+
+    /// Whether something waits for the machine, beside those who are answered by it.
+    pub(crate) fn waits_for_machine(&self) -> bool {
+        match &self.role {
+            Role::Follower(_) => {
+                self.state.report.is_none() || self.state.fetch.is_some() || self.state.member_reads.waits_for_machine()
+            }
+            Role::Leader(leader) => leader.waits_for_machine(self.state.applied),
+            Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => true,
+        }
+    }
+
+    /// Whether this replica's machine may take over from `loser`, for the first time or again after a crash.
+    fn may_be_made_of(&self, loser: GroupId, cx: &Context<'_>) -> bool {
+        if let Role::Merged(merger) = &self.role
+            && !planted::on(Bug::MergedGainerNeedsNothing)
+        {
+            // It no longer tells what it was made of, and is made again until its heir is durable.
+            return cx
+                .beside
+                .get(&merger.into)
+                .is_some_and(|heir| heir.state.report.is_some() && heir.state.flushed < merger.at);
+        }
+        let Some(state) = self.state.report.as_ref().map(|report| &report.state) else { return false };
+        let is_in_memory = |gain: &Gain| gain.at > self.state.flushed;
+        let forgot = state.gained.len() >= MAX_GAINED && state.gained.first().is_some_and(is_in_memory);
+        let took = state.gained.iter().any(|gain| gain.loser == loser && is_in_memory(gain));
+        let takes = matches!(&state.pending, Some(Pending::Gains { loser: link, .. }) if link.group == loser);
+        // Two that are left over, each with a takeover of the other begun, would keep each other for ever.
+        let is_over = self.state.dismissed
+            && self.state.applied >= self.state.decided
+            && !planted::on(Bug::LeftoversKeepEachOther);
+        forgot || took || takes && !is_over
+    }
+
+    /// When something must happen although nothing is heard.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let role = match &self.role {
+            Role::Follower(follower) => {
+                let stands = self.state.votes().then_some(follower.election_at);
+                Some(stands.map_or(self.state.ask_at, |at| at.min(self.state.ask_at)))
+            }
+            Role::Candidate(candidate) => Some(candidate.deadline.min(self.state.ask_at)),
+            Role::Leader(leader) => Some(leader.deadline(self.state.applied)),
+            Role::Retired(retired) => Some(retired.ask_at),
+            Role::Merged(_) => Some(self.state.ask_at),
+        };
+        let fetch = self.state.fetch.as_ref().map(|fetch| fetch.deadline);
+        let stalled = self.state.stalled.filter(|_| self.state.fetch.is_none()).map(|(_, until)| until);
+        let recovery = self.state.recovery.as_ref().map(Recovery::deadline);
+        let handed = self.state.handed_over.map(|handed| handed.deadline);
+        role.into_iter()
+            .chain(fetch)
+            .chain(stalled)
+            .chain(recovery)
+            .chain(handed)
+            .chain(self.state.member_reads.deadline())
+            .min()
+    }
+
+    /// Something that a deadline announced may be due.
+    pub(crate) fn on_tick(&mut self, cx: &mut Context<'_>) {
+        self.state.tick_fetch(cx);
+        self.tick_stalled(cx);
+        self.tick_membership(cx);
+        self.tick_recovery(cx);
+        if self.state.handed_over.is_some_and(|handed| cx.now.instant >= handed.deadline) {
+            self.state.conclude_hand_over(None, cx);
+        }
+        match &self.role {
+            Role::Follower(_) => self.tick_follower(cx),
+            Role::Candidate(candidate) if cx.now.instant >= candidate.deadline => self.end_candidacy(cx),
+            Role::Candidate(_) => {}
+            Role::Leader(_) => self.tick_leader(cx),
+            Role::Retired(_) => self.tick_retired(cx),
+            Role::Merged(_) => {}
+        }
+    }
+
+    /// Ends a burst of inputs: proposes what waits, sends what is due, tells the disk what changed.
+    pub(crate) fn flush(&mut self, cx: &mut Context<'_>) {
+        if self.state.gone {
+            // Its tombstone is the last that the log takes of it.
+            return;
+        }
+        if let Some(how) = self.leading().and_then(|leading| leading.flush_leader(cx)) {
+            self.resign(how, cx);
+        }
+        self.flush_member_reads(cx);
+        self.state.flush_hard(cx);
+        self.state.flush_owed(cx);
+        // Before anything leaves that shows a slot as decided, readers beside the loop must wait for that slot.
+        if !planted::on(Bug::FloorNotRaised) {
+            self.state.word.raise_floor(self.state.decided);
+        }
+    }
+
+    /// What keeps the group from anything new, if it is led here.
+    pub(crate) fn busy(&self) -> Option<Busy> {
+        let leader = self.as_leader()?;
+        let locked = self.state.report.as_ref().is_none_or(|report| report.state.pending.is_some());
+        let changing = leader.change.is_some() || leader.structural.is_some() || self.state.applied < leader.barrier;
+        let changing = changing || self.state.recovery.is_some();
+        if locked {
+            Some(Busy::Locked)
+        } else if leader.operations.order.is_some() {
+            Some(Busy::Aligning)
+        } else if changing {
+            Some(Busy::ChangingMembers)
+        } else {
+            leader.hand_over.is_some().then_some(Busy::HandingOver)
+        }
+    }
+
+    /// Where a client should ask instead.
+    pub(crate) fn refused_not_leader(&self) -> Refused {
+        let named = self.followed_leader().and_then(|name| {
+            let member = self.state.configuration.as_ref()?.member(name.node)?;
+            Some((name.node, member.address.clone()))
+        });
+        Refused::NotLeader { leader: named }
+    }
+
+    /// Some promises wait for the disk; it has everything up to `write`.
+    pub(crate) fn on_synced(&mut self, write: WriteId, cx: &mut Context<'_>) {
+        while let Some((first, _)) = self.state.unsynced.front() {
+            if *first > write {
+                break;
+            }
+            if let Some((_, unsynced)) = self.state.unsynced.pop_front() {
+                self.on_durable(unsynced, cx);
+            }
+        }
+    }
+}
+
+impl ReplicaState {
     /// The store may hold more than the log: entries decided elsewhere were applied and flushed, then the log lost its unsynced
     /// end. What it lacks up to the applied slot is never written again, and what it has above its decided mark may be what
     /// was accepted there before; so the log begins after the applied slot.
@@ -407,136 +712,12 @@ impl Replica {
         cx.effects.messages.push(Outgoing { to: to.node, address, bulk, message });
     }
 
-    /// Takes a message to its handler. The names have been checked.
-    pub(crate) fn on_message(&mut self, from: ReplicaName, message: Message, cx: &mut Context<'_>) {
-        if let Role::Merged(_) = &self.role {
-            return self.answer_merged(from, message, cx);
-        }
-        match message {
-            Message::PreVote { ballot, configuration, decided, ticket } => {
-                self.on_pre_vote(from, ballot, configuration, decided, ticket, cx);
-            }
-            Message::PreVoted { ballot, refusal, promised, decided } => {
-                self.on_pre_voted(from, ballot, refusal, promised, decided, cx);
-            }
-            Message::Prepare { ballot, configuration, decided: _, ticket } => {
-                self.on_prepare(from, ballot, configuration, ticket, cx);
-            }
-            Message::Promise { ballot, decided, truncated, accepted } => {
-                self.on_promise(from, ballot, decided, truncated, accepted, cx);
-            }
-            Message::Refuse { ballot, refusal, promised, decided } => {
-                self.on_refuse(from, ballot, refusal, promised, decided, cx);
-            }
-            Message::Accept { ballot, stamp, lease_nanos, first, entries, decided, vouches, press } => {
-                let accept = crate::paxos::acceptor::Accept {
-                    ballot,
-                    stamp,
-                    lease_nanos,
-                    first,
-                    entries,
-                    decided,
-                    vouches,
-                    press,
-                };
-                self.on_accept(from, accept, cx);
-            }
-            Message::Accepted { ballot, stamp, lease_nanos, through, want, applied, level, ask, room } => {
-                use crate::paxos::leader::Accepted;
-                let accepted = Accepted { ballot, stamp, lease_nanos, through, want, applied, level, ask, room };
-                self.on_accepted(from, accepted, cx);
-            }
-            Message::CatchUp { first } => self.on_catch_up(from, first, cx),
-            Message::Decided { first, entries, decided } => self.on_decided(from, first, entries, decided, cx),
-            Message::Truncated { through } => self.on_truncated(from, through, cx),
-            Message::SnapshotPull { snapshot, cursor } => self.on_snapshot_pull(from, snapshot, cursor, cx),
-            Message::SnapshotChunk { piece, children } => {
-                if !self.awaits_children(from, piece.slot, &children, cx) {
-                    self.on_snapshot_chunk(from, piece, cx);
-                }
-            }
-            Message::HandOver { ticket } => self.on_hand_over(from, ticket, cx),
-            Message::AskMembership { configuration } => self.on_ask_membership(from, configuration, cx),
-            Message::Membership { configuration } => self.on_membership(from, configuration, cx),
-            Message::Merged { decided } => self.on_merged_away(from, decided, cx),
-            Message::ReadAsk { ballot, ask, reads } => self.on_read_ask(from, ballot, ask, reads),
-            Message::ReadVouch { ballot, ask, slot } => self.on_read_vouch(ballot, ask, slot, cx),
-        }
-    }
-
-    /// Learns that everything up to `to` is decided. Each slot above the known mark must hold its decided entry.
-    pub(crate) fn advance_decided(&mut self, to: Slot, cx: &mut Context<'_>) {
-        while self.decided < to {
-            let slot = self.decided.next();
-            let Some((_, entry)) = self.log.get(slot) else { break };
-            if entry.kind == EntryKind::Configuration
-                && let Ok(configuration) = Configuration::from_all(entry.body.clone())
-            {
-                self.adopt_configuration(configuration, slot);
-            }
-            self.decided = slot;
-            self.barren = 0;
-        }
-        self.cursor.through = self.cursor.through.max(self.decided);
-        self.hand_to_machine(cx);
-        let removed = self.configuration.as_ref().is_some_and(|configuration| self.is_removed_by(configuration));
-        if removed && !matches!(self.role, Role::Retired(_) | Role::Leader(_) | Role::Merged(_)) {
-            self.retire(cx);
-        }
-    }
-
     fn adopt_configuration(&mut self, configuration: Configuration, slot: Slot) {
         let newer = self.configuration.as_ref().is_none_or(|known| known.version < configuration.version);
         if newer {
             self.configuration = Some(configuration);
             (self.configuration_slot, self.configuration_entry) = (slot, slot);
         }
-    }
-
-    /// Hands decided entries to the machine, with those who wait for them.
-    pub(crate) fn hand_to_machine(&mut self, cx: &mut Context<'_>) {
-        if self.report.is_none() || self.handed >= self.decided {
-            return;
-        }
-        let entries: Vec<(Slot, Entry)> = self
-            .log
-            .above(self.handed)
-            .take_while(|(slot, _, _)| *slot <= self.decided)
-            .map(|(slot, _, entry)| (slot, entry.clone()))
-            .collect();
-        let Some((last, _)) = entries.last() else { return };
-        assert_eq!(entries.len() as u64, last.0 - self.handed.0, "decided entries are handed out without a gap");
-        if self.applied >= self.handed {
-            self.moved_at = cx.now.instant;
-        }
-        self.handed = *last;
-        let mut waiting = Vec::new();
-        if let Role::Leader(leader) = &mut self.role {
-            while let Some(first) = leader.waiting.first_entry() {
-                if *first.key() > self.handed {
-                    break;
-                }
-                waiting.push(first.remove_entry());
-            }
-        }
-        cx.effects.applies.push(Apply { group: self.name.group, entries, waiting });
-    }
-
-    /// The machine applied what it was handed.
-    pub(crate) fn on_applied(&mut self, report: MachineReport, cx: &mut Context<'_>) {
-        if report.applied < self.applied {
-            return;
-        }
-        (self.applied, self.moved_at) = (report.applied, cx.now.instant);
-        self.report = Some(report);
-        self.stalled = self.stalled.filter(|(slot, _)| *slot > self.applied);
-        let marked = if planted::on(Bug::LogReadPastMark) { self.decided } else { self.decided_on_disk };
-        self.log.trim(self.applied.min(marked), cx.log_memory());
-        if planted::on(Bug::TruncatedTooFar) {
-            self.flushed = self.applied;
-        }
-        self.leader_after_apply(cx);
-        self.settle_freshness();
     }
 
     /// The machine is durable up to `slot`: the log below may go, but for a tail that helps others.
@@ -560,15 +741,6 @@ impl Replica {
         }
     }
 
-    /// Whether something waits for the machine, beside those who are answered by it.
-    pub(crate) fn waits_for_machine(&self) -> bool {
-        match &self.role {
-            Role::Follower(_) => self.report.is_none() || self.fetch.is_some() || self.member_reads.waits_for_machine(),
-            Role::Leader(leader) => leader.waits_for_machine(self.applied),
-            Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => true,
-        }
-    }
-
     /// How far this replica has applied for good: what it took over from others, and its store does not hold durably, it could
     /// assemble again from the loser's replica beside it, whose disk knows that the seal is decided.
     pub(crate) fn assembled_through(&self, cx: &Context<'_>) -> Slot {
@@ -582,7 +754,10 @@ impl Replica {
             let marked = self.decided_on_disk >= gain.at;
             gain.at <= self.flushed
                 || marked
-                    && cx.beside.get(&gain.loser).is_some_and(|loser| !loser.gone && loser.decided_on_disk >= gain.seal)
+                    && cx
+                        .beside
+                        .get(&gain.loser)
+                        .is_some_and(|loser| !loser.state.gone && loser.state.decided_on_disk >= gain.seal)
         };
         // Nor counts what may have to be decided again, by members that are gone by then.
         let known = self.is_configured_for_good() || planted::on(Bug::ChangeDoneUntold);
@@ -618,89 +793,9 @@ impl Replica {
         bore || works || self.awaits_replay(cx) || cx.beside.values().any(|gainer| parted(gainer))
     }
 
-    /// Whether this replica's machine may take over from `loser`, for the first time or again after a crash.
-    fn may_be_made_of(&self, loser: GroupId, cx: &Context<'_>) -> bool {
-        if let Role::Merged(merger) = &self.role
-            && !planted::on(Bug::MergedGainerNeedsNothing)
-        {
-            // It no longer tells what it was made of, and is made again until its heir is durable.
-            return cx.beside.get(&merger.into).is_some_and(|heir| heir.report.is_some() && heir.flushed < merger.at);
-        }
-        let Some(state) = self.report.as_ref().map(|report| &report.state) else { return false };
-        let is_in_memory = |gain: &Gain| gain.at > self.flushed;
-        let forgot = state.gained.len() >= MAX_GAINED && state.gained.first().is_some_and(is_in_memory);
-        let took = state.gained.iter().any(|gain| gain.loser == loser && is_in_memory(gain));
-        let takes = matches!(&state.pending, Some(Pending::Gains { loser: link, .. }) if link.group == loser);
-        // Two that are left over, each with a takeover of the other begun, would keep each other for ever.
-        let is_over = self.dismissed && self.applied >= self.decided && !planted::on(Bug::LeftoversKeepEachOther);
-        forgot || took || takes && !is_over
-    }
-
     /// Whether some machine here is on its way to where it may have been before the process started.
     pub(crate) fn awaits_replay(&self, cx: &Context<'_>) -> bool {
-        self.is_unreplayed() || cx.beside.values().any(|other| other.is_unreplayed())
-    }
-
-    /// When something must happen although nothing is heard.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        let role = match &self.role {
-            Role::Follower(follower) => {
-                let stands = self.votes().then_some(follower.election_at);
-                Some(stands.map_or(self.ask_at, |at| at.min(self.ask_at)))
-            }
-            Role::Candidate(candidate) => Some(candidate.deadline.min(self.ask_at)),
-            Role::Leader(leader) => Some(leader.deadline(self.applied)),
-            Role::Retired(retired) => Some(retired.ask_at),
-            Role::Merged(_) => Some(self.ask_at),
-        };
-        let fetch = self.fetch.as_ref().map(|fetch| fetch.deadline);
-        let stalled = self.stalled.filter(|_| self.fetch.is_none()).map(|(_, until)| until);
-        let recovery = self.recovery.as_ref().map(Recovery::deadline);
-        let handed = self.handed_over.map(|handed| handed.deadline);
-        role.into_iter()
-            .chain(fetch)
-            .chain(stalled)
-            .chain(recovery)
-            .chain(handed)
-            .chain(self.member_reads.deadline())
-            .min()
-    }
-
-    /// Something that a deadline announced may be due.
-    pub(crate) fn on_tick(&mut self, cx: &mut Context<'_>) {
-        self.tick_fetch(cx);
-        self.tick_stalled(cx);
-        self.tick_membership(cx);
-        self.tick_recovery(cx);
-        if self.handed_over.is_some_and(|handed| cx.now.instant >= handed.deadline) {
-            self.conclude_hand_over(None, cx);
-        }
-        match &self.role {
-            Role::Follower(_) => self.tick_follower(cx),
-            Role::Candidate(candidate) if cx.now.instant >= candidate.deadline => self.end_candidacy(cx),
-            Role::Candidate(_) => {}
-            Role::Leader(_) => self.tick_leader(cx),
-            Role::Retired(_) => self.tick_retired(cx),
-            Role::Merged(_) => {}
-        }
-    }
-
-    /// Ends a burst of inputs: proposes what waits, sends what is due, tells the disk what changed.
-    pub(crate) fn flush(&mut self, cx: &mut Context<'_>) {
-        if self.gone {
-            // Its tombstone is the last that the log takes of it.
-            return;
-        }
-        if matches!(self.role, Role::Leader(_)) {
-            self.flush_leader(cx);
-        }
-        self.flush_member_reads(cx);
-        self.flush_hard(cx);
-        self.flush_owed(cx);
-        // Before anything leaves that shows a slot as decided, readers beside the loop must wait for that slot.
-        if !planted::on(Bug::FloorNotRaised) {
-            self.word.raise_floor(self.decided);
-        }
+        self.is_unreplayed() || cx.beside.values().any(|other| other.state.is_unreplayed())
     }
 
     /// Whether the group has come to rest: then the decided mark goes to disk, too. Should all members die before that, one whose store was
@@ -762,36 +857,6 @@ impl Replica {
         }
     }
 
-    /// What keeps the group from anything new, if it is led here.
-    pub(crate) fn busy(&self) -> Option<Busy> {
-        let Role::Leader(leader) = &self.role else { return None };
-        let locked = self.report.as_ref().is_none_or(|report| report.state.pending.is_some());
-        let changing = leader.change.is_some() || leader.structural.is_some() || self.applied < leader.barrier;
-        let changing = changing || self.recovery.is_some();
-        if locked {
-            Some(Busy::Locked)
-        } else if leader.operations.order.is_some() {
-            Some(Busy::Aligning)
-        } else if changing {
-            Some(Busy::ChangingMembers)
-        } else {
-            leader.hand_over.is_some().then_some(Busy::HandingOver)
-        }
-    }
-
-    /// Where a client should ask instead.
-    pub(crate) fn refused_not_leader(&self) -> Refused {
-        let leader = match &self.role {
-            Role::Follower(follower) => follower.leader,
-            Role::Candidate(_) | Role::Leader(_) | Role::Retired(_) | Role::Merged(_) => None,
-        };
-        let named = leader.and_then(|name| {
-            let member = self.configuration.as_ref()?.member(name.node)?;
-            Some((name.node, member.address.clone()))
-        });
-        Refused::NotLeader { leader: named }
-    }
-
     /// Remembers on disk that a lease of this length was granted. True if it must not be told yet: another replica here may have
     /// had it written a moment ago.
     pub(crate) fn remember_lease(nanos: u64, cx: &mut Context<'_>) -> bool {
@@ -802,17 +867,5 @@ impl Replica {
             cx.write(Write::Node { record });
         }
         if planted::on(Bug::LeaseToldUnsynced) { longer } else { nanos > cx.lease_on_disk }
-    }
-
-    /// Some promises wait for the disk; it has everything up to `write`.
-    pub(crate) fn on_synced(&mut self, write: WriteId, cx: &mut Context<'_>) {
-        while let Some((first, _)) = self.unsynced.front() {
-            if *first > write {
-                break;
-            }
-            if let Some((_, unsynced)) = self.unsynced.pop_front() {
-                self.on_durable(unsynced, cx);
-            }
-        }
     }
 }

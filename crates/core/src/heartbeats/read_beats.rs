@@ -20,9 +20,10 @@ use crate::config::ReadMode;
 use crate::effects::Effects;
 use crate::message::PeerMessage;
 use crate::node::Node;
+use crate::paxos::leader::Leading;
 use crate::paxos::round::patience;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::Context;
 use crate::time::{Instant, Now};
 use crate::types::{FeatureLevel, NodeId};
 use std::collections::BTreeSet;
@@ -68,14 +69,14 @@ impl Node {
             if !beats.open.is_empty() && now.instant.since(beats.sent_at) < patience(&self.config) {
                 return true;
             }
-            let last_stamp = |covered: &Covered| match &self.replicas.get(&covered.group)?.role {
-                Role::Leader(leader) => Some(leader.last_stamp),
-                Role::Follower(_) | Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => None,
-            };
+            let last_stamp = |covered: &Covered| Some(self.replicas.get(&covered.group)?.as_leader()?.last_stamp);
             let latest = beats.next.iter().filter_map(last_stamp).fold(beats.stamp, Instant::max);
             let stamp = Instant(now.instant.0.max(latest.0 + 1) | 1);
             let leads = |covered: &Covered| {
-                self.replicas.get_mut(&covered.group).is_some_and(|replica| replica.beats(*node, covered, stamp))
+                self.replicas
+                    .get_mut(&covered.group)
+                    .and_then(|replica| replica.leading())
+                    .is_some_and(|mut leading| leading.beats(*node, covered, stamp))
             };
             beats.open = std::mem::take(&mut beats.next).into_iter().filter(leads).collect();
             (beats.stamp, beats.sent_at) = (stamp, now.instant);
@@ -115,25 +116,26 @@ impl Node {
         groups.retain(|covered| {
             replicas
                 .get_mut(&covered.group)
-                .is_some_and(|replica| replica.on_read_beaten(from, covered, stamp, &mut cx))
+                .and_then(|replica| replica.leading())
+                .is_some_and(|mut leading| leading.on_read_beaten(from, covered, stamp, &mut cx))
         });
         self.replicas = replicas;
         self.touched.extend(groups.iter().map(|covered| covered.group));
     }
 }
 
-impl Replica {
+impl Leading<'_> {
     /// Leaves this round's message to `node` to the next read beat, if a cover allows it. True if it did.
     pub(crate) fn join_read_beat(&self, node: NodeId, cx: &mut Context<'_>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let Some(peer) = leader.peers.get(&node) else { return false };
+        let Some(peer) = self.leader.peers.get(&node) else { return false };
         // An older release would walk the whole cover for each beat, and a distant node would answer after the round
         // has widened.
         let is_cheap = peer.level >= FeatureLevel::MEMBER_READS && peer.trip < patience(cx.config);
-        if !is_cheap || cx.config.read_mode != ReadMode::Quorum || leader.hand_over.is_some() {
+        if !is_cheap || cx.config.read_mode != ReadMode::Quorum || self.leader.hand_over.is_some() {
             return false;
         }
-        let covered = Covered { group: self.name.group, incarnation: peer.name.incarnation, ballot: leader.ballot };
+        let covered =
+            Covered { group: self.state.name.group, incarnation: peer.name.incarnation, ballot: self.leader.ballot };
         let given = cx.covers.given.get_mut(&node);
         let Some(given) = given.filter(|given| given.generation.is_some() && given.groups.contains(&covered)) else {
             return false;
@@ -145,16 +147,18 @@ impl Replica {
 
     /// Counts the answer to a read beat, and releases the reads that it confirms. True if other reads still wait.
     fn on_read_beaten(&mut self, from: NodeId, covered: &Covered, stamp: Instant, cx: &mut Context<'_>) -> bool {
-        let Some(leader) = self.role.leader_mut().filter(|leader| leader.ballot == covered.ballot) else {
-            return false;
-        };
-        if self.gone || leader.peers.get(&from).is_none_or(|peer| peer.name.incarnation != covered.incarnation) {
+        if self.leader.ballot != covered.ballot {
             return false;
         }
-        leader.granted(from, stamp, 0, cx);
+        if self.state.gone
+            || self.leader.peers.get(&from).is_none_or(|peer| peer.name.incarnation != covered.incarnation)
+        {
+            return false;
+        }
+        self.leader.granted(from, stamp, 0, cx);
         self.release_reads(cx);
-        let Some(leader) = self.role.leader_mut() else { return false };
-        leader.rounds.wanted_by_reads &= leader.has_readers();
-        leader.has_readers()
+
+        self.leader.rounds.wanted_by_reads &= self.leader.has_readers();
+        self.leader.has_readers()
     }
 }

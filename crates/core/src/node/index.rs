@@ -75,7 +75,7 @@ impl Node {
         let replica = self.replicas.get(&group);
         let indexed = replica.map(|replica| Indexed {
             deadline: replica.deadline(),
-            unsynced: replica.unsynced.front().map(|(first, _)| *first),
+            unsynced: replica.state.unsynced.front().map(|(first, _)| *first),
             lonely: self.is_lonely(replica),
             led: leadership.is_some_and(|(leader, _)| leader == Some(self.record.node)),
             leadership,

@@ -25,12 +25,12 @@ impl Node {
     ) {
         self.heed_recoveries(&report, effects);
         match self.replicas.get(&child.group) {
-            Some(replica) if replica.name == child => {
+            Some(replica) if replica.state.name == child => {
                 let again = planted::on(Bug::FirstBallotLedAgain) && leader == child.node;
                 self.with(now, child.group, effects, |replica, cx| {
                     replica.on_born(report, cx);
                     if again {
-                        replica.promised = Ballot::ZERO;
+                        replica.state.promised = Ballot::ZERO;
                         replica.lead_first_ballot(cx);
                     }
                 });
@@ -41,8 +41,8 @@ impl Node {
                 let inviter = another_member(child, Some(leader), &report.state.configuration);
                 effects.writes.push(Write::Create { replica: child, after: Slot(1), inviter });
                 let mut replica = Replica::blank(child, Slot(1), &mut self.context(now, effects));
-                replica.inviter = inviter;
-                replica.unsynced.push_back((self.next_write, Unsynced::Created));
+                replica.state.inviter = inviter;
+                replica.state.unsynced.push_back((self.next_write, Unsynced::Created));
                 self.replicas.insert(child.group, Box::new(replica));
                 self.with(now, child.group, effects, |replica, cx| {
                     replica.on_born(report, cx);
@@ -58,7 +58,7 @@ impl Node {
 
     /// A machine here was taken over by its gainer's.
     pub(super) fn on_merged(&mut self, now: Now, loser: ReplicaName, merger: Merger, effects: &mut Effects) {
-        if self.replicas.get(&loser.group).is_some_and(|replica| replica.name == loser) {
+        if self.replicas.get(&loser.group).is_some_and(|replica| replica.state.name == loser) {
             self.with(now, loser.group, effects, |replica, cx| replica.on_merged(merger, cx));
             self.merged.insert(loser.group);
             // The gainer here may have been buried while its machine took over.
@@ -78,10 +78,10 @@ impl Node {
         for group in &self.merged {
             let Some(Role::Merged(merger)) = self.replicas.get(group).map(|replica| &replica.role) else { continue };
             let gained = self.replicas.get(&merger.into);
-            let report = gained.and_then(|gained| gained.report.as_ref());
+            let report = gained.and_then(|gained| gained.state.report.as_ref());
             let owed = report.is_some_and(|report| report.state.owes_burial(*group, merger.at));
             let durable =
-                gained.is_none_or(|gained| gained.flushed >= merger.at || planted::on(Bug::AssembledInMemory));
+                gained.is_none_or(|gained| gained.state.flushed >= merger.at || planted::on(Bug::AssembledInMemory));
             if (gainer == Some(merger.into) || gained.is_none()) && durable && !owed {
                 settled.push((*group, *merger));
             }
@@ -104,9 +104,10 @@ impl Node {
     pub(super) fn on_gone(&mut self, now: Now, to: ReplicaName, merger: Merger, effects: &mut Effects) {
         // A newcomer to the gainer that is no member, and may never be one, was not waited for: it takes a snapshot. Nor was who had been removed
         // from it.
-        let awaited = |gainer: &Replica| !gainer.is_no_member() && !matches!(gainer.role, Role::Retired(_));
-        let waits = self.replicas.get(&merger.into).is_some_and(|gainer| awaited(gainer) && gainer.flushed < merger.at);
-        let named = self.replicas.get(&to.group).is_some_and(|replica| replica.name == to);
+        let awaited = |gainer: &Replica| !gainer.state.is_no_member() && !matches!(gainer.role, Role::Retired(_));
+        let waits =
+            self.replicas.get(&merger.into).is_some_and(|gainer| awaited(gainer) && gainer.state.flushed < merger.at);
+        let named = self.replicas.get(&to.group).is_some_and(|replica| replica.state.name == to);
         if named && !waits {
             self.with(now, to.group, effects, |replica, cx| replica.on_gone(merger, cx));
         }
@@ -114,17 +115,18 @@ impl Node {
 
     pub(super) fn bury(&mut self, group: GroupId, effects: &mut Effects) {
         let Some(mut replica) = self.replicas.remove(&group) else { return };
-        replica.member_reads.refuse_all(&Refused::NoReplica, effects);
+        replica.state.member_reads.refuse_all(&Refused::NoReplica, effects);
         self.eager.remove(&group);
         self.merged.remove(&group);
         if planted::on(Bug::TombstoneForgotten) {
-            effects.orders.push(MachineOrder::Destroy { replica: replica.name });
+            effects.orders.push(MachineOrder::Destroy { replica: replica.state.name });
             return;
         }
-        self.after_sync.push_back((self.next_write, AfterSync::Destroy(replica.name)));
-        let merged = replica.merger;
-        let configuration = replica.configuration.clone();
-        let tombstone = Tombstone { replica: replica.name, removed_by: replica.ruled_out(), merged, configuration };
+        self.after_sync.push_back((self.next_write, AfterSync::Destroy(replica.state.name)));
+        let merged = replica.state.merger;
+        let configuration = replica.state.configuration.clone();
+        let tombstone =
+            Tombstone { replica: replica.state.name, removed_by: replica.state.ruled_out(), merged, configuration };
         // After a restart the log tells of the last one, too.
         self.tombstones.insert(tombstone);
     }
@@ -154,9 +156,9 @@ impl Node {
             return None;
         }
         self.replicas.values().find_map(|replica| {
-            let state = &replica.report.as_ref()?.state;
+            let state = &replica.state.report.as_ref()?.state;
             let (_, at) = state.absorbed.iter().find(|(absorbed, _)| *absorbed == group)?;
-            Some(Merger { into: replica.name.group, at: *at })
+            Some(Merger { into: replica.state.name.group, at: *at })
         })
     }
 
@@ -165,9 +167,9 @@ impl Node {
     pub(super) fn invite(&mut self, now: Now, name: ReplicaName, inviter: ReplicaName, effects: &mut Effects) {
         if let Some(waiting) = self.replicas.get_mut(&name.group) {
             // Whom it knows may know nothing: it asks another as well.
-            if waiting.report.is_none() && waiting.inviter != Some(inviter) {
-                waiting.inviter = Some(inviter);
-                waiting.ask_at = now.instant;
+            if waiting.state.report.is_none() && waiting.state.inviter != Some(inviter) {
+                waiting.state.inviter = Some(inviter);
+                waiting.state.ask_at = now.instant;
                 self.touched.insert(name.group);
             }
             return;
@@ -179,9 +181,9 @@ impl Node {
         let after = Slot(u64::from(name.incarnation == Incarnation(1)));
         effects.writes.push(Write::Create { replica: name, after, inviter: Some(inviter) });
         let mut replica = Replica::blank(name, after, &mut self.context(now, effects));
-        replica.inviter = Some(inviter);
-        replica.ask_at = now.instant;
-        replica.unsynced.push_back((self.next_write, Unsynced::Created));
+        replica.state.inviter = Some(inviter);
+        replica.state.ask_at = now.instant;
+        replica.state.unsynced.push_back((self.next_write, Unsynced::Created));
         self.replicas.insert(name.group, Box::new(replica));
         self.touched.insert(name.group);
     }
@@ -214,7 +216,7 @@ impl Node {
     fn is_incoming(&self, replica: &Replica) -> bool {
         let Role::Follower(follower) = &replica.role else { return false };
         let lately = self.now.instant.since(follower.heard_at) <= self.config.change_patience;
-        replica.report.is_none() && lately
+        replica.state.report.is_none() && lately
     }
 
     /// Tells a leader at once that its newcomer has no room here.
@@ -235,8 +237,8 @@ impl Node {
 
     /// Whether every member of a gainer here has assembled what it took over from a group that it merged with.
     fn has_settled(&self, loser: GroupId, merger: Merger) -> bool {
-        let gainer = self.replicas.get(&merger.into).filter(|gainer| gainer.flushed >= merger.at);
-        gainer.and_then(|gainer| gainer.report.as_ref()).is_some_and(|report| {
+        let gainer = self.replicas.get(&merger.into).filter(|gainer| gainer.state.flushed >= merger.at);
+        gainer.and_then(|gainer| gainer.state.report.as_ref()).is_some_and(|report| {
             // Of a group that it was recovered from the survivors may hold all there is.
             let recovered = report.state.recovered.iter().any(|recovered| recovered.group == loser);
             !recovered && !report.state.owes_burial(loser, merger.at)

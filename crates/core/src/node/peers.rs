@@ -100,7 +100,7 @@ impl Node {
     pub(super) fn give_up(&mut self, effects: &mut Effects) {
         self.record.given_up = true;
         for replica in self.replicas.values() {
-            replica.word.withdraw();
+            replica.state.word.withdraw();
         }
         self.write_record(effects);
         effects.messages.clear();

@@ -142,7 +142,7 @@ impl Node {
         let mut cx = self.context(now, effects);
         let mut replica = Replica::recover(recovered, report, &mut cx);
         if let Some(merger) = merger {
-            replica.decided = replica.hard.decided;
+            replica.state.decided = replica.state.hard.decided;
             replica.on_merged(merger, &mut cx);
             self.merged.insert(name.group);
         }

@@ -15,10 +15,10 @@ use crate::codec_enum;
 use crate::effects::{Refused, Reply};
 use crate::entry::{EntryKind, Room};
 use crate::group::{Configuration, GroupState, Link, Role as MemberRole};
-use crate::paxos::leader::{Leader, Peer};
+use crate::paxos::leader::{Leader, Leading, Peer};
 use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::Context;
 use crate::ring::{KeyRange, Position};
 use crate::time::Instant;
 use crate::types::{GroupId, NodeId, OperationCounter, RangeVersion, RequestId, Slot};
@@ -115,7 +115,7 @@ impl UnderWay {
     }
 }
 
-impl Replica {
+impl Leading<'_> {
     /// An operator's or a policy's order.
     pub(crate) fn on_order(
         &mut self,
@@ -125,39 +125,44 @@ impl Replica {
         cx: &mut Context<'_>,
     ) {
         let seen = seen.filter(|_| !planted::on(Bug::RangeSeenIgnored));
-        let refused = match (&self.role, &self.report) {
-            (Role::Leader(leader), Some(_)) if self.applied < leader.barrier => {
+        let refused = match &self.state.report {
+            Some(_) if self.state.applied < self.leader.barrier => {
                 Some(Refused::Later("the leader has just been elected".to_owned()))
             }
-            (Role::Leader(_), Some(report)) if seen.is_some_and(|seen| seen != report.state.range_version) => {
+            Some(report) if seen.is_some_and(|seen| seen != report.state.range_version) => {
                 Some(Refused::Invalid("the group's range has changed since the order was given".to_owned()))
             }
-            (Role::Leader(leader), Some(report)) => {
-                let busy = leader.change.is_some() || leader.operations.order.is_some() || leader.structural.is_some();
-                self.order_refusal(&report.state, &order, busy || leader.hand_over.is_some() || self.recovery.is_some())
-                    .or_else(|| self.split_too_early(&report.state, &order, cx))
+            Some(report) => {
+                let busy = self.leader.change.is_some()
+                    || self.leader.operations.order.is_some()
+                    || self.leader.structural.is_some();
+                self.order_refusal(
+                    &report.state,
+                    &order,
+                    busy || self.leader.hand_over.is_some() || self.state.recovery.is_some(),
+                )
+                .or_else(|| self.split_too_early(&report.state, &order, cx))
             }
-            _ => Some(self.refused_not_leader()),
+            None => Some(Refused::NotLeader { leader: None }),
         };
         if let Some(refused) = refused {
             cx.reply(request, Reply::Refused(refused));
             return;
         }
-        let (now, node) = (cx.now.instant, self.name.node);
+        let (now, node) = (cx.now.instant, self.state.name.node);
         let child = GroupId(cx.rng.next());
-        let Some(report) = &self.report else { return };
+        let Some(report) = &self.state.report else { return };
         let range_version = report.state.range_version;
-        let Role::Leader(leader) = &mut self.role else { return };
         let stage = match &order {
             Order::Split { at } => {
                 let split = Split { at: at.clone(), child, leader: node, range_version, keeps_version: false };
-                leader.propose_own(EntryKind::Split, split.to_bytes());
+                self.leader.propose_own(EntryKind::Split, split.to_bytes());
                 Stage::Splitting(child)
             }
             Order::TakeOver { .. } => Stage::Preparing,
         };
-        leader.operations.nudged = true;
-        leader.operations.order = Some(UnderWay {
+        self.leader.operations.nudged = true;
+        self.leader.operations.order = Some(UnderWay {
             request,
             order,
             stage,
@@ -178,7 +183,7 @@ impl Replica {
         }
         let why = match order {
             Order::Split { at } => {
-                let (child, leader) = (GroupId(0), self.name.node);
+                let (child, leader) = (GroupId(0), self.state.name.node);
                 let range_version = state.range_version;
                 state.split_refusal(&Split { at: at.clone(), child, leader, range_version, keeps_version: false })
             }
@@ -213,33 +218,29 @@ impl Replica {
 
     /// Whether this leader knows that a majority has applied a slot, so that no crash takes it back.
     pub(super) fn most_have_applied(&self, state: &GroupState, slot: Slot, cx: &Context<'_>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        Quorum::majority(&state.configuration).is_met(|node: NodeId| match leader.peers.get(&node) {
+        Quorum::majority(&state.configuration).is_met(|node: NodeId| match self.leader.peers.get(&node) {
             Some(peer) => peer.applied >= slot,
-            None => node == self.name.node && self.assembled_through(cx) >= slot,
+            None => node == self.state.name.node && self.state.assembled_through(cx) >= slot,
         })
     }
 
     /// Gives up a takeover that is being prepared: nothing has begun, and something more urgent is to be done.
     pub(crate) fn give_way(&mut self, why: &str, cx: &mut Context<'_>) {
-        let Role::Leader(leader) = &self.role else { return };
-        if leader.operations.order.as_ref().is_some_and(|order| matches!(order.stage, Stage::Preparing)) {
+        if self.leader.operations.order.as_ref().is_some_and(|order| matches!(order.stage, Stage::Preparing)) {
             self.end_order(Reply::Refused(Refused::Later(why.to_owned())), cx);
         }
     }
 
     /// Ends the order under way.
     fn end_order(&mut self, reply: Reply, cx: &mut Context<'_>) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        if let Some(order) = leader.operations.order.take() {
+        if let Some(order) = self.leader.operations.order.take() {
             cx.reply(order.request, reply);
         }
     }
 
     /// Takes the next step of the order under way. `due` says that unanswered messages are to be repeated.
     pub(crate) fn advance_order(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
-        let Role::Leader(leader) = &self.role else { return };
-        let Some(order) = leader.operations.order.clone() else { return };
+        let Some(order) = self.leader.operations.order.clone() else { return };
         match order.stage {
             Stage::Splitting(child) => {
                 if self.under_way(EntryKind::Split) {
@@ -273,8 +274,7 @@ impl Replica {
     }
 
     fn set_order_stage(&mut self, stage: Stage) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        if let Some(order) = &mut leader.operations.order {
+        if let Some(order) = &mut self.leader.operations.order {
             order.stage = stage;
         }
     }
@@ -288,9 +288,12 @@ impl Replica {
             |obligation| matches!(obligation, Obligation::Tell { operation: of, committed: None, .. } if *of == operation),
         );
         if aborted {
-            let Role::Leader(leader) = &self.role else { return };
-            let reason =
-                leader.operations.no_reason.clone().unwrap_or_else(|| "the neighbour did not vote in time".to_owned());
+            let reason = self
+                .leader
+                .operations
+                .no_reason
+                .clone()
+                .unwrap_or_else(|| "the neighbour did not vote in time".to_owned());
             self.pause_order(&reason, cx);
         } else {
             self.end_order(Reply::Done, cx);
@@ -299,8 +302,7 @@ impl Replica {
 
     /// Tries again after a random pause, longer each time, so that two that stand in each other's way part.
     fn pause_order(&mut self, reason: &str, cx: &mut Context<'_>) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some(order) = &mut leader.operations.order else { return };
+        let Some(order) = &mut self.leader.operations.order else { return };
         let most = cx.config.group_resend * (2 << order.pauses.min(5));
         order.pauses += 1;
         order.stage = Stage::Preparing;
@@ -311,10 +313,9 @@ impl Replica {
 
     /// What the neighbour said of itself.
     pub(crate) fn on_inspected(&mut self, link: Link, operations: OperationCounter, leader: NodeId, busy: bool) {
-        let Role::Leader(own) = &mut self.role else { return };
-        if let Some(order) = &mut own.operations.order {
+        if let Some(order) = &mut self.leader.operations.order {
             order.inspected = Some(Inspected { link, operations, leader, busy });
-            own.operations.nudged = true;
+            self.leader.operations.nudged = true;
         }
     }
 
@@ -331,9 +332,7 @@ impl Replica {
             // Nobody may order the same again without having looked.
             return self.end_order(Reply::Refused(Refused::Invalid(why)), cx);
         }
-        if let Role::Leader(leader) = &mut self.role
-            && let Some(order) = &mut leader.operations.order
-        {
+        if let Some(order) = &mut self.leader.operations.order {
             order.neighbour = Some(meant);
         }
         let heard = order.inspected.as_ref().filter(|inspected| inspected.link.group == neighbour.group);
@@ -360,39 +359,37 @@ impl Replica {
         // Who lacks a split of this group's would need the child first, whose data others here may be about to move: they could wait for each
         // other in a circle. And whoever needs a copy, or has a full disk, may need long.
         let patience = cx.config.election_max;
-        let (reshaped, truncated) = (state.reshaped, self.log.truncated());
+        let (reshaped, truncated) = (state.reshaped, self.state.log.truncated());
         let falls_behind = |peer: &Peer| {
             let silent = !peer.has_answered() || cx.now.instant.since(peer.answered_at) > patience;
             let lags = peer.room < Room::Enough || peer.applied < reshaped || peer.through < truncated;
             (silent || lags) && !planted::on(Bug::MovesWhileSilent)
         };
-        let lags = self.assembled_through(cx) < reshaped
+        let lags = self.state.assembled_through(cx) < reshaped
             || cx.room < Room::Enough && !planted::on(Bug::FullLeaderShifts)
-            || matches!(&self.role, Role::Leader(leader) if leader.peers.values().any(falls_behind));
+            || self.leader.peers.values().any(falls_behind);
         if boundary.is_some() && lags {
             return self.pause_order("a member of this group does not answer, lags behind or has a full disk", cx);
         }
         let aligned = super::transitions::same_voters(&state.configuration.members, &inspected.link.members);
-        let together = inspected.leader == self.name.node;
+        let together = inspected.leader == self.state.name.node;
         if (!aligned || !together) && !planted::on(Bug::UnalignedTakeover) {
             // It is asked again and again; what it says next tells whether it has followed.
             let members = state.configuration.members.iter().map(|member| (member.node, member.address.clone()));
-            let align = GroupMessage::Align { members: members.collect(), leader: self.name.node };
+            let align = GroupMessage::Align { members: members.collect(), leader: self.state.name.node };
             let link = inspected.link.clone();
             self.forget_inspected("the neighbour's members or leader are not those of this group yet");
             self.tell_group(&link, &align, cx);
             return;
         }
         if !self.lock_under_way() {
-            let Role::Leader(leader) = &mut self.role else { return };
-            leader.propose_own(EntryKind::Begin, begin.to_bytes());
+            self.leader.propose_own(EntryKind::Begin, begin.to_bytes());
             self.set_order_stage(Stage::Beginning);
         }
     }
 
     fn forget_inspected(&mut self, reason: &str) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        if let Some(order) = &mut leader.operations.order {
+        if let Some(order) = &mut self.leader.operations.order {
             order.inspected = None;
             reason.clone_into(&mut order.reason);
         }

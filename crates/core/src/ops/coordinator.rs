@@ -11,8 +11,9 @@ use crate::effects::Outgoing;
 use crate::entry::EntryKind;
 use crate::group::{Configuration, GroupState, Link, Member, newest_lanes};
 use crate::message::PeerMessage;
+use crate::paxos::leader::Leading;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
 use crate::types::{FeatureLevel, GroupId, NodeId, Slot};
 use std::collections::BTreeMap;
@@ -68,6 +69,16 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
+    /// The losers that do not acknowledge an outcome, as they were at its Begin. They may have heard it, and left every node that is known.
+    pub(crate) fn sought_losers<'a>(&self, state: &'a ReplicaState) -> impl Iterator<Item = &'a Link> {
+        let seeks = self.tellings >= SEEK_TELLINGS;
+        let report = state.report.as_ref().filter(|_| seeks && !planted::on(Bug::LoserNotSought));
+        report.into_iter().flat_map(|report| &report.state.outbox).filter_map(|obligation| match obligation {
+            Obligation::Tell { loser, .. } => Some(loser),
+            Obligation::Bury { .. } => None,
+        })
+    }
+
     /// When something is to be repeated.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let again = self.outstanding.then_some(self.again_at);
@@ -75,11 +86,10 @@ impl Operations {
     }
 }
 
-impl Replica {
+impl Leading<'_> {
     /// Whether an entry of this kind was made here and is not applied yet.
     pub(crate) fn under_way(&self, kind: EntryKind) -> bool {
-        let queued = matches!(&self.role, Role::Leader(leader) if leader.has_own(kind));
-        queued || self.log.above(self.applied).any(|(_, _, entry)| entry.kind == kind)
+        self.leader.has_own(kind) || self.state.has_unapplied(kind)
     }
 
     /// Whether an entry that may lock the group, or that a lock forbids, is not applied yet.
@@ -100,30 +110,27 @@ impl Replica {
             | EntryKind::Settle
             | EntryKind::Correct => false,
         };
-        let queued = matches!(&self.role, Role::Leader(leader) if leader.own_kinds().any(locks));
-        queued || self.log.above(self.applied).any(|(_, _, entry)| locks(entry.kind))
+        let queued = self.leader.own_kinds().any(locks);
+        queued || self.state.log.above(self.state.applied).any(|(_, _, entry)| locks(entry.kind))
     }
 
     /// Whether a group operation holds this group, or is about to.
     pub(crate) fn is_locked(&self) -> bool {
-        let pending = self.report.as_ref().is_some_and(|report| report.state.pending.is_some());
+        let pending = self.state.report.as_ref().is_some_and(|report| report.state.pending.is_some());
         (pending || self.lock_under_way()) && !planted::on(Bug::ConfigurationWhileLocked)
     }
 
     /// Says something to every member of another group that is known.
     pub(crate) fn tell_group(&self, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
-        self.tell_group_as(self.name.group, to, message, cx);
+        self.tell_group_as(self.state.name.group, to, message, cx);
     }
 
     /// The same in the name of a group: this one, or one whose place it has taken.
     fn tell_group_as(&self, from: GroupId, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
-        let moved = match &self.role {
-            Role::Leader(leader) => leader.operations.moved.get(&to.group),
-            Role::Follower(_) | Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => None,
-        };
+        let moved = self.leader.operations.moved.get(&to.group);
         let moved = moved.filter(|moved| moved.version > to.configuration_version);
         let later = moved.into_iter().flat_map(|moved| &moved.members);
-        let links = self.report.as_ref().map(|report| &report.state.links);
+        let links = self.state.report.as_ref().map(|report| &report.state.links);
         let links = links.into_iter().flat_map(|links| [&links.predecessor, &links.successor]);
         let links =
             links.filter(|link| link.group == to.group && link.configuration_version > to.configuration_version);
@@ -132,8 +139,266 @@ impl Replica {
             .filter(|later| to.members.iter().all(|member| member.node != later.node));
         for member in to.members.iter().chain(later) {
             let address = Some(member.address.clone());
-            self.tell_as(from, (member.node, address), to.group, message.clone(), cx);
+            self.state.tell_as(from, (member.node, address), to.group, message.clone(), cx);
         }
+    }
+
+    /// Goes on with whatever operation is under way, if there is news or it is time.
+    pub(crate) fn advance_operations(&mut self, cx: &mut Context<'_>) {
+        let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
+        let (applied, now) = (self.state.applied, cx.now.instant);
+        if !self.leader.may_operate(applied) {
+            return;
+        }
+        let operations = &mut self.leader.operations;
+        let changed = operations.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state));
+        let due = now >= operations.again_at;
+        let waits = operations.outstanding || operations.order.is_some();
+        let nudged = std::mem::take(&mut operations.nudged);
+        let begins = changed || nudged || (due && waits) || operations.telling.is_due(now);
+        if !begins {
+            return;
+        }
+        operations.seen = Some(state.clone());
+        if due {
+            operations.again_at = now.after(cx.config.group_resend);
+        }
+        match &state.pending {
+            Some(Pending::Gains { operation, takeover, loser }) => {
+                self.advance_coordinator(&state, *operation, takeover, loser, due, cx);
+            }
+            Some(Pending::Loses { operation, gainer, .. }) => self.advance_participant(*operation, gainer, due, cx),
+            None => {}
+        }
+        self.answer_prepared(&state, cx);
+        self.answer_resolved(cx);
+        self.advance_order(&state, due, cx);
+        self.advance_obligations(&state, due, cx);
+        self.tell_neighbours(&state, cx);
+        let operations = &mut self.leader.operations;
+        operations.outstanding = state.pending.is_some() || !state.outbox.is_empty() || operations.order.is_some();
+    }
+
+    /// A node hosts another group no more, and knew these members later than this leader does.
+    pub(crate) fn on_moved(&mut self, group: GroupId, configuration: Configuration) {
+        let moved = &mut self.leader.operations.moved;
+        if moved.len() >= MAX_MOVED && !moved.contains_key(&group) {
+            moved.pop_first();
+        }
+        let known = moved.entry(group).or_insert_with(|| configuration.clone());
+        if known.version < configuration.version {
+            *known = configuration;
+        }
+    }
+
+    /// For how long this leader has known of the operation.
+    pub(crate) fn pending_for(&mut self, operation: OperationId, now: Instant) -> std::time::Duration {
+        match self.leader.operations.since {
+            Some((known, since)) if known == operation => now.since(since),
+            Some(_) | None => {
+                self.leader.operations.since = Some((operation, now));
+                self.leader.operations.vote = None;
+                self.leader.operations.no_reason = None;
+                std::time::Duration::ZERO
+            }
+        }
+    }
+
+    /// The operation this group coordinates: asks, or decides.
+    fn advance_coordinator(
+        &mut self,
+        state: &GroupState,
+        operation: OperationId,
+        takeover: &Takeover,
+        loser: &Link,
+        due: bool,
+        cx: &mut Context<'_>,
+    ) {
+        let waited = self.pending_for(operation, cx.now.instant);
+        if self.under_way(EntryKind::Decide) {
+            return;
+        }
+        let vote = self.leader.operations.vote.clone().filter(|(of, _)| *of == operation).map(|(_, vote)| vote);
+        let commit = match vote {
+            Some(Vote::Yes { surrender }) if self.may_assemble(operation, takeover.loser, &surrender, cx) => {
+                fit_for_entry(surrender, state, cx.config.entry_bytes)
+            }
+            Some(Vote::Yes { .. }) | None => {
+                if waited > cx.config.seal_patience {
+                    if planted::on(Bug::AbortToldBeforeDecided) {
+                        self.tell_group(loser, &GroupMessage::Resolve { operation, committed: None }, cx);
+                        return;
+                    }
+                    None
+                } else {
+                    if due {
+                        let prepare = Prepare { operation, takeover: takeover.clone(), gainer: state.link() };
+                        self.tell_group(loser, &GroupMessage::Prepare { prepare }, cx);
+                    }
+                    return;
+                }
+            }
+            Some(Vote::No { .. }) => None,
+        };
+        self.leader.propose_own(EntryKind::Decide, Decide { operation, commit }.to_bytes());
+    }
+
+    /// Whether the replica of the loser beside this one has applied the seal: only then would the machine not stand still.
+    fn may_assemble(&self, operation: OperationId, loser: GroupId, surrender: &Surrender, cx: &Context<'_>) -> bool {
+        cx.beside.get(&loser).and_then(|beside| beside.state.report.as_ref()).is_some_and(|report| {
+            let sealed = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
+            sealed && report.applied >= surrender.seal
+        })
+    }
+
+    /// A vote was heard.
+    pub(crate) fn on_voted(&mut self, operation: OperationId, vote: Vote) {
+        let pending = self.state.report.as_ref().and_then(|report| report.state.pending.as_ref());
+        if pending.is_none_or(|pending| pending.operation() != operation) {
+            return;
+        }
+        let operations = &mut self.leader.operations;
+        // The first that counts stays: a yes is the loser's for good, a no ends the operation.
+        if operations.vote.as_ref().is_none_or(|(known, _)| *known != operation) {
+            if let Vote::No { reason } = &vote {
+                operations.no_reason = Some(reason.clone());
+            }
+            operations.vote = Some((operation, vote));
+            operations.nudged = true;
+        }
+    }
+
+    /// What was decided reaches whom it concerns.
+    fn advance_obligations(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
+        let applied = self.state.assembled_through(cx);
+        let members = self.state.configuration.clone();
+        if !state.outbox.iter().any(|obligation| matches!(obligation, Obligation::Tell { .. })) {
+            (self.leader.operations.tellings, self.leader.operations.hinted) = (0, Vec::new());
+        }
+        for obligation in &state.outbox {
+            if planted::on(Bug::OutboxNotInherited) && obligation.operation().slot < self.leader.barrier {
+                continue;
+            }
+            match obligation {
+                // Until everybody has taken over what moved, the loser keeps it: its replicas are where it is taken from.
+                Obligation::Tell { operation, committed: Some(at), .. }
+                    if !all_applied(
+                        self.leader,
+                        members.as_ref(),
+                        applied,
+                        slot_here(self.state.name.group, operation, *at),
+                    ) => {}
+                Obligation::Tell { operation, loser, committed } if due => {
+                    let lost = planted::on(Bug::DecisionLostAtLeaderChange);
+                    let committed = committed.filter(|at| !lost || *at >= self.leader.barrier);
+                    let message = GroupMessage::Resolve { operation: *operation, committed };
+                    self.leader.operations.tellings = self.leader.operations.tellings.saturating_add(1);
+                    let mut loser = loser.clone();
+                    for hinted in &self.leader.operations.hinted {
+                        if loser.members.iter().all(|member| member.node != hinted.node) {
+                            loser.members.push(hinted.clone());
+                        }
+                    }
+                    self.tell_group_as(operation.coordinator, &loser, &message, cx);
+                }
+                Obligation::Tell { .. } => {}
+                Obligation::Bury { operation, at, .. } => {
+                    let assembled =
+                        all_applied(self.leader, members.as_ref(), applied, *at) || planted::on(Bug::BuriedAtOnce);
+                    if assembled && !self.under_way(EntryKind::Settle) {
+                        self.settle_operation(*operation);
+                    }
+                }
+            }
+        }
+    }
+
+    /// The members of these groups are told outcomes as well. Only the loser, or a node that knows its heir, acknowledges one.
+    pub(crate) fn hint_at_losers(&mut self, links: &[Link]) {
+        if self.leader.operations.sought_losers(self.state).next().is_some() {
+            self.leader.operations.hinted = links.iter().flat_map(|link| link.members.iter().cloned()).collect();
+        }
+    }
+
+    fn settle_operation(&mut self, operation: OperationId) {
+        self.leader.propose_own(EntryKind::Settle, operation.to_bytes());
+    }
+
+    /// The loser has applied the outcome.
+    pub(crate) fn on_resolved(&mut self, operation: OperationId) {
+        let owed = self.state.report.as_ref().is_some_and(|report| {
+            let told = |obligation: &Obligation| matches!(obligation, Obligation::Tell { operation: of, .. } if *of == operation);
+            report.state.outbox.iter().any(told)
+        });
+        if owed && !self.under_way(EntryKind::Settle) {
+            self.settle_operation(operation);
+        }
+    }
+
+    /// A participant that holds a lock asks what became of the operation. Only this group can say, and only a leader that has
+    /// applied all that was decided before it.
+    pub(crate) fn on_ask(&mut self, node: NodeId, group: GroupId, operation: OperationId, cx: &mut Context<'_>) {
+        let Some(report) = &self.state.report else { return };
+        let owed = report.state.outbox.iter().find(|obligation| obligation.operation() == operation);
+        let pending = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
+        let own = self.state.name.group;
+        let (members, applied) = (self.state.configuration.as_ref(), self.state.assembled_through(cx));
+        let assembled = |at: Slot| all_applied(self.leader, members, applied, slot_here(own, &operation, at));
+        let standing = match owed {
+            Some(Obligation::Tell { .. }) if planted::on(Bug::AbortAfterCommit) => Standing::Aborted,
+            Some(Obligation::Tell { committed: Some(at), .. }) if !assembled(*at) => Standing::Undecided,
+            Some(Obligation::Tell { committed: Some(at), .. } | Obligation::Bury { at, .. }) => {
+                Standing::Committed { at: *at }
+            }
+            Some(Obligation::Tell { committed: None, .. }) => Standing::Aborted,
+            None if pending => Standing::Undecided,
+            None if planted::on(Bug::NoRecordIsAbort) => Standing::Aborted,
+            // Everybody has heard: the asker is behind and hears it from its own group, unless that has forgotten.
+            None => {
+                let current = self.knows_what_was_decided(operation, cx);
+                match self.state.standing_of_unknown(operation, current) {
+                    Some(standing) => standing,
+                    None => return,
+                }
+            }
+        };
+        self.state.tell_as(
+            operation.coordinator,
+            (node, None),
+            group,
+            GroupMessage::Answer { operation, standing },
+            cx,
+        );
+    }
+
+    /// Whether this leader has applied all that was decided before it was first asked about an operation: by its lease, or, without
+    /// one, because a majority has answered what it sent since. Whoever asks, asks again.
+    pub(super) fn knows_what_was_decided(&mut self, operation: OperationId, cx: &Context<'_>) -> bool {
+        if planted::on(Bug::BusyLoserSilent) && self.state.applied < self.state.decided {
+            return false;
+        }
+        let is_leased = cx.now.instant < self.lease_deadline(cx);
+        let (round, decided, applied) = (self.confirmed_stamp(), self.state.decided, self.state.applied);
+        let asked = &mut self.leader.operations.asked;
+        if asked.len() >= MOST_ASKED && !asked.contains_key(&operation) {
+            // Whoever asked about these has gone, or asks again.
+            asked.clear();
+        }
+        let (after, decided) = *asked.entry(operation).or_insert((self.leader.last_stamp, decided));
+        let is_confirmed = is_leased || round > after;
+        if is_confirmed && applied >= decided {
+            asked.remove(&operation);
+            return true;
+        }
+        self.leader.rounds.wanted |= !is_confirmed;
+        false
+    }
+}
+
+impl ReplicaState {
+    /// Returns true if the log holds an entry of this kind above the applied slot.
+    pub(crate) fn has_unapplied(&self, kind: EntryKind) -> bool {
+        self.log.above(self.applied).any(|(_, _, entry)| entry.kind == kind)
     }
 
     /// Says something to the node from which another group's leader spoke.
@@ -159,271 +424,6 @@ impl Replica {
     ) {
         let message = PeerMessage::Group { envelope: GroupEnvelope { from, to, message } };
         cx.effects.messages.push(Outgoing { to: node, address, bulk: false, message });
-    }
-
-    /// Goes on with whatever operation is under way, if there is news or it is time.
-    pub(crate) fn advance_operations(&mut self, cx: &mut Context<'_>) {
-        let Some(state) = self.report.as_ref().map(|report| report.state.clone()) else { return };
-        let (applied, now) = (self.applied, cx.now.instant);
-        let Role::Leader(leader) = &mut self.role else { return };
-        if !leader.may_operate(applied) {
-            return;
-        }
-        let operations = &mut leader.operations;
-        let changed = operations.seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &state));
-        let due = now >= operations.again_at;
-        let waits = operations.outstanding || operations.order.is_some();
-        let nudged = std::mem::take(&mut operations.nudged);
-        let begins = changed || nudged || (due && waits) || operations.telling.is_due(now);
-        if !begins {
-            return;
-        }
-        operations.seen = Some(state.clone());
-        if due {
-            operations.again_at = now.after(cx.config.group_resend);
-        }
-        match &state.pending {
-            Some(Pending::Gains { operation, takeover, loser }) => {
-                self.advance_coordinator(&state, *operation, takeover, loser, due, cx);
-            }
-            Some(Pending::Loses { operation, gainer, .. }) => self.advance_participant(*operation, gainer, due, cx),
-            None => {}
-        }
-        self.answer_prepared(&state, cx);
-        self.answer_resolved(cx);
-        self.advance_order(&state, due, cx);
-        self.advance_obligations(&state, due, cx);
-        self.tell_neighbours(&state, cx);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let operations = &mut leader.operations;
-        operations.outstanding = state.pending.is_some() || !state.outbox.is_empty() || operations.order.is_some();
-    }
-
-    /// A node hosts another group no more, and knew these members later than this leader does.
-    pub(crate) fn on_moved(&mut self, group: GroupId, configuration: Configuration) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        let moved = &mut leader.operations.moved;
-        if moved.len() >= MAX_MOVED && !moved.contains_key(&group) {
-            moved.pop_first();
-        }
-        let known = moved.entry(group).or_insert_with(|| configuration.clone());
-        if known.version < configuration.version {
-            *known = configuration;
-        }
-    }
-
-    /// For how long this leader has known of the operation.
-    pub(crate) fn pending_for(&mut self, operation: OperationId, now: Instant) -> std::time::Duration {
-        let Role::Leader(leader) = &mut self.role else { return std::time::Duration::ZERO };
-        match leader.operations.since {
-            Some((known, since)) if known == operation => now.since(since),
-            Some(_) | None => {
-                leader.operations.since = Some((operation, now));
-                leader.operations.vote = None;
-                leader.operations.no_reason = None;
-                std::time::Duration::ZERO
-            }
-        }
-    }
-
-    /// The operation this group coordinates: asks, or decides.
-    fn advance_coordinator(
-        &mut self,
-        state: &GroupState,
-        operation: OperationId,
-        takeover: &Takeover,
-        loser: &Link,
-        due: bool,
-        cx: &mut Context<'_>,
-    ) {
-        let waited = self.pending_for(operation, cx.now.instant);
-        if self.under_way(EntryKind::Decide) {
-            return;
-        }
-        let Role::Leader(leader) = &self.role else { return };
-        let vote = leader.operations.vote.clone().filter(|(of, _)| *of == operation).map(|(_, vote)| vote);
-        let commit = match vote {
-            Some(Vote::Yes { surrender }) if self.may_assemble(operation, takeover.loser, &surrender, cx) => {
-                fit_for_entry(surrender, state, cx.config.entry_bytes)
-            }
-            Some(Vote::Yes { .. }) | None => {
-                if waited > cx.config.seal_patience {
-                    if planted::on(Bug::AbortToldBeforeDecided) {
-                        self.tell_group(loser, &GroupMessage::Resolve { operation, committed: None }, cx);
-                        return;
-                    }
-                    None
-                } else {
-                    if due {
-                        let prepare = Prepare { operation, takeover: takeover.clone(), gainer: state.link() };
-                        self.tell_group(loser, &GroupMessage::Prepare { prepare }, cx);
-                    }
-                    return;
-                }
-            }
-            Some(Vote::No { .. }) => None,
-        };
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.propose_own(EntryKind::Decide, Decide { operation, commit }.to_bytes());
-    }
-
-    /// Whether the replica of the loser beside this one has applied the seal: only then would the machine not stand still.
-    fn may_assemble(&self, operation: OperationId, loser: GroupId, surrender: &Surrender, cx: &Context<'_>) -> bool {
-        cx.beside.get(&loser).and_then(|beside| beside.report.as_ref()).is_some_and(|report| {
-            let sealed = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-            sealed && report.applied >= surrender.seal
-        })
-    }
-
-    /// A vote was heard.
-    pub(crate) fn on_voted(&mut self, operation: OperationId, vote: Vote) {
-        let pending = self.report.as_ref().and_then(|report| report.state.pending.as_ref());
-        if pending.is_none_or(|pending| pending.operation() != operation) {
-            return;
-        }
-        let Role::Leader(leader) = &mut self.role else { return };
-        let operations = &mut leader.operations;
-        // The first that counts stays: a yes is the loser's for good, a no ends the operation.
-        if operations.vote.as_ref().is_none_or(|(known, _)| *known != operation) {
-            if let Vote::No { reason } = &vote {
-                operations.no_reason = Some(reason.clone());
-            }
-            operations.vote = Some((operation, vote));
-            operations.nudged = true;
-        }
-    }
-
-    /// What was decided reaches whom it concerns.
-    fn advance_obligations(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
-        let applied = self.assembled_through(cx);
-        let members = self.configuration.clone();
-        if let Role::Leader(leader) = &mut self.role
-            && !state.outbox.iter().any(|obligation| matches!(obligation, Obligation::Tell { .. }))
-        {
-            (leader.operations.tellings, leader.operations.hinted) = (0, Vec::new());
-        }
-        for obligation in &state.outbox {
-            let Role::Leader(leader) = &mut self.role else { return };
-            if planted::on(Bug::OutboxNotInherited) && obligation.operation().slot < leader.barrier {
-                continue;
-            }
-            match obligation {
-                // Until everybody has taken over what moved, the loser keeps it: its replicas are where it is taken from.
-                Obligation::Tell { operation, committed: Some(at), .. }
-                    if !all_applied(leader, members.as_ref(), applied, slot_here(self.name.group, operation, *at)) => {}
-                Obligation::Tell { operation, loser, committed } if due => {
-                    let lost = planted::on(Bug::DecisionLostAtLeaderChange);
-                    let committed = committed.filter(|at| !lost || *at >= leader.barrier);
-                    let message = GroupMessage::Resolve { operation: *operation, committed };
-                    leader.operations.tellings = leader.operations.tellings.saturating_add(1);
-                    let mut loser = loser.clone();
-                    for hinted in &leader.operations.hinted {
-                        if loser.members.iter().all(|member| member.node != hinted.node) {
-                            loser.members.push(hinted.clone());
-                        }
-                    }
-                    self.tell_group_as(operation.coordinator, &loser, &message, cx);
-                }
-                Obligation::Tell { .. } => {}
-                Obligation::Bury { operation, at, .. } => {
-                    let assembled =
-                        all_applied(leader, members.as_ref(), applied, *at) || planted::on(Bug::BuriedAtOnce);
-                    if assembled && !self.under_way(EntryKind::Settle) {
-                        self.settle_operation(*operation);
-                    }
-                }
-            }
-        }
-    }
-
-    /// The losers that do not acknowledge an outcome, as they were at its Begin. They may have heard it, and left every node that is known.
-    pub(crate) fn sought_losers(&self) -> impl Iterator<Item = &Link> {
-        let seeks = matches!(&self.role, Role::Leader(leader) if leader.operations.tellings >= SEEK_TELLINGS);
-        let report = self.report.as_ref().filter(|_| seeks && !planted::on(Bug::LoserNotSought));
-        report.into_iter().flat_map(|report| &report.state.outbox).filter_map(|obligation| match obligation {
-            Obligation::Tell { loser, .. } => Some(loser),
-            Obligation::Bury { .. } => None,
-        })
-    }
-
-    /// The members of these groups are told outcomes as well. Only the loser, or a node that knows its heir, acknowledges one.
-    pub(crate) fn hint_at_losers(&mut self, links: &[Link]) {
-        let seeks = self.sought_losers().next().is_some();
-        if let (Role::Leader(leader), true) = (&mut self.role, seeks) {
-            leader.operations.hinted = links.iter().flat_map(|link| link.members.iter().cloned()).collect();
-        }
-    }
-
-    fn settle_operation(&mut self, operation: OperationId) {
-        if let Role::Leader(leader) = &mut self.role {
-            leader.propose_own(EntryKind::Settle, operation.to_bytes());
-        }
-    }
-
-    /// The loser has applied the outcome.
-    pub(crate) fn on_resolved(&mut self, operation: OperationId) {
-        let owed = self.report.as_ref().is_some_and(|report| {
-            let told = |obligation: &Obligation| matches!(obligation, Obligation::Tell { operation: of, .. } if *of == operation);
-            report.state.outbox.iter().any(told)
-        });
-        if owed && !self.under_way(EntryKind::Settle) {
-            self.settle_operation(operation);
-        }
-    }
-
-    /// A participant that holds a lock asks what became of the operation. Only this group can say, and only a leader that has
-    /// applied all that was decided before it.
-    pub(crate) fn on_ask(&mut self, node: NodeId, group: GroupId, operation: OperationId, cx: &mut Context<'_>) {
-        let Some(report) = &self.report else { return };
-        let owed = report.state.outbox.iter().find(|obligation| obligation.operation() == operation);
-        let pending = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-        let Role::Leader(leader) = &self.role else { return };
-        let own = self.name.group;
-        let (members, applied) = (self.configuration.as_ref(), self.assembled_through(cx));
-        let assembled = |at: Slot| all_applied(leader, members, applied, slot_here(own, &operation, at));
-        let standing = match owed {
-            Some(Obligation::Tell { .. }) if planted::on(Bug::AbortAfterCommit) => Standing::Aborted,
-            Some(Obligation::Tell { committed: Some(at), .. }) if !assembled(*at) => Standing::Undecided,
-            Some(Obligation::Tell { committed: Some(at), .. } | Obligation::Bury { at, .. }) => {
-                Standing::Committed { at: *at }
-            }
-            Some(Obligation::Tell { committed: None, .. }) => Standing::Aborted,
-            None if pending => Standing::Undecided,
-            None if planted::on(Bug::NoRecordIsAbort) => Standing::Aborted,
-            // Everybody has heard: the asker is behind and hears it from its own group, unless that has forgotten.
-            None => {
-                let current = self.knows_what_was_decided(operation, cx);
-                match self.standing_of_unknown(operation, current) {
-                    Some(standing) => standing,
-                    None => return,
-                }
-            }
-        };
-        self.tell_as(operation.coordinator, (node, None), group, GroupMessage::Answer { operation, standing }, cx);
-    }
-
-    /// Whether this leader has applied all that was decided before it was first asked about an operation: by its lease, or, without
-    /// one, because a majority has answered what it sent since. Whoever asks, asks again.
-    pub(super) fn knows_what_was_decided(&mut self, operation: OperationId, cx: &Context<'_>) -> bool {
-        if planted::on(Bug::BusyLoserSilent) && self.applied < self.decided {
-            return false;
-        }
-        let is_leased = cx.now.instant < self.lease_deadline(cx);
-        let (round, decided, applied) = (self.confirmed_stamp(), self.decided, self.applied);
-        let Role::Leader(leader) = &mut self.role else { return false };
-        let asked = &mut leader.operations.asked;
-        if asked.len() >= MOST_ASKED && !asked.contains_key(&operation) {
-            // Whoever asked about these has gone, or asks again.
-            asked.clear();
-        }
-        let (after, decided) = *asked.entry(operation).or_insert((leader.last_stamp, decided));
-        let is_confirmed = is_leased || round > after;
-        if is_confirmed && applied >= decided {
-            asked.remove(&operation);
-            return true;
-        }
-        leader.rounds.wanted |= !is_confirmed;
-        false
     }
 }
 

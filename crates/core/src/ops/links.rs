@@ -18,8 +18,9 @@ use super::transitions::is_newer;
 use crate::codec::Encode;
 use crate::entry::EntryKind;
 use crate::group::{Configuration, GroupState, Link};
+use crate::paxos::leader::Leading;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
 
@@ -53,7 +54,8 @@ impl Telling {
         self.owes().then_some(self.again_at)
     }
 
-    fn seeks_neighbour(&self) -> bool {
+    /// Returns true if a neighbour has been silent for so long that routing hints should be tried.
+    pub(crate) fn seeks_neighbour(&self) -> bool {
         self.owes() && self.rounds >= SEEK_ROUNDS
     }
 
@@ -69,12 +71,11 @@ fn wanted(state: &GroupState) -> [Option<Told>; 2] {
     neighbours.map(|link| (link.group != state.group).then_some((link.group, range, configuration)))
 }
 
-impl Replica {
+impl Leading<'_> {
     /// Whether both neighbours have told this leader that they know its group as it is. One that is sealed does not before it has heard
     /// how that ended.
     fn is_known_around(&self, state: &GroupState) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let known = &leader.operations.telling.known;
+        let known = &self.leader.operations.telling.known;
         wanted(state).iter().zip(known).all(|(wanted, known)| wanted.is_none() || wanted == known)
     }
 
@@ -87,8 +88,7 @@ impl Replica {
 
     /// Whether each neighbour knows a member of the set that is to come: else none of them would be found.
     pub(crate) fn is_reachable_with(&self, next: &Configuration) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let telling = &leader.operations.telling;
+        let telling = &self.leader.operations.telling;
         telling
             .wanted
             .iter()
@@ -101,8 +101,7 @@ impl Replica {
         let now = cx.now.instant;
         let neighbours = [&state.links.predecessor, &state.links.successor];
         let wanted = wanted(state);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let telling = &mut leader.operations.telling;
+        let telling = &mut self.leader.operations.telling;
         if telling.wanted != wanted {
             telling.wanted = wanted;
             telling.rounds = 0;
@@ -123,15 +122,16 @@ impl Replica {
         }
     }
 
-    /// Whether it leads a group with a neighbour whom nobody answers for.
-    pub(crate) fn seeks_neighbour(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.operations.telling.seeks_neighbour())
-    }
-
     /// Groups were heard of that may lie next to this one: those of whom it knows nothing as new hear of it.
     pub(crate) fn on_found(&mut self, links: &[Link], cx: &mut Context<'_>) {
         self.hint_at_losers(links);
-        let Some(state) = self.report.as_ref().map(|report| &report.state).filter(|_| self.seeks_neighbour()) else {
+        let Some(state) = self
+            .state
+            .report
+            .as_ref()
+            .map(|report| &report.state)
+            .filter(|_| self.leader.operations.telling.seeks_neighbour())
+        else {
             return;
         };
         let own = GroupMessage::Neighbour { link: state.link() };
@@ -142,7 +142,7 @@ impl Replica {
 
     /// Another group says what it is.
     pub(crate) fn on_neighbour(&mut self, node: NodeId, link: Link, cx: &mut Context<'_>) {
-        let Some(state) = self.report.as_ref().map(|report| report.state.clone()) else { return };
+        let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let ends = state.pending.as_ref().is_some_and(|pending| pending.sealed().is_some());
         let news = state.is_news(&link, false) || state.is_news(&link, true);
         let sides = [&state.links.predecessor, &state.links.successor];
@@ -154,17 +154,16 @@ impl Replica {
             self.take_link(link.clone());
         }
         let (group, own) = (link.group, state.link());
-        self.tell_node(node, None, group, GroupMessage::Heard { of: link, known, link: own }, cx);
+        self.state.tell_node(node, None, group, GroupMessage::Heard { of: link, known, link: own }, cx);
     }
 
     /// What a neighbour made of what it was told.
-    pub(crate) fn on_heard(&mut self, of: &Link, known: bool, link: Link, cx: &mut Context<'_>) {
-        let Some(state) = self.report.as_ref().map(|report| report.state.clone()) else { return };
+    pub(crate) fn on_heard(&mut self, of: &Link, known: bool, link: Link) {
+        let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let current = state.link();
         if known && *of == current {
             let told = (link.group, current.range_version, current.configuration_version);
-            let Role::Leader(leader) = &mut self.role else { return };
-            let telling = &mut leader.operations.telling;
+            let telling = &mut self.leader.operations.telling;
             for side in 0..telling.known.len() {
                 if telling.wanted[side] == Some(told) {
                     telling.known[side] = Some(told);
@@ -175,15 +174,12 @@ impl Replica {
         if state.is_news(&link, false) || state.is_news(&link, true) {
             self.take_link(link);
         }
-        let _ = cx;
     }
 
     fn take_link(&mut self, link: Link) {
         if self.under_way(EntryKind::Links) {
             return;
         }
-        if let Role::Leader(leader) = &mut self.role {
-            leader.propose_own(EntryKind::Links, vec![link].to_bytes());
-        }
+        self.leader.propose_own(EntryKind::Links, vec![link].to_bytes());
     }
 }

@@ -15,8 +15,9 @@
 
 use super::messages::GroupMessage;
 use crate::group::{Descriptor, GroupState, Link};
+use crate::paxos::leader::Leading;
 use crate::policy::GroupLoad;
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica};
 use crate::ring::routing::{FarLinks, Question};
 use crate::time::{Instant, nanos};
 use crate::types::{GroupId, NodeId, RangeVersion};
@@ -175,17 +176,26 @@ fn next_turn(now: Instant, group: GroupId, every: Duration) -> Instant {
 }
 
 impl Replica {
+    /// What the ring neighbours said of their loads, as far as it still counts.
+    pub(crate) fn neighbour_loads(&self, now: Instant, turn: Duration) -> [Option<GroupLoad>; 2] {
+        let (Some(report), Some(leader)) = (&self.state.report, self.as_leader()) else { return [None; 2] };
+        let links = [&report.state.links.predecessor, &report.state.links.successor];
+        let mut heard = leader.operations.surroundings.heard.into_iter();
+        links.map(|link| heard.next().flatten()?.current(link, now, turn))
+    }
+}
+
+impl Leading<'_> {
     /// Asks the groups around, if it is this group's turn.
     pub(crate) fn look_around(&mut self, cx: &mut Context<'_>) {
-        let (now, applied, group) = (cx.now.instant, self.applied, self.name.group);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let surroundings = &leader.operations.surroundings;
-        if surroundings.again_at.is_some_and(|at| now < at) || !leader.may_operate(applied) {
+        let (now, applied, group) = (cx.now.instant, self.state.applied, self.state.name.group);
+        let surroundings = &self.leader.operations.surroundings;
+        if surroundings.again_at.is_some_and(|at| now < at) || !self.leader.may_operate(applied) {
             return;
         }
-        let Some(report) = &self.report else { return };
+        let Some(report) = &self.state.report else { return };
         let state = &report.state;
-        let surroundings = &mut leader.operations.surroundings;
+        let surroundings = &mut self.leader.operations.surroundings;
         let first = surroundings.again_at.replace(next_turn(now, group, cx.config.look_around)).is_none();
         surroundings.set_successor(state);
         surroundings.beside_others = state.links.successor.group != group;
@@ -203,7 +213,7 @@ impl Replica {
     fn ask_ahead(&self, whom: &Descriptor, to_all: bool, message: GroupMessage, cx: &mut Context<'_>) {
         let leader = whom.leader.filter(|_| !to_all).and_then(|node| whom.configuration.member(node));
         match leader {
-            Some(leader) => self.tell_node(leader.node, Some(leader.address.clone()), whom.group, message, cx),
+            Some(to) => self.state.tell_node(to.node, Some(to.address.clone()), whom.group, message, cx),
             None => self.tell_group(&whom.link(), &message, cx),
         }
     }
@@ -217,18 +227,18 @@ impl Replica {
         (range_version, load): (RangeVersion, Option<GroupLoad>),
         cx: &mut Context<'_>,
     ) {
-        let (Some(report), Role::Leader(leader)) = (&self.report, &mut self.role) else { return };
+        let Some(report) = &self.state.report else { return };
         let state = &report.state;
-        let surroundings = &mut leader.operations.surroundings;
+        let surroundings = &mut self.leader.operations.surroundings;
         surroundings.hear(state, (from, range_version), load, cx.now.instant);
         surroundings.set_successor(state);
         let seen = GroupMessage::Seen {
             level: u8::try_from(level).unwrap_or(u8::MAX),
-            own: state.descriptor(Some(self.name.node), leader.ballot),
+            own: state.descriptor(Some(self.state.name.node), self.leader.ballot),
             link: surroundings.links.level(level).map(|link| Descriptor::clone(link)),
             load: surroundings.load,
         };
-        self.tell_node(node, None, from, seen, cx);
+        self.state.tell_node(node, None, from, seen, cx);
     }
 
     /// A group that was asked says what it is and whom it knows ahead.
@@ -240,22 +250,14 @@ impl Replica {
         load: Option<GroupLoad>,
         cx: &Context<'_>,
     ) {
-        let (Some(report), Role::Leader(leader)) = (&self.report, &mut self.role) else { return };
-        let surroundings = &mut leader.operations.surroundings;
+        let Some(report) = &self.state.report else { return };
+        let surroundings = &mut self.leader.operations.surroundings;
         // What was not asked for, or long ago, tells of another time.
         if surroundings.is_answered(own.group, level) {
             surroundings.hear(&report.state, (own.group, own.range_version), load, cx.now.instant);
             surroundings.links.heard(level, own);
             surroundings.links.answered(report.state.group, &report.state.range, level, link.map(Arc::new));
         }
-    }
-
-    /// What the ring neighbours said of their loads, as far as it still counts.
-    pub(crate) fn neighbour_loads(&self, now: Instant, turn: Duration) -> [Option<GroupLoad>; 2] {
-        let (Some(report), Role::Leader(leader)) = (&self.report, &self.role) else { return [None; 2] };
-        let links = [&report.state.links.predecessor, &report.state.links.successor];
-        let mut heard = leader.operations.surroundings.heard.into_iter();
-        links.map(|link| heard.next().flatten()?.current(link, now, turn))
     }
 }
 

@@ -5,11 +5,12 @@ use super::{OperationId, Pending, Prepare, Resolve, Surrender};
 use crate::codec::Encode;
 use crate::entry::EntryKind;
 use crate::group::{GroupState, Link};
+use crate::paxos::leader::Leading;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, ReplicaState};
 use crate::types::{GroupId, NodeId, Slot};
 
-impl Replica {
+impl Leading<'_> {
     /// A message from another group's leader, to this group or to one that went up in it.
     pub(crate) fn on_group_message(
         &mut self,
@@ -18,9 +19,8 @@ impl Replica {
         message: GroupMessage,
         cx: &mut Context<'_>,
     ) {
-        let Role::Leader(leader) = &self.role else { return self.point_on(node, (from, to), &message, cx) };
-        let behind = self.applied < leader.barrier && !planted::on(Bug::NoRecordIsAbort);
-        if behind || self.report.is_none() {
+        let behind = self.state.applied < self.leader.barrier && !planted::on(Bug::NoRecordIsAbort);
+        if behind || self.state.report.is_none() {
             // What is not applied yet may be the answer.
             return;
         }
@@ -30,7 +30,7 @@ impl Replica {
                 self.on_inspected(link, operations, leader, busy);
             }
             // Not what was meant for a group that this one took over.
-            GroupMessage::Align { members, leader } if to == self.name.group => {
+            GroupMessage::Align { members, leader } if to == self.state.name.group => {
                 self.on_align(from, &members, leader, cx);
             }
             GroupMessage::Prepare { prepare } => self.on_group_prepare(node, from, prepare, cx),
@@ -46,7 +46,7 @@ impl Replica {
                 Standing::Aborted => self.on_resolve(node, operation, None, cx),
             },
             GroupMessage::Neighbour { link } if link.group == from => self.on_neighbour(node, link, cx),
-            GroupMessage::Heard { of, known, link } if link.group == from => self.on_heard(&of, known, link, cx),
+            GroupMessage::Heard { of, known, link } if link.group == from => self.on_heard(&of, known, link),
             GroupMessage::Moved { configuration } => self.on_moved(from, configuration),
             GroupMessage::Look { level, range_version, load } => {
                 self.on_look(node, from, usize::from(level), (range_version, load), cx);
@@ -66,11 +66,11 @@ impl Replica {
 
     /// Another group, `by`, that is to take over from this one asks it to have these members, led by that node.
     fn on_align(&mut self, by: GroupId, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
-        let busy = self.is_locked() || self.recovery.is_some();
-        let group = self.name.group;
-        let Role::Leader(own) = &self.role else { return };
-        let moving = own.change.is_some() || own.structural.is_some() || own.hand_over.is_some();
-        let ordered = own.operations.order.as_ref().is_some_and(|order| !order.yields(group, by));
+        let busy = self.is_locked() || self.state.recovery.is_some();
+        let group = self.state.name.group;
+        let moving =
+            self.leader.change.is_some() || self.leader.structural.is_some() || self.leader.hand_over.is_some();
+        let ordered = self.leader.operations.order.as_ref().is_some_and(|order| !order.yields(group, by));
         if busy || moving || ordered || members.is_empty() {
             return;
         }
@@ -78,29 +78,22 @@ impl Replica {
         self.align(members, leader, cx);
     }
 
-    /// A member that does not lead tells who the members are: the leader may be one that the asker does not know.
-    fn point_on(&self, node: NodeId, (from, to): (GroupId, GroupId), message: &GroupMessage, cx: &mut Context<'_>) {
-        if let Some(configuration) = self.configuration.clone().filter(|_| message.asks()) {
-            self.tell_as(to, (node, None), from, GroupMessage::Moved { configuration }, cx);
-        }
-    }
-
     /// Tells what this group is.
     fn on_inspect(&mut self, node: NodeId, from: GroupId, cx: &mut Context<'_>) {
-        let Some(state) = self.report.as_ref().map(|report| report.state.clone()) else { return };
-        let Role::Leader(leader) = &self.role else { return };
-        let moving = leader.change.is_some() || leader.hand_over.is_some() || leader.structural.is_some();
-        let own = self.name.group;
-        let ordered = leader.operations.order.as_ref().is_some_and(|order| !order.yields(own, from));
+        let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
+        let moving =
+            self.leader.change.is_some() || self.leader.hand_over.is_some() || self.leader.structural.is_some();
+        let own = self.state.name.group;
+        let ordered = self.leader.operations.order.as_ref().is_some_and(|order| !order.yields(own, from));
         let locked = self.is_locked() && !planted::on(Bug::TwoPendingOperations);
-        let busy = moving || ordered || locked || self.recovery.is_some();
-        let (link, operations, leader) = (state.link(), state.operations, self.name.node);
-        self.tell_node(node, None, from, GroupMessage::Inspected { link, operations, leader, busy }, cx);
+        let busy = moving || ordered || locked || self.state.recovery.is_some();
+        let (link, operations, leader) = (state.link(), state.operations, self.state.name.node);
+        self.state.tell_node(node, None, from, GroupMessage::Inspected { link, operations, leader, busy }, cx);
     }
 
     /// A neighbour's leader asks for a vote.
     fn on_group_prepare(&mut self, node: NodeId, from: GroupId, prepare: Prepare, cx: &mut Context<'_>) {
-        let Some(state) = self.report.as_ref().map(|report| report.state.clone()) else { return };
+        let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let operation = prepare.operation;
         if operation.coordinator != from {
             return;
@@ -109,15 +102,15 @@ impl Replica {
             && *held == operation
         {
             let vote = self.vote_yes(surrender, cx);
-            return self.tell_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
+            return self.state.tell_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
         }
-        let Role::Leader(leader) = &self.role else { return };
-        let moving = leader.change.is_some() || leader.hand_over.is_some() || leader.structural.is_some();
+        let moving =
+            self.leader.change.is_some() || self.leader.hand_over.is_some() || self.leader.structural.is_some();
         if self.under_way(EntryKind::Prepare) {
             // Perhaps this very one. It is asked again.
             return;
         }
-        let busy = moving || self.lock_under_way() || self.recovery.is_some();
+        let busy = moving || self.lock_under_way() || self.state.recovery.is_some();
         let ends = prepare.takeover.merge && !planted::on(Bug::RecoveredEndsUnknown);
         let refusal = if busy {
             Some("the group is busy with another change")
@@ -130,11 +123,10 @@ impl Replica {
         };
         if let Some(reason) = refusal {
             let vote = Vote::No { reason: reason.to_owned() };
-            return self.tell_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
+            return self.state.tell_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.operations.voting = Some((operation, node));
-        leader.propose_own(EntryKind::Prepare, prepare.to_bytes());
+        self.leader.operations.voting = Some((operation, node));
+        self.leader.propose_own(EntryKind::Prepare, prepare.to_bytes());
     }
 
     /// Whether a majority holds every child. A member may accept a seal without knowing that the split before it is decided, and a snapshot of
@@ -156,15 +148,14 @@ impl Replica {
         if self.under_way(EntryKind::Prepare) {
             return;
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some((operation, node)) = leader.operations.voting.take() else { return };
+        let Some((operation, node)) = self.leader.operations.voting.take() else { return };
         let vote = match &state.pending {
             Some(Pending::Loses { operation: held, surrender, .. }) if *held == operation => {
                 self.vote_yes(surrender, cx)
             }
             Some(_) | None => Vote::No { reason: "the group has changed".to_owned() },
         };
-        self.tell_node(node, None, operation.coordinator, GroupMessage::Voted { operation, vote }, cx);
+        self.state.tell_node(node, None, operation.coordinator, GroupMessage::Voted { operation, vote }, cx);
     }
 
     /// The operation this group has voted yes on: asks what became of it, if nothing is heard.
@@ -176,10 +167,9 @@ impl Replica {
         cx: &mut Context<'_>,
     ) {
         let waited = self.pending_for(operation, cx.now.instant);
-        if self.recovery.is_some() && planted::on(Bug::RecoveryPresumesAbort) {
+        if self.state.recovery.is_some() && planted::on(Bug::RecoveryPresumesAbort) {
             if !self.under_way(EntryKind::Resolve) {
-                let Role::Leader(leader) = &mut self.role else { return };
-                leader.propose_own(EntryKind::Resolve, Resolve { operation, committed: None }.to_bytes());
+                self.leader.propose_own(EntryKind::Resolve, Resolve { operation, committed: None }.to_bytes());
             }
         } else if due && waited > cx.config.group_resend * 3 {
             self.tell_group(gainer, &GroupMessage::Ask { operation }, cx);
@@ -188,7 +178,7 @@ impl Replica {
 
     /// The coordinator tells what was decided.
     fn on_resolve(&mut self, node: NodeId, operation: OperationId, committed: Option<Slot>, cx: &mut Context<'_>) {
-        let Some(state) = self.report.as_ref().map(|report| report.state.clone()) else { return };
+        let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let held = state.pending.as_ref().filter(|pending| pending.operation() == operation);
         match held {
             // Nothing is logged of a merge: each member of this group ends with its gainer beside it.
@@ -197,7 +187,7 @@ impl Replica {
             // It was applied before, unless others lead the group by now and this one has yet to hear that it was ever sealed.
             None if committed.is_some() => {
                 if self.knows_what_was_decided(operation, cx) {
-                    self.tell_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
+                    self.state.tell_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
                 }
                 return;
             }
@@ -208,9 +198,8 @@ impl Replica {
             // It is told again.
             return;
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.operations.resolving = Some((operation, node));
-        leader.propose_own(EntryKind::Resolve, Resolve { operation, committed }.to_bytes());
+        self.leader.operations.resolving = Some((operation, node));
+        self.leader.propose_own(EntryKind::Resolve, Resolve { operation, committed }.to_bytes());
     }
 
     /// Acknowledges an outcome as soon as it is applied.
@@ -218,8 +207,22 @@ impl Replica {
         if self.under_way(EntryKind::Resolve) {
             return;
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some((operation, node)) = leader.operations.resolving.take() else { return };
-        self.tell_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
+        let Some((operation, node)) = self.leader.operations.resolving.take() else { return };
+        self.state.tell_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
+    }
+}
+
+impl ReplicaState {
+    /// A member that does not lead tells who the members are: the leader may be one that the asker does not know.
+    pub(crate) fn point_on(
+        &self,
+        node: NodeId,
+        (from, to): (GroupId, GroupId),
+        message: &GroupMessage,
+        cx: &mut Context<'_>,
+    ) {
+        if let Some(configuration) = self.configuration.clone().filter(|_| message.asks()) {
+            self.tell_as(to, (node, None), from, GroupMessage::Moved { configuration }, cx);
+        }
     }
 }

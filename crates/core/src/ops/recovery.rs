@@ -22,9 +22,10 @@ use crate::entry::{Entry, EntryKind};
 use crate::group::{Configuration, GroupState, Member, Role as MemberRole};
 use crate::message::Message;
 use crate::ops::messages::Standing;
+use crate::paxos::leader::{Leading, StepDown};
 use crate::paxos::quorum::{Quorum, majority_of};
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::ring::KeyRange;
 use crate::time::Instant;
 use crate::types::{ConfigurationVersion, GroupId, NodeId, RequestId, Slot};
@@ -143,7 +144,7 @@ impl Replica {
         order.survivors.dedup();
         let to_condemn = order.asks_for.iter().flatten();
         let condemned = condemned.iter().chain(to_condemn).copied().collect();
-        let known = self.configuration.iter().filter(|known| known.version <= order.configuration_version);
+        let known = self.state.configuration.iter().filter(|known| known.version <= order.configuration_version);
         let left = known.flat_map(Configuration::voters).map(|member| member.node);
         let is_spared = |node: &NodeId| !order.voters.contains(node) && !planted::on(Bug::SparedForgotten);
         let spared: Vec<NodeId> = left.filter(is_spared).collect();
@@ -153,10 +154,10 @@ impl Replica {
         if let Some(why) = refusal.or_else(|| self.recovery_refusal(&order.survivors, &spared, &condemned, cx)) {
             cx.reply(request, Reply::Refused(Refused::Invalid(why)));
         } else if let Some((from, _)) =
-            order.ahead.filter(|(_, slot)| *slot > self.decided && !planted::on(Bug::AheadIgnored))
+            order.ahead.filter(|(_, slot)| *slot > self.state.decided && !planted::on(Bug::AheadIgnored))
         {
             // What was decided and only learners have is kept, and nothing that it replaced is found in the survivors' logs.
-            self.send(from, Message::CatchUp { first: self.decided.next() }, cx);
+            self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
             let why = format!("node {} knows more of what was decided: that is fetched first", from.node);
             cx.reply(request, Reply::Refused(Refused::Later(why)));
         } else if order.asks_for.is_some() && !planted::on(Bug::AskedIsOrdered) {
@@ -176,10 +177,11 @@ impl Replica {
         deadline: Instant,
         cx: &mut Context<'_>,
     ) {
-        let lost = self.configuration.as_ref().map(|lost| lost.version).unwrap_or_default();
+        let lost = self.state.configuration.as_ref().map(|lost| lost.version).unwrap_or_default();
         let child = GroupId(cx.rng.next());
         let reason = "not all survivors have promised to follow this one".to_owned();
-        self.recovery = Some(Recovery { request, survivors, spared, condemned, claims, lost, child, deadline, reason });
+        self.state.recovery =
+            Some(Recovery { request, survivors, spared, condemned, claims, lost, child, deadline, reason });
         self.step_down(None, cx);
         self.stand(cx);
     }
@@ -188,66 +190,19 @@ impl Replica {
     /// alone. Then its survivors seal this group once more.
     fn help_gainer(&mut self, cx: &mut Context<'_>) {
         // Who has a leader has a majority, and can seal by the ordinary way.
-        let nobody_recovers = cx.beside.values().all(|gainer| gainer.recovery.is_none());
+        let nobody_recovers = cx.beside.values().all(|gainer| gainer.state.recovery.is_none());
         if nobody_recovers || !matches!(self.role, Role::Candidate(_)) {
             return;
         }
-        let Some(Awaited::Seal(prepare, _)) = self.awaited_beside(cx) else { return };
-        let Some(gainer) = cx.beside.get(&prepare.gainer.group).filter(|gainer| gainer.stalled.is_some()) else {
+        let Some(Awaited::Seal(prepare, _)) = self.state.awaited_beside(cx) else { return };
+        let Some(gainer) = cx.beside.get(&prepare.gainer.group).filter(|gainer| gainer.state.stalled.is_some()) else {
             return;
         };
-        let (Some(recovery), Role::Leader(_)) = (&gainer.recovery, &gainer.role) else { return };
+        let Some(recovery) = gainer.state.recovery.as_ref().filter(|_| gainer.is_leader()) else { return };
         if self.recovery_refusal(&recovery.survivors, &recovery.spared, &recovery.condemned, cx).is_none() {
             let left = (recovery.survivors.clone(), recovery.spared.clone());
             self.begin_recovery(None, left, Vec::new(), recovery.condemned.clone(), recovery.deadline, cx);
         }
-    }
-
-    /// Whether an entry that a survivor has, and that may never have been decided, is to be decided in a recovery.
-    pub(crate) fn may_recover_with(&self, entry: &Entry) -> bool {
-        let (Some(recovery), Some(report)) = (&self.recovery, &self.report) else { return true };
-        if entry.kind != EntryKind::Decide {
-            return recovery.may_adopt(entry, &report.state);
-        }
-        let Ok(Decide { operation, commit: Some(_) }) = Decide::from_all(entry.body.clone()) else { return true };
-        let begun = || Begin::from_all(self.log.get(operation.slot)?.1.body.clone()).ok().map(|begin| begin.takeover);
-        let pending = report.state.pending.as_ref().filter(|pending| pending.operation() == operation);
-        let Some(takeover) = pending.map(|pending| pending.takeover().clone()).or_else(begun) else { return true };
-        // Held by the operation the loser could not have got other members. So it heard that it was aborted, if it lives, or if others have had of it
-        // what was to move, or have recovered it.
-        let later = |claim: &Claim| claim.group != report.state.group && claim.range_version > takeover.range_version;
-        let owns = |claim: &Claim| claim.group == takeover.loser || later(claim);
-        !recovery.claims.iter().any(|claim| claim.lives && claim.range.overlaps(&takeover.moving) && owns(claim))
-    }
-
-    /// What a gainer here waits for from this group, if it does.
-    fn awaited_beside(&self, cx: &Context<'_>) -> Option<Awaited> {
-        let state = &self.report.as_ref().filter(|report| report.state.pending.is_none())?.state;
-        let own = |takeover: &Takeover| takeover.loser == state.group;
-        cx.beside.values().filter(|gainer| !gainer.gone).find_map(|gainer| {
-            let known = &gainer.report.as_ref()?.state;
-            let decides = gainer.log.above(gainer.applied).filter(|(_, _, entry)| entry.kind == EntryKind::Decide);
-            decides.into_iter().find_map(|(_, _, entry)| {
-                let Decide { operation, commit } = Decide::from_all(entry.body.clone()).ok()?;
-                let seal = commit?.seal;
-                if let Some(Pending::Gains { operation: open, takeover, .. }) = &known.pending
-                    && *open == operation
-                {
-                    // What this replica lacks may have raised its counters: what counts is the range.
-                    let takeover = Takeover {
-                        range_version: state.range_version,
-                        configuration_version: state.configuration.version,
-                        operations: state.operations,
-                        ..takeover.clone()
-                    };
-                    let prepare = Prepare { operation, gainer: known.link(), takeover };
-                    return own(&prepare.takeover).then(|| Awaited::Seal(Box::new(prepare), seal));
-                }
-                let (_, begin) = gainer.log.get(operation.slot).filter(|_| operation.slot > gainer.applied)?;
-                let begin = Begin::from_all(begin.body.clone()).ok()?;
-                own(&begin.takeover).then_some(Awaited::Begin(known.group))
-            })
-        })
     }
 
     /// Why an order makes no sense, or is not called for, if so.
@@ -258,8 +213,8 @@ impl Replica {
         condemned: &BTreeSet<NodeId>,
         cx: &Context<'_>,
     ) -> Option<String> {
-        let configuration = self.configuration.as_ref();
-        let Some(configuration) = configuration.filter(|_| self.report.is_some() && self.votes()) else {
+        let configuration = self.state.configuration.as_ref();
+        let Some(configuration) = configuration.filter(|_| self.state.report.is_some() && self.state.votes()) else {
             return Some("the replica here does not vote in the group, as far as it knows".to_owned());
         };
         let heard = |member: &&Member| {
@@ -268,11 +223,11 @@ impl Replica {
         };
         if matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
             Some("the replica here has left the group".to_owned())
-        } else if self.recovery.is_some() {
+        } else if self.state.recovery.is_some() {
             Some("the group is being recovered already".to_owned())
         } else if let Some(stranger) = survivors.iter().find(|node| !votes_in(configuration, **node)) {
             Some(format!("node {stranger} does not vote in the group"))
-        } else if !survivors.contains(&self.name.node) {
+        } else if !survivors.contains(&self.state.name.node) {
             Some("the node that is asked is not among the survivors".to_owned())
         } else if survivors.len() >= configuration.majority() {
             Some("the survivors are a majority: the group needs no recovery".to_owned())
@@ -285,54 +240,70 @@ impl Replica {
         }
     }
 
-    /// Returns the quorum that elects and decides: a majority, or all survivors during an unsafe recovery.
-    pub(crate) fn quorum<'a>(&'a self, configuration: &'a Configuration) -> Quorum<'a> {
-        Quorum::majority(configuration).recovering(self.recovery.as_ref(), self.name.node)
+    /// The order has taken too long: what is in its way is told.
+    pub(crate) fn tick_recovery(&mut self, cx: &mut Context<'_>) {
+        if self.state.recovery.is_none() {
+            self.help_gainer(cx);
+        }
+        if let Some(recovery) = self.state.recovery.take_if(|recovery| cx.now.instant >= recovery.deadline) {
+            // What is proposed may be decided, and applied elsewhere.
+            let is_queued = self.as_leader().is_some_and(|leader| leader.has_own(EntryKind::Recover));
+            let ends = is_queued || self.state.has_unapplied(EntryKind::Recover);
+            let reply = if ends { Reply::Lost } else { Reply::Refused(Refused::GivenUp(recovery.reason)) };
+            cx.reply_to(recovery.request, reply);
+            // It led by the consent of too few.
+            self.step_down(None, cx);
+        }
     }
+}
 
+impl Leading<'_> {
     /// Takes the next step: once this replica leads and nothing is open any more, the entry that ends the group.
-    pub(crate) fn advance_recovery(&mut self, cx: &mut Context<'_>) {
-        let awaited = self.recovery.as_ref().and_then(|_| self.awaited_beside(cx));
-        let ends = self.recovery.is_some() && (self.under_way(EntryKind::Split) || self.under_way(EntryKind::Recover));
-        let (Some(recovery), Some(report)) = (&mut self.recovery, &self.report) else { return };
-        let Role::Leader(leader) = &self.role else { return };
-        if self.applied < leader.barrier || leader.structural.is_some() || leader.change.is_some() {
-            if let (Some(_), Some(Pending::Gains { takeover, .. })) = (self.stalled, &report.state.pending) {
+    #[must_use]
+    pub(crate) fn advance_recovery(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
+        let awaited = self.state.recovery.as_ref().and_then(|_| self.state.awaited_beside(cx));
+        let ends =
+            self.state.recovery.is_some() && (self.under_way(EntryKind::Split) || self.under_way(EntryKind::Recover));
+        let (Some(recovery), Some(report)) = (&mut self.state.recovery, &self.state.report) else { return None };
+        if self.state.applied < self.leader.barrier || self.leader.structural.is_some() || self.leader.change.is_some()
+        {
+            if let (Some(_), Some(Pending::Gains { takeover, .. })) = (self.state.stalled, &report.state.pending) {
                 recovery.reason = format!(
                     "the replica of group {} here lacks a part of what this group has taken over from it",
                     takeover.loser
                 );
             }
-            return;
+            return None;
         }
         match awaited {
             Some(Awaited::Seal(prepare, seal)) => {
                 // A gainer that lives has other members with all of it: this one takes a snapshot, and what is left here may be too old for it.
                 let gainer = prepare.gainer.group;
-                if cx.beside.get(&gainer).is_some_and(|gainer| gainer.recovery.is_some()) {
-                    return self.seal_again(&prepare, seal);
+                if cx.beside.get(&gainer).is_some_and(|gainer| gainer.state.recovery.is_some()) {
+                    self.seal_again(&prepare, seal);
+                    return None;
                 }
                 recovery.reason = format!(
                     "group {gainer} has yet to take over from this one here: if it is lost too, recover it first"
                 );
-                return;
+                return None;
             }
             Some(Awaited::Begin(gainer)) => {
                 recovery.reason = format!("group {gainer} may have taken over from this one: recover it first");
-                return;
+                return None;
             }
             None if recovery.request.is_none() => {
                 // The other survivors may need a leader to hear of the seal, until the gainer has all of them.
-                if cx.beside.values().all(|gainer| gainer.recovery.is_none()) {
-                    self.recovery = None;
-                    self.step_down(None, cx);
+                if cx.beside.values().all(|gainer| gainer.state.recovery.is_none()) {
+                    self.state.recovery = None;
+                    return Some(StepDown::Plain);
                 }
-                return;
+                return None;
             }
             None => {}
         }
         let state = &report.state;
-        let (leader, range_version) = (self.name.node, state.range_version);
+        let (leader, range_version) = (self.state.name.node, state.range_version);
         let next = recovery.left(state).and_then(|left| match left {
             // The part is recovered by an order of its own.
             Left::Parts(at) => {
@@ -355,39 +326,79 @@ impl Replica {
                 if kind == EntryKind::Split {
                     recovery.child = GroupId(cx.rng.next());
                 }
-                let Role::Leader(leader) = &mut self.role else { return };
-                leader.propose_own(kind, body);
+                self.leader.propose_own(kind, body);
             }
         }
+        None
     }
 
     /// Seals the group for a takeover that was committed, though the first seal is lost. It must not lie before that one: by its slot
     /// the gainer's members know that they have everything.
     fn seal_again(&mut self, prepare: &Prepare, seal: Slot) {
-        let refusal = self.report.as_ref().and_then(|report| report.state.prepare_refusal(prepare));
-        if let (Some(why), Some(recovery)) = (refusal, &mut self.recovery) {
+        let refusal = self.state.report.as_ref().and_then(|report| report.state.prepare_refusal(prepare));
+        if let (Some(why), Some(recovery)) = (refusal, &mut self.state.recovery) {
             recovery.reason = format!("group {} has taken over from this one, but {why}", prepare.gainer.group);
         } else if !self.under_way(EntryKind::Prepare) {
-            let before = seal.0.saturating_sub(self.cursor.through.next().0);
-            let Role::Leader(leader) = &mut self.role else { return };
-            (0..before).for_each(|_| leader.propose_own(EntryKind::Noop, Bytes::new()));
-            leader.propose_own(EntryKind::Prepare, prepare.to_bytes());
+            let before = seal.0.saturating_sub(self.state.cursor.through.next().0);
+            (0..before).for_each(|_| self.leader.propose_own(EntryKind::Noop, Bytes::new()));
+            self.leader.propose_own(EntryKind::Prepare, prepare.to_bytes());
         }
     }
+}
 
-    /// The order has taken too long: what is in its way is told.
-    pub(crate) fn tick_recovery(&mut self, cx: &mut Context<'_>) {
-        if self.recovery.is_none() {
-            self.help_gainer(cx);
+impl ReplicaState {
+    /// Whether an entry that a survivor has, and that may never have been decided, is to be decided in a recovery.
+    pub(crate) fn may_recover_with(&self, entry: &Entry) -> bool {
+        let (Some(recovery), Some(report)) = (&self.recovery, &self.report) else { return true };
+        if entry.kind != EntryKind::Decide {
+            return recovery.may_adopt(entry, &report.state);
         }
-        if let Some(recovery) = self.recovery.take_if(|recovery| cx.now.instant >= recovery.deadline) {
-            // What is proposed may be decided, and applied elsewhere.
-            let ends = self.under_way(EntryKind::Recover);
-            let reply = if ends { Reply::Lost } else { Reply::Refused(Refused::GivenUp(recovery.reason)) };
-            cx.reply_to(recovery.request, reply);
-            // It led by the consent of too few.
-            self.step_down(None, cx);
-        }
+        let Ok(Decide { operation, commit: Some(_) }) = Decide::from_all(entry.body.clone()) else { return true };
+        let begun = || Begin::from_all(self.log.get(operation.slot)?.1.body.clone()).ok().map(|begin| begin.takeover);
+        let pending = report.state.pending.as_ref().filter(|pending| pending.operation() == operation);
+        let Some(takeover) = pending.map(|pending| pending.takeover().clone()).or_else(begun) else { return true };
+        // Held by the operation the loser could not have got other members. So it heard that it was aborted, if it lives, or if others have had of it
+        // what was to move, or have recovered it.
+        let later = |claim: &Claim| claim.group != report.state.group && claim.range_version > takeover.range_version;
+        let owns = |claim: &Claim| claim.group == takeover.loser || later(claim);
+        !recovery.claims.iter().any(|claim| claim.lives && claim.range.overlaps(&takeover.moving) && owns(claim))
+    }
+
+    /// What a gainer here waits for from this group, if it does.
+    fn awaited_beside(&self, cx: &Context<'_>) -> Option<Awaited> {
+        let state = &self.report.as_ref().filter(|report| report.state.pending.is_none())?.state;
+        let own = |takeover: &Takeover| takeover.loser == state.group;
+        cx.beside.values().filter(|gainer| !gainer.state.gone).find_map(|gainer| {
+            let known = &gainer.state.report.as_ref()?.state;
+            let decides =
+                gainer.state.log.above(gainer.state.applied).filter(|(_, _, entry)| entry.kind == EntryKind::Decide);
+            decides.into_iter().find_map(|(_, _, entry)| {
+                let Decide { operation, commit } = Decide::from_all(entry.body.clone()).ok()?;
+                let seal = commit?.seal;
+                if let Some(Pending::Gains { operation: open, takeover, .. }) = &known.pending
+                    && *open == operation
+                {
+                    // What this replica lacks may have raised its counters: what counts is the range.
+                    let takeover = Takeover {
+                        range_version: state.range_version,
+                        configuration_version: state.configuration.version,
+                        operations: state.operations,
+                        ..takeover.clone()
+                    };
+                    let prepare = Prepare { operation, gainer: known.link(), takeover };
+                    return own(&prepare.takeover).then(|| Awaited::Seal(Box::new(prepare), seal));
+                }
+                let (_, begin) =
+                    gainer.state.log.get(operation.slot).filter(|_| operation.slot > gainer.state.applied)?;
+                let begin = Begin::from_all(begin.body.clone()).ok()?;
+                own(&begin.takeover).then_some(Awaited::Begin(known.group))
+            })
+        })
+    }
+
+    /// Returns the quorum that elects and decides: a majority, or all survivors during an unsafe recovery.
+    pub(crate) fn quorum<'a>(&'a self, configuration: &'a Configuration) -> Quorum<'a> {
+        Quorum::majority(configuration).recovering(self.recovery.as_ref(), self.name.node)
     }
 
     /// A change of members that was under way is decided: perhaps the new ones need no recovery, and who is lost is another

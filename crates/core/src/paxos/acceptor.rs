@@ -14,7 +14,7 @@ use crate::durable::Write;
 use crate::entry::Entry;
 use crate::message::{AcceptedEntry, Message, Refusal, Ticket};
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{Ballot, ConfigurationVersion, ReplicaName, Slot, WriteId};
 use std::time::Duration;
@@ -81,6 +81,161 @@ pub(crate) struct Accept {
 }
 
 impl Replica {
+    pub(crate) fn on_prepare(
+        &mut self,
+        from: ReplicaName,
+        ballot: Ballot,
+        configuration: ConfigurationVersion,
+        ticket: Option<Ticket>,
+        cx: &mut Context<'_>,
+    ) {
+        if !self.may_elect(from, configuration, cx) {
+            return;
+        }
+        if ballot == self.state.promised && self.state.cursor.ballot == ballot && ballot.node == from.node {
+            // A repeated prepare of the promised ballot: the promise may have been lost.
+            self.state.unsynced.push_back((cx.write, Unsynced::Promise(from, ballot)));
+            return;
+        }
+        if let Some(refusal) = self.state.promise_refusal(ballot, ticket, cx) {
+            let refuse =
+                Message::Refuse { ballot, refusal, promised: self.state.promised, decided: self.state.decided };
+            self.state.send(from, refuse, cx);
+            return;
+        }
+        self.step_down(None, cx);
+        self.state.promise(ballot, cx);
+        self.postpone_election(cx);
+        self.state.unsynced.push_back((cx.write, Unsynced::Promise(from, ballot)));
+        if planted::on(Bug::PromiseBeforeSync) {
+            self.state.send_promise(from, ballot, cx);
+        }
+    }
+
+    /// Whether `from` may stand for election here; answers for itself if not.
+    pub(crate) fn may_elect(
+        &mut self,
+        from: ReplicaName,
+        configuration: ConfigurationVersion,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        let Some(known) = &self.state.configuration else { return false };
+        if planted::on(Bug::StaleConfigurationPromised) {
+            return true;
+        }
+        if configuration < known.version {
+            // It lags: what it does not know is that somebody else decides now (hazard 1).
+            let decided = self.state.decided;
+            let refuse = Message::Refuse {
+                ballot: Ballot::ZERO,
+                refusal: Refusal::Configuration,
+                promised: self.state.promised,
+                decided,
+            };
+            self.state.send(from, refuse, cx);
+            self.tell_membership_if_removed(from, cx);
+            return false;
+        }
+        if matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
+            return false;
+        }
+        configuration > known.version || known.is_voter(from)
+    }
+
+    pub(crate) fn on_accept(&mut self, from: ReplicaName, accept: Accept, cx: &mut Context<'_>) {
+        if self.tell_membership_if_removed(from, cx) {
+            return;
+        }
+        if accept.ballot < self.state.promised {
+            let refusal = Refusal::Promised;
+            let refuse = Message::Refuse {
+                ballot: accept.ballot,
+                refusal,
+                promised: self.state.promised,
+                decided: self.state.decided,
+            };
+            self.state.send(from, refuse, cx);
+            return;
+        }
+        if accept.ballot.node != from.node || accept.ballot.incarnation != from.incarnation || from == self.state.name {
+            return;
+        }
+        if accept.ballot > self.state.promised && self.state.has_missed_a_set(from, accept.decided) {
+            // Members of an earlier set that have missed its end elect each other, and may never hear an answer.
+            return self.on_ask_membership(from, ConfigurationVersion(0), cx);
+        }
+        if self.state.too_new {
+            let (refusal, promised) = (Refusal::NoRoom, self.state.promised);
+            let refuse = Message::Refuse { ballot: accept.ballot, refusal, promised, decided: self.state.decided };
+            self.state.send(from, refuse, cx);
+            return;
+        }
+        if accept.ballot > self.state.promised {
+            // Whoever leads this ballot was elected by a majority that no running lease stands against.
+            self.step_down(Some(from), cx);
+            self.state.promise(accept.ballot, cx);
+        }
+        self.follow(from, cx);
+        self.state.ask_for_state(from, cx);
+        // One that is longer than this node grants to anybody is not granted, and so not told.
+        let longest = crate::time::nanos(cx.config.lease_limit);
+        let granted = accept.lease_nanos <= longest || planted::on(Bug::LeaseToldUngranted);
+        let lease_nanos = if granted { accept.lease_nanos } else { 0 };
+        let lease_unsynced = self.state.grant_lease(accept.ballot, accept.stamp, lease_nanos, cx);
+        let wrote = self.state.accept_entries(&accept, cx);
+        let gap = accept.first > self.state.cursor.through.next();
+        let want = gap.then(|| self.state.cursor.through.next());
+        self.state.heard_decided = self.state.heard_decided.max(accept.decided);
+        self.state.owed = Some(Acknowledgement {
+            to: from,
+            stamp: accept.stamp,
+            lease_nanos: if cx.config.read_mode == crate::config::ReadMode::Lease { lease_nanos } else { 0 },
+            want,
+            due: !wrote,
+            lease_unsynced,
+        });
+        let decided = if planted::on(Bug::DecidedFromAnotherBallot) {
+            accept.decided
+        } else {
+            accept.decided.min(self.state.cursor.through)
+        };
+        self.advance_decided(decided, cx);
+        if accept.entries.is_empty() {
+            self.state.note_rest(cx);
+        }
+        if accept.vouches != 0 {
+            self.state.freshness.vouched(accept.vouches, accept.decided, cx.now.instant);
+            self.state.settle_freshness();
+        }
+    }
+
+    /// The disk holds it: it may be told.
+    pub(crate) fn on_durable(&mut self, unsynced: Unsynced, cx: &mut Context<'_>) {
+        match unsynced {
+            Unsynced::Stream(ballot, through) => {
+                if ballot == self.state.cursor.ballot {
+                    self.state.on_stream_durable(through);
+                    self.try_decide(cx);
+                }
+            }
+            Unsynced::Promise(_, _) if matches!(self.role, Role::Merged(_)) => {}
+            Unsynced::Promise(to, ballot) => self.state.send_promise(to, ballot, cx),
+            Unsynced::Candidacy(ballot) => self.on_candidacy_durable(ballot, cx),
+            Unsynced::Created => self.state.on_disk = true,
+            Unsynced::Decided(slot) => self.state.decided_on_disk = self.state.decided_on_disk.max(slot),
+            Unsynced::Lease => {
+                // A longer one may have been granted since.
+                let waits = self.state.unsynced.iter().any(|(_, later)| matches!(later, Unsynced::Lease));
+                if let Some(owed) = &mut self.state.owed {
+                    owed.lease_unsynced &=
+                        waits && owed.lease_nanos > cx.lease_on_disk && !planted::on(Bug::LongerLeaseToldEarly);
+                }
+            }
+        }
+    }
+}
+
+impl ReplicaState {
     /// Begins the stream of the promised ballot anew at what is decided.
     pub(crate) fn reset_cursor(&mut self, cx: &mut Context<'_>) {
         self.cursor = Cursor { ballot: self.promised, through: self.decided, durable: None };
@@ -125,66 +280,6 @@ impl Replica {
         (granted && !released).then_some(Refusal::Lease)
     }
 
-    pub(crate) fn on_prepare(
-        &mut self,
-        from: ReplicaName,
-        ballot: Ballot,
-        configuration: ConfigurationVersion,
-        ticket: Option<Ticket>,
-        cx: &mut Context<'_>,
-    ) {
-        if !self.may_elect(from, configuration, cx) {
-            return;
-        }
-        if ballot == self.promised && self.cursor.ballot == ballot && ballot.node == from.node {
-            // A repeated prepare of the promised ballot: the promise may have been lost.
-            self.unsynced.push_back((cx.write, Unsynced::Promise(from, ballot)));
-            return;
-        }
-        if let Some(refusal) = self.promise_refusal(ballot, ticket, cx) {
-            let refuse = Message::Refuse { ballot, refusal, promised: self.promised, decided: self.decided };
-            self.send(from, refuse, cx);
-            return;
-        }
-        self.step_down(None, cx);
-        self.promise(ballot, cx);
-        self.postpone_election(cx);
-        self.unsynced.push_back((cx.write, Unsynced::Promise(from, ballot)));
-        if planted::on(Bug::PromiseBeforeSync) {
-            self.send_promise(from, ballot, cx);
-        }
-    }
-
-    /// Whether `from` may stand for election here; answers for itself if not.
-    pub(crate) fn may_elect(
-        &mut self,
-        from: ReplicaName,
-        configuration: ConfigurationVersion,
-        cx: &mut Context<'_>,
-    ) -> bool {
-        let Some(known) = &self.configuration else { return false };
-        if planted::on(Bug::StaleConfigurationPromised) {
-            return true;
-        }
-        if configuration < known.version {
-            // It lags: what it does not know is that somebody else decides now (hazard 1).
-            let decided = self.decided;
-            let refuse = Message::Refuse {
-                ballot: Ballot::ZERO,
-                refusal: Refusal::Configuration,
-                promised: self.promised,
-                decided,
-            };
-            self.send(from, refuse, cx);
-            self.tell_membership_if_removed(from, cx);
-            return false;
-        }
-        if matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
-            return false;
-        }
-        configuration > known.version || known.is_voter(from)
-    }
-
     fn send_promise(&mut self, to: ReplicaName, ballot: Ballot, cx: &mut Context<'_>) {
         if self.promised != ballot {
             return;
@@ -207,69 +302,6 @@ impl Replica {
             if planted::on(Bug::LaggingLeaderIgnored) { self.configuration_slot } else { self.configuration_entry };
         let follows = planted::on(Bug::OutdatedLeaderFollowed) || planted::on(Bug::LeaseOfAdopted);
         (is_removed || decided < changed_at) && !follows
-    }
-
-    pub(crate) fn on_accept(&mut self, from: ReplicaName, accept: Accept, cx: &mut Context<'_>) {
-        if self.tell_membership_if_removed(from, cx) {
-            return;
-        }
-        if accept.ballot < self.promised {
-            let refusal = Refusal::Promised;
-            let refuse =
-                Message::Refuse { ballot: accept.ballot, refusal, promised: self.promised, decided: self.decided };
-            self.send(from, refuse, cx);
-            return;
-        }
-        if accept.ballot.node != from.node || accept.ballot.incarnation != from.incarnation || from == self.name {
-            return;
-        }
-        if accept.ballot > self.promised && self.has_missed_a_set(from, accept.decided) {
-            // Members of an earlier set that have missed its end elect each other, and may never hear an answer.
-            return self.on_ask_membership(from, ConfigurationVersion(0), cx);
-        }
-        if self.too_new {
-            let (refusal, promised) = (Refusal::NoRoom, self.promised);
-            let refuse = Message::Refuse { ballot: accept.ballot, refusal, promised, decided: self.decided };
-            self.send(from, refuse, cx);
-            return;
-        }
-        if accept.ballot > self.promised {
-            // Whoever leads this ballot was elected by a majority that no running lease stands against.
-            self.step_down(Some(from), cx);
-            self.promise(accept.ballot, cx);
-        }
-        self.follow(from, cx);
-        self.ask_for_state(from, cx);
-        // One that is longer than this node grants to anybody is not granted, and so not told.
-        let longest = crate::time::nanos(cx.config.lease_limit);
-        let granted = accept.lease_nanos <= longest || planted::on(Bug::LeaseToldUngranted);
-        let lease_nanos = if granted { accept.lease_nanos } else { 0 };
-        let lease_unsynced = self.grant_lease(accept.ballot, accept.stamp, lease_nanos, cx);
-        let wrote = self.accept_entries(&accept, cx);
-        let gap = accept.first > self.cursor.through.next();
-        let want = gap.then(|| self.cursor.through.next());
-        self.heard_decided = self.heard_decided.max(accept.decided);
-        self.owed = Some(Acknowledgement {
-            to: from,
-            stamp: accept.stamp,
-            lease_nanos: if cx.config.read_mode == crate::config::ReadMode::Lease { lease_nanos } else { 0 },
-            want,
-            due: !wrote,
-            lease_unsynced,
-        });
-        let decided = if planted::on(Bug::DecidedFromAnotherBallot) {
-            accept.decided
-        } else {
-            accept.decided.min(self.cursor.through)
-        };
-        self.advance_decided(decided, cx);
-        if accept.entries.is_empty() {
-            self.note_rest(cx);
-        }
-        if accept.vouches != 0 {
-            self.freshness.vouched(accept.vouches, accept.decided, cx.now.instant);
-            self.settle_freshness();
-        }
     }
 
     /// Grants the lease asked for, from this moment on this replica's clock. True if the disk must learn of its length
@@ -338,36 +370,15 @@ impl Replica {
         cx.write(Write::Accept { group: self.name.group, ballot, first, entries });
         self.unsynced.push_back((cx.write, Unsynced::Stream(ballot, self.cursor.through)));
         if planted::on(Bug::AcceptBeforeSync) {
-            self.on_durable(Unsynced::Stream(ballot, self.cursor.through), cx);
+            self.on_stream_durable(self.cursor.through);
         }
     }
 
-    /// The disk holds it: it may be told.
-    pub(crate) fn on_durable(&mut self, unsynced: Unsynced, cx: &mut Context<'_>) {
-        match unsynced {
-            Unsynced::Stream(ballot, through) => {
-                if ballot != self.cursor.ballot {
-                    return;
-                }
-                self.cursor.durable = self.cursor.durable.max(Some(through));
-                if let Some(owed) = &mut self.owed {
-                    owed.due = true;
-                }
-                self.leader_after_sync(cx);
-            }
-            Unsynced::Promise(_, _) if matches!(self.role, Role::Merged(_)) => {}
-            Unsynced::Promise(to, ballot) => self.send_promise(to, ballot, cx),
-            Unsynced::Candidacy(ballot) => self.on_candidacy_durable(ballot, cx),
-            Unsynced::Created => self.on_disk = true,
-            Unsynced::Decided(slot) => self.decided_on_disk = self.decided_on_disk.max(slot),
-            Unsynced::Lease => {
-                // A longer one may have been granted since.
-                let waits = self.unsynced.iter().any(|(_, later)| matches!(later, Unsynced::Lease));
-                if let Some(owed) = &mut self.owed {
-                    owed.lease_unsynced &=
-                        waits && owed.lease_nanos > cx.lease_on_disk && !planted::on(Bug::LongerLeaseToldEarly);
-                }
-            }
+    /// Records that the entries of the promised ballot are fsynced up to `through`, so they may be acknowledged.
+    fn on_stream_durable(&mut self, through: Slot) {
+        self.cursor.durable = self.cursor.durable.max(Some(through));
+        if let Some(owed) = &mut self.owed {
+            owed.due = true;
         }
     }
 

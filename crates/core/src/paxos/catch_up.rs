@@ -17,13 +17,12 @@
 
 use crate::durable::Write;
 use crate::effects::MachineOrder;
-use crate::entry::EntryKind;
-use crate::entry::{Entry, Room};
+use crate::entry::{Entry, EntryKind, Room};
 use crate::group::{Chunk, GroupState};
 use crate::input::MachineReport;
 use crate::message::{Message, Piece};
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use bytes::Bytes;
@@ -49,21 +48,21 @@ pub(crate) struct Fetch {
 
 impl Replica {
     pub(crate) fn on_catch_up(&mut self, from: ReplicaName, first: Slot, cx: &mut Context<'_>) {
-        let serves = self.report.is_some() || matches!(self.role, Role::Merged(_));
-        if !serves || first > self.decided {
+        let serves = self.state.report.is_some() || matches!(self.role, Role::Merged(_));
+        if !serves || first > self.state.decided {
             return;
         }
-        if first <= self.log.truncated() {
-            self.send(from, Message::Truncated { through: self.log.truncated() }, cx);
+        if first <= self.state.log.truncated() {
+            self.state.send(from, Message::Truncated { through: self.state.log.truncated() }, cx);
             return;
         }
-        let entries = self.log.run(first, self.decided, cx.config.message_bytes);
-        let decided = self.decided;
+        let entries = self.state.log.run(first, self.state.decided, cx.config.message_bytes);
+        let decided = self.state.decided;
         if entries.is_empty() {
-            self.read_log(from, first, cx);
+            self.state.read_log(from, first, cx);
             return;
         }
-        self.send(from, Message::Decided { first, entries, decided }, cx);
+        self.state.send(from, Message::Decided { first, entries, decided }, cx);
     }
 
     /// Decided entries from another member.
@@ -75,8 +74,8 @@ impl Replica {
         decided: Slot,
         cx: &mut Context<'_>,
     ) {
-        let next = self.decided.next();
-        if self.needs_no_news() || first > next || self.report.is_none() {
+        let next = self.state.decided.next();
+        if self.needs_no_news() || first > next || self.state.report.is_none() {
             return;
         }
         let skip = usize::try_from(next.0 - first.0).unwrap_or(usize::MAX);
@@ -88,29 +87,38 @@ impl Replica {
         if fresh.is_empty() {
             return;
         }
-        let differs = |(slot, entry): (u64, &Entry)| self.log.get(Slot(slot)).is_some_and(|(_, own)| own != entry);
-        if matches!(self.role, Role::Leader(_)) && (next.0..).zip(&fresh).any(differs) {
+        let differs =
+            |(slot, entry): (u64, &Entry)| self.state.log.get(Slot(slot)).is_some_and(|(_, own)| own != entry);
+        if self.is_leader() && (next.0..).zip(&fresh).any(differs) {
             // A higher ballot has decided otherwise. What this one's followers hold of its ballot must not count as decided.
             self.step_down(None, cx);
         }
         cx.effects.presses |= stands;
-        let version = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
+        let version = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
         let last = Slot(next.0 + fresh.len() as u64 - 1);
-        self.entered_at = self.entered_with(&fresh, cx);
+        self.state.entered_at = self.state.entered_with(&fresh, cx);
         let mut slot = next;
         for entry in &fresh {
             // Decided in some ballot; every higher one has the same value, so the promised ballot tells no lie.
-            self.log.set(slot, self.promised, entry.clone());
+            self.state.log.set(slot, self.state.promised, entry.clone());
             slot = slot.next();
         }
-        cx.write(Write::Accept { group: self.name.group, ballot: self.promised, first: next, entries: fresh });
+        cx.write(Write::Accept {
+            group: self.state.name.group,
+            ballot: self.state.promised,
+            first: next,
+            entries: fresh,
+        });
         self.advance_decided(last, cx);
-        if self.cursor.ballot == self.promised {
-            self.unsynced.push_back((cx.write, crate::paxos::acceptor::Unsynced::Stream(self.promised, self.decided)));
+        if self.state.cursor.ballot == self.state.promised {
+            self.state.unsynced.push_back((
+                cx.write,
+                crate::paxos::acceptor::Unsynced::Stream(self.state.promised, self.state.decided),
+            ));
         }
         // A full disk takes no more for the moment.
         if last == told && last < decided {
-            self.send(from, Message::CatchUp { first: last.next() }, cx);
+            self.state.send(from, Message::CatchUp { first: last.next() }, cx);
         }
         // A leader may hear from a former one that what it adopted is decided.
         self.after_structural(cx);
@@ -122,7 +130,7 @@ impl Replica {
     /// long ago.
     pub(super) fn needs_no_news(&self) -> bool {
         match &self.role {
-            Role::Leader(leader) => !leader.structural.is_some_and(|structural| structural.adopted),
+            Role::Leader(leader) => !leader.awaits_adopted_configuration(),
             Role::Retired(_) | Role::Merged(_) => true,
             Role::Follower(_) | Role::Candidate(_) => false,
         }
@@ -133,12 +141,168 @@ impl Replica {
         let barred = self.needs_no_news();
         // Whoever it asked for a snapshot and does not answer may be gone.
         let answers = |fetch: &Fetch| fetch.from == from || fetch.attempts == 0;
-        if through <= self.decided || self.fetch.as_ref().is_some_and(answers) || barred {
+        if through <= self.state.decided || self.state.fetch.as_ref().is_some_and(answers) || barred {
             return;
         }
-        self.begin_fetch(from, cx);
+        self.state.begin_fetch(from, cx);
     }
 
+    /// A machine that stands still for long takes a snapshot of somebody who has assembled, one member after the other.
+    pub(crate) fn tick_stalled(&mut self, cx: &mut Context<'_>) {
+        let Some((slot, until)) = self.state.stalled else { return };
+        if cx.now.instant < until || self.state.fetch.is_some() {
+            return;
+        }
+        self.state.stalled = Some((slot, cx.now.instant.after(cx.config.snapshot_patience / 4)));
+        self.state.name_the_spent(cx);
+        let leader = self.followed_leader();
+        let others = self.state.others();
+        let any = others.len().checked_sub(1).map(|most| others[(cx.rng.next() % (most as u64 + 1)) as usize]);
+        if let Some(from) = leader.filter(|_| cx.rng.next().is_multiple_of(2)).or(any) {
+            self.state.begin_fetch(from, cx);
+        }
+    }
+
+    pub(crate) fn on_snapshot_pull(
+        &mut self,
+        from: ReplicaName,
+        snapshot: u64,
+        cursor: Option<Bytes>,
+        cx: &mut Context<'_>,
+    ) {
+        let Some(level) = self.state.report.as_ref().map(|report| report.feature_level) else { return };
+        if let Some(mut leading) = self.leading()
+            && let Some(peer) = leading.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from)
+        {
+            if (FeatureLevel::FIRST..level).contains(&peer.level) {
+                // A release that does not understand the group would take it in and never start again: the change is given up.
+                leading.on_no_room(from.node);
+                return;
+            }
+            peer.progress.on_pull(snapshot, cursor.as_ref(), cx.now.instant);
+        }
+        if snapshot == 0 {
+            // The log from the snapshot's slot on is kept for a while, so that the fetcher can go on from there.
+            // The answer to an earlier pull may still reach it.
+            let slot =
+                self.state.pins.get(&from).map_or(self.state.applied, |(earlier, _)| self.state.applied.min(*earlier));
+            self.state.pins.insert(from, (slot, cx.now.instant.after(cx.config.snapshot_patience)));
+        } else if let Some((_, until)) = self.state.pins.get_mut(&from) {
+            *until = cx.now.instant.after(cx.config.snapshot_patience);
+        }
+        cx.effects.orders.push(MachineOrder::ReadSnapshot {
+            group: self.state.name.group,
+            to: from,
+            snapshot,
+            cursor,
+            bytes: cx.config.snapshot_chunk_bytes,
+        });
+    }
+
+    /// The machine read a piece for somebody.
+    pub(crate) fn on_snapshot_read(&mut self, to: ReplicaName, piece: Piece, cx: &mut Context<'_>) {
+        if piece.snapshot != 0 {
+            // Whatever was asked meanwhile, and answered otherwise.
+            self.state.pins.insert(to, (piece.slot, cx.now.instant.after(cx.config.snapshot_patience)));
+        } else {
+            // There is none for now: the log need not be kept for it.
+            self.state.pins.remove(&to);
+            if let Role::Leader(leader) = &mut self.role
+                && let Some(peer) =
+                    leader.peers.get_mut(&to.node).filter(|peer| peer.name == to && piece.cursor.is_none())
+            {
+                peer.progress.on_wait(cx.now.instant);
+            }
+        }
+        let state = self.state.report.as_ref().map(|report| report.state.clone());
+        // What came back is part of the snapshot.
+        let away = |state: &GroupState, child: GroupId| state.absorbed.iter().all(|(group, _)| *group != child);
+        let children =
+            state.map(|state| state.children.iter().filter(|(child, _)| away(&state, *child)).copied().collect());
+        let children = children.unwrap_or_default();
+        self.state.send(to, Message::SnapshotChunk { piece, children }, cx);
+    }
+
+    fn merges_or_retires(&self) -> bool {
+        matches!(self.role, Role::Merged(_) | Role::Retired(_))
+    }
+
+    /// A split gave this replica its machine. The store does not hold it durably yet; the parent's log does.
+    pub(crate) fn on_born(&mut self, report: MachineReport, cx: &mut Context<'_>) {
+        self.install(report, false, cx);
+    }
+
+    /// The machine came to be, or a snapshot was switched in. It is durable.
+    pub(crate) fn on_installed(&mut self, report: MachineReport, cx: &mut Context<'_>) {
+        let from = self.state.fetch.as_ref().map(|fetch| fetch.from);
+        self.install(report, true, cx);
+        let leader = self.followed_leader();
+        // Whoever sent it has kept the log from there on. A leader that came meanwhile may not have.
+        if let Some(from) = from.filter(|from| leader.is_some_and(|leader| leader != *from)) {
+            self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
+        }
+    }
+
+    fn install(&mut self, report: MachineReport, durable: bool, cx: &mut Context<'_>) {
+        self.state.fetch = None;
+        self.state.awaits = None;
+        // What is decided may have come as far meanwhile; the machine has not, but by this.
+        if self.state.report.is_some() && report.applied <= self.state.applied {
+            return;
+        }
+        self.state.stalled = None;
+        self.state.entered_at = cx.now.instant;
+        let waited = self.state.report.is_none();
+        let version = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
+        let overtaken = report.applied > self.state.decided && !planted::on(Bug::OvertakenLeads);
+        if overtaken && self.is_leader() {
+            // Somebody else has decided more. What this one's followers hold of its ballot need not be that, and the leases that it has may
+            // be of former members.
+            self.step_down(None, cx);
+        }
+        // Readers on their way must not mix the old data with the new.
+        self.state.word.withdraw();
+        self.state.word.set_applied(report.applied);
+        let through = report.applied;
+        self.state.decided = self.state.decided.max(through);
+        self.state.handed = self.state.handed.max(through);
+        self.state.applied = through;
+        if durable {
+            self.state.flushed = through;
+        }
+        let newer =
+            self.state.configuration.as_ref().is_none_or(|known| known.version <= report.state.configuration.version);
+        if newer {
+            self.state.configuration = Some(report.state.configuration.clone());
+            self.state.configuration_slot = through;
+        }
+        self.state.report = Some(report);
+        self.state.log.truncate(through);
+        if durable {
+            cx.write(Write::Truncate { group: self.state.name.group, through });
+        }
+        self.state.cursor.through = self.state.cursor.through.max(through);
+        let stream =
+            crate::paxos::acceptor::Unsynced::Stream(self.state.cursor.ballot, self.state.cursor.through.min(through));
+        self.state.unsynced.push_back((cx.write, stream));
+        if waited {
+            // A replica that a split is to give its machine again after a restart: its log holds more.
+            let decided = self.state.hard.decided;
+            self.advance_decided(decided, cx);
+            self.state.resume_stream(cx);
+        }
+        // A leader's first entry may be part of the snapshot, and nothing be written after it.
+        self.after_apply(cx);
+        // What a leader adopted may have been decided by a former one, and be part of the snapshot.
+        self.after_structural(cx);
+        self.restart_candidacy(version, cx);
+        if self.state.is_removed() && !matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
+            self.retire(cx);
+        }
+    }
+}
+
+impl ReplicaState {
     /// A replica that has no machine asks whoever has one for it. Its leader may not know: what it holds of the log it has
     /// acknowledged, before its machine was lost with a store that a split had just filled.
     pub(crate) fn ask_for_state(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
@@ -173,25 +337,6 @@ impl Replica {
         }
     }
 
-    /// A machine that stands still for long takes a snapshot of somebody who has assembled, one member after the other.
-    pub(crate) fn tick_stalled(&mut self, cx: &mut Context<'_>) {
-        let Some((slot, until)) = self.stalled else { return };
-        if cx.now.instant < until || self.fetch.is_some() {
-            return;
-        }
-        self.stalled = Some((slot, cx.now.instant.after(cx.config.snapshot_patience / 4)));
-        self.name_the_spent(cx);
-        let leader = match &self.role {
-            Role::Follower(follower) => follower.leader,
-            Role::Candidate(_) | Role::Leader(_) | Role::Retired(_) | Role::Merged(_) => None,
-        };
-        let others = self.others();
-        let any = others.len().checked_sub(1).map(|most| others[(cx.rng.next() % (most as u64 + 1)) as usize]);
-        if let Some(from) = leader.filter(|_| cx.rng.next().is_multiple_of(2)).or(any) {
-            self.begin_fetch(from, cx);
-        }
-    }
-
     fn pull(&mut self, cx: &mut Context<'_>) {
         let patience = cx.config.snapshot_patience / 4;
         let Some(fetch) = &mut self.fetch else { return };
@@ -219,65 +364,6 @@ impl Replica {
         }
     }
 
-    pub(crate) fn on_snapshot_pull(
-        &mut self,
-        from: ReplicaName,
-        snapshot: u64,
-        cursor: Option<Bytes>,
-        cx: &mut Context<'_>,
-    ) {
-        let Some(level) = self.report.as_ref().map(|report| report.feature_level) else { return };
-        if let Role::Leader(leader) = &mut self.role
-            && let Some(peer) = leader.peers.get_mut(&from.node).filter(|peer| peer.name == from)
-        {
-            if (FeatureLevel::FIRST..level).contains(&peer.level) {
-                // A release that does not understand the group would take it in and never start again: the change is given up.
-                self.on_no_room(from.node);
-                return;
-            }
-            peer.progress.on_pull(snapshot, cursor.as_ref(), cx.now.instant);
-        }
-        if snapshot == 0 {
-            // The log from the snapshot's slot on is kept for a while, so that the fetcher can go on from there.
-            // The answer to an earlier pull may still reach it.
-            let slot = self.pins.get(&from).map_or(self.applied, |(earlier, _)| self.applied.min(*earlier));
-            self.pins.insert(from, (slot, cx.now.instant.after(cx.config.snapshot_patience)));
-        } else if let Some((_, until)) = self.pins.get_mut(&from) {
-            *until = cx.now.instant.after(cx.config.snapshot_patience);
-        }
-        cx.effects.orders.push(MachineOrder::ReadSnapshot {
-            group: self.name.group,
-            to: from,
-            snapshot,
-            cursor,
-            bytes: cx.config.snapshot_chunk_bytes,
-        });
-    }
-
-    /// The machine read a piece for somebody.
-    pub(crate) fn on_snapshot_read(&mut self, to: ReplicaName, piece: Piece, cx: &mut Context<'_>) {
-        if piece.snapshot != 0 {
-            // Whatever was asked meanwhile, and answered otherwise.
-            self.pins.insert(to, (piece.slot, cx.now.instant.after(cx.config.snapshot_patience)));
-        } else {
-            // There is none for now: the log need not be kept for it.
-            self.pins.remove(&to);
-            if let Role::Leader(leader) = &mut self.role
-                && let Some(peer) =
-                    leader.peers.get_mut(&to.node).filter(|peer| peer.name == to && piece.cursor.is_none())
-            {
-                peer.progress.on_wait(cx.now.instant);
-            }
-        }
-        let state = self.report.as_ref().map(|report| report.state.clone());
-        // What came back is part of the snapshot.
-        let away = |state: &GroupState, child: GroupId| state.absorbed.iter().all(|(group, _)| *group != child);
-        let children =
-            state.map(|state| state.children.iter().filter(|(child, _)| away(&state, *child)).copied().collect());
-        let children = children.unwrap_or_default();
-        self.send(to, Message::SnapshotChunk { piece, children }, cx);
-    }
-
     /// A snapshot would take the place of data that belongs to a child now, and that this node may be one of few to hold: it has
     /// not applied the split. It waits until the child's replica here has its state, or is gone.
     pub(crate) fn awaits_children(
@@ -296,14 +382,17 @@ impl Replica {
         let missing = |child: GroupId| {
             // A child that can have its state only after this group has taken back a part of it would wait for ever.
             let has = cx.beside.get(&child).is_some_and(|beside| {
-                let waits_for_us = beside.awaits == Some(self.name.group);
-                beside.report.is_some() || beside.merges_or_retires() || waits_for_us || beside.was_never_counted_on()
+                let waits_for_us = beside.state.awaits == Some(self.name.group);
+                beside.state.report.is_some()
+                    || beside.merges_or_retires()
+                    || waits_for_us
+                    || beside.state.was_never_counted_on()
             });
             // Or another group here has taken over all of it, however it came by that.
             let absorbed = cx
                 .beside
                 .values()
-                .filter_map(|beside| beside.report.as_ref())
+                .filter_map(|beside| beside.state.report.as_ref())
                 .any(|report| report.state.absorbed.iter().any(|(absorbed, _)| *absorbed == child));
             !has && !absorbed && cx.tombstones.get(child).is_none()
         };
@@ -336,8 +425,8 @@ impl Replica {
     fn name_the_spent(&self, cx: &mut Context<'_>) {
         // What is replayed may still take over: others have counted on that.
         if !self.awaits_replay(cx) {
-            let spent = cx.beside.values().filter(|gainer| gainer.is_spent());
-            cx.effects.orders.extend(spent.map(|gainer| MachineOrder::Spent { replica: gainer.name }));
+            let spent = cx.beside.values().filter(|gainer| gainer.state.is_spent());
+            cx.effects.orders.extend(spent.map(|gainer| MachineOrder::Spent { replica: gainer.state.name }));
         }
     }
 
@@ -348,10 +437,6 @@ impl Replica {
         let survives = last.is_some_and(|(_, entry)| entry.kind == EntryKind::Recover);
         let is_dismissed = self.dismissed && !planted::on(Bug::DismissedGainerAwaited);
         is_dismissed || self.told_merged && !survives && !planted::on(Bug::MergedGainerAwaited)
-    }
-
-    fn merges_or_retires(&self) -> bool {
-        matches!(self.role, Role::Merged(_) | Role::Retired(_))
     }
 
     pub(crate) fn on_snapshot_chunk(&mut self, from: ReplicaName, piece: Piece, cx: &mut Context<'_>) {
@@ -429,78 +514,5 @@ impl Replica {
         }
         fetch.storing = false;
         self.store_ready(cx);
-    }
-
-    /// A split gave this replica its machine. The store does not hold it durably yet; the parent's log does.
-    pub(crate) fn on_born(&mut self, report: MachineReport, cx: &mut Context<'_>) {
-        self.install(report, false, cx);
-    }
-
-    /// The machine came to be, or a snapshot was switched in. It is durable.
-    pub(crate) fn on_installed(&mut self, report: MachineReport, cx: &mut Context<'_>) {
-        let from = self.fetch.as_ref().map(|fetch| fetch.from);
-        self.install(report, true, cx);
-        let leader = if let Role::Follower(follower) = &self.role { follower.leader } else { None };
-        // Whoever sent it has kept the log from there on. A leader that came meanwhile may not have.
-        if let Some(from) = from.filter(|from| leader.is_some_and(|leader| leader != *from)) {
-            self.send(from, Message::CatchUp { first: self.decided.next() }, cx);
-        }
-    }
-
-    fn install(&mut self, report: MachineReport, durable: bool, cx: &mut Context<'_>) {
-        self.fetch = None;
-        self.awaits = None;
-        // What is decided may have come as far meanwhile; the machine has not, but by this.
-        if self.report.is_some() && report.applied <= self.applied {
-            return;
-        }
-        self.stalled = None;
-        self.entered_at = cx.now.instant;
-        let waited = self.report.is_none();
-        let version = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
-        let overtaken = report.applied > self.decided && !planted::on(Bug::OvertakenLeads);
-        if overtaken && matches!(self.role, Role::Leader(_)) {
-            // Somebody else has decided more. What this one's followers hold of its ballot need not be that, and the leases that it has may
-            // be of former members.
-            self.step_down(None, cx);
-        }
-        // Readers on their way must not mix the old data with the new.
-        self.word.withdraw();
-        self.word.set_applied(report.applied);
-        let through = report.applied;
-        self.decided = self.decided.max(through);
-        self.handed = self.handed.max(through);
-        self.applied = through;
-        if durable {
-            self.flushed = through;
-        }
-        let newer = self.configuration.as_ref().is_none_or(|known| known.version <= report.state.configuration.version);
-        if newer {
-            self.configuration = Some(report.state.configuration.clone());
-            self.configuration_slot = through;
-        }
-        self.report = Some(report);
-        self.log.truncate(through);
-        if durable {
-            cx.write(Write::Truncate { group: self.name.group, through });
-        }
-        self.cursor.through = self.cursor.through.max(through);
-        let stream = crate::paxos::acceptor::Unsynced::Stream(self.cursor.ballot, self.cursor.through.min(through));
-        self.unsynced.push_back((cx.write, stream));
-        if waited {
-            // A replica that a split is to give its machine again after a restart: its log holds more.
-            let decided = self.hard.decided;
-            self.advance_decided(decided, cx);
-            self.resume_stream(cx);
-        }
-        // A leader's first entry may be part of the snapshot, and nothing be written after it.
-        self.leader_after_apply(cx);
-        // What a leader adopted may have been decided by a former one, and be part of the snapshot.
-        self.after_structural(cx);
-        self.restart_candidacy(version, cx);
-        let removed = self.configuration.as_ref().is_some_and(|configuration| self.is_removed_by(configuration));
-        if removed && !matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
-            self.retire(cx);
-        }
     }
 }

@@ -5,7 +5,8 @@
 
 use crate::effects::MachineOrder;
 use crate::entry::EntryKind;
-use crate::replica::{Context, Replica, Role};
+use crate::paxos::leader::Leading;
+use crate::replica::Context;
 use crate::types::Slot;
 use bytes::Bytes;
 
@@ -22,40 +23,41 @@ pub(crate) enum Count {
     Proposed(Slot),
 }
 
-impl Replica {
+impl Leading<'_> {
     /// Has the machine count what the group holds, if its counters are estimates and nothing more important is under way.
     pub(crate) fn order_count(&mut self, cx: &mut Context<'_>) {
         let unlocked = |state: &crate::group::GroupState| state.pending.is_none();
-        let estimated = self.report.as_ref().is_some_and(|report| !report.counted && unlocked(&report.state));
-        let (group, applied) = (self.name.group, self.applied);
+        let estimated = self.state.report.as_ref().is_some_and(|report| !report.counted && unlocked(&report.state));
+        let (group, applied) = (self.state.name.group, self.state.applied);
         // A recovery may part the range without a new version, which is all that makes a count void.
-        let recovers = self.recovery.is_some();
-        let Role::Leader(leader) = &mut self.role else { return };
-        let busy = recovers || leader.structural.is_some() || leader.change.is_some() || leader.hand_over.is_some();
-        let free = match leader.count {
+        let recovers = self.state.recovery.is_some();
+        let busy = recovers
+            || self.leader.structural.is_some()
+            || self.leader.change.is_some()
+            || self.leader.hand_over.is_some();
+        let free = match self.leader.count {
             Count::Idle => true,
             Count::Proposed(slot) => slot <= applied,
             Count::Asked | Count::Found => false,
         };
-        if estimated && free && !busy && leader.barrier <= applied {
-            leader.count = Count::Asked;
+        if estimated && free && !busy && self.leader.barrier <= applied {
+            self.leader.count = Count::Asked;
             cx.effects.orders.push(MachineOrder::Count { group, count: 0 });
         }
     }
 
     /// The machine has counted a slice.
     pub(crate) fn on_counted(&mut self, count: u64, correction: Option<Bytes>, cx: &mut Context<'_>) {
-        let group = self.name.group;
-        let Role::Leader(leader) = &mut self.role else { return };
-        if leader.count != Count::Asked {
+        let group = self.state.name.group;
+        if self.leader.count != Count::Asked {
             return;
         }
         match correction {
             Some(correction) => {
-                leader.count = Count::Found;
-                leader.propose_own(EntryKind::Correct, correction);
+                self.leader.count = Count::Found;
+                self.leader.propose_own(EntryKind::Correct, correction);
             }
-            None if count == 0 => leader.count = Count::Idle,
+            None if count == 0 => self.leader.count = Count::Idle,
             None => cx.effects.orders.push(MachineOrder::Count { group, count }),
         }
     }

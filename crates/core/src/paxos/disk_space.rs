@@ -6,12 +6,12 @@
 
 use crate::effects::{Refused, Reply};
 use crate::entry::{Entry, Room};
-use crate::paxos::leader::Peer;
+use crate::paxos::leader::{Leading, Peer};
 use crate::paxos::log::Log;
 use crate::paxos::membership::Change;
 use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::Context;
 use crate::types::{NodeId, Slot};
 use std::time::Duration;
 
@@ -53,45 +53,43 @@ impl Context<'_> {
     }
 }
 
-impl Replica {
+impl Leading<'_> {
     /// Counts whose disks have room. If that is less than before, what waits and has none is refused: once proposed, nobody could
     /// tell what became of it.
     pub(super) fn look_for_room(&mut self, cx: &mut Context<'_>) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        let least = leader.peers.values().map(|peer| peer.room).fold(cx.room, Room::min);
-        if least == Room::Enough && leader.queue_room == Room::Enough {
-            leader.room = Room::Enough;
+        let least = self.leader.peers.values().map(|peer| peer.room).fold(cx.room, Room::min);
+        if least == Room::Enough && self.leader.queue_room == Room::Enough {
+            self.leader.room = Room::Enough;
             return;
         }
         // Without a majority last words are all there is to go by, and it is not for want of room that nothing is decided.
         let lately = cx.config.election_max * 2;
-        let hears = self.hears_majority(lately, cx);
-        let (Some(configuration), own) = (&self.configuration, self.name.node) else { return };
-        let recovery = self.recovery.as_ref().filter(|recovery| recovery.stands_for(configuration));
-        let Role::Leader(leader) = &mut self.role else { return };
+        let hears = self.leader.hears_majority(self.state, lately, cx);
+        let (Some(configuration), own) = (&self.state.configuration, self.state.name.node) else { return };
+        let recovery = self.state.recovery.as_ref().filter(|recovery| recovery.stands_for(configuration));
         let of = |node: NodeId| {
             if node == own {
                 return cx.room;
             }
             // Whoever is gone has no room for anything.
-            let peer = leader.peers.get(&node);
+            let peer = self.leader.peers.get(&node);
             let peer = peer.filter(|peer| !hears || cx.now.instant.since(peer.answered_at) <= lately);
             peer.map_or(Room::Reserve, |peer| peer.room)
         };
         let quorum = Quorum::majority(configuration).recovering(recovery, own);
-        leader.room = quorum.value(|voter| of(voter.node)).unwrap_or(cx.room);
-        let room = leader.room.min(cx.room);
-        if room < leader.queue_room {
-            for (request, command) in std::mem::take(&mut leader.queue) {
+        self.leader.room = quorum.value(|voter| of(voter.node)).unwrap_or(cx.room);
+        let room = self.leader.room.min(cx.room);
+        if room < self.leader.queue_room {
+            for (request, command) in std::mem::take(&mut self.leader.queue) {
                 if room.admits_command(&command) {
-                    leader.queue.push_back((request, command));
+                    self.leader.queue.push_back((request, command));
                 } else {
-                    leader.queue_bytes -= command.len();
+                    self.leader.queue_bytes -= command.len();
                     cx.effects.replies.push((request, Reply::Refused(Refused::DiskFull)));
                 }
             }
         }
-        leader.queue_room = room;
+        self.leader.queue_room = room;
     }
 
     /// Up to which slot a member's full disk is to take what it lacks, out of its reserve: something that has no room is among that, and
@@ -103,26 +101,25 @@ impl Replica {
 
     /// The same if entries from `first` on were read from the disk for it: what it lacks is not all in memory.
     pub(super) fn press_with(&self, node: NodeId, first: Slot, read: &[Entry], cx: &Context<'_>) -> Slot {
-        let Role::Leader(leader) = &self.role else { return Slot(0) };
-        let Some(peer) = leader.peers.get(&node) else { return Slot(0) };
+        let Some(peer) = self.leader.peers.get(&node) else { return Slot(0) };
         // A new set may need members that the present one can do without.
-        let is_set_open = leader.structural.is_some_and(|structural| structural.members);
-        let is_awaited = leader.change.as_ref().is_some_and(|change| change.presses(node));
-        let room = if is_set_open || is_awaited { leader.room.min(peer.room) } else { leader.room };
+        let is_set_open = self.leader.structural.is_some_and(|structural| structural.members);
+        let is_awaited = self.leader.change.as_ref().is_some_and(|change| change.presses(node));
+        let room = if is_set_open || is_awaited { self.leader.room.min(peer.room) } else { self.leader.room };
         if room == Room::Enough {
             return Slot(0);
         }
-        let needless = peer.room < room && leader.structural.is_none();
+        let needless = peer.room < room && self.leader.structural.is_none();
         if needless || cx.now.instant < peer.again_at {
             return Slot(0);
         }
         let (mut press, mut bytes, mut next, mut has_no_room) = (Slot(0), 0, peer.through.next(), false);
         let read = if first == next { read } else { &[] };
         let last_read = Slot(peer.through.0 + read.len() as u64);
-        let in_memory = self.log.above(last_read).map(|(slot, _, entry)| (slot, entry));
+        let in_memory = self.state.log.above(last_read).map(|(slot, _, entry)| (slot, entry));
         for (slot, entry) in (next.0..).map(Slot).zip(read).chain(in_memory) {
             // What is undecided is bounded by the pipeline already, and everybody waits for it.
-            bytes += if slot <= self.decided { entry.weight() } else { 0 };
+            bytes += if slot <= self.state.decided { entry.weight() } else { 0 };
             // One reading may end before what is in memory begins: the next goes on from there.
             let follows = slot == next || !read.is_empty();
             if !follows || bytes > MOST_PRESSED {
@@ -135,9 +132,9 @@ impl Replica {
                 press = slot;
             }
         }
-        let set_waits = is_awaited || leader.change.as_ref().is_some_and(Change::waits_for_decisions);
-        let waits = set_waits || !(leader.own.is_empty() && leader.queue.is_empty());
-        if has_no_room && waits { self.cursor.through } else { press }
+        let set_waits = is_awaited || self.leader.change.as_ref().is_some_and(Change::waits_for_decisions);
+        let waits = set_waits || !(self.leader.own.is_empty() && self.leader.queue.is_empty());
+        if has_no_room && waits { self.state.cursor.through } else { press }
     }
 
     /// Lets somebody else lead if a majority has refused for long what others wait behind, for it is larger than their reserves. Those who refuse it
@@ -145,9 +142,9 @@ impl Replica {
     /// to. Should another member that holds it vote, the one elected takes it whatever room there is: each time one more holds it, until they are a
     /// majority. True if this replica leads no longer.
     pub(super) fn hand_on_if_refused(&mut self, cx: &mut Context<'_>) -> bool {
-        let (Some(configuration), Role::Leader(leader)) = (&self.configuration, &self.role) else { return false };
+        let Some(configuration) = &self.state.configuration else { return false };
         // Only the one whom a recovery began with can bring it to its end.
-        if leader.room == Room::Enough || self.recovery.is_some() {
+        if self.leader.room == Room::Enough || self.state.recovery.is_some() {
             return false;
         }
         let (now, lately) = (cx.now.instant, cx.config.election_min);
@@ -155,18 +152,19 @@ impl Replica {
             let long = peer.refuses_since().is_some_and(|since| now.since(since) >= MOST_REFUSED);
             long && now.since(peer.answered_at) <= lately
         };
-        let Some(held) = leader.peers.values().filter(|peer| refuses(peer)).map(|peer| peer.through).max() else {
+        let Some(held) = self.leader.peers.values().filter(|peer| refuses(peer)).map(|peer| peer.through).max() else {
             return false;
         };
         // A member with less room than the majority is not even pressed.
         let is_spared =
-            |peer: &Peer| peer.room < leader.room && peer.through <= held && now.since(peer.answered_at) <= lately;
+            |peer: &Peer| peer.room < self.leader.room && peer.through <= held && now.since(peer.answered_at) <= lately;
         let lacks = |peer: &Peer| refuses(peer) || is_spared(peer) && !planted::on(Bug::FullestNotCounted);
         // Of an even number of voters half are enough to keep it undecided.
-        let is_refused = !Quorum::majority(configuration).is_met(|node| !leader.peers.get(&node).is_some_and(lacks));
+        let is_refused =
+            !Quorum::majority(configuration).is_met(|node| !self.leader.peers.get(&node).is_some_and(lacks));
         if is_refused {
             self.hand_over_to_best(refuses, cx);
-            self.no_promise_before = self.no_promise_before.max(now.after(cx.config.election_max * 2));
+            self.state.no_promise_before = self.state.no_promise_before.max(now.after(cx.config.election_max * 2));
         }
         is_refused
     }

@@ -21,10 +21,10 @@ use crate::entry::{Entry, EntryClock, EntryKind};
 use crate::group::Configuration;
 use crate::message::{AcceptedEntry, Message, Refusal, Ticket};
 use crate::paxos::acceptor::Unsynced;
-use crate::paxos::leader::Leader;
+use crate::paxos::leader::{Leader, Leading, StepDown};
 use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{Ballot, ConfigurationVersion, NodeId, ReplicaName, Slot};
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,24 +114,11 @@ impl Candidate {
 }
 
 impl Replica {
-    /// How long a candidate waits for answers: longer, the more promises in a row brought no leader. Disks may be slow, and ways
-    /// long.
-    fn candidate_patience(&self, cx: &Context<'_>) -> Duration {
-        let doubled = if planted::on(Bug::PatienceFixed) { 0 } else { self.fruitless.saturating_sub(1) };
-        cx.config.candidate_patience * (1 << doubled.min(MOST_DOUBLED))
-    }
-
-    /// How long a leader goes on without an answer from a majority: longer, the more ballots in a row came to nothing. What they have to bring to
-    /// the others may take long on its way, and each new leader begins with it.
-    pub(crate) fn leader_patience(&self, cx: &Context<'_>) -> Duration {
-        cx.config.election_max * (2 << self.barren.saturating_sub(1).min(MOST_DOUBLED))
-    }
-
     /// Heard from the leader of the promised ballot.
     pub(crate) fn follow(&mut self, leader: ReplicaName, cx: &mut Context<'_>) {
-        self.conclude_hand_over(Some(leader.node), cx);
-        self.fruitless = 0;
-        self.ask_at = cx.now.instant.after(cx.config.membership_patience);
+        self.state.conclude_hand_over(Some(leader.node), cx);
+        self.state.fruitless = 0;
+        self.state.ask_at = cx.now.instant.after(cx.config.membership_patience);
         let mut follower = Follower::waiting(cx);
         follower.leader = Some(leader);
         match &self.role {
@@ -143,7 +130,7 @@ impl Replica {
     /// Promised to somebody: gives them time, and more if those before them had too little.
     pub(crate) fn postpone_election(&mut self, cx: &mut Context<'_>) {
         let mut follower = Follower::waiting(cx);
-        let more = self.candidate_patience(cx).saturating_sub(cx.config.candidate_patience);
+        let more = self.state.candidate_patience(cx).saturating_sub(cx.config.candidate_patience);
         if !more.is_zero() {
             follower.election_at = follower.election_at.after(cx.rng.span(more, more * 2));
         }
@@ -156,13 +143,18 @@ impl Replica {
     /// own elections off.
     pub(crate) fn end_candidacy(&mut self, cx: &mut Context<'_>) {
         let is_behind =
-            |stage: &Stage| matches!(stage, Stage::Preparing(promises) if promises.decided.0 > self.decided);
+            |stage: &Stage| matches!(stage, Stage::Preparing(promises) if promises.decided.0 > self.state.decided);
         let is_behind = matches!(&self.role, Role::Candidate(candidate) if is_behind(&candidate.stage));
         let stands_on = planted::on(Bug::LaggardStandsOn) || planted::on(Bug::LaggardElected);
-        if !is_behind || self.recovery.is_some() || stands_on {
+        if !is_behind || self.state.recovery.is_some() || stands_on {
             return self.stand(cx);
         }
-        let pause = cx.config.election_max + self.candidate_patience(cx) * 2;
+        let pause = cx.config.election_max + self.state.candidate_patience(cx) * 2;
+        self.step_down_for(pause, cx);
+    }
+
+    /// Steps down, and delays this replica's next campaign by `pause` so that other members campaign first.
+    pub(super) fn step_down_for(&mut self, pause: Duration, cx: &mut Context<'_>) {
         self.step_down(None, cx);
         if let Role::Follower(follower) = &mut self.role {
             follower.election_at = follower.election_at.after(pause);
@@ -171,7 +163,7 @@ impl Replica {
 
     /// Stops leading or standing, in favour of `leader` if somebody is known to lead.
     pub(crate) fn step_down(&mut self, leader: Option<ReplicaName>, cx: &mut Context<'_>) {
-        self.vouch_for_itself(cx);
+        self.if_leading(|leading| leading.vouch_for_itself(cx));
         let mut follower = Follower::waiting(cx);
         follower.leader = leader;
         match std::mem::replace(&mut self.role, Role::Follower(follower)) {
@@ -183,8 +175,8 @@ impl Replica {
     }
 
     pub(crate) fn tick_follower(&mut self, cx: &mut Context<'_>) {
-        let votes = self.votes();
-        if self.configuration.is_none() {
+        let votes = self.state.votes();
+        if self.state.configuration.is_none() {
             return;
         }
         let Role::Follower(follower) = &self.role else { return };
@@ -192,7 +184,10 @@ impl Replica {
             return;
         }
         // Elected, it would only hand on, perhaps to the one that has just given way. It stands now and then, should nobody else be able to.
-        if self.machine_hangs(cx) && self.stalled.is_none() && !cx.rng.next().is_multiple_of(HUNG_STANDS_ONCE_IN) {
+        if self.state.machine_hangs(cx)
+            && self.state.stalled.is_none()
+            && !cx.rng.next().is_multiple_of(HUNG_STANDS_ONCE_IN)
+        {
             self.step_down(None, cx);
         } else {
             self.stand(cx);
@@ -201,44 +196,42 @@ impl Replica {
 
     /// A replica that hears no leader, whether it waits or stands, asks now and then whether it is still a member.
     pub(crate) fn tick_membership(&mut self, cx: &mut Context<'_>) {
-        if cx.now.instant < self.ask_at {
+        if cx.now.instant < self.state.ask_at {
             return;
         }
         // Who has heard that it was removed waits for others to say so, too.
         let patience = cx.config.membership_patience;
-        self.ask_at = cx.now.instant.after(if self.removal.is_some() { patience / 3 } else { patience });
+        self.state.ask_at = cx.now.instant.after(if self.state.removal.is_some() { patience / 3 } else { patience });
         let waits = match &self.role {
             Role::Follower(_) | Role::Candidate(_) => true,
             // A gainer here that is no member, and may never be one, does not hear when all members have assembled.
-            Role::Merged(merger) => cx.beside.get(&merger.into).is_some_and(|gainer| gainer.is_no_member()),
+            Role::Merged(merger) => cx.beside.get(&merger.into).is_some_and(|gainer| gainer.state.is_no_member()),
             // What it adopted may have been decided long ago, and all who did may be gone.
-            Role::Leader(leader) => {
-                leader.structural.is_some_and(|structural| structural.adopted) && !planted::on(Bug::AdoptedAsksNobody)
-            }
+            Role::Leader(leader) => leader.awaits_adopted_configuration() && !planted::on(Bug::AdoptedAsksNobody),
             Role::Retired(_) => false,
         };
         if !waits {
             return;
         }
-        match self.inviter {
+        match self.state.inviter {
             // It knows nobody but the one that first spoke to it, and the one that it made a promise to.
-            Some(inviter) if self.configuration.is_none() => {
-                self.ask_membership_of(inviter, cx);
-                self.ask_successors(cx);
-                let Ballot { node, incarnation, .. } = self.promised;
-                let promised = ReplicaName { node, incarnation, ..self.name };
-                if self.promised > Ballot::default() && promised != inviter {
-                    self.ask_membership_of(promised, cx);
+            Some(inviter) if self.state.configuration.is_none() => {
+                self.state.ask_membership_of(inviter, cx);
+                self.state.ask_successors(cx);
+                let Ballot { node, incarnation, .. } = self.state.promised;
+                let promised = ReplicaName { node, incarnation, ..self.state.name };
+                if self.state.promised > Ballot::default() && promised != inviter {
+                    self.state.ask_membership_of(promised, cx);
                 }
                 // Both may be lost. Who is near in other groups may have been a member and know that the group is gone.
                 let near: Vec<NodeId> =
-                    cx.beside.values().flat_map(|beside| beside.others()).map(|other| other.node).collect();
+                    cx.beside.values().flat_map(|beside| beside.state.others()).map(|other| other.node).collect();
                 if let Some(most) = near.len().checked_sub(1) {
                     let node = near[(cx.rng.next() % (most as u64 + 1)) as usize];
-                    self.ask_membership_of(ReplicaName { node, ..inviter }, cx);
+                    self.state.ask_membership_of(ReplicaName { node, ..inviter }, cx);
                 }
             }
-            Some(_) | None => self.ask_membership(cx),
+            Some(_) | None => self.state.ask_membership(cx),
         }
     }
 
@@ -248,44 +241,39 @@ impl Replica {
     }
 
     pub(crate) fn stand_with(&mut self, ticket: Option<Ticket>, cx: &mut Context<'_>) {
-        let Some(configuration) = &self.configuration else { return };
+        let Some(configuration) = &self.state.configuration else { return };
         let version = configuration.version;
-        if !self.votes() || self.report.is_none() {
+        if !self.state.votes() || self.state.report.is_none() {
             self.step_down(None, cx);
             return;
         }
         let ballot = Ballot {
-            round: self.promised.round.max(self.seen_round).saturating_add(1),
-            node: self.name.node,
-            incarnation: self.name.incarnation,
+            round: self.state.promised.round.max(self.state.seen_round).saturating_add(1),
+            node: self.state.name.node,
+            incarnation: self.state.name.incarnation,
         };
-        if self.promise_refusal(ballot, ticket, cx).is_some() || cx.disk_stalled {
+        if self.state.promise_refusal(ballot, ticket, cx).is_some() || cx.disk_stalled {
             let mut follower = Follower::waiting(cx);
-            follower.election_at = follower.election_at.max(self.no_promise_before);
+            follower.election_at = follower.election_at.max(self.state.no_promise_before);
             self.step_down(None, cx);
             self.role = Role::Follower(follower);
             return;
         }
-        let patience = self.candidate_patience(cx);
+        let patience = self.state.candidate_patience(cx);
         let deadline = cx.now.instant.after(cx.rng.span(patience / 2, patience * 3 / 2));
         let spared = match &self.role {
             Role::Candidate(former) if !former.behind.is_empty() => former.spared + 1,
             Role::Candidate(_) | Role::Follower(_) | Role::Leader(_) | Role::Retired(_) | Role::Merged(_) => 0,
         };
-        let (stage, behind) = (Stage::Asking(BTreeSet::from([self.name.node])), BTreeSet::new());
+        let (stage, behind) = (Stage::Asking(BTreeSet::from([self.state.name.node])), BTreeSet::new());
         self.role = Role::Candidate(Candidate { ballot, stage, ticket, deadline, patience, behind, spared });
-        let decided = self.decided;
-        for other in self.others() {
-            if self.member_votes(other.node) {
-                self.send(other, Message::PreVote { ballot, configuration: version, decided, ticket }, cx);
+        let decided = self.state.decided;
+        for other in self.state.others() {
+            if self.state.member_votes(other.node) {
+                self.state.send(other, Message::PreVote { ballot, configuration: version, decided, ticket }, cx);
             }
         }
         self.consider_pre_votes(cx);
-    }
-
-    pub(crate) fn member_votes(&self, node: NodeId) -> bool {
-        self.member_name(node)
-            .is_some_and(|name| self.configuration.as_ref().is_some_and(|configuration| configuration.is_voter(name)))
     }
 
     pub(crate) fn on_pre_vote(
@@ -297,33 +285,33 @@ impl Replica {
         ticket: Option<Ticket>,
         cx: &mut Context<'_>,
     ) {
-        if self.report.is_none() {
+        if self.state.report.is_none() {
             // It has the state that this replica waits for, and may not find a majority without it.
-            return self.ask_for_state(from, cx);
+            return self.state.ask_for_state(from, cx);
         }
         if !self.may_elect(from, configuration, cx) {
             return;
         }
         // Whoever knows a later set may be needed by it, while the one heard here waits for a former one that is gone.
-        let later = self.configuration.as_ref().is_some_and(|known| configuration > known.version);
+        let later = self.state.configuration.as_ref().is_some_and(|known| configuration > known.version);
         let lives = (!later && self.leader_lives(ticket, cx)).then_some(Refusal::Lease);
         // It could not lead before it has caught up, and would keep those who could from standing for as long as that takes. Whoever
         // has most is refused by nobody.
-        let lags = decided < self.log.truncated() || decided.0.saturating_add(MOST_BEHIND) < self.decided.0;
-        let lags = (lags && self.votes() && !planted::on(Bug::LaggardElected)).then_some(Refusal::Promised);
-        let refusal = self.promise_refusal(ballot, ticket, cx).or(lives).or(lags);
-        let answer = Message::PreVoted { ballot, refusal, promised: self.promised, decided: self.decided };
-        self.send(from, answer, cx);
+        let lags = decided < self.state.log.truncated() || decided.0.saturating_add(MOST_BEHIND) < self.state.decided.0;
+        let lags = (lags && self.state.votes() && !planted::on(Bug::LaggardElected)).then_some(Refusal::Promised);
+        let refusal = self.state.promise_refusal(ballot, ticket, cx).or(lives).or(lags);
+        let answer = Message::PreVoted { ballot, refusal, promised: self.state.promised, decided: self.state.decided };
+        self.state.send(from, answer, cx);
     }
 
     /// Whether somebody leads as far as this replica can tell, other than whom the ticket lets go. Without it two replicas
     /// that cannot reach each other would depose one another for ever where no lease stands against it.
     pub(crate) fn leader_lives(&self, ticket: Option<Ticket>, cx: &Context<'_>) -> bool {
         let lately = cx.config.heartbeat * 3;
-        let released = ticket.is_some_and(|ticket| ticket.ballot == self.promised);
+        let released = ticket.is_some_and(|ticket| ticket.ballot == self.state.promised);
         let lives = match &self.role {
             Role::Follower(follower) => follower.leader.is_some() && cx.now.instant.since(follower.heard_at) < lately,
-            Role::Leader(_) => self.hears_majority(lately, cx),
+            Role::Leader(leader) => leader.hears_majority(&self.state, lately, cx),
             Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => false,
         };
         lives && !released
@@ -338,8 +326,8 @@ impl Replica {
         decided: Slot,
         cx: &mut Context<'_>,
     ) {
-        let member = self.member_name(from.node) == Some(from);
-        let truncated = self.log.truncated();
+        let member = self.state.member_name(from.node) == Some(from);
+        let truncated = self.state.log.truncated();
         let Role::Candidate(candidate) = &mut self.role else { return };
         if candidate.ballot != ballot || !member {
             return;
@@ -357,12 +345,12 @@ impl Replica {
     }
 
     fn consider_pre_votes(&mut self, cx: &mut Context<'_>) {
-        let Some(configuration) = self.configuration.clone() else { return };
+        let Some(configuration) = self.state.configuration.clone() else { return };
         let Role::Candidate(candidate) = &self.role else { return };
         let Stage::Asking(granted) = &candidate.stage else { return };
         let laggards = candidate.counts_laggards(&configuration);
         let votes = |node| granted.contains(&node) || laggards && candidate.behind.contains(&node);
-        if !self.quorum(&configuration).is_met(votes) {
+        if !self.state.quorum(&configuration).is_met(votes) {
             return;
         }
         let (ballot, ticket) = (candidate.ballot, candidate.ticket);
@@ -371,17 +359,17 @@ impl Replica {
 
     /// Promises to itself, durably; then asks the others.
     fn bind(&mut self, ballot: Ballot, ticket: Option<Ticket>, cx: &mut Context<'_>) {
-        if self.promise_refusal(ballot, ticket, cx).is_some() {
+        if self.state.promise_refusal(ballot, ticket, cx).is_some() {
             self.step_down(None, cx);
             return;
         }
-        self.promise(ballot, cx);
-        let patience = self.candidate_patience(cx);
+        self.state.promise(ballot, cx);
+        let patience = self.state.candidate_patience(cx);
         let patience = cx.rng.span(patience, patience * 2);
         let deadline = cx.now.instant.after(patience);
         let (stage, behind) = (Stage::Binding, BTreeSet::new());
         self.role = Role::Candidate(Candidate { ballot, stage, ticket, deadline, patience, behind, spared: 0 });
-        self.unsynced.push_back((cx.write, Unsynced::Candidacy(ballot)));
+        self.state.unsynced.push_back((cx.write, Unsynced::Candidacy(ballot)));
         if planted::on(Bug::PrepareBeforeSync) {
             self.on_candidacy_durable(ballot, cx);
         }
@@ -389,12 +377,12 @@ impl Replica {
 
     /// The candidate's own promise is on disk: phase 1 begins.
     pub(crate) fn on_candidacy_durable(&mut self, ballot: Ballot, cx: &mut Context<'_>) {
-        let Some(configuration) = &self.configuration else { return };
+        let Some(configuration) = &self.state.configuration else { return };
         let version = configuration.version;
-        let own = self.accepted_above(self.decided);
-        let (decided, name) = (self.decided, self.name);
+        let own = self.state.accepted_above(self.state.decided);
+        let (decided, name) = (self.state.decided, self.state.name);
         let Role::Candidate(candidate) = &mut self.role else { return };
-        if candidate.ballot != ballot || !matches!(candidate.stage, Stage::Binding) || self.promised != ballot {
+        if candidate.ballot != ballot || !matches!(candidate.stage, Stage::Binding) || self.state.promised != ballot {
             return;
         }
         let mut promises = Promises { decided: (decided, None), ..Promises::default() };
@@ -407,9 +395,9 @@ impl Replica {
         // The others' disks take their time, too.
         candidate.deadline = cx.now.instant.after(candidate.patience);
         let ticket = candidate.ticket;
-        for other in self.others() {
-            if self.member_votes(other.node) {
-                self.send(other, Message::Prepare { ballot, configuration: version, decided, ticket }, cx);
+        for other in self.state.others() {
+            if self.state.member_votes(other.node) {
+                self.state.send(other, Message::Prepare { ballot, configuration: version, decided, ticket }, cx);
             }
         }
         self.consider_promises(cx);
@@ -424,7 +412,7 @@ impl Replica {
         accepted: Vec<AcceptedEntry>,
         cx: &mut Context<'_>,
     ) {
-        let member = self.member_name(from.node) == Some(from);
+        let member = self.state.member_name(from.node) == Some(from);
         let Role::Candidate(candidate) = &mut self.role else { return };
         let stale = candidate.ballot != ballot && !planted::on(Bug::StalePromise);
         if stale || !member || truncated > decided {
@@ -440,26 +428,26 @@ impl Replica {
 
     /// Leads, once a majority has promised and nobody among them knows more decided.
     pub(crate) fn consider_promises(&mut self, cx: &mut Context<'_>) {
-        let Some(configuration) = self.configuration.clone() else { return };
+        let Some(configuration) = self.state.configuration.clone() else { return };
         let Role::Candidate(candidate) = &self.role else { return };
         let Stage::Preparing(promises) = &candidate.stage else { return };
         let enough = if planted::on(Bug::SmallerPrepareQuorum) {
             promises.from.len() + 1 >= configuration.majority()
         } else {
-            self.quorum(&configuration).is_met(|node| promises.from.contains_key(&node))
+            self.state.quorum(&configuration).is_met(|node| promises.from.contains_key(&node))
         };
         if !enough {
             return;
         }
         // What somebody ahead knows decided, a majority has accepted: any other that has promised reports it. So those who are ahead are needed
         // only where the others are too few.
-        let no_further = |node| promises.from.get(&node).is_some_and(|decided| *decided <= self.decided);
-        let others = self.quorum(&configuration).is_met(no_further);
+        let no_further = |node| promises.from.get(&node).is_some_and(|decided| *decided <= self.state.decided);
+        let others = self.state.quorum(&configuration).is_met(no_further);
         let (known, who) = promises.decided;
-        if known > self.decided && !others && !planted::on(Bug::CandidateSkipsCatchUp) {
+        if known > self.state.decided && !others && !planted::on(Bug::CandidateSkipsCatchUp) {
             if let Some(who) = who {
-                let first = self.decided.next();
-                self.send(who, Message::CatchUp { first }, cx);
+                let first = self.state.decided.next();
+                self.state.send(who, Message::CatchUp { first }, cx);
             }
             return;
         }
@@ -469,7 +457,7 @@ impl Replica {
 
     /// The configuration changed while standing: the promises asked for are of the wrong set.
     pub(crate) fn restart_candidacy(&mut self, version: ConfigurationVersion, cx: &mut Context<'_>) {
-        let changed = self.configuration.as_ref().is_some_and(|configuration| configuration.version != version);
+        let changed = self.state.configuration.as_ref().is_some_and(|configuration| configuration.version != version);
         if changed && matches!(self.role, Role::Candidate(_)) {
             self.stand(cx);
         }
@@ -484,42 +472,27 @@ impl Replica {
         decided: Slot,
         cx: &mut Context<'_>,
     ) {
-        let first = self.decided.next();
+        let first = self.state.decided.next();
         match &self.role {
             Role::Candidate(candidate) => {
-                if refusal == Refusal::Configuration || decided > self.decided {
-                    self.send(from, Message::CatchUp { first }, cx);
+                if refusal == Refusal::Configuration || decided > self.state.decided {
+                    self.state.send(from, Message::CatchUp { first }, cx);
                 }
                 if promised > candidate.ballot && candidate.ballot == ballot {
                     self.outbid(promised, cx);
                 }
             }
-            Role::Leader(leader) if leader.ballot == ballot && refusal == Refusal::NoRoom => self.on_no_room(from.node),
-            Role::Leader(leader) if leader.ballot == ballot && promised > ballot => {
-                // A member that cannot learn the set may carry ballots between this leader and former members. It is outbid only now and then.
-                let pause = self.leader_patience(cx) * REFUSAL_PATIENCES;
-                let is_repeat = self.refused_at.is_some_and(|(at, _)| cx.now.instant.since(at) < pause);
-                if is_repeat && self.hears_majority(cx.config.election_min, cx) && !planted::on(Bug::EachRefusalDeposes)
+            Role::Leader(leader) if leader.ballot == ballot => {
+                if refusal == Refusal::NoRoom {
+                    self.if_leading(|leading| leading.on_no_room(from.node));
+                } else if promised > ballot
+                    && let Some(how) = self.leading().and_then(|leading| leading.on_preempted(promised, cx))
                 {
-                    return;
+                    self.resign(how, cx);
                 }
-                let is_barren = self.refused_at.is_some_and(|(_, decided)| decided == self.decided);
-                self.refused_at = Some((cx.now.instant, self.decided));
-                self.seen_round = self.seen_round.max(promised.round);
-                // Nothing was decided since the last time. No ballot would last long enough to be found fruitless.
-                let stands_again = planted::on(Bug::BarrenStandsAgain) || planted::on(Bug::EachRefusalDeposes);
-                if is_barren && self.recovery.is_none() && !stands_again {
-                    self.step_back(cx);
-                    return;
-                }
-                // Somebody was elected over this leader, or tried to be: only a new election settles it. It lets go of its
-                // own lease for good, so that nobody has to wait for it.
-                let ticket = Ticket { ballot, stamp: leader.last_stamp };
-                self.step_down(None, cx);
-                self.stand_with(Some(ticket), cx);
             }
-            Role::Follower(_) if decided > self.decided && refusal == Refusal::Configuration => {
-                self.send(from, Message::CatchUp { first }, cx);
+            Role::Follower(_) if decided > self.state.decided && refusal == Refusal::Configuration => {
+                self.state.send(from, Message::CatchUp { first }, cx);
             }
             Role::Leader(_) | Role::Follower(_) | Role::Retired(_) | Role::Merged(_) => {}
         }
@@ -528,19 +501,114 @@ impl Replica {
     /// Somebody promised a higher ballot: the next one stood with must be higher still. Nothing is promised by this.
     fn outbid(&mut self, promised: Ballot, cx: &mut Context<'_>) {
         let mut follower = Follower::waiting(cx);
-        let patience = self.candidate_patience(cx);
+        let patience = self.state.candidate_patience(cx);
         follower.election_at = cx.now.instant.after(cx.rng.span(patience / 4, patience));
         if matches!(self.role, Role::Candidate(_) | Role::Follower(_)) {
             self.role = Role::Follower(follower);
         }
-        self.seen_round = self.seen_round.max(promised.round);
+        self.state.seen_round = self.state.seen_round.max(promised.round);
     }
 
     pub(crate) fn on_hand_over(&mut self, from: ReplicaName, ticket: Ticket, cx: &mut Context<'_>) {
         let follows = matches!(&self.role, Role::Follower(_));
-        if follows && ticket.ballot == self.promised && ticket.ballot.node == from.node && self.votes() {
+        if follows && ticket.ballot == self.state.promised && ticket.ballot.node == from.node && self.state.votes() {
             self.stand_with(Some(ticket), cx);
         }
+    }
+
+    /// A split gave birth to this replica and names it as the leader of the first ballot. It leads once the disk holds its
+    /// promise, and so never again: whoever finds the promise after a restart stands for a later one.
+    pub(crate) fn lead_first_ballot(&mut self, cx: &mut Context<'_>) {
+        let ballot = Ballot { round: 1, node: self.state.name.node, incarnation: self.state.name.incarnation };
+        if self.state.promise_refusal(ballot, None, cx).is_none() && self.state.votes() {
+            self.bind(ballot, None, cx);
+        }
+    }
+
+    /// Phase 1 is done: proposes anew what it found, then an entry of its own.
+    fn lead(&mut self, ballot: Ballot, accepted: BTreeMap<Slot, (Ballot, Entry)>, cx: &mut Context<'_>) {
+        let first = self.state.decided.next();
+        let mut entries = Vec::new();
+        let mut adopted = None;
+        if let Some(last) =
+            accepted.keys().next_back().filter(|last| **last >= first && !planted::on(Bug::AdoptsNothing))
+        {
+            for slot in (first.0..=last.0).map(Slot) {
+                let found = accepted.get(&slot).map(|(_, entry)| entry).filter(|entry| self.state.may_adopt(entry));
+                let entry = found.cloned().unwrap_or_else(|| Entry::noop(EntryClock::default()));
+                let members = entry.kind.changes_members();
+                entries.push(entry);
+                if members && !planted::on(Bug::ProposesPastAdoptedConfiguration) {
+                    adopted = Some(slot);
+                    break;
+                }
+            }
+        }
+        let is_counted = entries.is_empty() || !planted::on(Bug::OutageNotCounted);
+        let entered_at = if is_counted { self.state.entered_with(&entries, cx) } else { cx.now.instant };
+        if !entries.is_empty() {
+            // However much that is: else nobody might lead. Others here take the less.
+            let adopted = entries.iter().filter(|entry| !cx.room.admits(entry)).map(Entry::weight);
+            *cx.taken += adopted.sum::<usize>();
+            self.state.append(ballot, first, entries, cx);
+            // Whoever leads next goes by it, too, if no entry has told of that time until then.
+            self.state.entered_at = entered_at;
+        }
+        self.state.fruitless = 0;
+        self.state.conclude_hand_over(Some(self.state.name.node), cx);
+        if self.state.stalled.is_none() {
+            // What it lacked has been found in the logs of others.
+            self.state.fetch = None;
+        }
+        let leader = Leader::new(ballot, self.state.followers(), first, adopted, entered_at, cx);
+        self.role = Role::Leader(Box::new(leader));
+        self.if_leading(|leading| leading.take_office(cx));
+        self.try_decide(cx);
+    }
+}
+
+impl Leading<'_> {
+    /// Handles a member's report that it has promised a ballot above this leader's.
+    fn on_preempted(self, promised: Ballot, cx: &Context<'_>) -> Option<StepDown> {
+        // A member that cannot learn the configuration may keep relaying ballots of former members. A leader with a
+        // live quorum therefore reacts only at intervals.
+        let pause = self.state.leader_patience(cx) * REFUSAL_PATIENCES;
+        let is_repeat = self.state.refused_at.is_some_and(|(at, _)| cx.now.instant.since(at) < pause);
+        if is_repeat
+            && self.leader.hears_majority(self.state, cx.config.election_min, cx)
+            && !planted::on(Bug::EachRefusalDeposes)
+        {
+            return None;
+        }
+        let is_barren = self.state.refused_at.is_some_and(|(_, decided)| decided == self.state.decided);
+        self.state.refused_at = Some((cx.now.instant, self.state.decided));
+        self.state.seen_round = self.state.seen_round.max(promised.round);
+        // Without a decision since the last preemption, let others try: no ballot lasts long enough to time out.
+        let yields = is_barren
+            && self.state.recovery.is_none()
+            && !planted::on(Bug::BarrenStandsAgain)
+            && !planted::on(Bug::EachRefusalDeposes);
+        Some(if yields { StepDown::Yield } else { StepDown::Campaign(self.leader.ticket()) })
+    }
+}
+
+impl ReplicaState {
+    /// How long a candidate waits for answers: longer, the more promises in a row brought no leader. Disks may be slow, and ways
+    /// long.
+    fn candidate_patience(&self, cx: &Context<'_>) -> Duration {
+        let doubled = if planted::on(Bug::PatienceFixed) { 0 } else { self.fruitless.saturating_sub(1) };
+        cx.config.candidate_patience * (1 << doubled.min(MOST_DOUBLED))
+    }
+
+    /// How long a leader goes on without an answer from a majority: longer, the more ballots in a row came to nothing. What they have to bring to
+    /// the others may take long on its way, and each new leader begins with it.
+    pub(crate) fn leader_patience(&self, cx: &Context<'_>) -> Duration {
+        cx.config.election_max * (2 << self.barren.saturating_sub(1).min(MOST_DOUBLED))
+    }
+
+    pub(crate) fn member_votes(&self, node: NodeId) -> bool {
+        self.member_name(node)
+            .is_some_and(|name| self.configuration.as_ref().is_some_and(|configuration| configuration.is_voter(name)))
     }
 
     /// Whether an entry found in phase 1 may have been decided. A configuration that does not follow the one in force was
@@ -556,15 +624,6 @@ impl Replica {
         let proposed = Configuration::from_all(entry.body.clone());
         let current = self.configuration.as_ref().map(|configuration| configuration.version);
         proposed.is_ok_and(|proposed| current.is_some_and(|current| proposed.version == current.next()))
-    }
-
-    /// A split gave birth to this replica and names it as the leader of the first ballot. It leads once the disk holds its
-    /// promise, and so never again: whoever finds the promise after a restart stands for a later one.
-    pub(crate) fn lead_first_ballot(&mut self, cx: &mut Context<'_>) {
-        let ballot = Ballot { round: 1, node: self.name.node, incarnation: self.name.incarnation };
-        if self.promise_refusal(ballot, None, cx).is_none() && self.votes() {
-            self.bind(ballot, None, cx);
-        }
     }
 
     /// Since when time counts that no entry tells of, once these stand behind what is decided. Time without a leader does: since the last entry
@@ -584,46 +643,6 @@ impl Replica {
         }
         let told = lacked.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));
         self.entered_at.after(Duration::from_micros(told)).min(cx.now.instant)
-    }
-
-    /// Phase 1 is done: proposes anew what it found, then an entry of its own.
-    fn lead(&mut self, ballot: Ballot, accepted: BTreeMap<Slot, (Ballot, Entry)>, cx: &mut Context<'_>) {
-        let first = self.decided.next();
-        let mut entries = Vec::new();
-        let mut adopted = None;
-        if let Some(last) =
-            accepted.keys().next_back().filter(|last| **last >= first && !planted::on(Bug::AdoptsNothing))
-        {
-            for slot in (first.0..=last.0).map(Slot) {
-                let found = accepted.get(&slot).map(|(_, entry)| entry).filter(|entry| self.may_adopt(entry));
-                let entry = found.cloned().unwrap_or_else(|| Entry::noop(EntryClock::default()));
-                let members = entry.kind.changes_members();
-                entries.push(entry);
-                if members && !planted::on(Bug::ProposesPastAdoptedConfiguration) {
-                    adopted = Some(slot);
-                    break;
-                }
-            }
-        }
-        let is_counted = entries.is_empty() || !planted::on(Bug::OutageNotCounted);
-        let entered_at = if is_counted { self.entered_with(&entries, cx) } else { cx.now.instant };
-        if !entries.is_empty() {
-            // However much that is: else nobody might lead. Others here take the less.
-            let adopted = entries.iter().filter(|entry| !cx.room.admits(entry)).map(Entry::weight);
-            *cx.taken += adopted.sum::<usize>();
-            self.append(ballot, first, entries, cx);
-            // Whoever leads next goes by it, too, if no entry has told of that time until then.
-            self.entered_at = entered_at;
-        }
-        self.fruitless = 0;
-        self.conclude_hand_over(Some(self.name.node), cx);
-        if self.stalled.is_none() {
-            // What it lacked has been found in the logs of others.
-            self.fetch = None;
-        }
-        let leader = Leader::new(ballot, self.followers(), first, adopted, entered_at, cx);
-        self.role = Role::Leader(Box::new(leader));
-        self.take_office(cx);
     }
 }
 

@@ -13,8 +13,9 @@
 //!
 //! An ask is a number that no process of this node uses twice, so an answer to somebody's former self counts for nothing.
 
+use crate::paxos::leader::Leading;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
 use crate::types::Slot;
 use std::collections::VecDeque;
@@ -86,32 +87,23 @@ impl Freshness {
     }
 }
 
-impl Replica {
-    /// Shows readers how old this replica's data may be.
-    pub(crate) fn settle_freshness(&mut self) {
-        if let Some(at) = self.freshness.settle(self.applied) {
-            self.word.set_fresh(at);
-        }
-    }
-
+impl Leading<'_> {
     /// A leader vouches for itself, now and then and when it ceases to lead: as long as its lease held, or until it said what a majority
     /// has answered, nobody else had decided anything. If nobody else leads, its data is the youngest there is.
     pub(crate) fn vouch_for_itself(&mut self, cx: &Context<'_>) {
-        let Role::Leader(leader) = &self.role else { return };
-        if leader.structural.is_some() || self.applied < leader.barrier {
+        if self.leader.structural.is_some() || self.state.applied < self.leader.barrier {
             return;
         }
         let until = self.lease_deadline(cx).max(self.confirmed_stamp()).min(cx.now.instant);
         if until > Instant(0) {
-            self.freshness.note(self.decided, until);
-            self.settle_freshness();
+            self.state.freshness.note(self.state.decided, until);
+            self.state.settle_freshness();
         }
     }
 
     /// Whether this leader knows everything that was acknowledged before it let out the stamp: nobody else has led until then.
     pub(crate) fn may_vouch(&self, asked_at: Instant, cx: &Context<'_>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let settled = leader.structural.is_none() && self.applied >= leader.barrier;
+        let settled = self.leader.structural.is_none() && self.state.applied >= self.leader.barrier;
         let leads = || {
             cx.now.instant < self.lease_deadline(cx)
                 || self.confirmed_stamp() > asked_at
@@ -122,16 +114,23 @@ impl Replica {
 
     /// The ask of a member that the leader may answer with the message at hand; zero for none.
     pub(crate) fn vouch_for(&mut self, node: crate::types::NodeId, cx: &Context<'_>) -> u64 {
-        let Role::Leader(leader) = &self.role else { return 0 };
-        let waiting = leader.peers.get(&node).filter(|peer| peer.ask != peer.vouched);
+        let waiting = self.leader.peers.get(&node).filter(|peer| peer.ask != peer.vouched);
         if waiting.is_none_or(|peer| !self.may_vouch(peer.asked_at, cx)) {
             return 0;
         }
-        let Role::Leader(leader) = &mut self.role else { return 0 };
-        leader.peers.get_mut(&node).map_or(0, |peer| {
+        self.leader.peers.get_mut(&node).map_or(0, |peer| {
             peer.vouched = peer.ask;
             peer.ask
         })
+    }
+}
+
+impl ReplicaState {
+    /// Shows readers how old this replica's data may be.
+    pub(crate) fn settle_freshness(&mut self) {
+        if let Some(at) = self.freshness.settle(self.applied) {
+            self.word.set_fresh(at);
+        }
     }
 }
 

@@ -26,13 +26,14 @@ pub(crate) use streaming::Accepted;
 use crate::config::ReadMode;
 use crate::effects::{Refused, Reply};
 use crate::entry::{Entry, EntryKind, MAX_ENTRY_BYTES, Room};
+use crate::message::Ticket;
 use crate::ops::coordinator::Operations;
 use crate::paxos::counting::Count;
 use crate::paxos::leader_transfer::HandingOver;
 use crate::paxos::membership::{Change, Structural};
 use crate::paxos::round::{Due, Rounds};
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica, ReplicaState};
 use crate::time::Instant;
 use crate::types::{Ballot, NodeId, ReplicaName, RequestId, Slot};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -54,6 +55,28 @@ const MOST_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
 
 /// Bytes in front of each command of an entry, and in front of all.
 const COMMAND_OVERHEAD: usize = 4;
+
+/// A replica that is known to lead. Every leader duty is a method of this handle; see [`Replica::leading`].
+///
+/// The handle borrows the replica's role, so the role cannot change while the handle exists. A duty that ends the
+/// leadership returns a [`StepDown`]. Deciding a slot can also end it, so [`Replica::try_decide`] needs the whole replica.
+pub(crate) struct Leading<'a> {
+    pub(crate) leader: &'a mut Leader,
+    pub(crate) state: &'a mut ReplicaState,
+}
+
+/// The way in which a leader must step down. [`Replica::resign`] carries it out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StepDown {
+    /// Become a follower with a normal election timeout.
+    Plain,
+    /// Become a follower, and campaign later than the other members.
+    Yield,
+    /// Follow the target of a leadership transfer.
+    Follow(ReplicaName),
+    /// Campaign at once with a higher ballot. The ticket releases the leases of the old ballot.
+    Campaign(Ticket),
+}
 
 /// Leading in one ballot.
 #[derive(Debug)]
@@ -181,6 +204,25 @@ impl Leader {
         applied < self.barrier || reads || orders || self.log_time_base.is_none()
     }
 
+    /// Returns true if a quorum has replied within `timeout` (etcd's CheckQuorum).
+    pub(crate) fn hears_majority(&self, state: &ReplicaState, timeout: Duration, cx: &Context<'_>) -> bool {
+        let Some(configuration) = &state.configuration else { return false };
+        let has_replied = |peer: &Peer| cx.now.instant.since(peer.answered_at) <= timeout;
+        state
+            .quorum(configuration)
+            .is_met(|node| node == state.name.node || self.peers.get(&node).is_some_and(has_replied))
+    }
+
+    /// Returns true while a configuration entry found in phase 1 is undecided.
+    pub(crate) fn awaits_adopted_configuration(&self) -> bool {
+        self.structural.is_some_and(|structural| structural.adopted)
+    }
+
+    /// Returns a ticket that releases every lease that this leader has requested so far.
+    pub(crate) fn ticket(&self) -> Ticket {
+        Ticket { ballot: self.ballot, stamp: self.last_stamp }
+    }
+
     fn next_stamp(&mut self, now: Instant) -> Instant {
         self.last_stamp = now.max(Instant(self.last_stamp.0 + 1));
         self.last_stamp
@@ -247,22 +289,9 @@ impl Leader {
 }
 
 impl Replica {
-    /// Just elected: a barrier entry, unless an adopted configuration must be decided first.
-    pub(crate) fn take_office(&mut self, cx: &mut Context<'_>) {
-        let adopted = matches!(&self.role, Role::Leader(leader) if leader.structural.is_some());
-        self.word.withdraw();
-        if !adopted {
-            let slot = self.propose(EntryKind::Noop, Bytes::new(), Vec::new(), cx);
-            if let Role::Leader(leader) = &mut self.role {
-                leader.barrier = slot;
-            }
-        }
-        self.try_decide(cx);
-    }
-
     /// No longer leads: nobody may read here, and those who wait are told what is known.
     pub(crate) fn leave_office(&mut self, leader: Leader, cx: &mut Context<'_>) {
-        self.word.withdraw();
+        self.state.word.withdraw();
         let refused = self.refused_not_leader();
         for (request, _) in leader.queue {
             cx.reply(request, Reply::Refused(refused.clone()));
@@ -285,6 +314,56 @@ impl Replica {
         }
     }
 
+    /// Updates a leader after its state machine has advanced, which may allow it to decide a configuration.
+    pub(crate) fn after_apply(&mut self, cx: &mut Context<'_>) {
+        let Some(mut leading) = self.leading() else { return };
+        leading.leader_after_apply(cx);
+        if leading.leader.structural.is_some() {
+            self.try_decide(cx);
+        }
+    }
+
+    /// Ends this replica's leadership in the given way.
+    pub(crate) fn resign(&mut self, how: StepDown, cx: &mut Context<'_>) {
+        match how {
+            StepDown::Plain => self.step_down(None, cx),
+            StepDown::Yield => self.step_down_for(cx.config.election_max * 4, cx),
+            StepDown::Follow(successor) => self.step_down(Some(successor), cx),
+            StepDown::Campaign(ticket) => {
+                self.step_down(None, cx);
+                self.stand_with(Some(ticket), cx);
+            }
+        }
+    }
+
+    /// Runs the periodic duties of a leader.
+    pub(crate) fn tick_leader(&mut self, cx: &mut Context<'_>) {
+        let Some(mut leading) = self.leading() else { return };
+        if let Some(how) = leading.check_health(cx) {
+            return self.resign(how, cx);
+        }
+        leading.hand_on_if_stalled(cx);
+        leading.propose_level(cx);
+        leading.order_count(cx);
+        // What the members must have assembled may have become durable without a word from any of them.
+        if leading.leader.structural.is_some_and(|structural| structural.members) {
+            self.try_decide(cx);
+        }
+        let Some(mut leading) = self.leading() else { return };
+        leading.order_expired(cx);
+        leading.keep_time(cx);
+    }
+}
+
+impl Leading<'_> {
+    /// Just elected: a barrier entry, unless an adopted configuration must be decided first.
+    pub(crate) fn take_office(&mut self, cx: &mut Context<'_>) {
+        self.state.word.withdraw();
+        if self.leader.structural.is_none() {
+            self.leader.barrier = self.propose(EntryKind::Noop, Bytes::new(), Vec::new(), cx);
+        }
+    }
+
     /// Makes an entry at the next slot and accepts it itself.
     pub(crate) fn propose(
         &mut self,
@@ -293,39 +372,35 @@ impl Replica {
         waiting: Vec<RequestId>,
         cx: &mut Context<'_>,
     ) -> Slot {
-        let slot = self.cursor.through.next();
-        let Role::Leader(leader) = &mut self.role else { return slot };
-        let clock = leader.clock(slot, self.decided < self.cursor.through, cx);
-        let ballot = leader.ballot;
+        let slot = self.state.cursor.through.next();
+        let clock = self.leader.clock(slot, self.state.decided < self.state.cursor.through, cx);
+        let ballot = self.leader.ballot;
         if !waiting.is_empty() {
             if planted::on(Bug::ReplyBeforeDecided) {
                 for request in &waiting {
                     cx.effects.replies.push((*request, Reply::Done));
                 }
             }
-            leader.waiting.insert(slot, waiting);
+            self.leader.waiting.insert(slot, waiting);
         }
-        self.append(ballot, slot, vec![Entry { kind, clock, body }], cx);
+        self.state.append(ballot, slot, vec![Entry { kind, clock, body }], cx);
         slot
     }
 
     /// A client's command.
     pub(crate) fn on_propose(&mut self, request: RequestId, command: Bytes, cx: &mut Context<'_>) {
-        let serves = self.recovery.is_none();
-        if matches!(&self.role, Role::Leader(leader) if leader.room < Room::Enough) {
+        if self.leader.room < Room::Enough {
             self.look_for_room(cx);
         }
-        let Some(leader) = self.role.leader_mut().filter(|_| serves) else {
-            let refused = self.refused_not_leader();
-            cx.reply(request, Reply::Refused(refused));
-            return;
-        };
-        let bytes = leader.queue_bytes + command.len();
-        let refused = if !leader.room.min(cx.room).admits_command(&command) {
+        if self.state.recovery.is_some() {
+            return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
+        }
+        let bytes = self.leader.queue_bytes + command.len();
+        let refused = if !self.leader.room.min(cx.room).admits_command(&command) {
             // That others have room again is heard only from answers.
-            leader.rounds.wanted |= leader.room < cx.room;
+            self.leader.rounds.wanted |= self.leader.room < cx.room;
             Some(Refused::DiskFull)
-        } else if leader.queue.len() >= cx.config.queue_commands || bytes > cx.config.queue_bytes {
+        } else if self.leader.queue.len() >= cx.config.queue_commands || bytes > cx.config.queue_bytes {
             Some(Refused::Overloaded)
         } else if command.len() > MAX_ENTRY_BYTES - ENTRY_MARGIN {
             Some(Refused::Invalid("the command is larger than an entry".to_owned()))
@@ -335,16 +410,9 @@ impl Replica {
         match refused {
             Some(refused) => cx.reply(request, Reply::Refused(refused)),
             None => {
-                leader.queue_bytes = bytes;
-                leader.queue.push_back((request, command));
+                self.leader.queue_bytes = bytes;
+                self.leader.queue.push_back((request, command));
             }
-        }
-    }
-
-    /// The leader's own disk has moved on.
-    pub(crate) fn leader_after_sync(&mut self, cx: &mut Context<'_>) {
-        if matches!(self.role, Role::Leader(_)) {
-            self.try_decide(cx);
         }
     }
 
@@ -352,68 +420,70 @@ impl Replica {
     pub(crate) fn leader_after_apply(&mut self, cx: &mut Context<'_>) {
         // Of much that is due at once only some is listed at a time.
         self.order_expired(cx);
-        let applied = self.applied;
-        let log_time = self.report.as_ref().map(|report| report.log_time);
-        let expires = self.report.as_ref().is_none_or(|report| report.next_expiry.is_some());
-        let Role::Leader(leader) = &mut self.role else { return };
-        (leader.expires, leader.applied_at) = (expires, Some(cx.now.instant));
+        let applied = self.state.applied;
+        let log_time = self.state.report.as_ref().map(|report| report.log_time);
+        let expires = self.state.report.as_ref().is_none_or(|report| report.next_expiry.is_some());
+        (self.leader.expires, self.leader.applied_at) = (expires, Some(cx.now.instant));
         let mut sum = None;
-        while let Some((slot, total)) = leader.advances.front().copied() {
+        while let Some((slot, total)) = self.leader.advances.front().copied() {
             if slot > applied {
                 break;
             }
             sum = Some(total);
-            leader.advances.pop_front();
+            self.leader.advances.pop_front();
         }
         if let (Some(sum), Some(log_time)) = (sum, log_time) {
-            leader.log_time_base = Some(log_time.0.saturating_sub(sum));
-        }
-        if matches!(&self.role, Role::Leader(leader) if leader.structural.is_some()) {
-            self.try_decide(cx);
+            self.leader.log_time_base = Some(log_time.0.saturating_sub(sum));
         }
     }
 
     /// The end of a burst at the leader.
-    pub(crate) fn flush_leader(&mut self, cx: &mut Context<'_>) {
+    #[must_use]
+    pub(crate) fn flush_leader(mut self, cx: &mut Context<'_>) -> Option<StepDown> {
         self.advance_change(cx);
         self.advance_ruling_out(cx);
         self.advance_operations(cx);
         self.look_around(cx);
-        self.advance_recovery(cx);
+        if let Some(how) = self.advance_recovery(cx) {
+            return Some(how);
+        }
         self.look_for_room(cx);
         self.propose_waiting(cx);
         self.release_reads(cx);
-        if self.advance_hand_over(cx) {
-            return;
+        if let Some(how) = self.advance_hand_over(cx) {
+            return Some(how);
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        let due = cx.now.instant >= leader.heartbeat_at;
+        self.replicate(cx);
+        None
+    }
+
+    /// Sends entries and heartbeats, renews the lease, and updates the read gate.
+    fn replicate(&mut self, cx: &mut Context<'_>) {
+        let due = cx.now.instant >= self.leader.heartbeat_at;
         if due {
-            leader.heartbeat_at = cx.now.instant.after(cx.config.heartbeat);
+            self.leader.heartbeat_at = cx.now.instant.after(cx.config.heartbeat);
         }
-        let widens = leader.rounds.widens_at.take_if(|at| *at <= cx.now.instant).is_some();
+        let widens = self.leader.rounds.widens_at.take_if(|at| *at <= cx.now.instant).is_some();
         if cx.disk_stalled {
             return;
         }
-        let nodes: Vec<NodeId> = leader.peers.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.leader.peers.keys().copied().collect();
         let round = self.begin_round(Due { heartbeat: due, widens }, cx);
-        let asks_few = matches!(&self.role, Role::Leader(leader) if leader.rounds.widens_at.is_some());
+        let asks_few = self.leader.rounds.widens_at.is_some();
         for node in nodes {
             let is_asked = round.as_ref().is_some_and(|asked| asked.contains(&node));
             let is_asked = is_asked && !(asks_few && self.join_read_beat(node, cx));
             self.stream_to(node, due || is_asked, is_asked, cx);
         }
-        if (due || round.is_some()) && matches!(&self.role, Role::Leader(leader) if leader.peers.is_empty()) {
+        if (due || round.is_some()) && self.leader.peers.is_empty() {
             // Alone, the leader's own grant is the majority.
-            if let Role::Leader(leader) = &mut self.role {
-                leader.next_stamp(cx.now.instant);
-            }
+            self.leader.next_stamp(cx.now.instant);
         }
         self.renew_own_grant(cx);
         self.release_reads(cx);
         self.publish(cx);
         if due {
-            self.note_rest(cx);
+            self.state.note_rest(cx);
         }
         if due && cx.config.read_mode == ReadMode::Quorum {
             self.vouch_for_itself(cx);
@@ -423,44 +493,48 @@ impl Replica {
     /// Turns what waits into entries, as far as the pipeline allows.
     fn propose_waiting(&mut self, cx: &mut Context<'_>) {
         loop {
-            let in_flight = self.cursor.through.0 - self.decided.0;
-            let Role::Leader(leader) = &mut self.role else { return };
-            leader.lingers_until = None;
-            let changes = leader.change.as_ref().is_some_and(Change::waits_for_decisions);
-            let closed = (leader.structural.is_some() || changes) && !planted::on(Bug::WindowOfTwo);
-            let window = if leader.owes_much_time(cx) { 1 } else { cx.config.pipeline_entries };
-            if closed || leader.hand_over.is_some() || in_flight >= window {
+            let in_flight = self.state.cursor.through.0 - self.state.decided.0;
+            self.leader.lingers_until = None;
+            let changes = self.leader.change.as_ref().is_some_and(Change::waits_for_decisions);
+            let closed = (self.leader.structural.is_some() || changes) && !planted::on(Bug::WindowOfTwo);
+            let window = if self.leader.owes_much_time(cx) { 1 } else { cx.config.pipeline_entries };
+            if closed || self.leader.hand_over.is_some() || in_flight >= window {
                 return;
             }
             // Whoever promises another leader tells of all that is undecided in one message, which must fit a frame.
-            let undecided = self.log.bytes_above(self.decided);
-            let next = match leader.own.front() {
+            let undecided = self.state.log.bytes_above(self.state.decided);
+            let next = match self.leader.own.front() {
                 Some((EntryKind::Expire | EntryKind::Decide, body)) => body.len(),
                 Some(_) => 0,
-                None => leader.next_batch_bytes(cx.config.entry_bytes),
+                None => self.leader.next_batch_bytes(cx.config.entry_bytes),
             };
             if in_flight > 0 && undecided + next > MOST_UNDECIDED_BYTES && next > 0 {
                 return;
             }
-            if let Some((kind, body)) = leader.own.pop_front() {
+            if let Some((kind, body)) = self.leader.own.pop_front() {
                 self.propose_one(kind, body, cx);
                 continue;
             }
             // While entries are under way, or right after the last, a further one is worth its messages and syncs only if it
             // takes as many commands as the last: many small entries would cost more than they gain.
             // Where many groups share a node, their entries share the messages and syncs: a small one costs little.
-            let alone = cx.beside.len() < SHARED_FROM || leader.last_batch >= LINGER_FROM;
-            let small = alone && leader.queue.len() < leader.last_batch && leader.queue_bytes < cx.config.entry_bytes;
-            if leader.queue.is_empty() || in_flight > 0 && small {
+            let alone = cx.beside.len() < SHARED_FROM || self.leader.last_batch >= LINGER_FROM;
+            let small = alone
+                && self.leader.queue.len() < self.leader.last_batch
+                && self.leader.queue_bytes < cx.config.entry_bytes;
+            if self.leader.queue.is_empty() || in_flight > 0 && small {
                 return;
             }
-            if small && leader.last_batch >= LINGER_FROM && cx.now.instant < leader.batched_at.after(cx.config.linger) {
-                leader.lingers_until = Some(leader.batched_at.after(cx.config.linger));
+            if small
+                && self.leader.last_batch >= LINGER_FROM
+                && cx.now.instant < self.leader.batched_at.after(cx.config.linger)
+            {
+                self.leader.lingers_until = Some(self.leader.batched_at.after(cx.config.linger));
                 return;
             }
-            let (body, waiting) = leader.take_batch(cx.config.entry_bytes);
-            leader.last_batch = waiting.len();
-            leader.batched_at = cx.now.instant;
+            let (body, waiting) = self.leader.take_batch(cx.config.entry_bytes);
+            self.leader.last_batch = waiting.len();
+            self.leader.batched_at = cx.now.instant;
             self.propose(EntryKind::Commands, body, waiting, cx);
         }
     }
@@ -471,60 +545,28 @@ impl Replica {
             || (kind == EntryKind::Prepare && planted::on(Bug::WordShownWhileSealing));
         let withdraws = kind.is_structural() && !shown;
         if withdraws {
-            self.word.withdraw();
+            self.state.word.withdraw();
         }
         let slot = self.propose(kind, body, Vec::new(), cx);
-        if let Role::Leader(leader) = &mut self.role
-            && withdraws
-        {
-            leader.structural = Some(Structural { slot, adopted: false, members: false });
+        if withdraws {
+            self.leader.structural = Some(Structural { slot, adopted: false, members: false });
         }
-        if let (EntryKind::Correct, Role::Leader(leader)) = (kind, &mut self.role) {
-            leader.count = Count::Proposed(slot);
+        if kind == EntryKind::Correct {
+            self.leader.count = Count::Proposed(slot);
         }
-    }
-
-    pub(crate) fn tick_leader(&mut self, cx: &mut Context<'_>) {
-        if !self.hears_majority(self.leader_patience(cx), cx) {
-            self.step_down(None, cx);
-            return;
-        }
-        if self.hand_on_if_refused(cx) || self.hand_on_if_hung(cx) || self.step_down_if_fruitless(cx) {
-            return;
-        }
-        self.hand_on_if_stalled(cx);
-        self.propose_level(cx);
-        self.order_count(cx);
-        // What the members must have assembled may have become durable without a word from any of them.
-        if matches!(&self.role, Role::Leader(leader) if leader.structural.as_ref().is_some_and(|it| it.members)) {
-            self.try_decide(cx);
-        }
-        self.order_expired(cx);
-        self.keep_time(cx);
-    }
-
-    /// Whether a majority has answered lately; a leader cut off from it gives up, so that its clients look elsewhere.
-    pub(crate) fn hears_majority(&self, patience: Duration, cx: &Context<'_>) -> bool {
-        let Some(configuration) = &self.configuration else { return false };
-        let Role::Leader(leader) = &self.role else { return false };
-        self.quorum(configuration).is_met(|node| {
-            node == self.name.node
-                || leader.peers.get(&node).is_some_and(|peer| cx.now.instant.since(peer.answered_at) <= patience)
-        })
     }
 
     /// Raises the group's feature level once every member understands the next, and every node that may become one.
     fn propose_level(&mut self, cx: &mut Context<'_>) {
-        let Some(report) = &self.report else { return };
+        let Some(report) = &self.state.report else { return };
         let level = report.feature_level;
-        let Role::Leader(leader) = &mut self.role else { return };
-        let least = leader.peers.values().map(|peer| peer.level).min().unwrap_or(cx.config.feature_level);
+        let least = self.leader.peers.values().map(|peer| peer.level).min().unwrap_or(cx.config.feature_level);
         let least = least.min(cx.config.feature_level).min(cx.cluster_level);
         if least <= level {
-            leader.level_proposed = false;
-        } else if !leader.level_proposed && leader.structural.is_none() && leader.change.is_none() {
-            leader.level_proposed = true;
-            leader.propose_own(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
+            self.leader.level_proposed = false;
+        } else if !self.leader.level_proposed && self.leader.structural.is_none() && self.leader.change.is_none() {
+            self.leader.level_proposed = true;
+            self.leader.propose_own(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
         }
     }
 }

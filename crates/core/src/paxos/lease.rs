@@ -11,31 +11,32 @@
 use crate::config::ReadMode;
 use crate::group::Member;
 use crate::paxos::acceptor::Grant;
+use crate::paxos::leader::Leading;
 use crate::paxos::quorum::{Miscount, Quorum};
 use crate::planted::{self, Bug, OrBug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::Context;
 use crate::time::Instant;
 
-impl Replica {
+impl Leading<'_> {
     /// Until when, by this clock, this leader alone may decide. Zero if it holds no lease.
     pub(crate) fn lease_deadline(&self, cx: &Context<'_>) -> Instant {
-        let Some(configuration) = &self.configuration else { return Instant(0) };
-        let Role::Leader(leader) = &self.role else { return Instant(0) };
-        if self.recovery.is_some() {
+        let Some(configuration) = &self.state.configuration else { return Instant(0) };
+        if self.state.recovery.is_some() {
             // Nobody reads by the leave of too few.
             return Instant(0);
         }
-        let structural = leader.structural.is_some() && !planted::on(Bug::WordNotWithdrawn);
+        let structural = self.leader.structural.is_some() && !planted::on(Bug::WordNotWithdrawn);
         if cx.config.read_mode == ReadMode::Quorum || structural {
             return Instant(0);
         }
         let term = if planted::on(Bug::LeaseNotCut) { cx.config.lease } else { cx.config.cut(cx.config.lease) };
         let granted_until = |member: &Member| {
-            if member.node == self.name.node {
-                let own = self.grant.ballot == leader.ballot && self.grant.stamp > leader.lease_after;
-                return if own { self.grant.stamp.after(term) } else { Instant(0) };
+            if member.node == self.state.name.node {
+                let own =
+                    self.state.grant.ballot == self.leader.ballot && self.state.grant.stamp > self.leader.lease_after;
+                return if own { self.state.grant.stamp.after(term) } else { Instant(0) };
             }
-            leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.granted_until)
+            self.leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.granted_until)
         };
         let quorum = Quorum::majority(configuration);
         let quorum = quorum.or_bug(Bug::LearnerGrantCounts, || quorum.miscounted(Miscount::WithLearners));
@@ -44,38 +45,40 @@ impl Replica {
 
     /// The newest stamp that a majority has echoed: this leader still led after it was sent.
     pub(crate) fn confirmed_stamp(&self) -> Instant {
-        let Role::Leader(leader) = &self.role else { return Instant(0) };
-        let pending = leader.structural.as_ref().and_then(|structural| self.proposed_configuration(structural.slot));
-        let Some(configuration) = &self.configuration else { return Instant(0) };
+        let pending =
+            self.leader.structural.as_ref().and_then(|structural| self.state.proposed_configuration(structural.slot));
+        let Some(configuration) = &self.state.configuration else { return Instant(0) };
         let echoed = |member: &Member| {
-            if member.node == self.name.node {
+            if member.node == self.state.name.node {
                 return Instant(u64::MAX);
             }
-            leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.stamp)
+            self.leader.peers.get(&member.node).map_or(Instant(0), |peer| peer.stamp)
         };
         Quorum::majority(configuration).joint(pending.as_ref()).value(echoed).unwrap_or_default()
     }
 
     /// The leader grants to itself what it asks of others.
     pub(crate) fn renew_own_grant(&mut self, cx: &Context<'_>) {
-        let Role::Leader(leader) = &self.role else { return };
-        if cx.config.read_mode == ReadMode::Quorum || !leader.leases || cx.disk_stalled {
+        if cx.config.read_mode == ReadMode::Quorum || !self.leader.leases || cx.disk_stalled {
             return;
         }
-        let until = leader.last_stamp.max(cx.now.instant).after(cx.config.lease);
-        self.grant = Grant { ballot: leader.ballot, stamp: leader.last_stamp, until: until.max(self.grant.until) };
+        let until = self.leader.last_stamp.max(cx.now.instant).after(cx.config.lease);
+        self.state.grant = Grant {
+            ballot: self.leader.ballot,
+            stamp: self.leader.last_stamp,
+            until: until.max(self.state.grant.until),
+        };
     }
 
     /// Shows readers beside the loop what they may do.
     pub(crate) fn publish(&self, cx: &Context<'_>) {
-        let Role::Leader(leader) = &self.role else { return };
-        let structural = leader.structural.is_some() && !planted::on(Bug::WordNotWithdrawn);
-        let barred = self.applied < leader.barrier && !planted::on(Bug::NoBarrier);
-        if structural || barred || leader.hand_over.is_some() {
+        let structural = self.leader.structural.is_some() && !planted::on(Bug::WordNotWithdrawn);
+        let barred = self.state.applied < self.leader.barrier && !planted::on(Bug::NoBarrier);
+        if structural || barred || self.leader.hand_over.is_some() {
             return;
         }
         let deadline = self.lease_deadline(cx);
-        let floor = if planted::on(Bug::FloorNotRaised) { crate::types::Slot(0) } else { self.decided };
-        self.word.publish(floor, deadline);
+        let floor = if planted::on(Bug::FloorNotRaised) { crate::types::Slot(0) } else { self.state.decided };
+        self.state.word.publish(floor, deadline);
     }
 }

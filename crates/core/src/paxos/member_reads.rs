@@ -108,9 +108,9 @@ impl Replica {
     pub(crate) fn on_member_read(&mut self, request: RequestId, reads: u32, cx: &mut Context<'_>) {
         if self.leader_to_ask().is_none() {
             // A leader serves it as its own read, and any other replica refuses.
-            return self.on_read(request, cx);
+            return self.serve_as_leader(request, cx, |leading, cx| leading.on_read(request, cx));
         }
-        let waiting = &mut self.member_reads;
+        let waiting = &mut self.state.member_reads;
         if waiting.unvouched.len() + waiting.vouched.len() >= cx.config.queue_reads {
             return cx.reply(request, Reply::Refused(Refused::Overloaded));
         }
@@ -124,33 +124,36 @@ impl Replica {
     /// The leader of the promised ballot, if this replica may serve member reads.
     fn leader_to_ask(&self) -> Option<(ReplicaName, Ballot)> {
         let Role::Follower(follower) = &self.role else { return None };
-        let level = self.report.as_ref()?.feature_level;
+        let level = self.state.report.as_ref()?.feature_level;
         let is_enabled = level >= FeatureLevel::MEMBER_READS || planted::on(Bug::AskBelowLevel);
-        let votes = self.votes() || planted::on(Bug::LearnerAskCounts);
-        if !is_enabled || !votes || self.fetch.is_some() || self.recovery.is_some() {
+        let votes = self.state.votes() || planted::on(Bug::LearnerAskCounts);
+        if !is_enabled || !votes || self.state.fetch.is_some() || self.state.recovery.is_some() {
             return None;
         }
-        if planted::on(Bug::AskAfterPromise) && self.member_reads.asked.is_some() {
-            return self.member_reads.asked;
+        if planted::on(Bug::AskAfterPromise) && self.state.member_reads.asked.is_some() {
+            return self.state.member_reads.asked;
         }
         // After a hand-over the successor is known before its ballot is.
-        follower.leader.filter(|leader| leader.node == self.promised.node).map(|leader| (leader, self.promised))
+        follower
+            .leader
+            .filter(|leader| leader.node == self.state.promised.node)
+            .map(|leader| (leader, self.state.promised))
     }
 
     /// The leader of `ballot` vouches that `slot` is decided and covers every write acknowledged before `ask` was sent.
     pub(crate) fn on_read_vouch(&mut self, ballot: Ballot, ask: u64, slot: Slot, cx: &mut Context<'_>) {
-        if ask > self.member_reads.last_ask(cx) {
+        if ask > self.state.member_reads.last_ask(cx) {
             return;
         }
         // The vouch holds whichever ballot is promised by now.
-        let waiting = &mut self.member_reads;
+        let waiting = &mut self.state.member_reads;
         while let Some(read) = waiting.unvouched.pop_front_if(|read| read.ask <= ask) {
             waiting.vouched.push_back((slot, read));
         }
         // Only entries that this leader sent are known to be the decided ones.
-        if matches!(self.role, Role::Follower(_)) && ballot == self.cursor.ballot {
-            self.heard_decided = self.heard_decided.max(slot);
-            let held = if planted::on(Bug::VouchDecidesOtherBallot) { slot } else { self.cursor.through };
+        if matches!(self.role, Role::Follower(_)) && ballot == self.state.cursor.ballot {
+            self.state.heard_decided = self.state.heard_decided.max(slot);
+            let held = if planted::on(Bug::VouchDecidesOtherBallot) { slot } else { self.state.cursor.through };
             self.advance_decided(slot.min(held), cx);
         }
     }
@@ -158,32 +161,32 @@ impl Replica {
     /// Ends a burst: answers the reads whose slot is applied, refuses those that cannot be served, and sends the next
     /// ask.
     pub(crate) fn flush_member_reads(&mut self, cx: &mut Context<'_>) {
-        if self.member_reads.is_empty() {
+        if self.state.member_reads.is_empty() {
             return;
         }
-        let (now, group) = (cx.now.instant, self.name.group);
+        let (now, group) = (cx.now.instant, self.state.name.group);
         let Some((leader, ballot)) = self.leader_to_ask() else {
             if planted::on(Bug::MemberReadsDropped) {
-                self.member_reads.unvouched.clear();
+                self.state.member_reads.unvouched.clear();
             }
             let refused = self.refused_not_leader();
-            return self.member_reads.refuse_all(&refused, cx.effects);
+            return self.state.member_reads.refuse_all(&refused, cx.effects);
         };
-        let applied = if planted::on(Bug::MemberReadUnapplied) { Slot(u64::MAX) } else { self.applied };
-        while let Some((_, read)) = self.member_reads.vouched.pop_front_if(|(slot, _)| *slot <= applied) {
+        let applied = if planted::on(Bug::MemberReadUnapplied) { Slot(u64::MAX) } else { self.state.applied };
+        while let Some((_, read)) = self.state.member_reads.vouched.pop_front_if(|(slot, _)| *slot <= applied) {
             cx.reply(read.request, Reply::ReadNow { group });
         }
-        if self.member_reads.deadline().is_some_and(|at| at <= now) {
+        if self.state.member_reads.deadline().is_some_and(|at| at <= now) {
             let refused = self.refused_not_leader();
-            self.member_reads.refuse_until(now, &refused, cx.effects);
+            self.state.member_reads.refuse_until(now, &refused, cx.effects);
         }
-        let waiting = &mut self.member_reads;
+        let waiting = &mut self.state.member_reads;
         if waiting.ask_due((leader, ballot), cx).is_some_and(|at| at <= now) {
             waiting.asks += 1;
             (waiting.asked, waiting.asked_at) = (Some((leader, ballot)), now);
             let (ask, reads) = (waiting.last_ask(cx), std::mem::take(&mut waiting.unreported));
-            self.send(leader, Message::ReadAsk { ballot, ask, reads }, cx);
+            self.state.send(leader, Message::ReadAsk { ballot, ask, reads }, cx);
         }
-        self.member_reads.next_ask_at = self.member_reads.ask_due((leader, ballot), cx);
+        self.state.member_reads.next_ask_at = self.state.member_reads.ask_due((leader, ballot), cx);
     }
 }

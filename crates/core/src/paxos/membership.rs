@@ -21,16 +21,16 @@ use crate::codec::{Decode, Encode};
 use crate::effects::{Refused, Reply};
 use crate::entry::{EntryKind, Room};
 use crate::group::{Configuration, Member, Role as MemberRole};
-use crate::message::Ticket;
+
 use crate::ops::Obligation;
 use crate::ops::recovery::slot_here;
 use crate::paxos::disk_space::may_take;
-use crate::paxos::leader::Peer;
+use crate::paxos::leader::{Leading, Peer, StepDown};
 use crate::paxos::leader_transfer::HandingOver;
 use crate::paxos::progress::Progress;
 use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, NodeId, ReplicaName, RequestId, Slot};
 use bytes::Bytes;
@@ -197,6 +197,414 @@ impl Context<'_> {
 }
 
 impl Replica {
+    /// Completes a structural entry once it is decided. A new configuration can end this replica's leadership.
+    pub(crate) fn after_structural(&mut self, cx: &mut Context<'_>) {
+        let Some(mut leading) = self.leading() else { return };
+        let Some(structural) = leading.finish_structural(cx).filter(|structural| structural.members) else { return };
+        let removed = leading.state.is_removed();
+        if removed || !leading.state.votes() {
+            // A removed leader replies to the operator later, once the remaining members know the configuration.
+            let telling = |change: &mut Change| {
+                removed && matches!(change.stage, ChangeStage::Telling(_)) && !planted::on(Bug::ChangeDoneUntold)
+            };
+            let change = leading.leader.change.take_if(telling);
+            leading.hand_over_to_best(|_| true, cx);
+            self.resign(StepDown::Plain, cx);
+            if removed {
+                self.retire(cx);
+            }
+            if let (Role::Retired(retired), Some(change)) = (&mut self.role, change) {
+                retired.request = change.request;
+            }
+        } else if structural.adopted {
+            // Only the new members can report what was decided after the adopted configuration, so phase 1 runs again.
+            let ticket = leading.leader.ticket();
+            self.resign(StepDown::Campaign(ticket), cx);
+        }
+    }
+}
+
+impl Leading<'_> {
+    /// Proposes a new set of members.
+    fn propose_configuration(&mut self, configuration: &Configuration, cx: &mut Context<'_>) {
+        if !planted::on(Bug::WordNotWithdrawn) {
+            self.state.word.withdraw();
+        }
+        let slot = self.propose(EntryKind::Configuration, configuration.to_bytes(), Vec::new(), cx);
+        let known = self.state.configuration.clone();
+        let name = self.state.name;
+        self.leader.structural = Some(Structural { slot, adopted: false, members: true });
+        self.leader.forget_lease();
+        // Newcomers must acknowledge the entry too, so they are spoken to before it is decided.
+        for member in &configuration.members {
+            let is_new = known.as_ref().is_none_or(|known| known.member(member.node).is_none());
+            if is_new && member.node != name.node {
+                let peer = ReplicaName { group: name.group, node: member.node, incarnation: member.incarnation };
+                self.leader.peers.insert(member.node, Peer::new(peer, slot, cx.now.instant));
+            }
+        }
+    }
+
+    /// Returns the pending structural entry if it is now decided, and updates the lease and the peers for it.
+    fn finish_structural(&mut self, cx: &mut Context<'_>) -> Option<Structural> {
+        let structural = self.leader.structural.take_if(|structural| structural.slot <= self.state.decided)?;
+        if !structural.members {
+            self.leader.operations.nudged = true;
+            // Announce the decision before the next heartbeat: clients of the moved range wait until the other members
+            // have applied the entry.
+            self.leader.rounds.wanted = true;
+            return Some(structural);
+        }
+        self.leader.forget_lease();
+        self.state.reconsider_recovery(cx);
+        if let Some(change) = self.leader.change.as_mut().filter(|change| change.stage == ChangeStage::Switching) {
+            change.stage = ChangeStage::Telling(structural.slot);
+            self.leader.rounds.wanted = true;
+        }
+        self.renew_peers(cx);
+        Some(structural)
+    }
+
+    /// Speaks to the members of the new configuration, and once more to those it does without.
+    fn renew_peers(&mut self, cx: &mut Context<'_>) {
+        let others = self.state.followers();
+        let next = self.state.cursor.through.next();
+        let now = cx.now.instant;
+        let mut old = std::mem::take(&mut self.leader.peers);
+        for name in others {
+            let kept = old.remove(&name.node).filter(|peer| peer.name == name);
+            self.leader.peers.insert(name.node, kept.unwrap_or_else(|| Peer::new(name, next, now)));
+        }
+        for departed in old.into_values() {
+            self.send_accept(departed.name, departed.next, Vec::new(), cx);
+        }
+    }
+
+    /// An operator's order to change the members.
+    pub(crate) fn on_change_members(
+        &mut self,
+        request: RequestId,
+        add: Vec<(NodeId, String)>,
+        remove: Vec<NodeId>,
+        version: Option<ConfigurationVersion>,
+        cx: &mut Context<'_>,
+    ) {
+        if let Some(why) = self.state.configuration.as_ref().and_then(|own| other_version(own.version, version?)) {
+            return cx.reply(request, Reply::Refused(Refused::Invalid(why)));
+        }
+        self.give_way("the group's members are changed instead", cx);
+        let Some(configuration) = &self.state.configuration else {
+            return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
+        };
+        let busy = self.leader.change.is_some()
+            || self.leader.structural.is_some()
+            || self.leader.operations.order.is_some()
+            || self.state.recovery.is_some()
+            || self.is_locked();
+        match invalid_change(configuration, &add, &remove, busy) {
+            Some(why) => cx.reply(request, Reply::Refused(Refused::Invalid(why))),
+            None => self.leader.change = Some(Change::new(Some(request), add, remove, cx)),
+        }
+    }
+
+    /// Has the group have these members, led by that node, at nobody's order: one step at a time, whenever it is called.
+    pub(crate) fn align(&mut self, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
+        let Some(configuration) = self.state.configuration.clone() else { return };
+        let votes = |node: NodeId| configuration.member(node).is_some_and(|member| member.role == MemberRole::Voter);
+        let add: Vec<_> = members.iter().filter(|(node, _)| !votes(*node)).cloned().collect();
+        let wanted = |node: NodeId| members.iter().any(|(wanted, _)| *wanted == node);
+        let remove: Vec<NodeId> =
+            configuration.members.iter().map(|member| member.node).filter(|node| !wanted(*node)).collect();
+        if !(add.is_empty() && remove.is_empty()) {
+            if invalid_change(&configuration, &add, &remove, false).is_none() {
+                self.leader.change = Some(Change::new(None, add, remove, cx));
+            }
+        } else if leader != self.state.name.node && votes(leader) {
+            let deadline = cx.now.instant.after(cx.config.election_max * 4);
+            self.leader.hand_over = Some(HandingOver { request: None, to: leader, deadline });
+        }
+    }
+
+    /// Whether the ring neighbours would still find somebody after the change under way. It is put off until they do, but not
+    /// for ever: a neighbour that is gone must not keep the members as they are.
+    fn stays_reachable(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
+        let Some(change) = &self.leader.change else { return true };
+        let late = change.deadline.since(cx.now.instant) < cx.config.change_patience / 2
+            && !planted::on(Bug::RemovalWaitsForEver);
+        late || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
+    }
+
+    /// The last takeover of a part of a neighbour that this one has yet to hear of.
+    fn untold(&self) -> Option<Slot> {
+        let owed = self.state.report.as_ref()?.state.outbox.iter().filter_map(|owed| match owed {
+            Obligation::Tell { operation, committed, .. } => {
+                committed.map(|at| slot_here(self.state.name.group, operation, at))
+            }
+            Obligation::Bury { .. } => None,
+        });
+        owed.max()
+    }
+
+    /// Takes the next step of a change of members.
+    pub(crate) fn advance_change(&mut self, cx: &mut Context<'_>) {
+        if self.leader.change.is_none() {
+            return;
+        }
+        let Some(configuration) = self.state.configuration.clone() else { return };
+        let (barred, assembled) = (self.state.applied, self.state.assembled_through(cx));
+        let own = self.state.name.node;
+        // Members do not change under a lock, nor behind an entry that may lock.
+        let locked = self.is_locked();
+        let untold = self.untold();
+        let reachable = self.stays_reachable(&configuration, cx);
+        let (decided, undecided) = (self.state.decided, self.is_unsettled(&configuration, cx));
+        let can_decide = self.can_decide_a_set(&configuration, cx);
+        let full_laggards = if can_decide { Vec::new() } else { self.full_laggards(&configuration) };
+        let has_probe = self.leader.has_own(EntryKind::Noop);
+        // Else it is this leader that was silent, or stood still.
+        let hears = self.leader.hears_majority(self.state, cx.config.election_min, cx);
+        let Some(change) = &mut self.leader.change else { return };
+        if barred < self.leader.barrier && change.stage == ChangeStage::Inviting && cx.now.instant >= change.deadline {
+            // Nothing of it was proposed, and nobody can tell when anything will be.
+            let why = "the leader could not apply its first entry in time: a majority may have no room, or its own store lags";
+            let request = change.request;
+            self.leader.change = None;
+            cx.reply_to(request, Reply::Refused(Refused::GivenUp(why.to_owned())));
+            return;
+        }
+        if self.leader.structural.is_some() || barred < self.leader.barrier || self.leader.hand_over.is_some() {
+            return;
+        }
+        // A neighbour's replicas that lie beside those of former members may hold what moved. Should this group be lost before the neighbour has heard,
+        // somebody who had it must be left to tell.
+        let has = |node: &NodeId, at| match self.leader.peers.get(node) {
+            // Who is dead cannot tell anybody.
+            Some(peer) => {
+                let lives = cx.now.instant.since(peer.answered_at) <= cx.config.change_patience;
+                peer.applied >= at && (lives || planted::on(Bug::DeadHoldMembers))
+            }
+            None => *node == own && barred >= at,
+        };
+        let untold = untold.filter(|_| !planted::on(Bug::LeavesUntold));
+        let leaves_untold = untold.is_some_and(|at| change.remove.iter().any(|node| has(node, at)));
+        let locked = (locked || leaves_untold) && !matches!(change.stage, ChangeStage::Telling(_));
+        let request = change.request;
+        if let ChangeStage::Telling(slot) = change.stage {
+            let is_overdue = cx.now.instant >= change.deadline.after(cx.config.change_patience);
+            let is_overdue = is_overdue && !planted::on(Bug::TellsForEver);
+            let knows = |node: NodeId| {
+                if node == own {
+                    assembled >= slot
+                } else {
+                    self.leader.peers.get(&node).is_some_and(|peer| peer.applied >= slot)
+                }
+            };
+            if Quorum::majority(&configuration).is_met(knows) {
+                self.leader.change = None;
+                cx.reply_to(request, Reply::Done);
+            } else if is_overdue {
+                // The set is decided, and a store of it may hang: the next order must be able to mend that.
+                self.leader.change = None;
+                cx.reply_to(request, Reply::Lost);
+            }
+            return;
+        }
+        let near = change.near(decided, cx);
+        if change.stage == ChangeStage::Learning {
+            change.wait_for(near, &self.leader.peers, cx);
+        }
+        let silent = change.silent(&self.leader.peers, cx).filter(|_| hears);
+        if cx.now.instant >= change.deadline || silent.is_some() {
+            let waits = change.waits;
+            self.leader.change = None;
+            let why = match silent {
+                Some(node) => format!("nothing is heard of node {node}"),
+                None if leaves_untold => {
+                    "a neighbour that this group has taken over from has yet to hear of it, and waits for members that are silent: remove those first".to_owned()
+                }
+                None if hears && !can_decide => "too few members that answer and write have applied the group's last split or takeover".to_owned(),
+                None if waits => "what was written before could not be decided".to_owned(),
+                None => "newcomers did not catch up, or no majority of the new set answers".to_owned(),
+            };
+            cx.reply_to(request, Reply::Refused(Refused::GivenUp(format!("{why}; newcomers stay learners"))));
+            return;
+        }
+        if locked || !can_decide {
+            // What lifts it has to be decided first, and so does what clients write meanwhile.
+            change.stand_back();
+            if !locked {
+                change.needed = full_laggards;
+                if hears && !undecided && change.probes(has_probe, cx) {
+                    self.leader.propose_own(EntryKind::Noop, Bytes::new());
+                }
+            }
+            return;
+        }
+        if let Some(node) = change.no_room {
+            if change.must_wait(undecided) {
+                return;
+            }
+            self.turn_back(node, &configuration, cx);
+            return;
+        }
+        match change.stage {
+            ChangeStage::Inviting => {
+                if change.must_wait(undecided) {
+                    return;
+                }
+                change.stage = ChangeStage::Learning;
+                // Who was left over from an earlier change may be farther away now than it was then.
+                for (node, _) in &change.add {
+                    if let Some(peer) = self.leader.peers.get_mut(node) {
+                        peer.progress = Progress::new(cx.now.instant);
+                    }
+                }
+                if let Some(next) = with_learners(&configuration, &change.add) {
+                    self.propose_configuration(&next, cx);
+                }
+            }
+            ChangeStage::Learning if reachable => self.switch_when_ready(near, &configuration, cx),
+            ChangeStage::Learning => change.stand_back(),
+            // Goes on when the entry is decided.
+            ChangeStage::Switching | ChangeStage::Telling(_) => {}
+        }
+    }
+
+    /// A newcomer's node takes in no more replicas.
+    pub(crate) fn on_no_room(&mut self, node: NodeId) {
+        let change = self.leader.change.as_mut().filter(|change| change.stage == ChangeStage::Learning);
+        if let Some(change) = change.filter(|change| change.add.iter().any(|(newcomer, _)| *newcomer == node)) {
+            change.no_room = Some(node);
+        }
+    }
+
+    /// Gives the change up because a newcomer's node has no room, or does not understand the group. Its newcomers go again: that node would else take this one in
+    /// as soon as it has room, though nobody waits for it any more.
+    fn turn_back(&mut self, node: NodeId, configuration: &Configuration, cx: &mut Context<'_>) {
+        let level = self.state.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
+        let Some(change) = self.leader.change.take() else { return };
+        let old = self.leader.peers.get(&node).is_some_and(|peer| (FeatureLevel(1)..level).contains(&peer.level));
+        let learns =
+            |node: &NodeId| configuration.member(*node).is_some_and(|member| member.role == MemberRole::Learner);
+        let newcomers: Vec<NodeId> = change.add.iter().map(|(node, _)| *node).filter(learns).collect();
+        let why = if old {
+            "runs a release that is too old for this group"
+        } else {
+            "takes in no more replicas for the moment"
+        };
+        let why = format!("node {node} {why}; the newcomers are being taken out");
+        cx.reply_to(change.request, Reply::Refused(Refused::GivenUp(why)));
+        if !newcomers.is_empty() {
+            self.propose_configuration(&with_voters(configuration, &[], &newcomers), cx);
+        }
+    }
+
+    /// Proposes the final set once the members that are to decide it have shown that they can: it can be neither taken back nor replaced.
+    fn switch_when_ready(&mut self, near: Slot, configuration: &Configuration, cx: &mut Context<'_>) {
+        let level = self.state.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
+        let (own, decided, undecided) =
+            (self.state.name.node, self.state.decided, self.is_unsettled(configuration, cx));
+        let now = cx.now.instant;
+        let reshaped = if planted::on(Bug::SetNeedsUnassembled) { Slot(0) } else { self.state.to_assemble() };
+        let hung_counts = planted::on(Bug::HungMemberCounts);
+        let own_assembled = self.state.assembled_through(cx) >= reshaped;
+        let has_probe = self.leader.has_own(EntryKind::Noop);
+        let own_holds =
+            own_assembled && (self.state.cursor.durable >= Some(decided) || planted::on(Bug::HungLeaderCounts));
+        let Some(change) = &mut self.leader.change else { return };
+        let (add, next) = (change.add.clone(), with_voters(configuration, &change.add, &change.remove));
+        // Whoever was heard a moment ago may have died since, so only answers to what is said from now on count, and if the
+        // newcomers take their time all are asked anew.
+        let asked = *change.asked.get_or_insert_with(|| {
+            self.leader.rounds.wanted = true;
+            self.leader.last_stamp
+        });
+        let answers = |peer: &Peer| peer.stamp > asked && peer.has_answered_lately(cx);
+        // Whether all newcomers and a majority of the final set answer, have caught up, and fit.
+        let is_carried = |own_fits: bool, fits: &dyn Fn(&Peer) -> bool| {
+            let carries = |peer: &Peer| answers(peer) && peer.through >= near && peer.level >= level && fits(peer);
+            let counts =
+                |node: NodeId| if node == own { own_fits } else { self.leader.peers.get(&node).is_some_and(carries) };
+            add.iter().all(|(node, _)| counts(*node)) && Quorum::majority(&next).is_met(counts)
+        };
+        let is_full = |peer: &Peer| peer.room < Room::Enough;
+        let is_behind = |peer: &Peer| is_full(peer) && peer.through < decided;
+        let has_assembled = |peer: &Peer| peer.applied >= reshaped;
+        // The present set has to decide it too. A leader that is cut off from it would leave behind a set that somebody adopts when the
+        // newcomers are long gone.
+        let decides = Quorum::majority(configuration)
+            .is_met(|node| node == own || self.leader.peers.get(&node).is_some_and(answers));
+        if !(decides && is_carried(own_assembled, &|peer| has_assembled(peer) || is_behind(peer))) {
+            return change.stand_back();
+        }
+        // A member whose log or store hangs goes on answering, and in a quiet group lacks nothing.
+        let probed = change.probed;
+        let writes = |peer: &Peer| cx.is_recent(peer.wrote_at) || hung_counts;
+        let applies = |at| cx.is_recent(at) || planted::on(Bug::HungStoreCounts) || hung_counts;
+        let works = |peer: &Peer| has_assembled(peer) && writes(peer) && applies(peer.applied_at);
+        let own_applies = applies(self.leader.applied_at) || planted::on(Bug::HungLeaderCounts);
+        // All groups of a node share its reserve: only a full member's answer tells that it had room for what it lacked.
+        let estimated = planted::on(Bug::ReserveEstimated);
+        let is_fit = |peer: &Peer| if probed.is_some() { works(peer) } else { has_assembled(peer) };
+        let needs_full = !is_carried(own_assembled, &|peer| !is_full(peer) && is_fit(peer));
+        let is_needed = |node: &NodeId| needs_full && !estimated && self.leader.peers.get(node).is_some_and(is_full);
+        change.needed = next.voters().map(|voter| voter.node).filter(is_needed).collect();
+        let takes = |peer: &Peer| needs_full && (writes(peer) || estimated) && may_take(peer, &self.state.log, decided);
+        let will_hold = |peer: &Peer| if is_behind(peer) { takes(peer) } else { works(peer) };
+        let holds = |peer: &Peer| {
+            if is_behind(peer) { estimated } else { works(peer) && (peer.through >= decided || hung_counts) }
+        };
+        if !is_carried(own_assembled && own_applies, &will_hold) {
+            change.waits = false;
+            if change.probes(has_probe, cx) {
+                self.leader.propose_own(EntryKind::Noop, Bytes::new());
+            }
+        } else if !change.waits && now.since(asked) > cx.config.election_min {
+            change.asked = None;
+        } else if !change.must_wait(undecided || !is_carried(own_holds, &holds)) {
+            change.stage = ChangeStage::Switching;
+            self.propose_configuration(&next, cx);
+        }
+    }
+
+    /// A replica was invited by a leader whose change of members never came about. It cannot tell that from one that is still to come, and would
+    /// stay for ever; a later version of the same set, without it, tells.
+    pub(super) fn on_never_added(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
+        let must_show = self.rule_out(from, cx);
+        if must_show && self.leader.room == Room::Enough {
+            self.leader.never_added = Some((from, cx.now.instant));
+            self.leader.propose_own(EntryKind::Noop, Bytes::new());
+        }
+    }
+
+    /// Goes on with that once the members have written an empty entry.
+    pub(crate) fn advance_ruling_out(&mut self, cx: &mut Context<'_>) {
+        self.leader.never_added.take_if(|(_, asked)| !cx.is_recent(Some(*asked)));
+        if let Some((from, _)) = self.leader.never_added {
+            self.rule_out(from, cx);
+        }
+    }
+
+    /// Whether the set is left unproposed only because the members have yet to show that they can decide it.
+    fn rule_out(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
+        let Some(configuration) = self.state.configuration.clone() else { return false };
+        let rests = !self.is_unsettled(&configuration, cx) && !self.is_locked() && self.state.recovery.is_none();
+        let busy =
+            self.leader.change.is_some() || self.leader.hand_over.is_some() || self.leader.operations.order.is_some();
+        let settled = self.leader.structural.is_none() && self.state.applied >= self.leader.barrier && !busy;
+        let invited = from.incarnation.0 > configuration.version.0 && configuration.member(from.node).is_none();
+        if !(invited && rests && settled) {
+            return false;
+        }
+        let can_decide = self.can_decide_a_set(&configuration, cx);
+        if can_decide {
+            self.propose_configuration(&with_voters(&configuration, &[], &[]), cx);
+        }
+        !can_decide
+    }
+}
+
+impl ReplicaState {
     /// The configuration that the entry at `slot` proposes.
     pub(crate) fn proposed_configuration(&self, slot: Slot) -> Option<Configuration> {
         let (_, entry) = self.log.get(slot)?;
@@ -217,419 +625,6 @@ impl Replica {
             | EntryKind::Settle
             | EntryKind::Correct => None,
         }
-    }
-
-    /// Proposes a new set of members.
-    fn propose_configuration(&mut self, configuration: &Configuration, cx: &mut Context<'_>) {
-        if !planted::on(Bug::WordNotWithdrawn) {
-            self.word.withdraw();
-        }
-        let slot = self.propose(EntryKind::Configuration, configuration.to_bytes(), Vec::new(), cx);
-        let known = self.configuration.clone();
-        let name = self.name;
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.structural = Some(Structural { slot, adopted: false, members: true });
-        leader.forget_lease();
-        // Newcomers must acknowledge the entry too, so they are spoken to before it is decided.
-        for member in &configuration.members {
-            let is_new = known.as_ref().is_none_or(|known| known.member(member.node).is_none());
-            if is_new && member.node != name.node {
-                let peer = ReplicaName { group: name.group, node: member.node, incarnation: member.incarnation };
-                leader.peers.insert(member.node, Peer::new(peer, slot, cx.now.instant));
-            }
-        }
-    }
-
-    /// What follows once the structural entry is decided.
-    pub(crate) fn after_structural(&mut self, cx: &mut Context<'_>) {
-        let decided = self.decided;
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some(structural) = leader.structural.filter(|structural| structural.slot <= decided) else { return };
-        leader.structural = None;
-        if !structural.members {
-            leader.operations.nudged = true;
-            // Clients of what moved wait until the other members have applied this: a child's, for instance, for a majority.
-            // Hearing at the next heartbeat that it is decided is too late.
-            leader.rounds.wanted = true;
-            return;
-        }
-        leader.forget_lease();
-        self.reconsider_recovery(cx);
-        let Role::Leader(leader) = &mut self.role else { return };
-        if let Some(change) = leader.change.as_mut().filter(|change| change.stage == ChangeStage::Switching) {
-            change.stage = ChangeStage::Telling(structural.slot);
-            leader.rounds.wanted = true;
-        }
-        self.renew_peers(cx);
-        let removed = self.configuration.as_ref().is_some_and(|configuration| self.is_removed_by(configuration));
-        if removed || !self.votes() {
-            // The members that are left answer for what it ordered, once they know.
-            let telling = |change: &mut Change| {
-                matches!(change.stage, ChangeStage::Telling(_)) && !planted::on(Bug::ChangeDoneUntold)
-            };
-            let change = self.role.leader_mut().filter(|_| removed).and_then(|leader| leader.change.take_if(telling));
-            self.hand_over_to_best(|_| true, cx);
-            if removed {
-                self.retire(cx);
-            }
-            if let (Role::Retired(retired), Some(change)) = (&mut self.role, change) {
-                retired.request = change.request;
-            }
-        } else if structural.adopted {
-            // Whatever was decided behind the adopted configuration was decided by its members: ask them. They have heard this one lead a moment
-            // ago, and need not wait for it.
-            let led = self.role.leader_mut().map(|leader| Ticket { ballot: leader.ballot, stamp: leader.last_stamp });
-            self.step_down(None, cx);
-            self.stand_with(led, cx);
-        }
-    }
-
-    /// Speaks to the members of the new configuration, and once more to those it does without.
-    fn renew_peers(&mut self, cx: &mut Context<'_>) {
-        let others = self.followers();
-        let next = self.cursor.through.next();
-        let now = cx.now.instant;
-        let Role::Leader(leader) = &mut self.role else { return };
-        let mut old = std::mem::take(&mut leader.peers);
-        for name in others {
-            let kept = old.remove(&name.node).filter(|peer| peer.name == name);
-            leader.peers.insert(name.node, kept.unwrap_or_else(|| Peer::new(name, next, now)));
-        }
-        for departed in old.into_values() {
-            self.send_accept(departed.name, departed.next, Vec::new(), cx);
-        }
-    }
-
-    /// An operator's order to change the members.
-    pub(crate) fn on_change_members(
-        &mut self,
-        request: RequestId,
-        add: Vec<(NodeId, String)>,
-        remove: Vec<NodeId>,
-        version: Option<ConfigurationVersion>,
-        cx: &mut Context<'_>,
-    ) {
-        let changed = self.configuration.as_ref().and_then(|own| other_version(own.version, version?));
-        if changed.is_none() {
-            self.give_way("the group's members are changed instead", cx);
-        }
-        let refused = match (&self.role, &self.configuration) {
-            (Role::Leader(_), Some(_)) if changed.is_some() => changed.map(Refused::Invalid),
-            (Role::Leader(leader), Some(configuration)) => {
-                let busy = leader.change.is_some() || leader.structural.is_some() || leader.operations.order.is_some();
-                let busy = busy || self.recovery.is_some();
-                invalid_change(configuration, &add, &remove, busy || self.is_locked()).map(Refused::Invalid)
-            }
-            _ => Some(self.refused_not_leader()),
-        };
-        if let Some(refused) = refused {
-            cx.reply(request, Reply::Refused(refused));
-            return;
-        }
-        if let Role::Leader(leader) = &mut self.role {
-            leader.change = Some(Change::new(Some(request), add, remove, cx));
-        }
-    }
-
-    /// Has the group have these members, led by that node, at nobody's order: one step at a time, whenever it is called.
-    pub(crate) fn align(&mut self, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
-        let Some(configuration) = self.configuration.clone() else { return };
-        let Role::Leader(own) = &mut self.role else { return };
-        let votes = |node: NodeId| configuration.member(node).is_some_and(|member| member.role == MemberRole::Voter);
-        let add: Vec<_> = members.iter().filter(|(node, _)| !votes(*node)).cloned().collect();
-        let wanted = |node: NodeId| members.iter().any(|(wanted, _)| *wanted == node);
-        let remove: Vec<NodeId> =
-            configuration.members.iter().map(|member| member.node).filter(|node| !wanted(*node)).collect();
-        if !(add.is_empty() && remove.is_empty()) {
-            if invalid_change(&configuration, &add, &remove, false).is_none() {
-                own.change = Some(Change::new(None, add, remove, cx));
-            }
-        } else if leader != self.name.node && votes(leader) {
-            let deadline = cx.now.instant.after(cx.config.election_max * 4);
-            own.hand_over = Some(HandingOver { request: None, to: leader, deadline });
-        }
-    }
-
-    /// Whether the ring neighbours would still find somebody after the change under way. It is put off until they do, but not
-    /// for ever: a neighbour that is gone must not keep the members as they are.
-    fn stays_reachable(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let Role::Leader(leader) = &self.role else { return true };
-        let Some(change) = &leader.change else { return true };
-        let late = change.deadline.since(cx.now.instant) < cx.config.change_patience / 2
-            && !planted::on(Bug::RemovalWaitsForEver);
-        late || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
-    }
-
-    /// The last takeover of a part of a neighbour that this one has yet to hear of.
-    fn untold(&self) -> Option<Slot> {
-        let owed = self.report.as_ref()?.state.outbox.iter().filter_map(|owed| match owed {
-            Obligation::Tell { operation, committed, .. } => {
-                committed.map(|at| slot_here(self.name.group, operation, at))
-            }
-            Obligation::Bury { .. } => None,
-        });
-        owed.max()
-    }
-
-    /// Takes the next step of a change of members.
-    pub(crate) fn advance_change(&mut self, cx: &mut Context<'_>) {
-        if !matches!(&self.role, Role::Leader(leader) if leader.change.is_some()) {
-            return;
-        }
-        let Some(configuration) = self.configuration.clone() else { return };
-        let (barred, assembled) = (self.applied, self.assembled_through(cx));
-        let own = self.name.node;
-        // Members do not change under a lock, nor behind an entry that may lock.
-        let locked = self.is_locked();
-        let untold = self.untold();
-        let reachable = self.stays_reachable(&configuration, cx);
-        let (decided, undecided) = (self.decided, self.is_unsettled(&configuration, cx));
-        let can_decide = self.can_decide_a_set(&configuration, cx);
-        let full_laggards = if can_decide { Vec::new() } else { self.full_laggards(&configuration) };
-        let has_probe = matches!(&self.role, Role::Leader(leader) if leader.has_own(EntryKind::Noop));
-        // Else it is this leader that was silent, or stood still.
-        let hears = self.hears_majority(cx.config.election_min, cx);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some(change) = &mut leader.change else { return };
-        if barred < leader.barrier && change.stage == ChangeStage::Inviting && cx.now.instant >= change.deadline {
-            // Nothing of it was proposed, and nobody can tell when anything will be.
-            let why = "the leader could not apply its first entry in time: a majority may have no room, or its own store lags";
-            let request = change.request;
-            leader.change = None;
-            cx.reply_to(request, Reply::Refused(Refused::GivenUp(why.to_owned())));
-            return;
-        }
-        if leader.structural.is_some() || barred < leader.barrier || leader.hand_over.is_some() {
-            return;
-        }
-        // A neighbour's replicas that lie beside those of former members may hold what moved. Should this group be lost before the neighbour has heard,
-        // somebody who had it must be left to tell.
-        let has = |node: &NodeId, at| match leader.peers.get(node) {
-            // Who is dead cannot tell anybody.
-            Some(peer) => {
-                let lives = cx.now.instant.since(peer.answered_at) <= cx.config.change_patience;
-                peer.applied >= at && (lives || planted::on(Bug::DeadHoldMembers))
-            }
-            None => *node == own && barred >= at,
-        };
-        let untold = untold.filter(|_| !planted::on(Bug::LeavesUntold));
-        let leaves_untold = untold.is_some_and(|at| change.remove.iter().any(|node| has(node, at)));
-        let locked = (locked || leaves_untold) && !matches!(change.stage, ChangeStage::Telling(_));
-        let request = change.request;
-        if let ChangeStage::Telling(slot) = change.stage {
-            let is_overdue = cx.now.instant >= change.deadline.after(cx.config.change_patience);
-            let is_overdue = is_overdue && !planted::on(Bug::TellsForEver);
-            let knows = |node: NodeId| {
-                if node == own {
-                    assembled >= slot
-                } else {
-                    leader.peers.get(&node).is_some_and(|peer| peer.applied >= slot)
-                }
-            };
-            if Quorum::majority(&configuration).is_met(knows) {
-                leader.change = None;
-                cx.reply_to(request, Reply::Done);
-            } else if is_overdue {
-                // The set is decided, and a store of it may hang: the next order must be able to mend that.
-                leader.change = None;
-                cx.reply_to(request, Reply::Lost);
-            }
-            return;
-        }
-        let near = change.near(decided, cx);
-        if change.stage == ChangeStage::Learning {
-            change.wait_for(near, &leader.peers, cx);
-        }
-        let silent = change.silent(&leader.peers, cx).filter(|_| hears);
-        if cx.now.instant >= change.deadline || silent.is_some() {
-            let waits = change.waits;
-            leader.change = None;
-            let why = match silent {
-                Some(node) => format!("nothing is heard of node {node}"),
-                None if leaves_untold => {
-                    "a neighbour that this group has taken over from has yet to hear of it, and waits for members that are silent: remove those first".to_owned()
-                }
-                None if hears && !can_decide => "too few members that answer and write have applied the group's last split or takeover".to_owned(),
-                None if waits => "what was written before could not be decided".to_owned(),
-                None => "newcomers did not catch up, or no majority of the new set answers".to_owned(),
-            };
-            cx.reply_to(request, Reply::Refused(Refused::GivenUp(format!("{why}; newcomers stay learners"))));
-            return;
-        }
-        if locked || !can_decide {
-            // What lifts it has to be decided first, and so does what clients write meanwhile.
-            change.stand_back();
-            if !locked {
-                change.needed = full_laggards;
-                if hears && !undecided && change.probes(has_probe, cx) {
-                    leader.propose_own(EntryKind::Noop, Bytes::new());
-                }
-            }
-            return;
-        }
-        if let Some(node) = change.no_room {
-            if change.must_wait(undecided) {
-                return;
-            }
-            self.turn_back(node, &configuration, cx);
-            return;
-        }
-        match change.stage {
-            ChangeStage::Inviting => {
-                if change.must_wait(undecided) {
-                    return;
-                }
-                change.stage = ChangeStage::Learning;
-                // Who was left over from an earlier change may be farther away now than it was then.
-                for (node, _) in &change.add {
-                    if let Some(peer) = leader.peers.get_mut(node) {
-                        peer.progress = Progress::new(cx.now.instant);
-                    }
-                }
-                if let Some(next) = with_learners(&configuration, &change.add) {
-                    self.propose_configuration(&next, cx);
-                }
-            }
-            ChangeStage::Learning if reachable => self.switch_when_ready(near, &configuration, cx),
-            ChangeStage::Learning => change.stand_back(),
-            // Goes on when the entry is decided.
-            ChangeStage::Switching | ChangeStage::Telling(_) => {}
-        }
-    }
-
-    /// A newcomer's node takes in no more replicas.
-    pub(crate) fn on_no_room(&mut self, node: NodeId) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        let change = leader.change.as_mut().filter(|change| change.stage == ChangeStage::Learning);
-        if let Some(change) = change.filter(|change| change.add.iter().any(|(newcomer, _)| *newcomer == node)) {
-            change.no_room = Some(node);
-        }
-    }
-
-    /// Gives the change up because a newcomer's node has no room, or does not understand the group. Its newcomers go again: that node would else take this one in
-    /// as soon as it has room, though nobody waits for it any more.
-    fn turn_back(&mut self, node: NodeId, configuration: &Configuration, cx: &mut Context<'_>) {
-        let level = self.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some(change) = leader.change.take() else { return };
-        let old = leader.peers.get(&node).is_some_and(|peer| (FeatureLevel(1)..level).contains(&peer.level));
-        let learns =
-            |node: &NodeId| configuration.member(*node).is_some_and(|member| member.role == MemberRole::Learner);
-        let newcomers: Vec<NodeId> = change.add.iter().map(|(node, _)| *node).filter(learns).collect();
-        let why = if old {
-            "runs a release that is too old for this group"
-        } else {
-            "takes in no more replicas for the moment"
-        };
-        let why = format!("node {node} {why}; the newcomers are being taken out");
-        cx.reply_to(change.request, Reply::Refused(Refused::GivenUp(why)));
-        if !newcomers.is_empty() {
-            self.propose_configuration(&with_voters(configuration, &[], &newcomers), cx);
-        }
-    }
-
-    /// Proposes the final set once the members that are to decide it have shown that they can: it can be neither taken back nor replaced.
-    fn switch_when_ready(&mut self, near: Slot, configuration: &Configuration, cx: &mut Context<'_>) {
-        let level = self.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
-        let (own, decided, undecided) = (self.name.node, self.decided, self.is_unsettled(configuration, cx));
-        let now = cx.now.instant;
-        let reshaped = if planted::on(Bug::SetNeedsUnassembled) { Slot(0) } else { self.to_assemble() };
-        let hung_counts = planted::on(Bug::HungMemberCounts);
-        let own_assembled = self.assembled_through(cx) >= reshaped;
-        let has_probe = matches!(&self.role, Role::Leader(leader) if leader.has_own(EntryKind::Noop));
-        let own_holds = own_assembled && (self.cursor.durable >= Some(decided) || planted::on(Bug::HungLeaderCounts));
-        let Role::Leader(leader) = &mut self.role else { return };
-        let Some(change) = &mut leader.change else { return };
-        let (add, next) = (change.add.clone(), with_voters(configuration, &change.add, &change.remove));
-        // Whoever was heard a moment ago may have died since, so only answers to what is said from now on count, and if the
-        // newcomers take their time all are asked anew.
-        let asked = *change.asked.get_or_insert_with(|| {
-            leader.rounds.wanted = true;
-            leader.last_stamp
-        });
-        let answers = |peer: &Peer| peer.stamp > asked && peer.has_answered_lately(cx);
-        // Whether all newcomers and a majority of the final set answer, have caught up, and fit.
-        let is_carried = |own_fits: bool, fits: &dyn Fn(&Peer) -> bool| {
-            let carries = |peer: &Peer| answers(peer) && peer.through >= near && peer.level >= level && fits(peer);
-            let counts =
-                |node: NodeId| if node == own { own_fits } else { leader.peers.get(&node).is_some_and(carries) };
-            add.iter().all(|(node, _)| counts(*node)) && Quorum::majority(&next).is_met(counts)
-        };
-        let is_full = |peer: &Peer| peer.room < Room::Enough;
-        let is_behind = |peer: &Peer| is_full(peer) && peer.through < decided;
-        let has_assembled = |peer: &Peer| peer.applied >= reshaped;
-        // The present set has to decide it too. A leader that is cut off from it would leave behind a set that somebody adopts when the
-        // newcomers are long gone.
-        let decides =
-            Quorum::majority(configuration).is_met(|node| node == own || leader.peers.get(&node).is_some_and(answers));
-        if !(decides && is_carried(own_assembled, &|peer| has_assembled(peer) || is_behind(peer))) {
-            return change.stand_back();
-        }
-        // A member whose log or store hangs goes on answering, and in a quiet group lacks nothing.
-        let probed = change.probed;
-        let writes = |peer: &Peer| cx.is_recent(peer.wrote_at) || hung_counts;
-        let applies = |at| cx.is_recent(at) || planted::on(Bug::HungStoreCounts) || hung_counts;
-        let works = |peer: &Peer| has_assembled(peer) && writes(peer) && applies(peer.applied_at);
-        let own_applies = applies(leader.applied_at) || planted::on(Bug::HungLeaderCounts);
-        // All groups of a node share its reserve: only a full member's answer tells that it had room for what it lacked.
-        let estimated = planted::on(Bug::ReserveEstimated);
-        let is_fit = |peer: &Peer| if probed.is_some() { works(peer) } else { has_assembled(peer) };
-        let needs_full = !is_carried(own_assembled, &|peer| !is_full(peer) && is_fit(peer));
-        let is_needed = |node: &NodeId| needs_full && !estimated && leader.peers.get(node).is_some_and(is_full);
-        change.needed = next.voters().map(|voter| voter.node).filter(is_needed).collect();
-        let takes = |peer: &Peer| needs_full && (writes(peer) || estimated) && may_take(peer, &self.log, decided);
-        let will_hold = |peer: &Peer| if is_behind(peer) { takes(peer) } else { works(peer) };
-        let holds = |peer: &Peer| {
-            if is_behind(peer) { estimated } else { works(peer) && (peer.through >= decided || hung_counts) }
-        };
-        if !is_carried(own_assembled && own_applies, &will_hold) {
-            change.waits = false;
-            if change.probes(has_probe, cx) {
-                leader.propose_own(EntryKind::Noop, Bytes::new());
-            }
-        } else if !change.waits && now.since(asked) > cx.config.election_min {
-            change.asked = None;
-        } else if !change.must_wait(undecided || !is_carried(own_holds, &holds)) {
-            change.stage = ChangeStage::Switching;
-            self.propose_configuration(&next, cx);
-        }
-    }
-
-    /// A replica was invited by a leader whose change of members never came about. It cannot tell that from one that is still to come, and would
-    /// stay for ever; a later version of the same set, without it, tells.
-    pub(super) fn on_never_added(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
-        let must_show = self.rule_out(from, cx);
-        if let Some(leader) = self.role.leader_mut().filter(|leader| must_show && leader.room == Room::Enough) {
-            leader.never_added = Some((from, cx.now.instant));
-            leader.propose_own(EntryKind::Noop, Bytes::new());
-        }
-    }
-
-    /// Goes on with that once the members have written an empty entry.
-    pub(crate) fn advance_ruling_out(&mut self, cx: &mut Context<'_>) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.never_added.take_if(|(_, asked)| !cx.is_recent(Some(*asked)));
-        if let Some((from, _)) = leader.never_added {
-            self.rule_out(from, cx);
-        }
-    }
-
-    /// Whether the set is left unproposed only because the members have yet to show that they can decide it.
-    fn rule_out(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
-        let Some(configuration) = self.configuration.clone() else { return false };
-        let rests = !self.is_unsettled(&configuration, cx) && !self.is_locked() && self.recovery.is_none();
-        let Role::Leader(leader) = &self.role else { return false };
-        let busy = leader.change.is_some() || leader.hand_over.is_some() || leader.operations.order.is_some();
-        let settled = leader.structural.is_none() && self.applied >= leader.barrier && !busy;
-        let invited = from.incarnation.0 > configuration.version.0 && configuration.member(from.node).is_none();
-        if !(invited && rests && settled) {
-            return false;
-        }
-        let can_decide = self.can_decide_a_set(&configuration, cx);
-        if can_decide {
-            self.propose_configuration(&with_voters(&configuration, &[], &[]), cx);
-        }
-        !can_decide
     }
 }
 

@@ -6,18 +6,17 @@
 use crate::entry::Room;
 use crate::group::Configuration;
 use crate::paxos::disk_space::may_take;
-use crate::paxos::leader::Peer;
+use crate::paxos::leader::{Leading, Peer};
 use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::Context;
 use crate::types::NodeId;
 
-impl Replica {
+impl Leading<'_> {
     fn is_assembled(&self, node: NodeId, cx: &Context<'_>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        match leader.peers.get(&node) {
-            Some(peer) => peer.applied >= self.to_assemble(),
-            None => node == self.name.node && self.assembled_through(cx) >= self.to_assemble(),
+        match self.leader.peers.get(&node) {
+            Some(peer) => peer.applied >= self.state.to_assemble(),
+            None => node == self.state.name.node && self.state.assembled_through(cx) >= self.state.to_assemble(),
         }
     }
 
@@ -27,29 +26,28 @@ impl Replica {
 
     /// Whether a majority of the present members answers, has assembled, and writes.
     pub(super) fn can_decide_a_set(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
         let all = self.are_all_assembled(configuration, cx) || planted::on(Bug::PresentSetUnasked);
         let writes = |peer: &Peer| {
-            cx.is_recent(peer.wrote_at) && (peer.room == Room::Enough || may_take(peer, &self.log, self.decided))
+            cx.is_recent(peer.wrote_at)
+                && (peer.room == Room::Enough || may_take(peer, &self.state.log, self.state.decided))
         };
         let counts = |node| {
             let works = |peer: &Peer| peer.has_answered_lately(cx) && (all || writes(peer));
-            self.is_assembled(node, cx) && leader.peers.get(&node).is_none_or(works)
+            self.is_assembled(node, cx) && self.leader.peers.get(&node).is_none_or(works)
         };
         Quorum::majority(configuration).is_met(counts) || planted::on(Bug::UnassembledSetDecides)
     }
 
     /// Voters that lag for want of room, and would count once they are pressed to take what they lack.
     pub(super) fn full_laggards(&self, configuration: &Configuration) -> Vec<NodeId> {
-        let Role::Leader(leader) = &self.role else { return Vec::new() };
-        let lags = |peer: &Peer| peer.room < Room::Enough && may_take(peer, &self.log, self.decided);
+        let lags = |peer: &Peer| peer.room < Room::Enough && may_take(peer, &self.state.log, self.state.decided);
         let voters = configuration.voters().map(|voter| voter.node);
-        voters.filter(|node| leader.peers.get(node).is_some_and(lags)).collect()
+        voters.filter(|node| self.leader.peers.get(node).is_some_and(lags)).collect()
     }
 
     /// Whether a set has to wait for entries before it: they are undecided, or not on this leader's own disk though the set may need that.
     pub(super) fn is_unsettled(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let lags = self.cursor.durable < Some(self.decided) && !planted::on(Bug::PresentSetUnasked);
-        self.decided < self.cursor.through || lags && !self.are_all_assembled(configuration, cx)
+        let lags = self.state.cursor.durable < Some(self.state.decided) && !planted::on(Bug::PresentSetUnasked);
+        self.state.decided < self.state.cursor.through || lags && !self.are_all_assembled(configuration, cx)
     }
 }

@@ -5,9 +5,10 @@ use crate::durable::{Merger, Write};
 use crate::effects::Reply;
 use crate::group::Configuration;
 use crate::message::Message;
+use crate::paxos::leader::Leader;
 use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{ConfigurationVersion, Incarnation, NodeId, ReplicaName, RequestId, Slot};
 use std::collections::BTreeMap;
@@ -40,12 +41,12 @@ pub(crate) struct Retired {
 impl Replica {
     /// Becomes a removed replica.
     pub(crate) fn retire(&mut self, cx: &mut Context<'_>) {
-        let Some(configuration) = &self.configuration else { return };
+        let Some(configuration) = &self.state.configuration else { return };
         let removed_by = configuration.version;
-        self.word.withdraw();
+        self.state.word.withdraw();
         self.step_down(None, cx);
-        self.fetch = None;
-        self.owed = None;
+        self.state.fetch = None;
+        self.state.owed = None;
         let now = cx.now.instant;
         self.role =
             Role::Retired(Retired { removed_by, told: BTreeMap::new(), since: now, ask_at: now, request: None });
@@ -68,9 +69,208 @@ impl Replica {
         let awaited = retired.request.is_some();
         let patience = if awaited { cx.config.heartbeat * 2 } else { cx.config.membership_patience / 3 };
         retired.ask_at = cx.now.instant.after(patience);
-        self.ask_membership(cx);
+        self.state.ask_membership(cx);
     }
 
+    pub(crate) fn on_ask_membership(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
+        self.if_leading(|leading| leading.on_never_added(from, cx));
+        self.learn_of_asker(from, version, cx);
+        let Some(report) = &self.state.report else { return };
+        let configuration = report.state.configuration.clone();
+        // A removed replica forgets what it holds on the strength of this answer, so it must outlive a crash of this node:
+        // what was applied in memory alone would leave the one that is asked with an undecided entry and nobody to ask.
+        let newest = self.state.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
+        let assembled = self.state.assembled_through(cx) >= report.applied;
+        let told = newest && self.state.is_configured_for_good() && assembled;
+        if !configuration.has(from) && !told {
+            return;
+        }
+        // Silence would do for a member that knows as much; a removed one waits for the answer.
+        if configuration.version > version || !configuration.has(from) {
+            self.state.send(from, Message::Membership { configuration }, cx);
+        }
+    }
+
+    /// An asker knows of a later set. A leader usually tells of it within a moment; if none does, the asker may be the only one to know.
+    fn learn_of_asker(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
+        let Some(known) = self.state.configuration.as_ref().map(|known| known.version).filter(|known| *known < version)
+        else {
+            return;
+        };
+        let now = cx.now.instant;
+        let since = self.state.outdated.filter(|(then, _)| *then == known).map_or(now, |(_, since)| since);
+        self.state.outdated = Some((known, since));
+        if now.since(since) > cx.config.election_max && !self.needs_no_news() && !planted::on(Bug::SuccessorUntold) {
+            self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
+        }
+    }
+
+    /// Tells a replica that speaks as a member that this one knows better. True if this replica is retired.
+    pub(crate) fn tell_membership_if_removed(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
+        let retired = matches!(self.role, Role::Retired(_));
+        let Some(report) = &self.state.report else { return false };
+        let known = if retired { self.state.configuration.as_ref() } else { Some(&report.state.configuration) };
+        // Whoever is told so may forget all it holds: the disk must know, as for an answer to somebody who asks.
+        let for_good = self.state.is_configured_for_good() || planted::on(Bug::RemovalToldUnsynced);
+        if let Some(known) = known.filter(|known| retired || for_good && !known.has(from)) {
+            let configuration = known.clone();
+            self.state.send(from, Message::Membership { configuration }, cx);
+            return retired;
+        }
+        false
+    }
+
+    /// A member told what configuration it has applied.
+    pub(crate) fn on_membership(&mut self, from: ReplicaName, configuration: Configuration, cx: &mut Context<'_>) {
+        let version = configuration.version;
+        let known = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
+        let mut heard = None;
+        if version > known {
+            let adopted = self.as_leader().is_some_and(Leader::awaits_adopted_configuration);
+            if !self.state.is_removed_by(&configuration) {
+                if adopted && version > known.next() {
+                    // The group has moved past the adopted configuration. Followers must not wait for this leader to catch up.
+                    self.step_down_for(cx.config.election_max * 2, cx);
+                }
+                self.state.catch_up_with(from, &configuration, cx);
+                return;
+            }
+            // Who does not know that it votes may do so all the same: a member from the beginning may have yet to replay how its group was
+            // born, and others may need its vote though it holds nothing.
+            let from_birth = self.state.name.incarnation == Incarnation(1);
+            let knows = self.state.configuration.is_some() || from_birth && !planted::on(Bug::UnbornRetires);
+            let counts = knows && !matches!(self.role, Role::Retired(_) | Role::Merged(_));
+            if adopted {
+                // What it adopted was decided long ago, and whoever says so may be the only one that it reaches.
+                self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
+            }
+            if counts {
+                heard = self.state.hear_of_removal(from, &configuration, cx);
+                if heard.is_none() {
+                    return;
+                }
+            }
+            if let Role::Leader(leader) = &mut self.role {
+                // Answers that it had are not those of a majority of another set.
+                leader.forget_lease();
+            }
+            // The others went on without this replica; what it lacks it will never get. The set to ask is the newer one.
+            self.state.configuration = Some(configuration);
+            self.state.configuration_slot = self.state.configuration_slot.max(self.state.decided);
+            if !matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
+                self.retire(cx);
+            }
+        }
+        let Some(newest) = self.state.configuration.clone() else { return };
+        let Role::Retired(retired) = &mut self.role else { return };
+        retired.told.extend(heard.unwrap_or_default());
+        if version >= retired.removed_by {
+            retired.told.insert(from.node, version);
+        }
+        let told = &retired.told;
+        if Quorum::majority(&newest).is_met(|node| told.contains_key(&node)) {
+            self.answer_for_removal(cx);
+            self.forget(cx);
+        }
+    }
+
+    /// The members that are left know that they are: who ordered it of the leader that this was hears that it is done.
+    fn answer_for_removal(&mut self, cx: &mut Context<'_>) {
+        if let Role::Retired(retired) = &mut self.role {
+            cx.reply_to(retired.request.take(), Reply::Done);
+        }
+    }
+
+    /// Everything this replica holds is safe with others: it goes for good.
+    fn forget(&mut self, cx: &mut Context<'_>) {
+        self.state.dismissed = true;
+        // What other machines here were made of from this log must outlive it.
+        if !self.state.is_needed_here(cx) {
+            self.bury_with(None, cx);
+        }
+    }
+
+    /// Ends this replica for good.
+    fn bury_with(&mut self, merged: Option<Merger>, cx: &mut Context<'_>) {
+        if std::mem::replace(&mut self.state.gone, true) {
+            return;
+        }
+        if self.is_leader() {
+            self.step_down(None, cx);
+        }
+        self.answer_for_removal(cx);
+        self.state.conclude_hand_over(None, cx);
+        self.state.merger = merged;
+        if !planted::on(Bug::TombstoneForgotten) {
+            let (replica, removed_by, configuration) =
+                (self.state.name, self.state.ruled_out(), self.state.configuration.clone());
+            cx.write(Write::Tombstone { replica, removed_by, merged, configuration });
+        }
+    }
+
+    /// The machine was taken over by the group's gainer beside it.
+    pub(crate) fn on_merged(&mut self, merger: Merger, cx: &mut Context<'_>) {
+        self.state.word.withdraw();
+        self.state.settle(cx);
+        self.state.conclude_recovery(merger, cx);
+        self.step_down(None, cx);
+        self.state.fetch = None;
+        self.state.owed = None;
+        self.state.stalled = None;
+        self.state.report = None;
+        self.answer_for_removal(cx);
+        self.role = Role::Merged(merger);
+    }
+
+    /// Nobody needs what this replica of a merged group holds any more.
+    pub(crate) fn on_settled(&mut self, merger: Merger, cx: &mut Context<'_>) {
+        self.state.word.withdraw();
+        self.bury_with(Some(merger), cx);
+    }
+
+    /// Its group is gone elsewhere, with all that it had. Who is needed here for something else asks again.
+    pub(crate) fn on_gone(&mut self, merger: Merger, cx: &mut Context<'_>) {
+        self.state.dismissed = true;
+        if !self.state.is_needed_here(cx) {
+            self.on_settled(merger, cx);
+        }
+    }
+
+    /// The survivors of its group go on without this replica.
+    pub(crate) fn on_left_out(&mut self, cx: &mut Context<'_>) {
+        self.state.word.withdraw();
+        self.bury_with(None, cx);
+    }
+
+    /// A replica whose group ended here votes no more. It helps those that lag.
+    pub(crate) fn answer_merged(&mut self, from: ReplicaName, message: Message, cx: &mut Context<'_>) {
+        match message {
+            Message::CatchUp { first } => self.on_catch_up(from, first, cx),
+            Message::PreVote { .. }
+            | Message::Prepare { .. }
+            | Message::Accept { .. }
+            | Message::AskMembership { .. }
+            | Message::SnapshotPull { .. } => {
+                let decided = self.state.decided;
+                self.state.send(from, Message::Merged { decided }, cx);
+            }
+            Message::PreVoted { .. }
+            | Message::Promise { .. }
+            | Message::Refuse { .. }
+            | Message::Accepted { .. }
+            | Message::Decided { .. }
+            | Message::Truncated { .. }
+            | Message::SnapshotChunk { .. }
+            | Message::HandOver { .. }
+            | Message::Membership { .. }
+            | Message::ReadAsk { .. }
+            | Message::ReadVouch { .. }
+            | Message::Merged { .. } => {}
+        }
+    }
+}
+
+impl ReplicaState {
     /// Asks everybody what configuration they have applied.
     pub(crate) fn ask_membership(&mut self, cx: &mut Context<'_>) {
         for other in self.others() {
@@ -85,118 +285,9 @@ impl Replica {
         self.send(other, Message::AskMembership { configuration }, cx);
     }
 
-    pub(crate) fn on_ask_membership(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
-        self.on_never_added(from, cx);
-        self.learn_of_asker(from, version, cx);
-        let Some(report) = &self.report else { return };
-        let configuration = report.state.configuration.clone();
-        // A removed replica forgets what it holds on the strength of this answer, so it must outlive a crash of this node:
-        // what was applied in memory alone would leave the one that is asked with an undecided entry and nobody to ask.
-        let newest = self.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
-        let assembled = self.assembled_through(cx) >= report.applied;
-        let told = newest && self.is_configured_for_good() && assembled;
-        if !configuration.has(from) && !told {
-            return;
-        }
-        // Silence would do for a member that knows as much; a removed one waits for the answer.
-        if configuration.version > version || !configuration.has(from) {
-            self.send(from, Message::Membership { configuration }, cx);
-        }
-    }
-
-    /// An asker knows of a later set. A leader usually tells of it within a moment; if none does, the asker may be the only one to know.
-    fn learn_of_asker(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
-        let Some(known) = self.configuration.as_ref().map(|known| known.version).filter(|known| *known < version)
-        else {
-            return;
-        };
-        let now = cx.now.instant;
-        let since = self.outdated.filter(|(then, _)| *then == known).map_or(now, |(_, since)| since);
-        self.outdated = Some((known, since));
-        if now.since(since) > cx.config.election_max && !self.needs_no_news() && !planted::on(Bug::SuccessorUntold) {
-            self.send(from, Message::CatchUp { first: self.decided.next() }, cx);
-        }
-    }
-
     /// Whether the newest configuration known here is still known to be decided after a crash.
     pub(crate) fn is_configured_for_good(&self) -> bool {
         self.configuration_slot <= self.decided_on_disk.max(self.flushed)
-    }
-
-    /// Tells a replica that speaks as a member that this one knows better. True if this replica is retired.
-    pub(crate) fn tell_membership_if_removed(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
-        let retired = matches!(self.role, Role::Retired(_));
-        let Some(report) = &self.report else { return false };
-        let known = if retired { self.configuration.as_ref() } else { Some(&report.state.configuration) };
-        // Whoever is told so may forget all it holds: the disk must know, as for an answer to somebody who asks.
-        let for_good = self.is_configured_for_good() || planted::on(Bug::RemovalToldUnsynced);
-        if let Some(known) = known.filter(|known| retired || for_good && !known.has(from)) {
-            let configuration = known.clone();
-            self.send(from, Message::Membership { configuration }, cx);
-            return retired;
-        }
-        false
-    }
-
-    /// A member told what configuration it has applied.
-    pub(crate) fn on_membership(&mut self, from: ReplicaName, configuration: Configuration, cx: &mut Context<'_>) {
-        let version = configuration.version;
-        let known = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
-        let mut heard = None;
-        if version > known {
-            let adopted = matches!(&self.role, Role::Leader(leader) if leader.structural.is_some_and(|it| it.adopted));
-            if !self.is_removed_by(&configuration) {
-                if adopted && version > known.next() {
-                    self.make_way(cx);
-                }
-                self.catch_up_with(from, &configuration, cx);
-                return;
-            }
-            // Who does not know that it votes may do so all the same: a member from the beginning may have yet to replay how its group was
-            // born, and others may need its vote though it holds nothing.
-            let from_birth = self.name.incarnation == Incarnation(1);
-            let knows = self.configuration.is_some() || from_birth && !planted::on(Bug::UnbornRetires);
-            let counts = knows && !matches!(self.role, Role::Retired(_) | Role::Merged(_));
-            if adopted {
-                // What it adopted was decided long ago, and whoever says so may be the only one that it reaches.
-                self.send(from, Message::CatchUp { first: self.decided.next() }, cx);
-            }
-            if counts {
-                heard = self.hear_of_removal(from, &configuration, cx);
-                if heard.is_none() {
-                    return;
-                }
-            }
-            if let Role::Leader(leader) = &mut self.role {
-                // Answers that it had are not those of a majority of another set.
-                leader.forget_lease();
-            }
-            // The others went on without this replica; what it lacks it will never get. The set to ask is the newer one.
-            self.configuration = Some(configuration);
-            self.configuration_slot = self.configuration_slot.max(self.decided);
-            if !matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
-                self.retire(cx);
-            }
-        }
-        let Some(newest) = self.configuration.clone() else { return };
-        let Role::Retired(retired) = &mut self.role else { return };
-        retired.told.extend(heard.unwrap_or_default());
-        if version >= retired.removed_by {
-            retired.told.insert(from.node, version);
-        }
-        let told = &retired.told;
-        if Quorum::majority(&newest).is_met(|node| told.contains_key(&node)) {
-            self.answer_for_removal(cx);
-            self.forget(cx);
-        }
-    }
-
-    /// The group has gone past the set that this leader adopted. Members that know better follow it, and must not wait until it has caught up.
-    fn make_way(&mut self, cx: &mut Context<'_>) {
-        self.step_down(None, cx);
-        if let Role::Follower(follower) = &mut self.role {
-            follower.election_at = follower.election_at.after(cx.config.election_max * 2);
-        }
     }
 
     /// A member of a later set says that this voter is not in it. Who said so, once those are a majority of the newest set told of.
@@ -240,13 +331,6 @@ impl Replica {
         }
     }
 
-    /// The members that are left know that they are: who ordered it of the leader that this was hears that it is done.
-    fn answer_for_removal(&mut self, cx: &mut Context<'_>) {
-        if let Role::Retired(retired) = &mut self.role {
-            cx.reply_to(retired.request.take(), Reply::Done);
-        }
-    }
-
     /// A later configuration has this replica: asks whoever told of it for what lies between. A teller that is no member there
     /// may hold nothing any more, or be the last that does; so all those are asked as well that are.
     fn catch_up_with(&self, teller: ReplicaName, configuration: &Configuration, cx: &mut Context<'_>) {
@@ -267,6 +351,11 @@ impl Replica {
         configuration.version.0 >= self.name.incarnation.0 && !configuration.has(self.name)
     }
 
+    /// Returns true if the newest known configuration removes this replica.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.configuration.as_ref().is_some_and(|configuration| self.is_removed_by(configuration))
+    }
+
     /// The last incarnation on this node that the removal of this replica rules out. The newest configuration it was told of
     /// may have the node again, under a later incarnation: that one may live.
     pub(crate) fn ruled_out(&self) -> Incarnation {
@@ -274,93 +363,6 @@ impl Replica {
         match configuration.member(self.name.node) {
             Some(again) if again.incarnation > self.name.incarnation => Incarnation(again.incarnation.0 - 1),
             Some(_) | None => Incarnation(configuration.version.0),
-        }
-    }
-
-    /// Everything this replica holds is safe with others: it goes for good.
-    fn forget(&mut self, cx: &mut Context<'_>) {
-        self.dismissed = true;
-        // What other machines here were made of from this log must outlive it.
-        if !self.is_needed_here(cx) {
-            self.bury_with(None, cx);
-        }
-    }
-
-    /// Ends this replica for good.
-    fn bury_with(&mut self, merged: Option<Merger>, cx: &mut Context<'_>) {
-        if std::mem::replace(&mut self.gone, true) {
-            return;
-        }
-        if matches!(self.role, Role::Leader(_)) {
-            self.step_down(None, cx);
-        }
-        self.answer_for_removal(cx);
-        self.conclude_hand_over(None, cx);
-        self.merger = merged;
-        if !planted::on(Bug::TombstoneForgotten) {
-            let (replica, removed_by, configuration) = (self.name, self.ruled_out(), self.configuration.clone());
-            cx.write(Write::Tombstone { replica, removed_by, merged, configuration });
-        }
-    }
-
-    /// The machine was taken over by the group's gainer beside it.
-    pub(crate) fn on_merged(&mut self, merger: Merger, cx: &mut Context<'_>) {
-        self.word.withdraw();
-        self.settle(cx);
-        self.conclude_recovery(merger, cx);
-        self.step_down(None, cx);
-        self.fetch = None;
-        self.owed = None;
-        self.stalled = None;
-        self.report = None;
-        self.answer_for_removal(cx);
-        self.role = Role::Merged(merger);
-    }
-
-    /// Nobody needs what this replica of a merged group holds any more.
-    pub(crate) fn on_settled(&mut self, merger: Merger, cx: &mut Context<'_>) {
-        self.word.withdraw();
-        self.bury_with(Some(merger), cx);
-    }
-
-    /// Its group is gone elsewhere, with all that it had. Who is needed here for something else asks again.
-    pub(crate) fn on_gone(&mut self, merger: Merger, cx: &mut Context<'_>) {
-        self.dismissed = true;
-        if !self.is_needed_here(cx) {
-            self.on_settled(merger, cx);
-        }
-    }
-
-    /// The survivors of its group go on without this replica.
-    pub(crate) fn on_left_out(&mut self, cx: &mut Context<'_>) {
-        self.word.withdraw();
-        self.bury_with(None, cx);
-    }
-
-    /// A replica whose group ended here votes no more. It helps those that lag.
-    pub(crate) fn answer_merged(&mut self, from: ReplicaName, message: Message, cx: &mut Context<'_>) {
-        match message {
-            Message::CatchUp { first } => self.on_catch_up(from, first, cx),
-            Message::PreVote { .. }
-            | Message::Prepare { .. }
-            | Message::Accept { .. }
-            | Message::AskMembership { .. }
-            | Message::SnapshotPull { .. } => {
-                let decided = self.decided;
-                self.send(from, Message::Merged { decided }, cx);
-            }
-            Message::PreVoted { .. }
-            | Message::Promise { .. }
-            | Message::Refuse { .. }
-            | Message::Accepted { .. }
-            | Message::Decided { .. }
-            | Message::Truncated { .. }
-            | Message::SnapshotChunk { .. }
-            | Message::HandOver { .. }
-            | Message::Membership { .. }
-            | Message::ReadAsk { .. }
-            | Message::ReadVouch { .. }
-            | Message::Merged { .. } => {}
         }
     }
 

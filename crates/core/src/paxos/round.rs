@@ -12,8 +12,9 @@
 //! the others would answer for nothing. If those do not answer soon, everybody is asked.
 
 use crate::config::Config;
+use crate::paxos::leader::Leading;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::NodeId;
 use std::time::Duration;
@@ -46,17 +47,15 @@ pub(super) struct Due {
     pub(super) widens: bool,
 }
 
-impl Replica {
+impl Leading<'_> {
     /// Begins the round that somebody waits for, unless one is under way that may end soon. Returns who is asked.
     pub(super) fn begin_round(&mut self, due: Due, cx: &Context<'_>) -> Option<Vec<NodeId>> {
-        let Role::Leader(leader) = &self.role else { return None };
-        let Rounds { wanted, wanted_by_reads, widens_at, .. } = leader.rounds;
+        let Rounds { wanted, wanted_by_reads, widens_at, .. } = self.leader.rounds;
         if !(wanted || wanted_by_reads || due.widens || widens_at.is_some()) {
             return None;
         }
         let (now, confirmed) = (cx.now.instant, self.confirmed_stamp());
-        let Role::Leader(leader) = &mut self.role else { return None };
-        let rounds = &mut leader.rounds;
+        let rounds = &mut self.leader.rounds;
         let has_ended = confirmed > rounds.before;
         rounds.widens_at = rounds.widens_at.filter(|_| !has_ended);
         let widens = due.widens && !has_ended;
@@ -68,28 +67,27 @@ impl Replica {
         }
         if widens {
             // Others are asked from now on, until they turn out to be slower.
-            for peer in leader.peers.values_mut().filter(|peer| peer.stamp <= rounds.before) {
+            for peer in self.leader.peers.values_mut().filter(|peer| peer.stamp <= rounds.before) {
                 peer.trip = peer.trip.max(now.since(rounds.began));
             }
         }
         let asks_all = rounds.wanted || widens || due.heartbeat;
         let few = if asks_all { None } else { self.soonest_majority() };
-        let Role::Leader(leader) = &mut self.role else { return None };
         let awaited = few.as_ref().filter(|few| !few.is_empty());
         let widens_at = awaited.map(|_| now.after(patience(cx.config)));
-        leader.rounds = Rounds { before: leader.last_stamp, began: now, widens_at, ..Rounds::default() };
+        self.leader.rounds = Rounds { before: self.leader.last_stamp, began: now, widens_at, ..Rounds::default() };
         if planted::on(Bug::RoundsPutOffClock) {
-            leader.heartbeat_at = now.after(cx.config.heartbeat);
+            self.leader.heartbeat_at = now.after(cx.config.heartbeat);
         }
-        Some(few.unwrap_or_else(|| leader.peers.keys().copied().collect()))
+        Some(few.unwrap_or_else(|| self.leader.peers.keys().copied().collect()))
     }
 
     /// The members that answered soonest of late, as many as make a majority with this one; `None` while that may not be enough.
     fn soonest_majority(&self) -> Option<Vec<NodeId>> {
-        let (Some(configuration), Role::Leader(leader)) = (&self.configuration, &self.role) else { return None };
-        let trip = |node: NodeId| Some((leader.peers.get(&node)?.trip, node));
+        let configuration = self.state.configuration.as_ref()?;
+        let trip = |node: NodeId| Some((self.leader.peers.get(&node)?.trip, node));
         let mut others: Vec<_> = configuration.voters().filter_map(|member| trip(member.node)).collect();
-        if leader.structural.is_some() || others.len() + 1 != configuration.voters().count() {
+        if self.leader.structural.is_some() || others.len() + 1 != configuration.voters().count() {
             return None;
         }
         others.sort_unstable();

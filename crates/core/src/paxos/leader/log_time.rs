@@ -4,8 +4,9 @@ use super::{COMMAND_OVERHEAD, Leader};
 use crate::effects::MachineOrder;
 use crate::entry::{EntryClock, EntryKind, Room};
 use crate::group::GroupState;
+use crate::paxos::leader::Leading;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::Context;
 use crate::time::LogTime;
 use crate::types::{Slot, Version};
 use bytes::Bytes;
@@ -73,58 +74,55 @@ impl Leader {
     }
 }
 
-impl Replica {
+impl Leading<'_> {
     /// The log time that an entry made now would have, if this replica leads and knows it.
     pub(crate) fn log_time_now(&self, cx: &Context<'_>) -> Option<LogTime> {
-        let Role::Leader(leader) = &self.role else { return None };
-        leader.advance(cx).1
+        self.leader.advance(cx).1
     }
 
     /// Time that passes without an entry only the members remember, and lose when they are started anew. So a group makes an entry now and then that
     /// tells of nothing else: often if it has deadlines.
     pub(super) fn keep_time(&mut self, cx: &Context<'_>) {
-        let expires = self.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
-        let Role::Leader(leader) = &mut self.role else { return };
+        let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
         let every = if expires { CLOCK_ENTRY_EVERY } else { IDLE_CLOCK_ENTRY_EVERY };
-        let late = leader.clocked_at.is_some_and(|at| cx.now.instant.since(at) >= every);
+        let late = self.leader.clocked_at.is_some_and(|at| cx.now.instant.since(at) >= every);
         // Many idle groups would use up the reserve of a full log.
-        let has_room = || leader.peers.values().map(|peer| peer.room).fold(cx.room, Room::min) > Room::Reserve;
-        if late && (expires || has_room()) && leader.queue.is_empty() && leader.own.is_empty() {
-            leader.propose_own(EntryKind::Noop, Bytes::new());
+        let has_room = || self.leader.peers.values().map(|peer| peer.room).fold(cx.room, Room::min) > Room::Reserve;
+        if late && (expires || has_room()) && self.leader.queue.is_empty() && self.leader.own.is_empty() {
+            self.leader.propose_own(EntryKind::Noop, Bytes::new());
         }
     }
 
     /// Has the machine list what is due, unless something that was is still on its way.
     pub(super) fn order_expired(&mut self, cx: &mut Context<'_>) {
         let under_way = self.under_way(EntryKind::Expire)
-            || planted::on(Bug::ExpiryAwaitsRest) && self.applied < self.cursor.through;
+            || planted::on(Bug::ExpiryAwaitsRest) && self.state.applied < self.state.cursor.through;
         let sealed = |state: &GroupState| state.pending.as_ref().is_some_and(|pending| pending.sealed().is_some());
-        let report = self.report.as_ref().filter(|report| !planted::on(Bug::SealStopsExpiry) || !sealed(&report.state));
+        let report =
+            self.state.report.as_ref().filter(|report| !planted::on(Bug::SealStopsExpiry) || !sealed(&report.state));
         let next_expiry = report.and_then(|report| report.next_expiry);
-        let group = self.name.group;
-        let Role::Leader(leader) = &mut self.role else { return };
-        if let (Some(next), (_, Some(now))) = (next_expiry, leader.advance(cx))
+        let group = self.state.name.group;
+        if let (Some(next), (_, Some(now))) = (next_expiry, self.leader.advance(cx))
             && let due = LogTime(now.0.saturating_sub(EXPIRY_GRACE_MICROS))
             && next <= due
             && !under_way
-            && !leader.expiry_asked
+            && !self.leader.expiry_asked
         {
-            leader.expiry_asked = true;
+            self.leader.expiry_asked = true;
             cx.effects.orders.push(MachineOrder::Expired { group, due });
         }
     }
 
     /// The machine lists what has expired.
     pub(crate) fn on_expired(&mut self, body: Bytes, next_expiry: Option<LogTime>) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.expiry_asked = false;
-        if let Some(report) = &mut self.report {
+        self.leader.expiry_asked = false;
+        if let Some(report) = &mut self.state.report {
             // What was found spares further orders, though nothing be applied.
             report.next_expiry = next_expiry;
         }
         // An encoded empty list is its length alone.
         if body.len() > COMMAND_OVERHEAD {
-            leader.propose_own(EntryKind::Expire, body);
+            self.leader.propose_own(EntryKind::Expire, body);
         }
     }
 }

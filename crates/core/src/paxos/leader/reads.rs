@@ -1,8 +1,9 @@
 //! Linearizable reads that wait at the leader until a majority has confirmed it.
 
 use crate::effects::{Refused, Reply};
+use crate::paxos::leader::Leading;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::{RequestId, Slot};
 use std::collections::VecDeque;
@@ -18,39 +19,40 @@ pub(super) struct PendingRead {
     confirmed: bool,
 }
 
-impl Replica {
+impl Leading<'_> {
     /// A linearizable read that the read word did not let through.
     pub(crate) fn on_read(&mut self, request: RequestId, cx: &mut Context<'_>) {
-        let (decided, serves) = (self.decided, self.recovery.is_none());
-        let Some(leader) = self.role.leader_mut().filter(|_| serves) else {
-            let refused = self.refused_not_leader();
-            cx.reply(request, Reply::Refused(refused));
-            return;
-        };
-        if leader.reads.len() >= cx.config.queue_reads {
+        if self.state.recovery.is_some() {
+            return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
+        }
+        let decided = self.state.decided;
+        if self.leader.reads.len() >= cx.config.queue_reads {
             cx.reply(request, Reply::Refused(Refused::Overloaded));
             return;
         }
-        let index = if planted::on(Bug::NoBarrier) { decided } else { decided.max(leader.barrier) };
-        let read =
-            PendingRead { request, after: leader.last_stamp, index, confirmed: planted::on(Bug::ReadWithoutRound) };
-        leader.reads.push_back(read);
-        leader.rounds.wanted_by_reads = true;
+        let index = if planted::on(Bug::NoBarrier) { decided } else { decided.max(self.leader.barrier) };
+        let read = PendingRead {
+            request,
+            after: self.leader.last_stamp,
+            index,
+            confirmed: planted::on(Bug::ReadWithoutRound),
+        };
+        self.leader.reads.push_back(read);
+        self.leader.rounds.wanted_by_reads = true;
     }
 
     /// Lets reads go that a majority has confirmed and the machine has reached, and answers the asks of members.
     pub(crate) fn release_reads(&mut self, cx: &mut Context<'_>) {
         self.release_asks(cx);
-        if !matches!(&self.role, Role::Leader(leader) if !leader.reads.is_empty()) {
+        if self.leader.reads.is_empty() {
             return;
         }
         let leased = cx.now.instant < self.lease_deadline(cx);
         let round = self.confirmed_stamp();
-        let (applied, group) = (self.applied, self.name.group);
-        let Role::Leader(leader) = &mut self.role else { return };
-        let barrier = leader.barrier;
+        let (applied, group) = (self.state.applied, self.state.name.group);
+        let barrier = self.leader.barrier;
         let mut kept = VecDeque::new();
-        for mut read in std::mem::take(&mut leader.reads) {
+        for mut read in std::mem::take(&mut self.leader.reads) {
             // An adopted configuration postpones the barrier; the read waits for whatever it turns out to be.
             if read.index == Slot(u64::MAX) {
                 read.index = barrier;
@@ -62,7 +64,8 @@ impl Replica {
                 kept.push_back(read);
             }
         }
-        leader.rounds.wanted_by_reads |= kept.iter().any(|read| !read.confirmed && read.after == leader.last_stamp);
-        leader.reads = kept;
+        self.leader.rounds.wanted_by_reads |=
+            kept.iter().any(|read| !read.confirmed && read.after == self.leader.last_stamp);
+        self.leader.reads = kept;
     }
 }

@@ -3,8 +3,9 @@
 use crate::config::ReadMode;
 use crate::entry::{Entry, Room};
 use crate::message::Message;
+use crate::paxos::leader::Leading;
 use crate::planted::{self, Bug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica};
 use crate::time::Instant;
 use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, Slot};
 use std::time::Duration;
@@ -29,28 +30,39 @@ pub(crate) struct Accepted {
 }
 
 impl Replica {
+    /// Old entries came back from the disk for a member that lags.
+    pub(crate) fn on_log_read(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
+        if let Some(mut leading) = self.leading() {
+            leading.stream_read_entries(to, first, entries, cx);
+        } else if !entries.is_empty() {
+            // It was read to help a candidate or follower that asked to catch up.
+            self.state.send(to, Message::Decided { first, entries, decided: self.state.decided }, cx);
+        }
+    }
+}
+
+impl Leading<'_> {
     /// Sends a member what it lacks, or a heartbeat if one is due: for a round that somebody waits for, or else unless a cover
     /// spares it.
     pub(super) fn stream_to(&mut self, node: NodeId, beat: bool, round: bool, cx: &mut Context<'_>) {
-        let (last, truncated) = (self.cursor.through, self.log.truncated());
+        let (last, truncated) = (self.state.cursor.through, self.state.log.truncated());
         let press = self.press_for(node, cx);
         let mut sent = false;
         loop {
-            let Role::Leader(leader) = &mut self.role else { return };
-            let Some(peer) = leader.peers.get_mut(&node) else { return };
+            let Some(peer) = self.leader.peers.get_mut(&node) else { return };
             if peer.next > last || peer.in_flight_bytes >= cx.config.peer_window_bytes {
                 break;
             }
             let (name, first) = (peer.name, peer.next);
-            let mut entries = self.log.run(first, last, cx.config.message_bytes);
+            let mut entries = self.state.log.run(first, last, cx.config.message_bytes);
             if entries.is_empty() {
                 // What has no room would be read again and again.
                 let reads = !peer.reading && (peer.room == Room::Enough || cx.now.instant >= peer.again_at);
                 if first <= truncated && beat {
-                    self.send(name, Message::Truncated { through: truncated }, cx);
+                    self.state.send(name, Message::Truncated { through: truncated }, cx);
                 } else if first > truncated && reads {
                     peer.reading = true;
-                    self.read_log(name, first, cx);
+                    self.state.read_log(name, first, cx);
                 }
                 break;
             }
@@ -64,12 +76,11 @@ impl Replica {
             self.send_accept(name, first, entries, cx);
             sent = true;
         }
-        let Role::Leader(leader) = &self.role else { return };
         // Entries are answered once they are on disk, and readers need not wait for that.
-        let read_for = round && leader.has_readers();
+        let read_for = round && self.leader.has_readers();
         if beat && !sent || read_for {
-            let Some(peer) = leader.peers.get(&node) else { return };
-            if !round && self.decided == last && peer.is_spared(self.decided, cx.now.instant) {
+            let Some(peer) = self.leader.peers.get(&node) else { return };
+            if !round && self.state.decided == last && peer.is_spared(self.state.decided, cx.now.instant) {
                 return;
             }
             let (name, first) = (peer.name, peer.next);
@@ -84,42 +95,33 @@ impl Replica {
 
     /// The same, with the slot up to which a full disk is to take entries out of its reserve.
     fn send_pressing(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, press: Slot, cx: &mut Context<'_>) {
-        let decided = self.decided;
+        let decided = self.state.decided;
         let vouches = self.vouch_for(to.node, cx);
-        let Role::Leader(leader) = &mut self.role else { return };
         if press >= first
             && !entries.is_empty()
-            && let Some(peer) = leader.peers.get_mut(&to.node)
+            && let Some(peer) = self.leader.peers.get_mut(&to.node)
             && (peer.pressed <= peer.through || first < peer.pressed)
         {
             peer.pressed = first;
         }
-        let leased = cx.config.read_mode == ReadMode::Lease && leader.leases;
+        let leased = cx.config.read_mode == ReadMode::Lease && self.leader.leases;
         let lease_nanos = if leased { crate::time::nanos(cx.config.lease) } else { 0 };
-        let (ballot, stamp) = (leader.ballot, leader.next_stamp(cx.now.instant));
+        let (ballot, stamp) = (self.leader.ballot, self.leader.next_stamp(cx.now.instant));
         let accept = Message::Accept { ballot, stamp, lease_nanos, first, entries, decided, vouches, press };
-        self.send(to, accept, cx);
+        self.state.send(to, accept, cx);
     }
 
-    /// Old entries came back from the disk for a member that lags.
-    pub(crate) fn on_log_read(&mut self, to: ReplicaName, first: Slot, mut entries: Vec<Entry>, cx: &mut Context<'_>) {
-        let decided = self.decided;
+    /// Continues a lagging member's stream with entries that were read from the log on disk.
+    fn stream_read_entries(&mut self, to: ReplicaName, first: Slot, mut entries: Vec<Entry>, cx: &mut Context<'_>) {
         let press = self.press_with(to.node, first, &entries, cx);
-        let Role::Leader(leader) = &mut self.role else {
-            // It was read to help a candidate or follower that asked to catch up.
-            if !entries.is_empty() {
-                self.send(to, Message::Decided { first, entries, decided }, cx);
-            }
-            return;
-        };
-        let Some(peer) = leader.peers.get_mut(&to.node).filter(|peer| peer.name == to) else { return };
+        let Some(peer) = self.leader.peers.get_mut(&to.node).filter(|peer| peer.name == to) else { return };
         peer.reading = false;
         // What its own log cannot give a member has from a snapshot.
-        let readable = first > self.decided_on_disk || !entries.is_empty();
+        let readable = first > self.state.decided_on_disk || !entries.is_empty();
         peer.unread = if readable { 0 } else { peer.unread + 1 };
         if peer.unread >= MOST_UNREAD {
             peer.unread = 0;
-            self.send(to, Message::Truncated { through: first }, cx);
+            self.state.send(to, Message::Truncated { through: first }, cx);
             return;
         }
         let takes = |(slot, entry): &(u64, &Entry)| peer.takes(Slot(*slot), entry, press);
@@ -136,13 +138,13 @@ impl Replica {
         self.send_pressing(to, first, entries, press, cx);
     }
 
-    pub(crate) fn on_accepted(&mut self, from: ReplicaName, accepted: Accepted, cx: &mut Context<'_>) {
-        let decided = self.decided;
-        let Role::Leader(leader) = &mut self.role else { return };
-        if leader.ballot != accepted.ballot || accepted.stamp > leader.last_stamp {
-            return;
+    /// Records an acknowledgement. Returns false if it belongs to another ballot or to an unknown member.
+    pub(crate) fn on_accepted(&mut self, from: ReplicaName, accepted: Accepted, cx: &Context<'_>) -> bool {
+        let decided = self.state.decided;
+        if self.leader.ballot != accepted.ballot || accepted.stamp > self.leader.last_stamp {
+            return false;
         }
-        let Some(peer) = leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return };
+        let Some(peer) = self.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return false };
         // After a silence nobody can tell when it wrote what it tells of.
         let was_heard = cx.now.instant.since(peer.answered_at) <= cx.lately();
         peer.level = accepted.level;
@@ -151,15 +153,15 @@ impl Replica {
         // A process that started anew may have yet to apply what its former self had.
         let since = if peer.process == process { peer.applied } else { Slot(0) };
         let is_idle = accepted.applied >= decided.min(accepted.through) && planted::on(Bug::IdleStoreCounts);
-        if was_heard && accepted.applied > since && accepted.applied >= leader.barrier || is_idle {
+        if was_heard && accepted.applied > since && accepted.applied >= self.leader.barrier || is_idle {
             peer.applied_at = Some(cx.now.instant);
         }
         (peer.process, peer.applied) = (process, since.max(accepted.applied));
-        leader.granted(from.node, accepted.stamp, accepted.lease_nanos, cx);
-        let last_stamp = leader.last_stamp;
-        let Some(peer) = leader.peers.get_mut(&from.node) else { return };
+        self.leader.granted(from.node, accepted.stamp, accepted.lease_nanos, cx);
+        let last_stamp = self.leader.last_stamp;
+        let Some(peer) = self.leader.peers.get_mut(&from.node) else { return false };
         peer.asked(accepted.ask, last_stamp, cx);
-        if was_heard && accepted.through > peer.through && accepted.through >= leader.barrier {
+        if was_heard && accepted.through > peer.through && accepted.through >= self.leader.barrier {
             peer.wrote_at = Some(cx.now.instant);
         }
         peer.acknowledged(accepted.through);
@@ -175,8 +177,8 @@ impl Replica {
                     peer.refused = (want, cx.now.instant);
                 }
             }
-            peer.rewind(want, leader.last_stamp);
+            peer.rewind(want, self.leader.last_stamp);
         }
-        self.try_decide(cx);
+        true
     }
 }

@@ -1,78 +1,89 @@
 //! The count of acknowledgements, by which slots are decided.
 
 use crate::group::Member;
+use crate::paxos::leader::Leading;
 use crate::paxos::quorum::{Miscount, Quorum};
 use crate::planted::{self, Bug, OrBug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::{Context, Replica, ReplicaState};
 use crate::types::Slot;
 
 impl Replica {
     /// Counts acknowledgements.
     pub(crate) fn try_decide(&mut self, cx: &mut Context<'_>) {
-        let Some(configuration) = &self.configuration else { return };
-        let Role::Leader(leader) = &self.role else { return };
-        let quorum = self.quorum(configuration);
+        if let Some(decided) = self.leading().and_then(|leading| leading.decidable(cx)) {
+            self.advance_decided(decided, cx);
+            self.after_structural(cx);
+        }
+    }
+}
+
+impl Leading<'_> {
+    /// Returns the last slot that a quorum has fsynced, if that is above the decided slot.
+    fn decidable(&self, cx: &Context<'_>) -> Option<Slot> {
+        let configuration = self.state.configuration.as_ref()?;
+        let quorum = self.state.quorum(configuration);
         let tally = self.tally(quorum);
-        let decided = match &leader.structural {
+        let decided = match &self.leader.structural {
             Some(structural) if structural.members && !planted::on(Bug::OldMajorityDecidesConfiguration) => {
                 let before = Slot(structural.slot.0 - 1);
-                let next = self.proposed_configuration(structural.slot);
+                let next = self.state.proposed_configuration(structural.slot);
                 let held = |next| self.assembled_tally(quorum.joint(Some(next)), cx) >= structural.slot;
                 // Only who has applied all before it knows of what the members must have assembled.
-                let knows = self.applied >= before || planted::on(Bug::UnassembledCounts);
+                let knows = self.state.applied >= before || planted::on(Bug::UnassembledCounts);
                 let both = knows && next.as_ref().is_some_and(held);
                 if both { structural.slot } else { tally.min(before) }
             }
             _ => tally,
         };
-        let decided = decided.min(self.cursor.through);
-        if decided > self.decided {
-            self.advance_decided(decided, cx);
-            self.after_structural(cx);
-        }
+        let decided = decided.min(self.state.cursor.through);
+        (decided > self.state.decided).then_some(decided)
     }
 
     /// Whether every majority that has to decide a slot has it on disk. For a set of members only those count that have assembled.
     pub(in crate::paxos) fn is_accepted(&self, slot: Slot, cx: &Context<'_>) -> bool {
-        let next = self.proposed_configuration(slot);
+        let next = self.state.proposed_configuration(slot);
         let assembles = next.is_some() && !planted::on(Bug::UnassembledKeepsLeader);
-        let Some(configuration) = &self.configuration else { return true };
-        let quorum = self.quorum(configuration).joint(next.as_ref());
+        let Some(configuration) = &self.state.configuration else { return true };
+        let quorum = self.state.quorum(configuration).joint(next.as_ref());
         slot <= if assembles { self.assembled_tally(quorum, cx) } else { self.tally(quorum) }
     }
 
     /// The last slot that a majority of `configuration` has on disk, with everything before it.
     fn tally(&self, quorum: Quorum<'_>) -> Slot {
-        self.tally_of(quorum, Slot(0), self.applied)
+        self.tally_of(quorum, Slot(0), self.state.applied)
     }
 
     /// The same, of those that hold all the positions the group has: what decides who may leave.
     fn assembled_tally(&self, quorum: Quorum<'_>, cx: &Context<'_>) -> Slot {
-        self.tally_of(quorum, self.to_assemble(), self.assembled_through(cx))
-    }
-
-    /// The slot that a member must have applied to hold all the positions of the group.
-    pub(in crate::paxos) fn to_assemble(&self) -> Slot {
-        let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
-        if planted::on(Bug::UnassembledCounts) { Slot(0) } else { reshaped }
+        self.tally_of(quorum, self.state.to_assemble(), self.state.assembled_through(cx))
     }
 
     /// The last slot that a majority of `configuration` has on disk, of members that have applied `needed`.
     fn tally_of(&self, quorum: Quorum<'_>, needed: Slot, own_applied: Slot) -> Slot {
-        let Role::Leader(leader) = &self.role else { return Slot(0) };
         let held_by = |member: &Member| {
-            if member.node == self.name.node {
-                let own =
-                    if planted::on(Bug::OwnVoteBeforeSync) { Some(self.cursor.through) } else { self.cursor.durable };
-                let counts = member.incarnation == self.name.incarnation && own_applied >= needed;
+            if member.node == self.state.name.node {
+                let own = if planted::on(Bug::OwnVoteBeforeSync) {
+                    Some(self.state.cursor.through)
+                } else {
+                    self.state.cursor.durable
+                };
+                let counts = member.incarnation == self.state.name.incarnation && own_applied >= needed;
                 return if counts { own.unwrap_or_default() } else { Slot(0) };
             }
-            let peer = leader.peers.get(&member.node).filter(|peer| peer.name.incarnation == member.incarnation);
+            let peer = self.leader.peers.get(&member.node).filter(|peer| peer.name.incarnation == member.incarnation);
             peer.filter(|peer| peer.applied >= needed).map_or(Slot(0), |peer| peer.through)
         };
         let quorum = quorum
             .or_bug(Bug::LearnerVoteCounts, || quorum.miscounted(Miscount::WithLearners))
             .or_bug(Bug::SmallerQuorum, || quorum.miscounted(Miscount::OneShort));
         quorum.value(held_by).unwrap_or_default()
+    }
+}
+
+impl ReplicaState {
+    /// The slot that a member must have applied to hold all the positions of the group.
+    pub(in crate::paxos) fn to_assemble(&self) -> Slot {
+        let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
+        if planted::on(Bug::UnassembledCounts) { Slot(0) } else { reshaped }
     }
 }

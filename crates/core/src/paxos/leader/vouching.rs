@@ -7,10 +7,11 @@
 use super::{Leader, Peer};
 use crate::group::Configuration;
 use crate::message::Message;
+use crate::paxos::leader::Leading;
 use crate::paxos::member_reads::MAX_OPEN_ASKS;
 use crate::paxos::quorum::{Miscount, Quorum};
 use crate::planted::{self, Bug, OrBug};
-use crate::replica::{Context, Replica, Role};
+use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::{Ballot, NodeId, ReplicaName, Slot};
 
@@ -44,14 +45,16 @@ impl Leader {
     }
 }
 
-impl Replica {
+impl Leading<'_> {
     /// A member that has promised `ballot`, and no higher one, asks on behalf of `reads` client reads.
     pub(crate) fn on_read_ask(&mut self, from: ReplicaName, ballot: Ballot, number: u64, reads: u32) {
-        let Some(leader) = self.role.leader_mut().filter(|leader| leader.ballot == ballot) else { return };
-        let Some(peer) = leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return };
+        if self.leader.ballot != ballot {
+            return;
+        }
+        let Some(peer) = self.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return };
         if planted::on(Bug::AskConfirmsOtherReads) {
-            leader.last_stamp = Instant(leader.last_stamp.0 + 1);
-            peer.stamp = leader.last_stamp;
+            self.leader.last_stamp = Instant(self.leader.last_stamp.0 + 1);
+            peer.stamp = self.leader.last_stamp;
         }
         // A repeated or overtaken ask needs no answer: the vouch for a later one serves its reads.
         if number <= peer.last_read_ask && !planted::on(Bug::AskNumbersRepeat) {
@@ -61,44 +64,44 @@ impl Replica {
         if peer.read_asks.len() >= MAX_OPEN_ASKS {
             peer.read_asks.pop_front();
         }
-        let ask = PendingAsk { number, after: leader.last_stamp, decided: self.decided, has_round: false };
+        let ask = PendingAsk { number, after: self.leader.last_stamp, decided: self.state.decided, has_round: false };
         peer.read_asks.push_back(ask);
-        self.reported_reads = self.reported_reads.saturating_add(u64::from(reads));
+        self.state.reported_reads = self.state.reported_reads.saturating_add(u64::from(reads));
     }
 
     /// Answers the newest confirmed ask of each member, and requests a round for the asks that remain.
     pub(super) fn release_asks(&mut self, cx: &mut Context<'_>) {
-        let Role::Leader(leader) = &self.role else { return };
-        if !leader.has_asks() {
+        if !self.leader.has_asks() {
             return;
         }
         // Earlier leaders may have decided slots up to the barrier, and other members anything past an adopted
         // configuration.
-        let is_adopted = leader.structural.is_some_and(|structural| structural.adopted);
+        let is_adopted = self.leader.awaits_adopted_configuration();
         let skips_barrier = planted::on(if is_adopted { Bug::VouchUnderAdopted } else { Bug::VouchBeforeBarrier });
-        let barrier = if skips_barrier { Slot(0) } else { leader.barrier };
-        if self.decided < barrier || self.recovery.is_some() {
+        let barrier = if skips_barrier { Slot(0) } else { self.leader.barrier };
+        if self.state.decided < barrier || self.state.recovery.is_some() {
             return;
         }
         let leased = cx.now.instant < self.lease_deadline(cx);
         while let Some((asker, ask)) = self.take_confirmed_ask(leased) {
-            let vouch = Message::ReadVouch { ballot: self.promised, ask: ask.number, slot: ask.decided.max(barrier) };
-            self.send(asker, vouch, cx);
+            let vouch =
+                Message::ReadVouch { ballot: self.state.promised, ask: ask.number, slot: ask.decided.max(barrier) };
+            self.state.send(asker, vouch, cx);
         }
-        let Role::Leader(leader) = &mut self.role else { return };
-        for ask in leader.peers.values_mut().filter_map(|peer| peer.read_asks.back_mut()) {
-            leader.rounds.wanted_by_reads |= !std::mem::replace(&mut ask.has_round, true);
+        for ask in self.leader.peers.values_mut().filter_map(|peer| peer.read_asks.back_mut()) {
+            self.leader.rounds.wanted_by_reads |= !std::mem::replace(&mut ask.has_round, true);
         }
     }
 
     /// Removes the newest confirmed ask of some member, together with that member's older asks.
     fn take_confirmed_ask(&mut self, leased: bool) -> Option<(ReplicaName, PendingAsk)> {
-        let (Role::Leader(leader), Some(configuration)) = (&mut self.role, &self.configuration) else { return None };
-        let (node, index) = leader.peers.iter().find_map(|(node, peer)| {
-            let index = peer.read_asks.iter().rposition(|ask| leased || leader.confirms(configuration, peer, ask))?;
+        let configuration = self.state.configuration.as_ref()?;
+        let (node, index) = self.leader.peers.iter().find_map(|(node, peer)| {
+            let index =
+                peer.read_asks.iter().rposition(|ask| leased || self.leader.confirms(configuration, peer, ask))?;
             Some((*node, index))
         })?;
-        let peer = leader.peers.get_mut(&node)?;
+        let peer = self.leader.peers.get_mut(&node)?;
         Some((peer.name, peer.read_asks.drain(..=index).next_back()?))
     }
 }
