@@ -29,7 +29,7 @@ use crate::durable::NodeRecord;
 use crate::effects::{Effects, Outgoing};
 use crate::message::PeerMessage;
 use crate::node::Node;
-use crate::paxos::leader::{Leader, Leading, Peer};
+use crate::paxos::leader::{Activity, Leader, Leading, Peer};
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::{Instant, Now, nanos};
@@ -418,7 +418,9 @@ impl Leading<'_> {
     /// Whether a beat may be sent for this group; it counts as a message of its leader's.
     fn beats(&mut self, node: NodeId, covered: &Covered, stamp: Instant) -> bool {
         let peer = self.leader.peers.get(&node).is_some_and(|peer| peer.name.incarnation == covered.incarnation);
-        let leads = self.leader.ballot == covered.ballot && self.leader.hand_over.is_none() && self.leader.leases;
+        let leads = self.leader.ballot == covered.ballot
+            && !self.is_busy_with(&[Activity::LeaderTransfer])
+            && self.leader.leases;
         if leads && peer {
             self.leader.last_stamp = self.leader.last_stamp.max(stamp);
         }
@@ -450,7 +452,8 @@ impl Leading<'_> {
         // So does a machine that may hang.
         let decided = self.state.decided == self.state.cursor.through && self.state.applied >= self.state.handed;
         let spared = self.leader.peers.values().all(|peer| peer.is_spared(self.state.decided, cx.now.instant));
-        if spared && decided && !expires && self.leader.is_quiet() {
+        if spared && decided && !expires && self.leader.is_quiet_but_for_reads(self.state) && !self.leader.has_readers()
+        {
             let until = self.leader.peers.values().map(|peer| peer.spared_until).min();
             self.leader.heartbeat_at =
                 until.map_or(self.leader.heartbeat_at, |until| until.max(self.leader.heartbeat_at));
@@ -478,8 +481,9 @@ impl Peer {
 impl Leader {
     /// Whether a member needs nothing but to be told now and then that its leader is there.
     fn is_idle(&self, state: &ReplicaState, peer: &Peer, cx: &Context<'_>) -> bool {
-        let settled =
-            self.is_quiet_but_for_reads() && state.applied >= self.barrier && state.decided == state.cursor.through;
+        let settled = self.is_quiet_but_for_reads(state)
+            && !self.is_busy_with(state, &[Activity::Barrier])
+            && state.decided == state.cursor.through;
         let answers = match cx.config.read_mode {
             ReadMode::Lease => peer.granted_until > cx.now.instant,
             ReadMode::Quorum => cx.now.instant.since(peer.answered_at) < spared_for(cx.config),

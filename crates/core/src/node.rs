@@ -241,7 +241,7 @@ impl Node {
     /// What keeps a group that is led here from anything new, if something does.
     #[must_use]
     pub fn busy(&self, group: GroupId) -> Option<Busy> {
-        self.replicas.get(&group).and_then(|replica| replica.busy())
+        self.replicas.get(&group).and_then(|replica| replica.as_leader()?.busy(&replica.state))
     }
 
     /// How busy a group that is led here is, for its neighbours to hear.

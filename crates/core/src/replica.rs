@@ -26,7 +26,6 @@ use crate::paxos::log::Log;
 use crate::paxos::member_reads::MemberReads;
 use crate::paxos::retirement::{Removal, Retired};
 use crate::planted::{self, Bug};
-use crate::policy::Busy;
 use crate::rng::Rng;
 use crate::time::{Instant, Now};
 use crate::types::{Ballot, FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot, WriteId};
@@ -495,7 +494,7 @@ impl Replica {
             Role::Follower(_) => {
                 self.state.report.is_none() || self.state.fetch.is_some() || self.state.member_reads.waits_for_machine()
             }
-            Role::Leader(leader) => leader.waits_for_machine(self.state.applied),
+            Role::Leader(leader) => leader.waits_for_machine(&self.state),
             Role::Candidate(_) | Role::Retired(_) | Role::Merged(_) => true,
         }
     }
@@ -531,7 +530,7 @@ impl Replica {
                 Some(stands.map_or(self.state.ask_at, |at| at.min(self.state.ask_at)))
             }
             Role::Candidate(candidate) => Some(candidate.deadline.min(self.state.ask_at)),
-            Role::Leader(leader) => Some(leader.deadline(self.state.applied)),
+            Role::Leader(leader) => Some(leader.deadline(&self.state)),
             Role::Retired(retired) => Some(retired.ask_at),
             Role::Merged(_) => Some(self.state.ask_at),
         };
@@ -582,23 +581,6 @@ impl Replica {
         // Before anything leaves that shows a slot as decided, readers beside the loop must wait for that slot.
         if !planted::on(Bug::FloorNotRaised) {
             self.state.word.raise_floor(self.state.decided);
-        }
-    }
-
-    /// What keeps the group from anything new, if it is led here.
-    pub(crate) fn busy(&self) -> Option<Busy> {
-        let leader = self.as_leader()?;
-        let locked = self.state.report.as_ref().is_none_or(|report| report.state.pending.is_some());
-        let changing = leader.change.is_some() || leader.structural.is_some() || self.state.applied < leader.barrier;
-        let changing = changing || self.state.recovery.is_some();
-        if locked {
-            Some(Busy::Locked)
-        } else if leader.operations.order.is_some() {
-            Some(Busy::Aligning)
-        } else if changing {
-            Some(Busy::ChangingMembers)
-        } else {
-            leader.hand_over.is_some().then_some(Busy::HandingOver)
         }
     }
 

@@ -20,7 +20,7 @@ use crate::config::ReadMode;
 use crate::effects::Effects;
 use crate::message::PeerMessage;
 use crate::node::Node;
-use crate::paxos::leader::Leading;
+use crate::paxos::leader::{Activity, Leading};
 use crate::paxos::round::patience;
 use crate::planted::{self, Bug};
 use crate::replica::Context;
@@ -131,7 +131,7 @@ impl Leading<'_> {
         // An older release would walk the whole cover for each beat, and a distant node would answer after the round
         // has widened.
         let is_cheap = peer.level >= FeatureLevel::MEMBER_READS && peer.trip < patience(cx.config);
-        if !is_cheap || cx.config.read_mode != ReadMode::Quorum || self.leader.hand_over.is_some() {
+        if !is_cheap || cx.config.read_mode != ReadMode::Quorum || self.is_busy_with(&[Activity::LeaderTransfer]) {
             return false;
         }
         let covered =

@@ -15,7 +15,7 @@ use crate::codec_enum;
 use crate::effects::{Refused, Reply};
 use crate::entry::{EntryKind, Room};
 use crate::group::{Configuration, GroupState, Link, Role as MemberRole};
-use crate::paxos::leader::{Leader, Leading, Peer};
+use crate::paxos::leader::{Activity, Leader, Leading, Peer};
 use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug};
 use crate::replica::Context;
@@ -126,22 +126,16 @@ impl Leading<'_> {
     ) {
         let seen = seen.filter(|_| !planted::on(Bug::RangeSeenIgnored));
         let refused = match &self.state.report {
-            Some(_) if self.state.applied < self.leader.barrier => {
+            Some(_) if self.is_busy_with(&[Activity::Barrier]) => {
                 Some(Refused::Later("the leader has just been elected".to_owned()))
             }
             Some(report) if seen.is_some_and(|seen| seen != report.state.range_version) => {
                 Some(Refused::Invalid("the group's range has changed since the order was given".to_owned()))
             }
             Some(report) => {
-                let busy = self.leader.change.is_some()
-                    || self.leader.operations.order.is_some()
-                    || self.leader.structural.is_some();
-                self.order_refusal(
-                    &report.state,
-                    &order,
-                    busy || self.leader.hand_over.is_some() || self.state.recovery.is_some(),
-                )
-                .or_else(|| self.split_too_early(&report.state, &order, cx))
+                let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_busy_with(&[Activity::AdminOperation]);
+                self.order_refusal(&report.state, &order, busy)
+                    .or_else(|| self.split_too_early(&report.state, &order, cx))
             }
             None => Some(Refused::NotLeader { leader: None }),
         };

@@ -11,7 +11,7 @@ use crate::effects::Outgoing;
 use crate::entry::EntryKind;
 use crate::group::{Configuration, GroupState, Link, Member, newest_lanes};
 use crate::message::PeerMessage;
-use crate::paxos::leader::Leading;
+use crate::paxos::leader::{Activity, Leading};
 use crate::planted::{self, Bug};
 use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
@@ -146,8 +146,8 @@ impl Leading<'_> {
     /// Goes on with whatever operation is under way, if there is news or it is time.
     pub(crate) fn advance_operations(&mut self, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
-        let (applied, now) = (self.state.applied, cx.now.instant);
-        if !self.leader.may_operate(applied) {
+        let now = cx.now.instant;
+        if self.is_busy_with(Activity::PAUSING) {
             return;
         }
         let operations = &mut self.leader.operations;

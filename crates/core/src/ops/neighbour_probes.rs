@@ -15,7 +15,7 @@
 
 use super::messages::GroupMessage;
 use crate::group::{Descriptor, GroupState, Link};
-use crate::paxos::leader::Leading;
+use crate::paxos::leader::{Activity, Leading};
 use crate::policy::GroupLoad;
 use crate::replica::{Context, Replica};
 use crate::ring::routing::{FarLinks, Question};
@@ -188,9 +188,9 @@ impl Replica {
 impl Leading<'_> {
     /// Asks the groups around, if it is this group's turn.
     pub(crate) fn look_around(&mut self, cx: &mut Context<'_>) {
-        let (now, applied, group) = (cx.now.instant, self.state.applied, self.state.name.group);
+        let (now, group) = (cx.now.instant, self.state.name.group);
         let surroundings = &self.leader.operations.surroundings;
-        if surroundings.again_at.is_some_and(|at| now < at) || !self.leader.may_operate(applied) {
+        if surroundings.again_at.is_some_and(|at| now < at) || self.is_busy_with(Activity::PAUSING) {
             return;
         }
         let Some(report) = &self.state.report else { return };

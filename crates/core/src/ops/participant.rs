@@ -5,7 +5,7 @@ use super::{OperationId, Pending, Prepare, Resolve, Surrender};
 use crate::codec::Encode;
 use crate::entry::EntryKind;
 use crate::group::{GroupState, Link};
-use crate::paxos::leader::Leading;
+use crate::paxos::leader::{Activity, Leading};
 use crate::planted::{self, Bug};
 use crate::replica::{Context, ReplicaState};
 use crate::types::{GroupId, NodeId, Slot};
@@ -19,7 +19,7 @@ impl Leading<'_> {
         message: GroupMessage,
         cx: &mut Context<'_>,
     ) {
-        let behind = self.state.applied < self.leader.barrier && !planted::on(Bug::NoRecordIsAbort);
+        let behind = self.is_busy_with(&[Activity::Barrier]) && !planted::on(Bug::NoRecordIsAbort);
         if behind || self.state.report.is_none() {
             // What is not applied yet may be the answer.
             return;
@@ -66,27 +66,24 @@ impl Leading<'_> {
 
     /// Another group, `by`, that is to take over from this one asks it to have these members, led by that node.
     fn on_align(&mut self, by: GroupId, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
-        let busy = self.is_locked() || self.state.recovery.is_some();
-        let group = self.state.name.group;
-        let moving =
-            self.leader.change.is_some() || self.leader.structural.is_some() || self.leader.hand_over.is_some();
-        let ordered = self.leader.operations.order.as_ref().is_some_and(|order| !order.yields(group, by));
-        if busy || moving || ordered || members.is_empty() {
+        if self.is_busy_for(by) || self.is_locked() || members.is_empty() {
             return;
         }
         self.give_way("a neighbour that is to take over from this group comes first", cx);
         self.align(members, leader, cx);
     }
 
+    /// Returns true if an activity of this leader takes precedence over a range transfer to the group `target`.
+    fn is_busy_for(&self, target: GroupId) -> bool {
+        let own = self.leader.operations.order.as_ref();
+        self.is_busy_with(Activity::EXCLUSIVE) || own.is_some_and(|own| !own.yields(self.state.name.group, target))
+    }
+
     /// Tells what this group is.
     fn on_inspect(&mut self, node: NodeId, from: GroupId, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
-        let moving =
-            self.leader.change.is_some() || self.leader.hand_over.is_some() || self.leader.structural.is_some();
-        let own = self.state.name.group;
-        let ordered = self.leader.operations.order.as_ref().is_some_and(|order| !order.yields(own, from));
         let locked = self.is_locked() && !planted::on(Bug::TwoPendingOperations);
-        let busy = moving || ordered || locked || self.state.recovery.is_some();
+        let busy = self.is_busy_for(from) || locked;
         let (link, operations, leader) = (state.link(), state.operations, self.state.name.node);
         self.state.tell_node(node, None, from, GroupMessage::Inspected { link, operations, leader, busy }, cx);
     }
@@ -104,13 +101,13 @@ impl Leading<'_> {
             let vote = self.vote_yes(surrender, cx);
             return self.state.tell_node(node, None, from, GroupMessage::Voted { operation, vote }, cx);
         }
-        let moving =
-            self.leader.change.is_some() || self.leader.hand_over.is_some() || self.leader.structural.is_some();
+
         if self.under_way(EntryKind::Prepare) {
             // Perhaps this very one. It is asked again.
             return;
         }
-        let busy = moving || self.lock_under_way() || self.state.recovery.is_some();
+        // This group's own admin operation is no obstacle until it has proposed an entry.
+        let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.lock_under_way();
         let ends = prepare.takeover.merge && !planted::on(Bug::RecoveredEndsUnknown);
         let refusal = if busy {
             Some("the group is busy with another change")

@@ -22,7 +22,7 @@ use crate::entry::{Entry, EntryKind};
 use crate::group::{Configuration, GroupState, Member, Role as MemberRole};
 use crate::message::Message;
 use crate::ops::messages::Standing;
-use crate::paxos::leader::{Leading, StepDown};
+use crate::paxos::leader::{Activity, Leading, StepDown};
 use crate::paxos::quorum::{Quorum, majority_of};
 use crate::planted::{self, Bug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
@@ -261,12 +261,13 @@ impl Leading<'_> {
     /// Takes the next step: once this replica leads and nothing is open any more, the entry that ends the group.
     #[must_use]
     pub(crate) fn advance_recovery(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
-        let awaited = self.state.recovery.as_ref().and_then(|_| self.state.awaited_beside(cx));
-        let ends =
-            self.state.recovery.is_some() && (self.under_way(EntryKind::Split) || self.under_way(EntryKind::Recover));
+        self.state.recovery.as_ref()?;
+        let awaited = self.state.awaited_beside(cx);
+        let ends = self.under_way(EntryKind::Split) || self.under_way(EntryKind::Recover);
+        // No leadership transfer starts during a recovery.
+        let is_busy = self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry, Activity::MembershipChange]);
         let (Some(recovery), Some(report)) = (&mut self.state.recovery, &self.state.report) else { return None };
-        if self.state.applied < self.leader.barrier || self.leader.structural.is_some() || self.leader.change.is_some()
-        {
+        if is_busy {
             if let (Some(_), Some(Pending::Gains { takeover, .. })) = (self.state.stalled, &report.state.pending) {
                 recovery.reason = format!(
                     "the replica of group {} here lacks a part of what this group has taken over from it",

@@ -5,7 +5,7 @@
 
 use crate::effects::MachineOrder;
 use crate::entry::EntryKind;
-use crate::paxos::leader::Leading;
+use crate::paxos::leader::{Activity, Leading};
 use crate::replica::Context;
 use crate::types::Slot;
 use bytes::Bytes;
@@ -30,17 +30,13 @@ impl Leading<'_> {
         let estimated = self.state.report.as_ref().is_some_and(|report| !report.counted && unlocked(&report.state));
         let (group, applied) = (self.state.name.group, self.state.applied);
         // A recovery may part the range without a new version, which is all that makes a count void.
-        let recovers = self.state.recovery.is_some();
-        let busy = recovers
-            || self.leader.structural.is_some()
-            || self.leader.change.is_some()
-            || self.leader.hand_over.is_some();
+        let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_busy_with(&[Activity::Barrier]);
         let free = match self.leader.count {
             Count::Idle => true,
             Count::Proposed(slot) => slot <= applied,
             Count::Asked | Count::Found => false,
         };
-        if estimated && free && !busy && self.leader.barrier <= applied {
+        if estimated && free && !busy {
             self.leader.count = Count::Asked;
             cx.effects.orders.push(MachineOrder::Count { group, count: 0 });
         }

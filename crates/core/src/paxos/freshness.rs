@@ -13,7 +13,7 @@
 //!
 //! An ask is a number that no process of this node uses twice, so an answer to somebody's former self counts for nothing.
 
-use crate::paxos::leader::Leading;
+use crate::paxos::leader::{Activity, Leading};
 use crate::planted::{self, Bug};
 use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
@@ -91,7 +91,7 @@ impl Leading<'_> {
     /// A leader vouches for itself, now and then and when it ceases to lead: as long as its lease held, or until it said what a majority
     /// has answered, nobody else had decided anything. If nobody else leads, its data is the youngest there is.
     pub(crate) fn vouch_for_itself(&mut self, cx: &Context<'_>) {
-        if self.leader.structural.is_some() || self.state.applied < self.leader.barrier {
+        if self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry]) {
             return;
         }
         let until = self.lease_deadline(cx).max(self.confirmed_stamp()).min(cx.now.instant);
@@ -103,7 +103,7 @@ impl Leading<'_> {
 
     /// Whether this leader knows everything that was acknowledged before it let out the stamp: nobody else has led until then.
     pub(crate) fn may_vouch(&self, asked_at: Instant, cx: &Context<'_>) -> bool {
-        let settled = self.leader.structural.is_none() && self.state.applied >= self.leader.barrier;
+        let settled = !self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry]);
         let leads = || {
             cx.now.instant < self.lease_deadline(cx)
                 || self.confirmed_stamp() > asked_at

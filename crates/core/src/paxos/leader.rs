@@ -13,6 +13,7 @@
 //! Everything a step brought in is proposed at its end, so batches grow by themselves with load. The decided mark rides
 //! on the next message. Every message asks for a lease; see [`crate::paxos::lease`].
 
+mod activity;
 mod log_time;
 mod peer;
 mod reads;
@@ -20,6 +21,7 @@ mod streaming;
 mod tally;
 mod vouching;
 
+pub(crate) use activity::Activity;
 pub(crate) use peer::Peer;
 pub(crate) use streaming::Accepted;
 
@@ -184,24 +186,21 @@ impl Leader {
         }
     }
 
-    pub(crate) fn deadline(&self, applied: Slot) -> Instant {
+    pub(crate) fn deadline(&self, state: &ReplicaState) -> Instant {
         // What stands still has no deadline, or it would come again and again.
-        let goes_on = self.may_operate(applied) || planted::on(Bug::DeadlineAtStandstill);
+        let goes_on = !self.is_busy_with(state, Activity::PAUSING) || planted::on(Bug::DeadlineAtStandstill);
         let operations = self.operations.deadline().filter(|_| goes_on);
         let others = [self.lingers_until, self.rounds.widens_at, operations];
         others.into_iter().flatten().fold(self.heartbeat_at, Instant::min)
     }
 
-    /// Whether operations among groups may take their next step.
-    pub(crate) fn may_operate(&self, applied: Slot) -> bool {
-        applied >= self.barrier && self.structural.is_none() && self.hand_over.is_none()
-    }
-
     /// Whether the barrier, a read or an order waits until more is applied.
-    pub(crate) fn waits_for_machine(&self, applied: Slot) -> bool {
-        let orders = self.change.is_some() || self.hand_over.is_some() || self.structural.is_some();
-        let reads = self.reads.iter().any(|read| read.index > applied);
-        applied < self.barrier || reads || orders || self.log_time_base.is_none()
+    pub(crate) fn waits_for_machine(&self, state: &ReplicaState) -> bool {
+        self.is_busy_with(
+            state,
+            &[Activity::Barrier, Activity::StructuralEntry, Activity::MembershipChange, Activity::LeaderTransfer],
+        ) || self.reads.iter().any(|read| read.index > state.applied)
+            || self.log_time_base.is_none()
     }
 
     /// Returns true if a quorum has replied within `timeout` (etcd's CheckQuorum).
@@ -247,14 +246,10 @@ impl Leader {
         }
     }
 
-    /// Whether nobody waits for anything here.
-    pub(crate) fn is_quiet(&self) -> bool {
-        self.is_quiet_but_for_reads() && !self.has_readers()
-    }
-
     /// Whether at most reads wait here.
-    pub(crate) fn is_quiet_but_for_reads(&self) -> bool {
-        let changes = self.structural.is_some() || self.change.is_some() || self.hand_over.is_some();
+    pub(crate) fn is_quiet_but_for_reads(&self, state: &ReplicaState) -> bool {
+        let changes = self
+            .is_busy_with(state, &[Activity::StructuralEntry, Activity::MembershipChange, Activity::LeaderTransfer]);
         !changes && self.queue.is_empty() && self.own.is_empty() && !self.rounds.wanted
     }
 
@@ -496,9 +491,9 @@ impl Leading<'_> {
             let in_flight = self.state.cursor.through.0 - self.state.decided.0;
             self.leader.lingers_until = None;
             let changes = self.leader.change.as_ref().is_some_and(Change::waits_for_decisions);
-            let closed = (self.leader.structural.is_some() || changes) && !planted::on(Bug::WindowOfTwo);
+            let closed = (self.is_busy_with(&[Activity::StructuralEntry]) || changes) && !planted::on(Bug::WindowOfTwo);
             let window = if self.leader.owes_much_time(cx) { 1 } else { cx.config.pipeline_entries };
-            if closed || self.leader.hand_over.is_some() || in_flight >= window {
+            if closed || self.is_busy_with(&[Activity::LeaderTransfer]) || in_flight >= window {
                 return;
             }
             // Whoever promises another leader tells of all that is undecided in one message, which must fit a frame.
@@ -564,7 +559,10 @@ impl Leading<'_> {
         let least = least.min(cx.config.feature_level).min(cx.cluster_level);
         if least <= level {
             self.leader.level_proposed = false;
-        } else if !self.leader.level_proposed && self.leader.structural.is_none() && self.leader.change.is_none() {
+        } else if !self.leader.level_proposed
+            && !self.is_busy_with(&[Activity::StructuralEntry, Activity::MembershipChange])
+        {
+            // Only a change of members can invalidate the minimum. A recovery may even need the higher level.
             self.leader.level_proposed = true;
             self.leader.propose_own(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
         }

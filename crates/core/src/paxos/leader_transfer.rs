@@ -3,7 +3,7 @@
 use crate::effects::{Refused, Reply};
 use crate::entry::Room;
 use crate::message::Message;
-use crate::paxos::leader::{Leading, Peer, StepDown};
+use crate::paxos::leader::{Activity, Leading, Peer, StepDown};
 use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
@@ -46,17 +46,13 @@ impl Leading<'_> {
 
     /// An operator's order to let another member lead.
     pub(crate) fn on_order_hand_over(&mut self, request: RequestId, to: NodeId, cx: &mut Context<'_>) {
-        let (votes, recovering) = (self.state.member_votes(to), self.state.recovery.is_some());
+        let votes = self.state.member_votes(to);
         let own = to == self.state.name.node;
 
         if own {
             cx.reply(request, Reply::Done);
-        } else if !votes
-            || recovering
-            || self.leader.hand_over.is_some()
-            || self.leader.structural.is_some()
-            || self.leader.change.is_some()
-        {
+        } else if !votes || self.is_busy_with(Activity::EXCLUSIVE) {
+            // An admin operation is no obstacle: a stopping node cannot wait for it, and the next leader finishes it.
             let why = if votes { "the group is busy with another change" } else { "the node is no voter of the group" };
             cx.reply(request, Reply::Refused(Refused::Invalid(why.to_owned())));
         } else {
@@ -74,10 +70,7 @@ impl Leading<'_> {
             return;
         };
         let since = *self.leader.stalled_since.get_or_insert(cx.now.instant);
-        let busy = self.leader.hand_over.is_some() || self.leader.structural.is_some() || self.leader.change.is_some();
-        // Only the one whom a recovery began with can bring it to its end.
-        let busy = busy || self.state.recovery.is_some();
-        if busy || cx.now.instant.since(since) < cx.config.election_max {
+        if self.is_busy_with(Activity::EXCLUSIVE) || cx.now.instant.since(since) < cx.config.election_max {
             return;
         }
         let votes =

@@ -11,7 +11,7 @@
 use crate::config::ReadMode;
 use crate::group::Member;
 use crate::paxos::acceptor::Grant;
-use crate::paxos::leader::Leading;
+use crate::paxos::leader::{Activity, Leading};
 use crate::paxos::quorum::{Miscount, Quorum};
 use crate::planted::{self, Bug, OrBug};
 use crate::replica::Context;
@@ -25,7 +25,7 @@ impl Leading<'_> {
             // Nobody reads by the leave of too few.
             return Instant(0);
         }
-        let structural = self.leader.structural.is_some() && !planted::on(Bug::WordNotWithdrawn);
+        let structural = self.is_busy_with(&[Activity::StructuralEntry]) && !planted::on(Bug::WordNotWithdrawn);
         if cx.config.read_mode == ReadMode::Quorum || structural {
             return Instant(0);
         }
@@ -72,9 +72,9 @@ impl Leading<'_> {
 
     /// Shows readers beside the loop what they may do.
     pub(crate) fn publish(&self, cx: &Context<'_>) {
-        let structural = self.leader.structural.is_some() && !planted::on(Bug::WordNotWithdrawn);
-        let barred = self.state.applied < self.leader.barrier && !planted::on(Bug::NoBarrier);
-        if structural || barred || self.leader.hand_over.is_some() {
+        let structural = self.is_busy_with(&[Activity::StructuralEntry]) && !planted::on(Bug::WordNotWithdrawn);
+        let barred = self.is_busy_with(&[Activity::Barrier]) && !planted::on(Bug::NoBarrier);
+        if structural || barred || self.is_busy_with(&[Activity::LeaderTransfer]) {
             return;
         }
         let deadline = self.lease_deadline(cx);

@@ -21,6 +21,7 @@ use crate::codec::{Decode, Encode};
 use crate::effects::{Refused, Reply};
 use crate::entry::{EntryKind, Room};
 use crate::group::{Configuration, Member, Role as MemberRole};
+use crate::paxos::leader::Activity;
 
 use crate::ops::Obligation;
 use crate::ops::recovery::slot_here;
@@ -296,11 +297,13 @@ impl Leading<'_> {
         let Some(configuration) = &self.state.configuration else {
             return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
         };
-        let busy = self.leader.change.is_some()
-            || self.leader.structural.is_some()
-            || self.leader.operations.order.is_some()
-            || self.state.recovery.is_some()
-            || self.is_locked();
+        // A leadership transfer only delays the change. If the transfer succeeds, the client is redirected.
+        let busy = self.is_busy_with(&[
+            Activity::StructuralEntry,
+            Activity::MembershipChange,
+            Activity::AdminOperation,
+            Activity::Recovery,
+        ]) || self.is_locked();
         match invalid_change(configuration, &add, &remove, busy) {
             Some(why) => cx.reply(request, Reply::Refused(Refused::Invalid(why))),
             None => self.leader.change = Some(Change::new(Some(request), add, remove, cx)),
@@ -363,8 +366,10 @@ impl Leading<'_> {
         let has_probe = self.leader.has_own(EntryKind::Noop);
         // Else it is this leader that was silent, or stood still.
         let hears = self.leader.hears_majority(self.state, cx.config.election_min, cx);
+        let (awaits_barrier, is_paused) =
+            (self.is_busy_with(&[Activity::Barrier]), self.is_busy_with(Activity::PAUSING));
         let Some(change) = &mut self.leader.change else { return };
-        if barred < self.leader.barrier && change.stage == ChangeStage::Inviting && cx.now.instant >= change.deadline {
+        if awaits_barrier && change.stage == ChangeStage::Inviting && cx.now.instant >= change.deadline {
             // Nothing of it was proposed, and nobody can tell when anything will be.
             let why = "the leader could not apply its first entry in time: a majority may have no room, or its own store lags";
             let request = change.request;
@@ -372,7 +377,7 @@ impl Leading<'_> {
             cx.reply_to(request, Reply::Refused(Refused::GivenUp(why.to_owned())));
             return;
         }
-        if self.leader.structural.is_some() || barred < self.leader.barrier || self.leader.hand_over.is_some() {
+        if is_paused {
             return;
         }
         // A neighbour's replicas that lie beside those of former members may hold what moved. Should this group be lost before the neighbour has heard,
@@ -588,10 +593,9 @@ impl Leading<'_> {
     /// Whether the set is left unproposed only because the members have yet to show that they can decide it.
     fn rule_out(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
         let Some(configuration) = self.state.configuration.clone() else { return false };
-        let rests = !self.is_unsettled(&configuration, cx) && !self.is_locked() && self.state.recovery.is_none();
-        let busy =
-            self.leader.change.is_some() || self.leader.hand_over.is_some() || self.leader.operations.order.is_some();
-        let settled = self.leader.structural.is_none() && self.state.applied >= self.leader.barrier && !busy;
+        let rests = !self.is_unsettled(&configuration, cx) && !self.is_locked();
+        let settled = !self.is_busy_with(Activity::EXCLUSIVE)
+            && !self.is_busy_with(&[Activity::Barrier, Activity::AdminOperation]);
         let invited = from.incarnation.0 > configuration.version.0 && configuration.member(from.node).is_none();
         if !(invited && rests && settled) {
             return false;

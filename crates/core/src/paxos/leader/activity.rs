@@ -1,0 +1,71 @@
+//! The activities that can occupy a leader, and the one check for them.
+//!
+//! Each caller of [`Leader::is_busy_with`] names the activities that it waits for. New work waits for
+//! [`Activity::EXCLUSIVE`]; a caller that starts work with a shorter list gives its reason.
+
+use super::{Leader, Leading};
+use crate::policy::Busy;
+use crate::replica::ReplicaState;
+
+/// An activity in progress at a leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Activity {
+    /// The first entry of this ballot is not applied yet, so the applied state may be stale.
+    Barrier,
+    /// An entry that changes the members or the key range is proposed and undecided.
+    StructuralEntry,
+    /// A membership change is in progress, in any of its stages.
+    MembershipChange,
+    /// A leadership transfer waits for its target to catch up.
+    LeaderTransfer,
+    /// This leader runs a split, merge or repartition for an operator or a policy.
+    AdminOperation,
+    /// An unsafe recovery is in progress.
+    Recovery,
+}
+
+impl Activity {
+    /// The activities that are about to change the leader, the members or the key range.
+    pub(crate) const EXCLUSIVE: &[Self] =
+        &[Self::StructuralEntry, Self::MembershipChange, Self::LeaderTransfer, Self::Recovery];
+
+    /// The activities that pause group operations, membership changes and lease reads.
+    pub(crate) const PAUSING: &[Self] = &[Self::Barrier, Self::StructuralEntry, Self::LeaderTransfer];
+}
+
+impl Leader {
+    /// Returns true if any of `activities` is in progress.
+    #[inline]
+    pub(crate) fn is_busy_with(&self, state: &ReplicaState, activities: &[Activity]) -> bool {
+        activities.iter().any(|activity| match activity {
+            Activity::Barrier => state.applied < self.barrier,
+            Activity::StructuralEntry => self.structural.is_some(),
+            Activity::MembershipChange => self.change.is_some(),
+            Activity::LeaderTransfer => self.hand_over.is_some(),
+            Activity::AdminOperation => self.operations.order.is_some(),
+            Activity::Recovery => state.recovery.is_some(),
+        })
+    }
+
+    /// Returns the reason why the policies must not start anything in this group, if there is one.
+    pub(crate) fn busy(&self, state: &ReplicaState) -> Option<Busy> {
+        use Activity::{AdminOperation, Barrier, LeaderTransfer, MembershipChange, Recovery, StructuralEntry};
+        if state.report.as_ref().is_none_or(|report| report.state.pending.is_some()) {
+            Some(Busy::Locked)
+        } else if self.is_busy_with(state, &[AdminOperation]) {
+            Some(Busy::Aligning)
+        } else if self.is_busy_with(state, &[MembershipChange, StructuralEntry, Barrier, Recovery]) {
+            Some(Busy::ChangingMembers)
+        } else {
+            self.is_busy_with(state, &[LeaderTransfer]).then_some(Busy::HandingOver)
+        }
+    }
+}
+
+impl Leading<'_> {
+    /// Returns true if any of `activities` is in progress.
+    #[inline]
+    pub(crate) fn is_busy_with(&self, activities: &[Activity]) -> bool {
+        self.leader.is_busy_with(self.state, activities)
+    }
+}
