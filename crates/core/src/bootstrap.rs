@@ -20,7 +20,8 @@ use crate::effects::{Effects, MachineOrder, Outgoing};
 use crate::group::{Configuration, GroupState, Member, Role as MemberRole};
 use crate::message::PeerMessage;
 use crate::node::{AfterSync, Node};
-use crate::planted::{self, Bug};
+use crate::paxos::quorum::majority_of;
+use crate::planted::{Bug, OrBug};
 use crate::replica::{Replica, Role};
 use crate::time::{Instant, LogTime, Now};
 use crate::types::{ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId, ReplicaName, Slot};
@@ -208,10 +209,10 @@ impl Node {
         effects.dials.extend(others);
         if born {
             // Those at the addresses may all have gone, or never have been near the groups here.
-            effects.seeks = !planted::on(Bug::SeedsAskedAlone);
+            effects.seeks = true.or_bug(Bug::SeedsAskedAlone, || false);
             return;
         }
-        if self.birth.is_bound_on_disk || self.record.binding.is_some() && planted::on(Bug::BoundBeforeSync) {
+        if self.birth.is_bound_on_disk.or_bug(Bug::BoundBeforeSync, || self.record.binding.is_some()) {
             self.send_bind(effects);
         } else {
             self.consider_binding(now, effects);
@@ -282,7 +283,7 @@ impl Node {
             // A learner never stands, and one that was removed would wait for ever.
             Role::Follower(_) => replica.state.configuration.is_none() || !replica.state.votes(),
             // Those whom a set needs that it found may be gone, after others took their places.
-            Role::Leader(leader) => leader.awaits_adopted_configuration() && !planted::on(Bug::AdoptedAsksNobody),
+            Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdoptedAsksNobody, || false),
             Role::Merged(_) => replica.state.configuration.is_none(),
         };
         let asks = |group: &GroupId| self.replicas.get(group).is_some_and(|replica| seeks(replica));
@@ -345,11 +346,10 @@ impl Node {
         if !named(self.record.node) || !named(from) {
             return;
         }
-        let rebinds = planted::on(Bug::FounderRebinds) && self.record.cluster.is_none();
-        if self.record.binding.is_none() && self.record.cluster.is_none() || rebinds {
+        if self.record.binding.is_none().or_bug(Bug::FounderRebinds, || true) && self.record.cluster.is_none() {
             let theirs = addresses(&binding);
             let ours: BTreeSet<&String> = self.birth.origin.founders.iter().collect();
-            if theirs != ours && !rebinds {
+            if (theirs != ours).or_bug(Bug::FounderRebinds, || false) {
                 self.birth.problem = Some(format!("node {from} was given another list of founders: {theirs:?}"));
                 return;
             }
@@ -395,8 +395,8 @@ impl Node {
         let said: Vec<Instant> =
             binding.founders.iter().filter_map(|(node, _)| self.birth.bound.get(node).copied()).collect();
         let living = said.iter().filter(|at| now.since(**at) < FRESH).count();
-        let all = if planted::on(Bug::BornBeforeAllBound) { founders / 2 + 1 } else { founders };
-        if self.record.cluster.is_none() && said.len() >= all && living * 2 > founders {
+        let all = founders.or_bug(Bug::BornBeforeAllBound, || majority_of(founders));
+        if self.record.cluster.is_none() && said.len() >= all && living >= majority_of(founders) {
             self.be_born(effects);
         }
     }

@@ -30,7 +30,7 @@ use crate::effects::{Effects, Outgoing};
 use crate::message::PeerMessage;
 use crate::node::Node;
 use crate::paxos::leader::{Activity, Leader, Leading, Peer};
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::{Instant, Now, nanos};
 use crate::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName};
@@ -50,7 +50,7 @@ const SPARED_FOR: u32 = 3;
 /// For how long an answer to a beat spares the group's own heartbeat. Should nobody speak for the group any more, its own word must
 /// come before followers stand for election.
 fn spared_for(config: &Config) -> Duration {
-    let most = if planted::on(Bug::CoverSparesTooLong) { Duration::MAX } else { config.election_min / 2 };
+    let most = (config.election_min / 2).or_bug(Bug::CoverSparesTooLong, || Duration::MAX);
     (config.heartbeat * SPARED_FOR).min(most)
 }
 
@@ -182,7 +182,7 @@ impl Node {
         let without = without.into_iter().map(|covered| covered.group).collect();
         let generation = self.covers.number(&self.record);
         let asked = self.covers.next_ask(&self.record, now.instant);
-        let generation = if planted::on(Bug::CoverNamedByProposal) { proposal } else { generation };
+        let generation = generation.or_bug(Bug::CoverNamedByProposal, || proposal);
         self.covers.held.insert(from, Held { proposal, generation, groups, asked, checked_at: None });
         say(effects, from, PeerMessage::Covered { proposal, generation, without });
     }

@@ -22,7 +22,7 @@ use crate::ops::Pending;
 use crate::ops::messages::{GroupEnvelope, GroupMessage};
 use crate::ops::neighbour_probes::{Looked, Looking};
 use crate::paxos::leader::Leading;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::policy::{Busy, GroupLoad};
 use crate::readiness::Membership;
 use crate::replica::{Context, Replica, Role};
@@ -668,7 +668,7 @@ impl Node {
             self.replicas.insert(group, replica);
             return false;
         }
-        let is_braked = self.congested && (replica.state.stalled.is_some() || planted::on(Bug::CongestionBrakesAll));
+        let is_braked = self.congested && (replica.state.stalled.is_some().or_bug(Bug::CongestionBrakesAll, || true));
         let mut cx = self.context(now, effects);
         if is_braked {
             cx.room = cx.room.min(Room::Removals);
@@ -725,7 +725,7 @@ impl Node {
     /// wait behind it for as long as the disk is full: so something follows that has a right to the reserve.
     fn press_outstanding(&mut self, effects: &mut Effects) {
         let bytes: usize = self.outstanding.iter().map(|batch| batch.bytes).sum();
-        if bytes > 0 && crate::paxos::disk_space::fits_reserve(bytes) && !planted::on(Bug::FullDiskHeldUp) {
+        if bytes > 0 && crate::paxos::disk_space::fits_reserve(bytes).or_bug(Bug::FullDiskHeldUp, || false) {
             self.taken += bytes;
             self.write_record(effects);
         }
@@ -838,7 +838,7 @@ impl Node {
             return;
         }
         match self.replicas.get(&to.group) {
-            Some(replica) if replica.state.name == to || planted::on(Bug::IncarnationIgnored) => {}
+            Some(replica) if (replica.state.name == to).or_bug(Bug::IncarnationIgnored, || true) => {}
             Some(replica) if replica.state.name.incarnation < to.incarnation => {
                 // The group speaks to a later incarnation: this one was removed and should learn it.
                 self.with(now, to.group, effects, |replica, cx| replica.state.ask_membership_of(from, cx));

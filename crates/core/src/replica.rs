@@ -25,7 +25,7 @@ use crate::paxos::leader_transfer::HandingOver;
 use crate::paxos::log::Log;
 use crate::paxos::member_reads::MemberReads;
 use crate::paxos::retirement::{Removal, Retired};
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::rng::Rng;
 use crate::time::{Instant, Now};
 use crate::types::{Ballot, FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot, WriteId};
@@ -285,11 +285,8 @@ impl Replica {
         for (slot, ballot, entry) in recovered.entries {
             replica.state.log.set(slot, ballot, entry);
         }
-        let term = if planted::on(Bug::RestartWaitOfTodaysTerm) {
-            cx.config.lease
-        } else {
-            std::time::Duration::from_nanos(cx.record.longest_lease_nanos)
-        };
+        let term = std::time::Duration::from_nanos(cx.record.longest_lease_nanos)
+            .or_bug(Bug::RestartWaitOfTodaysTerm, || cx.config.lease);
         if !planted::on(Bug::NoRestartWait) {
             replica.state.no_promise_before = cx.now.instant.after(term);
         }
@@ -352,6 +349,12 @@ impl Replica {
             Some(mut leading) => act(&mut leading, cx),
             None => cx.reply(request, Reply::Refused(self.refused_not_leader())),
         }
+    }
+
+    /// Returns the merge that ended this replica's group, if there was one.
+    pub(crate) fn merged_into(&self) -> Option<Merger> {
+        let Role::Merged(merger) = self.role else { return None };
+        Some(merger)
     }
 
     /// Returns the leader that this replica follows, if it is a follower and knows one.
@@ -479,7 +482,7 @@ impl Replica {
         (self.state.applied, self.state.moved_at) = (report.applied, cx.now.instant);
         self.state.report = Some(report);
         self.state.stalled = self.state.stalled.filter(|(slot, _)| *slot > self.state.applied);
-        let marked = if planted::on(Bug::LogReadPastMark) { self.state.decided } else { self.state.decided_on_disk };
+        let marked = self.state.decided_on_disk.or_bug(Bug::LogReadPastMark, || self.state.decided);
         self.state.log.trim(self.state.applied.min(marked), cx.log_memory());
         if planted::on(Bug::TruncatedTooFar) {
             self.state.flushed = self.state.applied;
@@ -501,9 +504,7 @@ impl Replica {
 
     /// Whether this replica's machine may take over from `loser`, for the first time or again after a crash.
     fn may_be_made_of(&self, loser: GroupId, cx: &Context<'_>) -> bool {
-        if let Role::Merged(merger) = &self.role
-            && !planted::on(Bug::MergedGainerNeedsNothing)
-        {
+        if let Some(merger) = self.merged_into().or_bug(Bug::MergedGainerNeedsNothing, || None) {
             // It no longer tells what it was made of, and is made again until its heir is durable.
             return cx
                 .beside
@@ -517,8 +518,7 @@ impl Replica {
         let takes = matches!(&state.pending, Some(Pending::Gains { loser: link, .. }) if link.group == loser);
         // Two that are left over, each with a takeover of the other begun, would keep each other for ever.
         let is_over = self.state.dismissed
-            && self.state.applied >= self.state.decided
-            && !planted::on(Bug::LeftoversKeepEachOther);
+            && (self.state.applied >= self.state.decided).or_bug(Bug::LeftoversKeepEachOther, || false);
         forgot || took || takes && !is_over
     }
 
@@ -613,7 +613,7 @@ impl ReplicaState {
     fn close_gap(&mut self, cx: &mut Context<'_>) {
         // Only the end can be missing, so the last one speaks for all.
         let held = self.applied <= self.log.truncated() || self.log.get(self.applied).is_some();
-        let unsure = self.decided_on_disk < self.applied && !planted::on(Bug::UnsureLogKept);
+        let unsure = (self.decided_on_disk < self.applied).or_bug(Bug::UnsureLogKept, || false);
         if !held || unsure {
             let through = self.applied;
             self.log.truncate(through);
@@ -713,9 +713,9 @@ impl ReplicaState {
         // For want of room those that lag for long do without it. They take snapshots, if their disks have more.
         let most = if cx.short { SHORT_RETAIN_BYTES } else { usize::MAX };
         let kept = few.max(self.log.beyond(cx.config.log_retain_bytes.min(most)));
-        let keeps = !cx.short || !planted::on(Bug::ShortKeepsNothing);
-        let mut through = if keeps { self.flushed.min(kept) } else { self.flushed };
-        self.pins.retain(|_, (_, until)| cx.now.instant < *until && !planted::on(Bug::LogCutBehindSnapshot));
+        let kept = kept.or_bug(Bug::ShortKeepsNothing, || if cx.short { self.flushed } else { kept });
+        let mut through = self.flushed.min(kept);
+        self.pins.retain(|_, (_, until)| (cx.now.instant < *until).or_bug(Bug::LogCutBehindSnapshot, || false));
         through = self.pins.values().map(|(slot, _)| *slot).fold(through, Slot::min);
         if through > self.log.truncated() {
             self.log.truncate(through);
@@ -742,11 +742,11 @@ impl ReplicaState {
                         .is_some_and(|loser| !loser.state.gone && loser.state.decided_on_disk >= gain.seal)
         };
         // Nor counts what may have to be decided again, by members that are gone by then.
-        let known = self.is_configured_for_good() || planted::on(Bug::ChangeDoneUntold);
+        let known = self.is_configured_for_good().or_bug(Bug::ChangeDoneUntold, || true);
         let applied = if known { self.applied } else { self.applied.min(Slot(self.configuration_slot.0 - 1)) };
         // Nor a split that a crash would take back: boundaries move on the strength of it.
         let durable = self.decided_on_disk.max(self.flushed).max(Slot(1));
-        let is_unsure = report.state.reshaped > durable && !planted::on(Bug::SplitToldUnsynced);
+        let is_unsure = (report.state.reshaped > durable).or_bug(Bug::SplitToldUnsynced, || false);
         let applied = if is_unsure { applied.min(durable) } else { applied };
         match gained.iter().find(|gain| !safe(gain)) {
             _ if forgotten => applied.min(self.flushed),
@@ -759,19 +759,19 @@ impl ReplicaState {
     /// waits for was never here, unless somebody else is on the way there. Nor is one that is still to be born, of whoever is.
     fn is_unreplayed(&self) -> bool {
         let moves = self.report.is_some() && self.stalled.is_none();
-        moves && self.applied < self.replays_through && !planted::on(Bug::ForgottenUnreplayed)
+        moves && (self.applied < self.replays_through).or_bug(Bug::ForgottenUnreplayed, || false)
     }
 
     /// Whether something here could not be made again, should the process die, without this replica: groups that were born of
     /// it, and gainers beside it. Of what has yet to be replayed nobody can tell.
     pub(crate) fn is_needed_here(&self, cx: &Context<'_>) -> bool {
         let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
-        let bore = self.flushed < reshaped && !planted::on(Bug::ParentForgottenUnflushed);
+        let bore = (self.flushed < reshaped).or_bug(Bug::ParentForgottenUnflushed, || false);
         let parted =
-            |gainer: &Replica| gainer.may_be_made_of(self.name.group, cx) && !planted::on(Bug::AssembledInMemory);
+            |gainer: &Replica| gainer.may_be_made_of(self.name.group, cx).or_bug(Bug::AssembledInMemory, || false);
         // What was handed to the machine may bear or part as well.
         let works = self.report.is_some() && self.stalled.is_none() && self.applied < self.handed;
-        let works = works && !planted::on(Bug::ForgottenUnreplayed);
+        let works = works.or_bug(Bug::ForgottenUnreplayed, || false);
         bore || works || self.awaits_replay(cx) || cx.beside.values().any(|gainer| parted(gainer))
     }
 
@@ -791,7 +791,7 @@ impl ReplicaState {
     /// A changed promise goes to disk at once; a changed decided mark rides along.
     fn flush_hard(&mut self, cx: &mut Context<'_>) {
         // The mark never goes back: a replica that is still to be born again has its log, and knows how much of it is decided.
-        let known = if planted::on(Bug::DecidedMarkFalls) { Slot(0) } else { self.hard.decided };
+        let known = self.hard.decided.or_bug(Bug::DecidedMarkFalls, || Slot(0));
         let decided = self.decided.max(known);
         let state = HardState { promised: self.promised, decided, led_round: self.hard.led_round };
         let promised = state.promised != self.hard.promised;
@@ -805,7 +805,7 @@ impl ReplicaState {
         let seal = self.report.as_ref().and_then(|report| report.state.pending.as_ref()).and_then(Pending::seal);
         let reshaped = self.report.as_ref().map(|report| report.state.reshaped);
         let moved =
-            |slot: Slot| self.hard.decided < slot && slot <= state.decided && !planted::on(Bug::AssembledInMemory);
+            |slot: Slot| self.hard.decided < slot && (slot <= state.decided).or_bug(Bug::AssembledInMemory, || false);
         let sealed = seal.into_iter().chain(reshaped).any(moved);
         // After a restart only what the mark covers is known to be the decided entries.
         let flushed = self.hard.decided < self.flushed;
@@ -824,8 +824,7 @@ impl ReplicaState {
     /// Has old entries read back from the disk, for a member that lags. Only up to the decided mark on disk: above it the disk
     /// may still hold what was accepted before.
     pub(crate) fn read_log(&self, to: ReplicaName, first: Slot, cx: &mut Context<'_>) {
-        let last =
-            if planted::on(Bug::LogReadPastMark) { self.decided } else { self.decided.min(self.decided_on_disk) };
+        let last = self.decided.min(self.decided_on_disk).or_bug(Bug::LogReadPastMark, || self.decided);
         let (group, bytes) = (self.name.group, cx.config.message_bytes);
         cx.effects.log_reads.push(LogRead { group, to, first, last, bytes });
     }
@@ -848,6 +847,6 @@ impl ReplicaState {
             let record = cx.record.clone();
             cx.write(Write::Node { record });
         }
-        if planted::on(Bug::LeaseToldUnsynced) { longer } else { nanos > cx.lease_on_disk }
+        (nanos > cx.lease_on_disk).or_bug(Bug::LeaseToldUnsynced, || longer)
     }
 }

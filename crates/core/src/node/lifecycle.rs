@@ -8,7 +8,7 @@ use crate::input::MachineReport;
 use crate::message::{Envelope, Message, PeerMessage, Refusal};
 use crate::ops::recovery::is_recovery;
 use crate::paxos::acceptor::Unsynced;
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Replica, Role};
 use crate::time::Now;
 use crate::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot};
@@ -26,10 +26,9 @@ impl Node {
         self.heed_recoveries(&report, effects);
         match self.replicas.get(&child.group) {
             Some(replica) if replica.state.name == child => {
-                let again = planted::on(Bug::FirstBallotLedAgain) && leader == child.node;
                 self.with(now, child.group, effects, |replica, cx| {
                     replica.on_born(report, cx);
-                    if again {
+                    if planted::on(Bug::FirstBallotLedAgain) && leader == child.node {
                         replica.state.promised = Ballot::ZERO;
                         replica.lead_first_ballot(cx);
                     }
@@ -81,7 +80,7 @@ impl Node {
             let report = gained.and_then(|gained| gained.state.report.as_ref());
             let owed = report.is_some_and(|report| report.state.owes_burial(*group, merger.at));
             let durable =
-                gained.is_none_or(|gained| gained.state.flushed >= merger.at || planted::on(Bug::AssembledInMemory));
+                gained.is_none_or(|gained| (gained.state.flushed >= merger.at).or_bug(Bug::AssembledInMemory, || true));
             if (gainer == Some(merger.into) || gained.is_none()) && durable && !owed {
                 settled.push((*group, *merger));
             }
@@ -198,7 +197,7 @@ impl Node {
     pub(super) fn has_room_for(&self, name: ReplicaName) -> bool {
         let is_child = name.incarnation == Incarnation(1);
         let fits = !self.is_full() && (is_child || self.incoming() < self.config.max_incoming);
-        fits || is_child && !planted::on(Bug::FullNodeRefusesChild)
+        fits || is_child.or_bug(Bug::FullNodeRefusesChild, || false)
     }
 
     fn is_full(&self) -> bool {
@@ -250,7 +249,7 @@ impl Node {
         let merger = self.tombstones.get(to.group).and_then(|gone| gone.merged);
         // Those who buried it may all be gone, and only members that came later be left.
         let merger = merger.or_else(|| self.absorber_of(to.group).filter(|merger| self.has_settled(to.group, *merger)));
-        let merger = merger.filter(|_| !planted::on(Bug::GoneUntold));
+        let merger = merger.or_bug(Bug::GoneUntold, || None);
         if let Some(Merger { into, at }) = merger {
             let message = PeerMessage::Gone { to, into, at };
             effects.messages.push(Outgoing { to: to.node, address: None, bulk: false, message });
@@ -261,7 +260,7 @@ impl Node {
     /// the one that has not, and cannot before it knows.
     pub(super) fn tell_merged(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
         let merger = self.tombstones.get(gone.group).and_then(|tombstone| tombstone.merged);
-        if merger.or_else(|| self.absorber_of(gone.group)).is_some() && !planted::on(Bug::MergedChildUntold) {
+        if merger.or_else(|| self.absorber_of(gone.group)).is_some().or_bug(Bug::MergedChildUntold, || false) {
             let message = Message::Merged { decided: Slot(0) };
             let message = PeerMessage::Replica { envelope: Envelope { from: gone, to, message } };
             effects.messages.push(Outgoing { to: to.node, address: None, bulk: false, message });

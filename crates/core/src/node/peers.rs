@@ -5,7 +5,7 @@ use crate::durable::{NodeRecord, PeerRecord, Write};
 use crate::effects::Effects;
 use crate::input::MachineReport;
 use crate::message::{Hello, HelloError};
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::types::NodeId;
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ impl Node {
         if !self.booted {
             return Err(HelloError::Unrecorded);
         }
-        if hello.to.is_some_and(|to| to != self.record.node) && !planted::on(Bug::TargetNotChecked) {
+        if hello.to.is_some_and(|to| to != self.record.node).or_bug(Bug::TargetNotChecked, || false) {
             return Err(HelloError::OtherNode);
         }
         if let (Some(ours), Some(theirs)) = (self.record.cluster, hello.cluster)
@@ -58,7 +58,7 @@ impl Node {
     /// why when it comes with the next.
     #[must_use]
     pub fn is_condemned(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.condemned) && !planted::on(Bug::CondemnedHeard)
+        self.peers.get(&node).is_some_and(|peer| peer.condemned).or_bug(Bug::CondemnedHeard, || false)
     }
 
     /// All nodes that this one has noted nobody is to listen to.
@@ -91,10 +91,10 @@ impl Node {
 
     /// Whether a node that was seen at the boot `known` cannot have come to this hello from there.
     pub(super) fn is_rolled_back(&self, hello: &Hello, known: &PeerRecord) -> bool {
-        if planted::on(Bug::RollbackNotRefused) || planted::on(Bug::LineageNotChecked) && hello.boot > known.boot {
-            return false;
-        }
-        hello.remembers(known) == Some(false)
+        let is_rolled_back = hello.remembers(known) == Some(false);
+        is_rolled_back
+            .or_bug(Bug::RollbackNotRefused, || false)
+            .or_bug(Bug::LineageNotChecked, || is_rolled_back && hello.boot <= known.boot)
     }
 
     pub(super) fn give_up(&mut self, effects: &mut Effects) {

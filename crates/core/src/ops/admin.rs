@@ -17,7 +17,7 @@ use crate::entry::{EntryKind, Room};
 use crate::group::{Configuration, GroupState, Link, Role as MemberRole};
 use crate::paxos::leader::{Activity, Leader, Leading, Peer};
 use crate::paxos::quorum::Quorum;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::ring::{KeyRange, Position};
 use crate::time::Instant;
@@ -124,7 +124,7 @@ impl Leading<'_> {
         (seen, loser): (Option<RangeVersion>, Option<(GroupId, RangeVersion)>),
         cx: &mut Context<'_>,
     ) {
-        let seen = seen.filter(|_| !planted::on(Bug::RangeSeenIgnored));
+        let seen = seen.or_bug(Bug::RangeSeenIgnored, || None);
         let refused = match &self.state.report {
             Some(_) if self.is_busy_with(&[Activity::Barrier]) => {
                 Some(Refused::Later("the leader has just been elected".to_owned()))
@@ -172,7 +172,7 @@ impl Leading<'_> {
 
     /// Why an order makes no sense, if so.
     fn order_refusal(&self, state: &GroupState, order: &Order, busy: bool) -> Option<Refused> {
-        if busy || state.pending.is_some() && !planted::on(Bug::TwoPendingOperations) {
+        if busy || state.pending.is_some().or_bug(Bug::TwoPendingOperations, || false) {
             return Some(Refused::Invalid("the group is busy with another operation".to_owned()));
         }
         let why = match order {
@@ -191,7 +191,7 @@ impl Leading<'_> {
             }
         };
         let awaited = self.awaited_by_neighbour(state).filter(|_| matches!(order, Order::Split { .. }));
-        let awaited = awaited.filter(|_| !planted::on(Bug::RecoveredSplitsUnknown));
+        let awaited = awaited.or_bug(Bug::RecoveredSplitsUnknown, || None);
         why.map(|why| Refused::Invalid(why.to_owned())).or_else(|| awaited.map(|why| Refused::GivenUp(why.to_owned())))
     }
 
@@ -199,8 +199,8 @@ impl Leading<'_> {
     /// Nor does a group forget a child before a majority holds it: no snapshot waits for one that is forgotten.
     fn split_too_early(&self, state: &GroupState, order: &Order, cx: &Context<'_>) -> Option<Refused> {
         let Order::Split { .. } = order else { return None };
-        let gained = state.gained.last().filter(|_| !planted::on(Bug::SplitBeforeAssembled)).map(|gain| gain.at);
-        let forgets = state.children.len() >= super::MAX_CHILDREN && !planted::on(Bug::ChildForgottenEarly);
+        let gained = state.gained.last().or_bug(Bug::SplitBeforeAssembled, || None).map(|gain| gain.at);
+        let forgets = (state.children.len() >= super::MAX_CHILDREN).or_bug(Bug::ChildForgottenEarly, || false);
         let forgotten = state.children.first().filter(|_| forgets).map(|(_, at)| *at);
         let at = gained.max(forgotten)?;
         let why = match forgotten == Some(at) {
@@ -241,10 +241,8 @@ impl Leading<'_> {
                     return;
                 }
                 // The child may be a neighbour no more by the time that the machine reports.
-                let born = match planted::on(Bug::SplitJudgedByLink) {
-                    true => state.links.successor.group == child,
-                    false => state.children.iter().any(|(born, _)| *born == child),
-                };
+                let born = state.children.iter().any(|(born, _)| *born == child);
+                let born = born.or_bug(Bug::SplitJudgedByLink, || state.links.successor.group == child);
                 let why = || Reply::Refused(Refused::Invalid("the group has changed meanwhile".to_owned()));
                 self.end_order(if born { Reply::Born { child } } else { why() }, cx);
             }
@@ -262,7 +260,7 @@ impl Leading<'_> {
                 self.end_order(Reply::Refused(Refused::GivenUp(order.reason)), cx);
             }
             Stage::Preparing if cx.now.instant < order.pause_until => {}
-            Stage::Preparing if state.pending.is_some() && !planted::on(Bug::TwoPendingOperations) => {}
+            Stage::Preparing if state.pending.is_some().or_bug(Bug::TwoPendingOperations, || false) => {}
             Stage::Preparing => self.prepare_takeover(state, &order, due, cx),
         }
     }
@@ -340,7 +338,7 @@ impl Leading<'_> {
         if inspected.busy {
             return self.pause_order("the neighbour is busy with another operation", cx);
         }
-        let seen = order.neighbour_version.filter(|_| !planted::on(Bug::NeighbourSeenIgnored));
+        let seen = order.neighbour_version.or_bug(Bug::NeighbourSeenIgnored, || None);
         if seen.is_some_and(|seen| seen != inspected.link.range_version) {
             let why = "the neighbour's range has changed since the order was given".to_owned();
             return self.end_order(Reply::Refused(Refused::Invalid(why)), cx);
@@ -357,17 +355,17 @@ impl Leading<'_> {
         let falls_behind = |peer: &Peer| {
             let silent = !peer.has_answered() || cx.now.instant.since(peer.answered_at) > patience;
             let lags = peer.room < Room::Enough || peer.applied < reshaped || peer.through < truncated;
-            (silent || lags) && !planted::on(Bug::MovesWhileSilent)
+            (silent || lags).or_bug(Bug::MovesWhileSilent, || false)
         };
         let lags = self.state.assembled_through(cx) < reshaped
-            || cx.room < Room::Enough && !planted::on(Bug::FullLeaderShifts)
+            || (cx.room < Room::Enough).or_bug(Bug::FullLeaderShifts, || false)
             || self.leader.peers.values().any(falls_behind);
         if boundary.is_some() && lags {
             return self.pause_order("a member of this group does not answer, lags behind or has a full disk", cx);
         }
         let aligned = super::transitions::same_voters(&state.configuration.members, &inspected.link.members);
         let together = inspected.leader == self.state.name.node;
-        if (!aligned || !together) && !planted::on(Bug::UnalignedTakeover) {
+        if (!aligned || !together).or_bug(Bug::UnalignedTakeover, || false) {
             // It is asked again and again; what it says next tells whether it has followed.
             let members = state.configuration.members.iter().map(|member| (member.node, member.address.clone()));
             let align = GroupMessage::Align { members: members.collect(), leader: self.state.name.node };

@@ -12,7 +12,7 @@ use crate::entry::EntryKind;
 use crate::group::{Configuration, GroupState, Link, Member, newest_lanes};
 use crate::message::PeerMessage;
 use crate::paxos::leader::{Activity, Leading};
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
 use crate::types::{FeatureLevel, GroupId, NodeId, Slot};
@@ -72,7 +72,7 @@ impl Operations {
     /// The losers that do not acknowledge an outcome, as they were at its Begin. They may have heard it, and left every node that is known.
     pub(crate) fn sought_losers<'a>(&self, state: &'a ReplicaState) -> impl Iterator<Item = &'a Link> {
         let seeks = self.tellings >= SEEK_TELLINGS;
-        let report = state.report.as_ref().filter(|_| seeks && !planted::on(Bug::LoserNotSought));
+        let report = state.report.as_ref().filter(|_| seeks.or_bug(Bug::LoserNotSought, || false));
         report.into_iter().flat_map(|report| &report.state.outbox).filter_map(|obligation| match obligation {
             Obligation::Tell { loser, .. } => Some(loser),
             Obligation::Bury { .. } => None,
@@ -117,7 +117,7 @@ impl Leading<'_> {
     /// Whether a group operation holds this group, or is about to.
     pub(crate) fn is_locked(&self) -> bool {
         let pending = self.state.report.as_ref().is_some_and(|report| report.state.pending.is_some());
-        (pending || self.lock_under_way()) && !planted::on(Bug::ConfigurationWhileLocked)
+        (pending || self.lock_under_way()).or_bug(Bug::ConfigurationWhileLocked, || false)
     }
 
     /// Says something to every member of another group that is known.
@@ -275,10 +275,8 @@ impl Leading<'_> {
         if !state.outbox.iter().any(|obligation| matches!(obligation, Obligation::Tell { .. })) {
             (self.leader.operations.tellings, self.leader.operations.hinted) = (0, Vec::new());
         }
-        for obligation in &state.outbox {
-            if planted::on(Bug::OutboxNotInherited) && obligation.operation().slot < self.leader.barrier {
-                continue;
-            }
+        let first = Slot(0).or_bug(Bug::OutboxNotInherited, || self.leader.barrier);
+        for obligation in state.outbox.iter().filter(|obligation| obligation.operation().slot >= first) {
             match obligation {
                 // Until everybody has taken over what moved, the loser keeps it: its replicas are where it is taken from.
                 Obligation::Tell { operation, committed: Some(at), .. }
@@ -289,8 +287,8 @@ impl Leading<'_> {
                         slot_here(self.state.name.group, operation, *at),
                     ) => {}
                 Obligation::Tell { operation, loser, committed } if due => {
-                    let lost = planted::on(Bug::DecisionLostAtLeaderChange);
-                    let committed = committed.filter(|at| !lost || *at >= self.leader.barrier);
+                    let committed = (*committed)
+                        .or_bug(Bug::DecisionLostAtLeaderChange, || committed.filter(|at| *at >= self.leader.barrier));
                     let message = GroupMessage::Resolve { operation: *operation, committed };
                     self.leader.operations.tellings = self.leader.operations.tellings.saturating_add(1);
                     let mut loser = loser.clone();
@@ -304,7 +302,7 @@ impl Leading<'_> {
                 Obligation::Tell { .. } => {}
                 Obligation::Bury { operation, at, .. } => {
                     let assembled =
-                        all_applied(self.leader, members.as_ref(), applied, *at) || planted::on(Bug::BuriedAtOnce);
+                        all_applied(self.leader, members.as_ref(), applied, *at).or_bug(Bug::BuriedAtOnce, || true);
                     if assembled && !self.under_way(EntryKind::Settle) {
                         self.settle_operation(*operation);
                     }
@@ -345,18 +343,19 @@ impl Leading<'_> {
         let (members, applied) = (self.state.configuration.as_ref(), self.state.assembled_through(cx));
         let assembled = |at: Slot| all_applied(self.leader, members, applied, slot_here(own, &operation, at));
         let standing = match owed {
-            Some(Obligation::Tell { .. }) if planted::on(Bug::AbortAfterCommit) => Standing::Aborted,
-            Some(Obligation::Tell { committed: Some(at), .. }) if !assembled(*at) => Standing::Undecided,
-            Some(Obligation::Tell { committed: Some(at), .. } | Obligation::Bury { at, .. }) => {
-                Standing::Committed { at: *at }
+            Some(Obligation::Tell { committed: Some(at), .. }) => {
+                let standing = if assembled(*at) { Standing::Committed { at: *at } } else { Standing::Undecided };
+                standing.or_bug(Bug::AbortAfterCommit, || Standing::Aborted)
             }
+            Some(Obligation::Bury { at, .. }) => Standing::Committed { at: *at },
             Some(Obligation::Tell { committed: None, .. }) => Standing::Aborted,
             None if pending => Standing::Undecided,
-            None if planted::on(Bug::NoRecordIsAbort) => Standing::Aborted,
+
             // Everybody has heard: the asker is behind and hears it from its own group, unless that has forgotten.
             None => {
                 let current = self.knows_what_was_decided(operation, cx);
-                match self.state.standing_of_unknown(operation, current) {
+                let standing = self.state.standing_of_unknown(operation, current);
+                match standing.or_bug(Bug::NoRecordIsAbort, || Some(Standing::Aborted)) {
                     Some(standing) => standing,
                     None => return,
                 }
@@ -374,9 +373,6 @@ impl Leading<'_> {
     /// Whether this leader has applied all that was decided before it was first asked about an operation: by its lease, or, without
     /// one, because a majority has answered what it sent since. Whoever asks, asks again.
     pub(super) fn knows_what_was_decided(&mut self, operation: OperationId, cx: &Context<'_>) -> bool {
-        if planted::on(Bug::BusyLoserSilent) && self.state.applied < self.state.decided {
-            return false;
-        }
         let is_leased = cx.now.instant < self.lease_deadline(cx);
         let (round, decided, applied) = (self.confirmed_stamp(), self.state.decided, self.state.applied);
         let asked = &mut self.leader.operations.asked;
@@ -386,7 +382,7 @@ impl Leading<'_> {
         }
         let (after, decided) = *asked.entry(operation).or_insert((self.leader.last_stamp, decided));
         let is_confirmed = is_leased || round > after;
-        if is_confirmed && applied >= decided {
+        if is_confirmed && applied >= decided.or_bug(Bug::BusyLoserSilent, || self.state.decided) {
             asked.remove(&operation);
             return true;
         }
@@ -431,9 +427,9 @@ impl ReplicaState {
 pub(super) fn fit_for_entry(mut surrender: Surrender, gainer: &GroupState, entry_bytes: usize) -> Option<Surrender> {
     // At the first level an earlier state of a lane that the gainer knows would be trusted.
     let level = gainer.feature_level.max(surrender.feature_level);
-    if level >= FeatureLevel::CORRECTED && !planted::on(Bug::CommitWithAllLanes) {
+    if (level >= FeatureLevel::CORRECTED).or_bug(Bug::CommitWithAllLanes, || false) {
         let (lanes, forgotten) = newest_lanes(&surrender.lanes, entry_bytes.min(MOST_COMMITTED_LANES)).ok()?;
-        let forgotten = forgotten.filter(|_| !planted::on(Bug::LeftOutUnforgotten));
+        let forgotten = forgotten.or_bug(Bug::LeftOutUnforgotten, || None);
         (surrender.lanes, surrender.forgotten) = (lanes, surrender.forgotten.max(forgotten.unwrap_or_default()));
     }
     Some(surrender)

@@ -19,7 +19,7 @@ use crate::codec::Encode;
 use crate::entry::EntryKind;
 use crate::group::{Configuration, GroupState, Link};
 use crate::paxos::leader::Leading;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
@@ -149,7 +149,7 @@ impl Leading<'_> {
         let adjacent = link.range.start == state.range.end || link.range.end == state.range.start;
         // What is no news was known already, or was replaced by something later.
         let old = sides.iter().any(|known| known.group == link.group && !is_newer(&link, known));
-        let known = (!ends && !news && (adjacent || old)) || planted::on(Bug::LinkAcknowledgedUnread);
+        let known = (!ends && !news && (adjacent || old)).or_bug(Bug::LinkAcknowledgedUnread, || true);
         if news && !ends {
             self.take_link(link.clone());
         }

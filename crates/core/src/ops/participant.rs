@@ -6,7 +6,7 @@ use crate::codec::Encode;
 use crate::entry::EntryKind;
 use crate::group::{GroupState, Link};
 use crate::paxos::leader::{Activity, Leading};
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, ReplicaState};
 use crate::types::{GroupId, NodeId, Slot};
 
@@ -19,7 +19,7 @@ impl Leading<'_> {
         message: GroupMessage,
         cx: &mut Context<'_>,
     ) {
-        let behind = self.is_busy_with(&[Activity::Barrier]) && !planted::on(Bug::NoRecordIsAbort);
+        let behind = self.is_busy_with(&[Activity::Barrier]).or_bug(Bug::NoRecordIsAbort, || false);
         if behind || self.state.report.is_none() {
             // What is not applied yet may be the answer.
             return;
@@ -82,7 +82,7 @@ impl Leading<'_> {
     /// Tells what this group is.
     fn on_inspect(&mut self, node: NodeId, from: GroupId, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
-        let locked = self.is_locked() && !planted::on(Bug::TwoPendingOperations);
+        let locked = self.is_locked().or_bug(Bug::TwoPendingOperations, || false);
         let busy = self.is_busy_for(from) || locked;
         let (link, operations, leader) = (state.link(), state.operations, self.state.name.node);
         self.state.tell_node(node, None, from, GroupMessage::Inspected { link, operations, leader, busy }, cx);
@@ -108,7 +108,7 @@ impl Leading<'_> {
         }
         // This group's own admin operation is no obstacle until it has proposed an entry.
         let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.lock_under_way();
-        let ends = prepare.takeover.merge && !planted::on(Bug::RecoveredEndsUnknown);
+        let ends = prepare.takeover.merge.or_bug(Bug::RecoveredEndsUnknown, || false);
         let refusal = if busy {
             Some("the group is busy with another change")
         } else if let Some(why) = self.awaited_by_neighbour(&state).filter(|_| ends) {
@@ -129,13 +129,13 @@ impl Leading<'_> {
     /// Whether a majority holds every child. A member may accept a seal without knowing that the split before it is decided, and a snapshot of
     /// the gainer then ends its machine before that has borne the child.
     fn has_borne_children(&self, state: &GroupState, cx: &Context<'_>) -> bool {
-        let last = state.children.last().filter(|_| !planted::on(Bug::MergedBeforeChild));
+        let last = state.children.last().or_bug(Bug::MergedBeforeChild, || None);
         last.is_none_or(|(_, at)| self.most_have_applied(state, *at, cx))
     }
 
     /// A vote tells the clock as it is now: the seal may be long ago, and keys that move have grown older since.
     fn vote_yes(&self, surrender: &Surrender, cx: &Context<'_>) -> Vote {
-        let now = self.log_time_now(cx).filter(|_| !planted::on(Bug::ClockOfSeal));
+        let now = self.log_time_now(cx).or_bug(Bug::ClockOfSeal, || None);
         let log_time = now.unwrap_or(surrender.log_time);
         Vote::Yes { surrender: Surrender { log_time, ..surrender.clone() } }
     }
@@ -164,11 +164,14 @@ impl Leading<'_> {
         cx: &mut Context<'_>,
     ) {
         let waited = self.pending_for(operation, cx.now.instant);
-        if self.state.recovery.is_some() && planted::on(Bug::RecoveryPresumesAbort) {
-            if !self.under_way(EntryKind::Resolve) {
+        let asks = due && waited > cx.config.group_resend * 3;
+        let asks = asks.or_bug(Bug::RecoveryPresumesAbort, || {
+            if self.state.recovery.is_some() && !self.under_way(EntryKind::Resolve) {
                 self.leader.propose_own(EntryKind::Resolve, Resolve { operation, committed: None }.to_bytes());
             }
-        } else if due && waited > cx.config.group_resend * 3 {
+            asks && self.state.recovery.is_none()
+        });
+        if asks {
             self.tell_group(gainer, &GroupMessage::Ask { operation }, cx);
         }
     }

@@ -24,7 +24,7 @@ use crate::message::Message;
 use crate::ops::messages::Standing;
 use crate::paxos::leader::{Activity, Leading, StepDown};
 use crate::paxos::quorum::{Quorum, majority_of};
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::ring::KeyRange;
 use crate::time::Instant;
@@ -65,7 +65,8 @@ enum Awaited {
 impl Recovery {
     /// Who must have promised, and accepted.
     pub(crate) fn quorum(&self, own: NodeId) -> impl Iterator<Item = NodeId> + '_ {
-        self.survivors.iter().copied().filter(move |node| *node == own || !planted::on(Bug::RecoveryAsksNobody))
+        let only = None.or_bug(Bug::RecoveryAsksNobody, || Some(own));
+        self.survivors.iter().copied().filter(move |node| only.is_none_or(|only| only == *node))
     }
 
     /// Whether a member is lost: it votes, and is not among those that are left.
@@ -115,7 +116,7 @@ impl Recovery {
 
     /// What the survivors may go on with of the group's range. Or else why there is nothing.
     fn left(&self, state: &GroupState) -> Result<Left, String> {
-        let claims = if planted::on(Bug::ClaimsIgnored) { &[][..] } else { &self.claims };
+        let claims = self.claims.as_slice().or_bug(Bug::ClaimsIgnored, || &[]);
         let left = claims::left_beside(state.group, (&state.range, state.range_version), claims)?;
         let whole = matches!(&left, Left::Part(kept) if kept.range == state.range) && self.spared.is_empty();
         if whole || self.understand(state) {
@@ -146,7 +147,7 @@ impl Replica {
         let condemned = condemned.iter().chain(to_condemn).copied().collect();
         let known = self.state.configuration.iter().filter(|known| known.version <= order.configuration_version);
         let left = known.flat_map(Configuration::voters).map(|member| member.node);
-        let is_spared = |node: &NodeId| !order.voters.contains(node) && !planted::on(Bug::SparedForgotten);
+        let is_spared = |node: &NodeId| (!order.voters.contains(node)).or_bug(Bug::SparedForgotten, || false);
         let spared: Vec<NodeId> = left.filter(is_spared).collect();
         let claims = order.claims;
         let too_many = || format!("an order names at most {MAX_CLAIMS} claims of other groups, not {}", claims.len());
@@ -154,13 +155,13 @@ impl Replica {
         if let Some(why) = refusal.or_else(|| self.recovery_refusal(&order.survivors, &spared, &condemned, cx)) {
             cx.reply(request, Reply::Refused(Refused::Invalid(why)));
         } else if let Some((from, _)) =
-            order.ahead.filter(|(_, slot)| *slot > self.state.decided && !planted::on(Bug::AheadIgnored))
+            order.ahead.filter(|(_, slot)| (*slot > self.state.decided).or_bug(Bug::AheadIgnored, || false))
         {
             // What was decided and only learners have is kept, and nothing that it replaced is found in the survivors' logs.
             self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
             let why = format!("node {} knows more of what was decided: that is fetched first", from.node);
             cx.reply(request, Reply::Refused(Refused::Later(why)));
-        } else if order.asks_for.is_some() && !planted::on(Bug::AskedIsOrdered) {
+        } else if order.asks_for.is_some().or_bug(Bug::AskedIsOrdered, || false) {
             cx.reply(request, Reply::Done);
         } else {
             let deadline = cx.now.instant.after(cx.config.change_patience);
@@ -219,7 +220,7 @@ impl Replica {
         };
         let heard = |member: &&Member| {
             let known = [survivors, spared].concat().contains(&member.node) || condemned.contains(&member.node);
-            !known && !planted::on(Bug::RecoversUncondemned)
+            (!known).or_bug(Bug::RecoversUncondemned, || false)
         };
         if matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
             Some("the replica here has left the group".to_owned())

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::group::count::half;
 use crate::group::{Configuration, GroupState, Link, Links, Member, Role};
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::ring::KeyRange;
 use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, LinksVersion, NodeId, OperationCounter, Slot};
 use bytes::Bytes;
@@ -279,7 +279,7 @@ impl GroupState {
         let range = joined(&self.range, &takeover.moving);
         let whole = loser.range == takeover.moving;
         let same = same_voters(&self.configuration.members, &loser.members);
-        if self.pending.is_some() && !planted::on(Bug::TwoPendingOperations) {
+        if self.pending.is_some().or_bug(Bug::TwoPendingOperations, || false) {
             Some("another operation holds the group")
         } else if begin.range_version != self.range_version || begin.configuration_version != self.configuration.version
         {
@@ -288,7 +288,7 @@ impl GroupState {
             Some("the other group is not a neighbour")
         } else if takeover.merge != whole || !takeover.merge && remainder(&loser.range, &takeover.moving).is_none() {
             Some("the boundary lies outside the neighbour's range")
-        } else if !same && !planted::on(Bug::UnalignedTakeover) {
+        } else if (!same).or_bug(Bug::UnalignedTakeover, || false) {
             Some("the members differ")
         } else {
             None
@@ -316,10 +316,10 @@ impl GroupState {
             remainder(&self.range, &takeover.moving).is_some()
         };
         let moved = takeover.range_version != self.range_version || !fits;
-        let changed = moved && !planted::on(Bug::VersionNotChecked)
+        let changed = moved.or_bug(Bug::VersionNotChecked, || false)
             || takeover.configuration_version != self.configuration.version
-            || takeover.operations != self.operations && !planted::on(Bug::LatePrepareLocks);
-        let busy = self.pending.is_some() && !planted::on(Bug::TwoPendingOperations);
+            || (takeover.operations != self.operations).or_bug(Bug::LatePrepareLocks, || false);
+        let busy = self.pending.is_some().or_bug(Bug::TwoPendingOperations, || false);
         if takeover.loser != self.group {
             Some("another group is meant")
         } else if busy {
@@ -328,7 +328,8 @@ impl GroupState {
             Some("the group has changed")
         } else if takeover.merge && !self.outbox.is_empty() {
             Some("the group still owes others what it decided")
-        } else if !same_voters(&self.configuration.members, &gainer.members) && !planted::on(Bug::UnalignedTakeover) {
+        } else if (!same_voters(&self.configuration.members, &gainer.members)).or_bug(Bug::UnalignedTakeover, || false)
+        {
             Some("the members differ")
         } else {
             None
@@ -349,7 +350,7 @@ impl GroupState {
         let takeover = prepare.takeover.clone();
         let part = |counter: u64| match takeover.merge {
             true => counter,
-            false if self.is_corrected() && !planted::on(Bug::HalvedAsHuge) => half(counter),
+            false if self.is_corrected().or_bug(Bug::HalvedAsHuge, || false) => half(counter),
             false => counter / 2,
         };
         let after_gainer = takeover.moving.start == prepare.gainer.range.end;
@@ -406,7 +407,7 @@ impl GroupState {
         let corrected = self.is_corrected();
         for gain in self.gained.drain(..too_many) {
             // Those of a group that this one was recovered from have slots of another log.
-            if gain.operation.coordinator == self.group || !corrected || planted::on(Bug::ForgetsInOldSlots) {
+            if gain.operation.coordinator == self.group || (!corrected).or_bug(Bug::ForgetsInOldSlots, || true) {
                 self.forgotten_gains = self.forgotten_gains.max(gain.operation.slot);
             }
         }
@@ -423,7 +424,7 @@ impl GroupState {
         });
         let offset_micros = self.log_time.0.wrapping_sub(surrender.log_time.0).cast_signed();
         let offset_micros =
-            if corrected && !planted::on(Bug::OffsetsExact) { coarse(offset_micros) } else { offset_micros };
+            if corrected.or_bug(Bug::OffsetsExact, || false) { coarse(offset_micros) } else { offset_micros };
         Some(Reshaped::Gained { operation, takeover, surrender: surrender.clone(), offset_micros })
     }
 
@@ -501,7 +502,7 @@ impl GroupState {
     /// Whether entries come to what they do since [`FeatureLevel::CORRECTED`].
     #[must_use]
     pub fn is_corrected(&self) -> bool {
-        self.feature_level >= FeatureLevel::CORRECTED && !planted::on(Bug::AppliedAsBefore)
+        (self.feature_level >= FeatureLevel::CORRECTED).or_bug(Bug::AppliedAsBefore, || false)
     }
 
     /// Applies a Settle entry: an obligation is met.

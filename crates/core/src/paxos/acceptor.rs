@@ -13,7 +13,7 @@
 use crate::durable::Write;
 use crate::entry::Entry;
 use crate::message::{AcceptedEntry, Message, Refusal, Ticket};
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{Ballot, ConfigurationVersion, ReplicaName, Slot, WriteId};
@@ -179,7 +179,7 @@ impl Replica {
         self.state.ask_for_state(from, cx);
         // One that is longer than this node grants to anybody is not granted, and so not told.
         let longest = crate::time::nanos(cx.config.lease_limit);
-        let granted = accept.lease_nanos <= longest || planted::on(Bug::LeaseToldUngranted);
+        let granted = (accept.lease_nanos <= longest).or_bug(Bug::LeaseToldUngranted, || true);
         let lease_nanos = if granted { accept.lease_nanos } else { 0 };
         let lease_unsynced = self.state.grant_lease(accept.ballot, accept.stamp, lease_nanos, cx);
         let wrote = self.state.accept_entries(&accept, cx);
@@ -194,11 +194,8 @@ impl Replica {
             due: !wrote,
             lease_unsynced,
         });
-        let decided = if planted::on(Bug::DecidedFromAnotherBallot) {
-            accept.decided
-        } else {
-            accept.decided.min(self.state.cursor.through)
-        };
+        let decided =
+            accept.decided.min(self.state.cursor.through).or_bug(Bug::DecidedFromAnotherBallot, || accept.decided);
         self.advance_decided(decided, cx);
         if accept.entries.is_empty() {
             self.state.note_rest(cx);
@@ -228,7 +225,7 @@ impl Replica {
                 let waits = self.state.unsynced.iter().any(|(_, later)| matches!(later, Unsynced::Lease));
                 if let Some(owed) = &mut self.state.owed {
                     owed.lease_unsynced &=
-                        waits && owed.lease_nanos > cx.lease_on_disk && !planted::on(Bug::LongerLeaseToldEarly);
+                        waits && (owed.lease_nanos > cx.lease_on_disk).or_bug(Bug::LongerLeaseToldEarly, || false);
                 }
             }
         }
@@ -274,9 +271,9 @@ impl ReplicaState {
         }
         let released = ticket.is_some_and(|ticket| {
             ticket.ballot == self.grant.ballot
-                && (self.grant.stamp <= ticket.stamp || planted::on(Bug::HandOverRenewed))
+                && ((self.grant.stamp <= ticket.stamp).or_bug(Bug::HandOverRenewed, || true))
         });
-        let granted = now < self.grant.until && !planted::on(Bug::GrantIgnored);
+        let granted = (now < self.grant.until).or_bug(Bug::GrantIgnored, || false);
         (granted && !released).then_some(Refusal::Lease)
     }
 
@@ -298,10 +295,10 @@ impl ReplicaState {
     fn has_missed_a_set(&self, leader: ReplicaName, decided: Slot) -> bool {
         let known = self.configuration.as_ref();
         let is_removed = known.is_some_and(|known| known.version.0 >= leader.incarnation.0 && !known.has(leader));
-        let changed_at =
-            if planted::on(Bug::LaggingLeaderIgnored) { self.configuration_slot } else { self.configuration_entry };
-        let follows = planted::on(Bug::OutdatedLeaderFollowed) || planted::on(Bug::LeaseOfAdopted);
-        (is_removed || decided < changed_at) && !follows
+        let changed_at = self.configuration_entry.or_bug(Bug::LaggingLeaderIgnored, || self.configuration_slot);
+        (is_removed || decided < changed_at)
+            .or_bug(Bug::OutdatedLeaderFollowed, || false)
+            .or_bug(Bug::LeaseOfAdopted, || false)
     }
 
     /// Grants the lease asked for, from this moment on this replica's clock. True if the disk must learn of its length
@@ -365,7 +362,7 @@ impl ReplicaState {
             slot = slot.next();
         }
         // What is written although it has no room is pressed for, or was adopted: others wait for it.
-        let has_room = entries.iter().all(|entry| cx.room.admits(entry)) || planted::on(Bug::FullDiskUnpressed);
+        let has_room = entries.iter().all(|entry| cx.room.admits(entry)).or_bug(Bug::FullDiskUnpressed, || true);
         cx.effects.presses |= !has_room;
         cx.write(Write::Accept { group: self.name.group, ballot, first, entries });
         self.unsynced.push_back((cx.write, Unsynced::Stream(ballot, self.cursor.through)));

@@ -21,7 +21,7 @@ use crate::entry::{Entry, EntryKind, Room};
 use crate::group::{Chunk, GroupState};
 use crate::input::MachineReport;
 use crate::message::{Message, Piece};
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{FeatureLevel, GroupId, Incarnation, NodeId, ReplicaName, Slot};
@@ -254,7 +254,7 @@ impl Replica {
         self.state.entered_at = cx.now.instant;
         let waited = self.state.report.is_none();
         let version = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
-        let overtaken = report.applied > self.state.decided && !planted::on(Bug::OvertakenLeads);
+        let overtaken = (report.applied > self.state.decided).or_bug(Bug::OvertakenLeads, || false);
         if overtaken && self.is_leader() {
             // Somebody else has decided more. What this one's followers hold of its ballot need not be that, and the leases that it has may
             // be of former members.
@@ -314,7 +314,7 @@ impl ReplicaState {
 
     fn begin_fetch(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
         // A snapshot says that others have what was moved or born on its way. Those beside may yet need this replica for it.
-        if self.awaits_replay(cx) && !planted::on(Bug::FetchesBeforeReplay) || cx.now.instant < self.fetch_at {
+        if self.awaits_replay(cx).or_bug(Bug::FetchesBeforeReplay, || false) || cx.now.instant < self.fetch_at {
             return;
         }
         self.fetch = Some(Fetch {
@@ -376,7 +376,7 @@ impl ReplicaState {
         // A newcomer has none of a child, and votes only once a majority has applied the split. A member from birth votes as soon
         // as it has its state, and then counts as one that holds the children. One that waits to be given its machine again had all
         // that its log holds as decided.
-        let counts = self.name.incarnation == Incarnation(1) && !planted::on(Bug::BlankSkipsChild);
+        let counts = (self.name.incarnation == Incarnation(1)).or_bug(Bug::BlankSkipsChild, || false);
         let had = |at: Slot| self.report.is_some() || self.log.truncated() < at && (counts || at <= self.hard.decided);
         let ahead = |at: Slot| self.applied < at && at <= slot && had(at);
         let missing = |child: GroupId| {
@@ -417,7 +417,7 @@ impl ReplicaState {
     /// never held any of its log was not part of one.
     fn was_never_counted_on(&self) -> bool {
         let never_held = self.log.last().is_none() && self.log.truncated().max(self.hard.decided) <= Slot(1);
-        let is_removed = self.removal.is_some() && !planted::on(Bug::LostChildAwaited);
+        let is_removed = self.removal.is_some().or_bug(Bug::LostChildAwaited, || false);
         (self.told_merged || is_removed) && self.report.is_none() && never_held
     }
 
@@ -435,14 +435,14 @@ impl ReplicaState {
     fn is_spent(&self) -> bool {
         let last = self.log.last().and_then(|slot| self.log.get(slot));
         let survives = last.is_some_and(|(_, entry)| entry.kind == EntryKind::Recover);
-        let is_dismissed = self.dismissed && !planted::on(Bug::DismissedGainerAwaited);
-        is_dismissed || self.told_merged && !survives && !planted::on(Bug::MergedGainerAwaited)
+        let is_dismissed = self.dismissed.or_bug(Bug::DismissedGainerAwaited, || false);
+        is_dismissed || self.told_merged && (!survives).or_bug(Bug::MergedGainerAwaited, || false)
     }
 
     pub(crate) fn on_snapshot_chunk(&mut self, from: ReplicaName, piece: Piece, cx: &mut Context<'_>) {
         // A machine that stands still needs a snapshot although the log is here.
         let held = self.stalled.map_or(self.decided, |(slot, _)| Slot(slot.0.saturating_sub(1)));
-        if !self.on_disk && !planted::on(Bug::SnapshotBeforeCreated) {
+        if (!self.on_disk).or_bug(Bug::SnapshotBeforeCreated, || false) {
             // In the store the snapshot takes the place of whatever an earlier replica here had; a log that brought that one
             // back would not fit. It is asked for again.
             return;
@@ -459,7 +459,7 @@ impl ReplicaState {
         }
         let begins = self.report.is_none() && fetch.cursor.is_none();
         let level = if begins { Chunk::feature_level(&piece.chunk) } else { None };
-        if level.is_some_and(|level| level > cx.config.feature_level) && !planted::on(Bug::TooNewTakenIn) {
+        if level.is_some_and(|level| level > cx.config.feature_level).or_bug(Bug::TooNewTakenIn, || false) {
             // Nobody relies on it yet. Its leader hears so with the next answer, and does without it.
             self.too_new = true;
             self.fetch = None;

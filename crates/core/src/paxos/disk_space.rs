@@ -10,7 +10,7 @@ use crate::paxos::leader::{Leading, Peer};
 use crate::paxos::log::Log;
 use crate::paxos::membership::Change;
 use crate::paxos::quorum::Quorum;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::types::{NodeId, Slot};
 use std::time::Duration;
@@ -158,7 +158,7 @@ impl Leading<'_> {
         // A member with less room than the majority is not even pressed.
         let is_spared =
             |peer: &Peer| peer.room < self.leader.room && peer.through <= held && now.since(peer.answered_at) <= lately;
-        let lacks = |peer: &Peer| refuses(peer) || is_spared(peer) && !planted::on(Bug::FullestNotCounted);
+        let lacks = |peer: &Peer| refuses(peer) || is_spared(peer).or_bug(Bug::FullestNotCounted, || false);
         // Of an even number of voters half are enough to keep it undecided.
         let is_refused =
             !Quorum::majority(configuration).is_met(|node| !self.leader.peers.get(&node).is_some_and(lacks));

@@ -23,7 +23,7 @@ use crate::message::{AcceptedEntry, Message, Refusal, Ticket};
 use crate::paxos::acceptor::Unsynced;
 use crate::paxos::leader::{Leader, Leading, StepDown};
 use crate::paxos::quorum::Quorum;
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{Ballot, ConfigurationVersion, NodeId, ReplicaName, Slot};
@@ -145,8 +145,8 @@ impl Replica {
         let is_behind =
             |stage: &Stage| matches!(stage, Stage::Preparing(promises) if promises.decided.0 > self.state.decided);
         let is_behind = matches!(&self.role, Role::Candidate(candidate) if is_behind(&candidate.stage));
-        let stands_on = planted::on(Bug::LaggardStandsOn) || planted::on(Bug::LaggardElected);
-        if !is_behind || self.state.recovery.is_some() || stands_on {
+        let yields = is_behind && self.state.recovery.is_none();
+        if !yields.or_bug(Bug::LaggardStandsOn, || false).or_bug(Bug::LaggardElected, || false) {
             return self.stand(cx);
         }
         let pause = cx.config.election_max + self.state.candidate_patience(cx) * 2;
@@ -207,7 +207,7 @@ impl Replica {
             // A gainer here that is no member, and may never be one, does not hear when all members have assembled.
             Role::Merged(merger) => cx.beside.get(&merger.into).is_some_and(|gainer| gainer.state.is_no_member()),
             // What it adopted may have been decided long ago, and all who did may be gone.
-            Role::Leader(leader) => leader.awaits_adopted_configuration() && !planted::on(Bug::AdoptedAsksNobody),
+            Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdoptedAsksNobody, || false),
             Role::Retired(_) => false,
         };
         if !waits {
@@ -298,7 +298,7 @@ impl Replica {
         // It could not lead before it has caught up, and would keep those who could from standing for as long as that takes. Whoever
         // has most is refused by nobody.
         let lags = decided < self.state.log.truncated() || decided.0.saturating_add(MOST_BEHIND) < self.state.decided.0;
-        let lags = (lags && self.state.votes() && !planted::on(Bug::LaggardElected)).then_some(Refusal::Promised);
+        let lags = (lags && self.state.votes().or_bug(Bug::LaggardElected, || false)).then_some(Refusal::Promised);
         let refusal = self.state.promise_refusal(ballot, ticket, cx).or(lives).or(lags);
         let answer = Message::PreVoted { ballot, refusal, promised: self.state.promised, decided: self.state.decided };
         self.state.send(from, answer, cx);
@@ -414,7 +414,7 @@ impl Replica {
     ) {
         let member = self.state.member_name(from.node) == Some(from);
         let Role::Candidate(candidate) = &mut self.role else { return };
-        let stale = candidate.ballot != ballot && !planted::on(Bug::StalePromise);
+        let stale = (candidate.ballot != ballot).or_bug(Bug::StalePromise, || false);
         if stale || !member || truncated > decided {
             return;
         }
@@ -431,11 +431,11 @@ impl Replica {
         let Some(configuration) = self.state.configuration.clone() else { return };
         let Role::Candidate(candidate) = &self.role else { return };
         let Stage::Preparing(promises) = &candidate.stage else { return };
-        let enough = if planted::on(Bug::SmallerPrepareQuorum) {
-            promises.from.len() + 1 >= configuration.majority()
-        } else {
-            self.state.quorum(&configuration).is_met(|node| promises.from.contains_key(&node))
-        };
+        let enough = self
+            .state
+            .quorum(&configuration)
+            .is_met(|node| promises.from.contains_key(&node))
+            .or_bug(Bug::SmallerPrepareQuorum, || promises.from.len() + 1 >= configuration.majority());
         if !enough {
             return;
         }
@@ -444,7 +444,7 @@ impl Replica {
         let no_further = |node| promises.from.get(&node).is_some_and(|decided| *decided <= self.state.decided);
         let others = self.state.quorum(&configuration).is_met(no_further);
         let (known, who) = promises.decided;
-        if known > self.state.decided && !others && !planted::on(Bug::CandidateSkipsCatchUp) {
+        if known > self.state.decided && (!others).or_bug(Bug::CandidateSkipsCatchUp, || false) {
             if let Some(who) = who {
                 let first = self.state.decided.next();
                 self.state.send(who, Message::CatchUp { first }, cx);
@@ -531,21 +531,22 @@ impl Replica {
         let mut entries = Vec::new();
         let mut adopted = None;
         if let Some(last) =
-            accepted.keys().next_back().filter(|last| **last >= first && !planted::on(Bug::AdoptsNothing))
+            accepted.keys().next_back().filter(|last| (**last >= first).or_bug(Bug::AdoptsNothing, || false))
         {
             for slot in (first.0..=last.0).map(Slot) {
                 let found = accepted.get(&slot).map(|(_, entry)| entry).filter(|entry| self.state.may_adopt(entry));
                 let entry = found.cloned().unwrap_or_else(|| Entry::noop(EntryClock::default()));
                 let members = entry.kind.changes_members();
                 entries.push(entry);
-                if members && !planted::on(Bug::ProposesPastAdoptedConfiguration) {
+                if members.or_bug(Bug::ProposesPastAdoptedConfiguration, || false) {
                     adopted = Some(slot);
                     break;
                 }
             }
         }
-        let is_counted = entries.is_empty() || !planted::on(Bug::OutageNotCounted);
-        let entered_at = if is_counted { self.state.entered_with(&entries, cx) } else { cx.now.instant };
+        let entered_at = self.state.entered_with(&entries, cx);
+        let entered_at =
+            entered_at.or_bug(Bug::OutageNotCounted, || if entries.is_empty() { entered_at } else { cx.now.instant });
         if !entries.is_empty() {
             // However much that is: else nobody might lead. Others here take the less.
             let adopted = entries.iter().filter(|entry| !cx.room.admits(entry)).map(Entry::weight);
@@ -575,8 +576,10 @@ impl Leading<'_> {
         let pause = self.state.leader_patience(cx) * REFUSAL_PATIENCES;
         let is_repeat = self.state.refused_at.is_some_and(|(at, _)| cx.now.instant.since(at) < pause);
         if is_repeat
-            && self.leader.hears_majority(self.state, cx.config.election_min, cx)
-            && !planted::on(Bug::EachRefusalDeposes)
+            && self
+                .leader
+                .hears_majority(self.state, cx.config.election_min, cx)
+                .or_bug(Bug::EachRefusalDeposes, || false)
         {
             return None;
         }
@@ -585,9 +588,12 @@ impl Leading<'_> {
         self.state.seen_round = self.state.seen_round.max(promised.round);
         // Without a decision since the last preemption, let others try: no ballot lasts long enough to time out.
         let yields = is_barren
-            && self.state.recovery.is_none()
-            && !planted::on(Bug::BarrenStandsAgain)
-            && !planted::on(Bug::EachRefusalDeposes);
+            && self
+                .state
+                .recovery
+                .is_none()
+                .or_bug(Bug::BarrenStandsAgain, || false)
+                .or_bug(Bug::EachRefusalDeposes, || false);
         Some(if yields { StepDown::Yield } else { StepDown::Campaign(self.leader.ticket()) })
     }
 }
@@ -596,7 +602,7 @@ impl ReplicaState {
     /// How long a candidate waits for answers: longer, the more promises in a row brought no leader. Disks may be slow, and ways
     /// long.
     fn candidate_patience(&self, cx: &Context<'_>) -> Duration {
-        let doubled = if planted::on(Bug::PatienceFixed) { 0 } else { self.fruitless.saturating_sub(1) };
+        let doubled = self.fruitless.saturating_sub(1).or_bug(Bug::PatienceFixed, || 0);
         cx.config.candidate_patience * (1 << doubled.min(MOST_DOUBLED))
     }
 
@@ -618,7 +624,7 @@ impl ReplicaState {
         if !self.may_recover_with(entry) {
             return false;
         }
-        if entry.kind != EntryKind::Configuration || planted::on(Bug::AdoptsStaleConfiguration) {
+        if (entry.kind != EntryKind::Configuration).or_bug(Bug::AdoptsStaleConfiguration, || true) {
             return true;
         }
         let proposed = Configuration::from_all(entry.body.clone());
@@ -637,7 +643,7 @@ impl ReplicaState {
             return cx.now.instant;
         }
         let lacked = &entries[had..];
-        if lacked.iter().any(Entry::may_set_deadline) && !planted::on(Bug::DroppedTimeCounted) {
+        if lacked.iter().any(Entry::may_set_deadline).or_bug(Bug::DroppedTimeCounted, || false) {
             // It may be younger than entries tell: time is lost with a restart, and with a barrier that is replaced.
             return cx.now.instant;
         }
@@ -650,9 +656,10 @@ impl Promises {
     fn add(&mut self, node: NodeId, decided: Slot, accepted: Vec<AcceptedEntry>) {
         self.from.insert(node, decided);
         for AcceptedEntry { slot, ballot, entry } in accepted {
-            let higher = self.accepted.get(&slot).is_none_or(|(known, _)| {
-                if planted::on(Bug::LowestBallotChosen) { ballot < *known } else { ballot > *known }
-            });
+            let higher = self
+                .accepted
+                .get(&slot)
+                .is_none_or(|(known, _)| (ballot > *known).or_bug(Bug::LowestBallotChosen, || ballot < *known));
             if higher {
                 self.accepted.insert(slot, (ballot, entry));
             }

@@ -14,7 +14,7 @@
 //! An ask is a number that no process of this node uses twice, so an answer to somebody's former self counts for nothing.
 
 use crate::paxos::leader::{Activity, Leading};
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
 use crate::types::Slot;
@@ -62,7 +62,7 @@ impl Freshness {
         let at = self.asks[index].1;
         // The newest stays, so that the next is a new number.
         self.asks.drain(..index);
-        let at = if planted::on(Bug::FreshFromArrival) { now } else { at };
+        let at = at.or_bug(Bug::FreshFromArrival, || now);
         self.note(decided, at);
     }
 
@@ -106,8 +106,7 @@ impl Leading<'_> {
         let settled = !self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry]);
         let leads = || {
             cx.now.instant < self.lease_deadline(cx)
-                || self.confirmed_stamp() > asked_at
-                || planted::on(Bug::VouchedWithoutLease)
+                || (self.confirmed_stamp() > asked_at).or_bug(Bug::VouchedWithoutLease, || true)
         };
         settled && leads()
     }

@@ -34,7 +34,7 @@ use crate::paxos::counting::Count;
 use crate::paxos::leader_transfer::HandingOver;
 use crate::paxos::membership::{Change, Structural};
 use crate::paxos::round::{Due, Rounds};
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState};
 use crate::time::Instant;
 use crate::types::{Ballot, NodeId, ReplicaName, RequestId, Slot};
@@ -152,7 +152,7 @@ impl Leader {
             ballot,
             peers: others.into_iter().map(|name| (name.node, Peer::new(name, next, now))).collect(),
             barrier: Slot(u64::MAX),
-            leases: adopted.is_none() || planted::on(Bug::LeaseOfAdopted),
+            leases: adopted.is_none().or_bug(Bug::LeaseOfAdopted, || true),
             structural: adopted.map(|slot| Structural { slot, adopted: true, members: true }),
             queue: VecDeque::new(),
             queue_bytes: 0,
@@ -188,7 +188,7 @@ impl Leader {
 
     pub(crate) fn deadline(&self, state: &ReplicaState) -> Instant {
         // What stands still has no deadline, or it would come again and again.
-        let goes_on = !self.is_busy_with(state, Activity::PAUSING) || planted::on(Bug::DeadlineAtStandstill);
+        let goes_on = (!self.is_busy_with(state, Activity::PAUSING)).or_bug(Bug::DeadlineAtStandstill, || true);
         let operations = self.operations.deadline().filter(|_| goes_on);
         let others = [self.lingers_until, self.rounds.widens_at, operations];
         others.into_iter().flatten().fold(self.heartbeat_at, Instant::min)
@@ -240,8 +240,8 @@ impl Leader {
         }
         if lease_nanos > 0 {
             let term = Duration::from_nanos(lease_nanos);
-            let term = if planted::on(Bug::LeaseNotCut) { term } else { cx.config.cut(term) };
-            let since = if planted::on(Bug::LeaseFromAnswer) { cx.now.instant } else { stamp };
+            let term = cx.config.cut(term).or_bug(Bug::LeaseNotCut, || term);
+            let since = stamp.or_bug(Bug::LeaseFromAnswer, || cx.now.instant);
             peer.granted_until = peer.granted_until.max(since.after(term));
         }
     }
@@ -491,7 +491,8 @@ impl Leading<'_> {
             let in_flight = self.state.cursor.through.0 - self.state.decided.0;
             self.leader.lingers_until = None;
             let changes = self.leader.change.as_ref().is_some_and(Change::waits_for_decisions);
-            let closed = (self.is_busy_with(&[Activity::StructuralEntry]) || changes) && !planted::on(Bug::WindowOfTwo);
+            let closed =
+                (self.is_busy_with(&[Activity::StructuralEntry]) || changes).or_bug(Bug::WindowOfTwo, || false);
             let window = if self.leader.owes_much_time(cx) { 1 } else { cx.config.pipeline_entries };
             if closed || self.is_busy_with(&[Activity::LeaderTransfer]) || in_flight >= window {
                 return;
@@ -536,9 +537,10 @@ impl Leading<'_> {
 
     /// Proposes an entry of the group's own. One that moves positions turns readers back first.
     fn propose_one(&mut self, kind: EntryKind, body: Bytes, cx: &mut Context<'_>) {
-        let shown = planted::on(Bug::WordShownWhileMoving)
-            || (kind == EntryKind::Prepare && planted::on(Bug::WordShownWhileSealing));
-        let withdraws = kind.is_structural() && !shown;
+        let withdraws = kind
+            .is_structural()
+            .or_bug(Bug::WordShownWhileMoving, || false)
+            .or_bug(Bug::WordShownWhileSealing, || kind.is_structural() && kind != EntryKind::Prepare);
         if withdraws {
             self.state.word.withdraw();
         }

@@ -103,7 +103,7 @@ impl Leading<'_> {
         let can_serve = |peer: &Peer| peer.applied > applied && peer.has_answered_lately(cx);
         let has_heir = || self.leader.peers.values().any(|peer| configuration.is_voter(peer.name) && can_serve(peer));
         // Only the one whom a recovery began with can bring it to its end.
-        if !hangs || self.state.recovery.is_some() || planted::on(Bug::HungMachineLeads) {
+        if !hangs || self.state.recovery.is_some().or_bug(Bug::HungMachineLeads, || true) {
             return None;
         }
         if has_heir() {
@@ -114,8 +114,7 @@ impl Leading<'_> {
         let is_unheard =
             |peer: &Peer| configuration.is_voter(peer.name) && cx.now.instant.since(peer.answered_at) > patience;
         let gives_way = self.state.stalled.is_none()
-            && self.leader.peers.values().any(is_unheard)
-            && !planted::on(Bug::HungLeaderNeedsHeir);
+            && self.leader.peers.values().any(is_unheard).or_bug(Bug::HungLeaderNeedsHeir, || false);
         gives_way.then_some(StepDown::Yield)
     }
 
@@ -130,18 +129,19 @@ impl Leading<'_> {
         // A voter that comes nearer gets there, and full disks have rules of their own.
         let comes = |peer: &Peer| {
             let moves =
-                votes(peer) && now.since(peer.progress.at) < patience / 2 || planted::on(Bug::IdleLaggardAwaited);
+                (votes(peer) && now.since(peer.progress.at) < patience / 2).or_bug(Bug::IdleLaggardAwaited, || true);
             peer.through.next() < first && peer.has_answered_lately(cx) && moves
         };
         // A set of members is taken out of the reserve.
-        let lacks_room = self.leader.room < Room::Enough && (next.is_none() || planted::on(Bug::FullKeepsSetUndecided));
+        let lacks_room =
+            self.leader.room < Room::Enough && (next.is_none().or_bug(Bug::FullKeepsSetUndecided, || true));
         if !waits || lacks_room || self.leader.peers.values().any(comes) {
             self.leader.unaccepted = None;
             return false;
         }
         let since = self.leader.unaccepted.filter(|(slot, _)| *slot == first).map_or(now, |(_, since)| since);
         self.leader.unaccepted = Some((first, since));
-        now.since(since) >= patience && !planted::on(Bug::FruitlessLeads) && !planted::on(Bug::AdoptedAsksNobody)
+        (now.since(since) >= patience).or_bug(Bug::FruitlessLeads, || false).or_bug(Bug::AdoptedAsksNobody, || false)
     }
 
     /// Lets go of leadership once the target has everything. True if it did.

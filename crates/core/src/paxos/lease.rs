@@ -13,7 +13,7 @@ use crate::group::Member;
 use crate::paxos::acceptor::Grant;
 use crate::paxos::leader::{Activity, Leading};
 use crate::paxos::quorum::{Miscount, Quorum};
-use crate::planted::{self, Bug, OrBug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::time::Instant;
 
@@ -25,11 +25,11 @@ impl Leading<'_> {
             // Nobody reads by the leave of too few.
             return Instant(0);
         }
-        let structural = self.is_busy_with(&[Activity::StructuralEntry]) && !planted::on(Bug::WordNotWithdrawn);
+        let structural = self.is_busy_with(&[Activity::StructuralEntry]).or_bug(Bug::WordNotWithdrawn, || false);
         if cx.config.read_mode == ReadMode::Quorum || structural {
             return Instant(0);
         }
-        let term = if planted::on(Bug::LeaseNotCut) { cx.config.lease } else { cx.config.cut(cx.config.lease) };
+        let term = cx.config.cut(cx.config.lease).or_bug(Bug::LeaseNotCut, || cx.config.lease);
         let granted_until = |member: &Member| {
             if member.node == self.state.name.node {
                 let own =
@@ -72,13 +72,13 @@ impl Leading<'_> {
 
     /// Shows readers beside the loop what they may do.
     pub(crate) fn publish(&self, cx: &Context<'_>) {
-        let structural = self.is_busy_with(&[Activity::StructuralEntry]) && !planted::on(Bug::WordNotWithdrawn);
-        let barred = self.is_busy_with(&[Activity::Barrier]) && !planted::on(Bug::NoBarrier);
+        let structural = self.is_busy_with(&[Activity::StructuralEntry]).or_bug(Bug::WordNotWithdrawn, || false);
+        let barred = self.is_busy_with(&[Activity::Barrier]).or_bug(Bug::NoBarrier, || false);
         if structural || barred || self.is_busy_with(&[Activity::LeaderTransfer]) {
             return;
         }
         let deadline = self.lease_deadline(cx);
-        let floor = if planted::on(Bug::FloorNotRaised) { crate::types::Slot(0) } else { self.state.decided };
+        let floor = self.state.decided.or_bug(Bug::FloorNotRaised, || crate::types::Slot(0));
         self.state.word.publish(floor, deadline);
     }
 }

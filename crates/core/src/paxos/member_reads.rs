@@ -13,7 +13,7 @@
 
 use crate::effects::{Effects, Refused, Reply};
 use crate::message::Message;
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, Role};
 use crate::time::Instant;
 use crate::types::{Ballot, FeatureLevel, ReplicaName, RequestId, Slot};
@@ -85,7 +85,7 @@ impl MemberReads {
 
     /// The number of the last ask. Numbers of earlier processes are lower than all of this one.
     fn last_ask(&self, cx: &Context<'_>) -> u64 {
-        let base = if planted::on(Bug::AskNumbersRepeat) { 0 } else { cx.record.numbers_after() };
+        let base = cx.record.numbers_after().or_bug(Bug::AskNumbersRepeat, || 0);
         base + self.asks
     }
 
@@ -114,8 +114,8 @@ impl Replica {
         if waiting.unvouched.len() + waiting.vouched.len() >= cx.config.queue_reads {
             return cx.reply(request, Reply::Refused(Refused::Overloaded));
         }
-        let joins_sent = planted::on(Bug::ReadJoinsSentAsk) && !waiting.unvouched.is_empty();
-        let ask = waiting.unvouched.back().filter(|_| joins_sent).map_or(waiting.last_ask(cx) + 1, |read| read.ask);
+        let next = waiting.last_ask(cx) + 1;
+        let ask = next.or_bug(Bug::ReadJoinsSentAsk, || waiting.unvouched.back().map_or(next, |read| read.ask));
         let expires_at = cx.now.instant.after(cx.config.election_min);
         waiting.unvouched.push_back(WaitingRead { request, ask, expires_at });
         waiting.unreported = waiting.unreported.saturating_add(reads);
@@ -125,19 +125,16 @@ impl Replica {
     fn leader_to_ask(&self) -> Option<(ReplicaName, Ballot)> {
         let Role::Follower(follower) = &self.role else { return None };
         let level = self.state.report.as_ref()?.feature_level;
-        let is_enabled = level >= FeatureLevel::MEMBER_READS || planted::on(Bug::AskBelowLevel);
-        let votes = self.state.votes() || planted::on(Bug::LearnerAskCounts);
+        let is_enabled = (level >= FeatureLevel::MEMBER_READS).or_bug(Bug::AskBelowLevel, || true);
+        let votes = self.state.votes().or_bug(Bug::LearnerAskCounts, || true);
         if !is_enabled || !votes || self.state.fetch.is_some() || self.state.recovery.is_some() {
             return None;
         }
-        if planted::on(Bug::AskAfterPromise) && self.state.member_reads.asked.is_some() {
-            return self.state.member_reads.asked;
-        }
+
         // After a hand-over the successor is known before its ballot is.
-        follower
-            .leader
-            .filter(|leader| leader.node == self.state.promised.node)
-            .map(|leader| (leader, self.state.promised))
+        let leader = follower.leader.filter(|leader| leader.node == self.state.promised.node);
+        let current = leader.map(|leader| (leader, self.state.promised));
+        current.or_bug(Bug::AskAfterPromise, || self.state.member_reads.asked.or(current))
     }
 
     /// The leader of `ballot` vouches that `slot` is decided and covers every write acknowledged before `ask` was sent.
@@ -153,7 +150,7 @@ impl Replica {
         // Only entries that this leader sent are known to be the decided ones.
         if matches!(self.role, Role::Follower(_)) && ballot == self.state.cursor.ballot {
             self.state.heard_decided = self.state.heard_decided.max(slot);
-            let held = if planted::on(Bug::VouchDecidesOtherBallot) { slot } else { self.state.cursor.through };
+            let held = self.state.cursor.through.or_bug(Bug::VouchDecidesOtherBallot, || slot);
             self.advance_decided(slot.min(held), cx);
         }
     }
@@ -172,7 +169,7 @@ impl Replica {
             let refused = self.refused_not_leader();
             return self.state.member_reads.refuse_all(&refused, cx.effects);
         };
-        let applied = if planted::on(Bug::MemberReadUnapplied) { Slot(u64::MAX) } else { self.state.applied };
+        let applied = self.state.applied.or_bug(Bug::MemberReadUnapplied, || Slot(u64::MAX));
         while let Some((_, read)) = self.state.member_reads.vouched.pop_front_if(|(slot, _)| *slot <= applied) {
             cx.reply(read.request, Reply::ReadNow { group });
         }

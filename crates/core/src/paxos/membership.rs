@@ -30,7 +30,7 @@ use crate::paxos::leader::{Leading, Peer, StepDown};
 use crate::paxos::leader_transfer::HandingOver;
 use crate::paxos::progress::Progress;
 use crate::paxos::quorum::Quorum;
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, NodeId, ReplicaName, RequestId, Slot};
@@ -125,8 +125,8 @@ impl Change {
     /// entries, and one after that adopts it, though its members may be gone. Full disks take meanwhile what is undecided out of
     /// their reserves ([`super::room`]).
     fn must_wait(&mut self, undecided: bool) -> bool {
-        let never = planted::on(Bug::SetBehindUndecided) || planted::on(Bug::AdoptsStaleConfiguration);
-        self.waits = undecided && !never;
+        self.waits =
+            undecided.or_bug(Bug::SetBehindUndecided, || false).or_bug(Bug::AdoptsStaleConfiguration, || false);
         self.waits
     }
 }
@@ -149,9 +149,10 @@ impl Change {
     pub(crate) fn left_by_leader(&self) -> Reply {
         match self.stage {
             ChangeStage::Inviting => Reply::Refused(Refused::NotLeader { leader: None }),
-            ChangeStage::Telling(_) if planted::on(Bug::ChangeDoneUntold) => Reply::Done,
+
             // Newcomers that learn stay. The next leader may decide the set, or find that it is.
-            ChangeStage::Learning | ChangeStage::Switching | ChangeStage::Telling(_) => Reply::Lost,
+            ChangeStage::Learning | ChangeStage::Switching => Reply::Lost,
+            ChangeStage::Telling(_) => Reply::Lost.or_bug(Bug::ChangeDoneUntold, || Reply::Done),
         }
     }
 
@@ -206,7 +207,7 @@ impl Replica {
         if removed || !leading.state.votes() {
             // A removed leader replies to the operator later, once the remaining members know the configuration.
             let telling = |change: &mut Change| {
-                removed && matches!(change.stage, ChangeStage::Telling(_)) && !planted::on(Bug::ChangeDoneUntold)
+                removed && (matches!(change.stage, ChangeStage::Telling(_))).or_bug(Bug::ChangeDoneUntold, || false)
             };
             let change = leading.leader.change.take_if(telling);
             leading.hand_over_to_best(|_| true, cx);
@@ -332,8 +333,8 @@ impl Leading<'_> {
     /// for ever: a neighbour that is gone must not keep the members as they are.
     fn stays_reachable(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
         let Some(change) = &self.leader.change else { return true };
-        let late = change.deadline.since(cx.now.instant) < cx.config.change_patience / 2
-            && !planted::on(Bug::RemovalWaitsForEver);
+        let late = (change.deadline.since(cx.now.instant) < cx.config.change_patience / 2)
+            .or_bug(Bug::RemovalWaitsForEver, || false);
         late || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
     }
 
@@ -386,17 +387,17 @@ impl Leading<'_> {
             // Who is dead cannot tell anybody.
             Some(peer) => {
                 let lives = cx.now.instant.since(peer.answered_at) <= cx.config.change_patience;
-                peer.applied >= at && (lives || planted::on(Bug::DeadHoldMembers))
+                peer.applied >= at && (lives.or_bug(Bug::DeadHoldMembers, || true))
             }
             None => *node == own && barred >= at,
         };
-        let untold = untold.filter(|_| !planted::on(Bug::LeavesUntold));
+        let untold = untold.or_bug(Bug::LeavesUntold, || None);
         let leaves_untold = untold.is_some_and(|at| change.remove.iter().any(|node| has(node, at)));
         let locked = (locked || leaves_untold) && !matches!(change.stage, ChangeStage::Telling(_));
         let request = change.request;
         if let ChangeStage::Telling(slot) = change.stage {
             let is_overdue = cx.now.instant >= change.deadline.after(cx.config.change_patience);
-            let is_overdue = is_overdue && !planted::on(Bug::TellsForEver);
+            let is_overdue = is_overdue.or_bug(Bug::TellsForEver, || false);
             let knows = |node: NodeId| {
                 if node == own {
                     assembled >= slot
@@ -510,12 +511,12 @@ impl Leading<'_> {
         let (own, decided, undecided) =
             (self.state.name.node, self.state.decided, self.is_unsettled(configuration, cx));
         let now = cx.now.instant;
-        let reshaped = if planted::on(Bug::SetNeedsUnassembled) { Slot(0) } else { self.state.to_assemble() };
+        let reshaped = self.state.to_assemble().or_bug(Bug::SetNeedsUnassembled, || Slot(0));
         let hung_counts = planted::on(Bug::HungMemberCounts);
         let own_assembled = self.state.assembled_through(cx) >= reshaped;
         let has_probe = self.leader.has_own(EntryKind::Noop);
         let own_holds =
-            own_assembled && (self.state.cursor.durable >= Some(decided) || planted::on(Bug::HungLeaderCounts));
+            own_assembled && ((self.state.cursor.durable >= Some(decided)).or_bug(Bug::HungLeaderCounts, || true));
         let Some(change) = &mut self.leader.change else { return };
         let (add, next) = (change.add.clone(), with_voters(configuration, &change.add, &change.remove));
         // Whoever was heard a moment ago may have died since, so only answers to what is said from now on count, and if the
@@ -545,9 +546,9 @@ impl Leading<'_> {
         // A member whose log or store hangs goes on answering, and in a quiet group lacks nothing.
         let probed = change.probed;
         let writes = |peer: &Peer| cx.is_recent(peer.wrote_at) || hung_counts;
-        let applies = |at| cx.is_recent(at) || planted::on(Bug::HungStoreCounts) || hung_counts;
+        let applies = |at| cx.is_recent(at).or_bug(Bug::HungStoreCounts, || true) || hung_counts;
         let works = |peer: &Peer| has_assembled(peer) && writes(peer) && applies(peer.applied_at);
-        let own_applies = applies(self.leader.applied_at) || planted::on(Bug::HungLeaderCounts);
+        let own_applies = applies(self.leader.applied_at).or_bug(Bug::HungLeaderCounts, || true);
         // All groups of a node share its reserve: only a full member's answer tells that it had room for what it lacked.
         let estimated = planted::on(Bug::ReserveEstimated);
         let is_fit = |peer: &Peer| if probed.is_some() { works(peer) } else { has_assembled(peer) };

@@ -8,7 +8,7 @@ use crate::group::Configuration;
 use crate::paxos::disk_space::may_take;
 use crate::paxos::leader::{Leading, Peer};
 use crate::paxos::quorum::Quorum;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::types::NodeId;
 
@@ -26,7 +26,7 @@ impl Leading<'_> {
 
     /// Whether a majority of the present members answers, has assembled, and writes.
     pub(super) fn can_decide_a_set(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let all = self.are_all_assembled(configuration, cx) || planted::on(Bug::PresentSetUnasked);
+        let all = self.are_all_assembled(configuration, cx).or_bug(Bug::PresentSetUnasked, || true);
         let writes = |peer: &Peer| {
             cx.is_recent(peer.wrote_at)
                 && (peer.room == Room::Enough || may_take(peer, &self.state.log, self.state.decided))
@@ -35,7 +35,7 @@ impl Leading<'_> {
             let works = |peer: &Peer| peer.has_answered_lately(cx) && (all || writes(peer));
             self.is_assembled(node, cx) && self.leader.peers.get(&node).is_none_or(works)
         };
-        Quorum::majority(configuration).is_met(counts) || planted::on(Bug::UnassembledSetDecides)
+        Quorum::majority(configuration).is_met(counts).or_bug(Bug::UnassembledSetDecides, || true)
     }
 
     /// Voters that lag for want of room, and would count once they are pressed to take what they lack.
@@ -47,7 +47,7 @@ impl Leading<'_> {
 
     /// Whether a set has to wait for entries before it: they are undecided, or not on this leader's own disk though the set may need that.
     pub(super) fn is_unsettled(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let lags = self.state.cursor.durable < Some(self.state.decided) && !planted::on(Bug::PresentSetUnasked);
+        let lags = (self.state.cursor.durable < Some(self.state.decided)).or_bug(Bug::PresentSetUnasked, || false);
         self.state.decided < self.state.cursor.through || lags && !self.are_all_assembled(configuration, cx)
     }
 }

@@ -7,7 +7,7 @@ use crate::group::Configuration;
 use crate::message::Message;
 use crate::paxos::leader::Leader;
 use crate::paxos::quorum::Quorum;
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
 use crate::types::{ConfigurationVersion, Incarnation, NodeId, ReplicaName, RequestId, Slot};
@@ -61,7 +61,7 @@ impl Replica {
             return;
         }
         let is_overdue = cx.now.instant.since(retired.since) >= cx.config.change_patience * 2;
-        if is_overdue && !planted::on(Bug::RetiredAwaitsForEver) {
+        if is_overdue.or_bug(Bug::RetiredAwaitsForEver, || false) {
             // The set is decided, and its stores may hang.
             cx.reply_to(retired.request.take(), Reply::Lost);
         }
@@ -100,7 +100,7 @@ impl Replica {
         let now = cx.now.instant;
         let since = self.state.outdated.filter(|(then, _)| *then == known).map_or(now, |(_, since)| since);
         self.state.outdated = Some((known, since));
-        if now.since(since) > cx.config.election_max && !self.needs_no_news() && !planted::on(Bug::SuccessorUntold) {
+        if now.since(since) > cx.config.election_max && (!self.needs_no_news()).or_bug(Bug::SuccessorUntold, || false) {
             self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
         }
     }
@@ -111,7 +111,7 @@ impl Replica {
         let Some(report) = &self.state.report else { return false };
         let known = if retired { self.state.configuration.as_ref() } else { Some(&report.state.configuration) };
         // Whoever is told so may forget all it holds: the disk must know, as for an answer to somebody who asks.
-        let for_good = self.state.is_configured_for_good() || planted::on(Bug::RemovalToldUnsynced);
+        let for_good = self.state.is_configured_for_good().or_bug(Bug::RemovalToldUnsynced, || true);
         if let Some(known) = known.filter(|known| retired || for_good && !known.has(from)) {
             let configuration = known.clone();
             self.state.send(from, Message::Membership { configuration }, cx);
@@ -138,7 +138,7 @@ impl Replica {
             // Who does not know that it votes may do so all the same: a member from the beginning may have yet to replay how its group was
             // born, and others may need its vote though it holds nothing.
             let from_birth = self.state.name.incarnation == Incarnation(1);
-            let knows = self.state.configuration.is_some() || from_birth && !planted::on(Bug::UnbornRetires);
+            let knows = self.state.configuration.is_some() || from_birth.or_bug(Bug::UnbornRetires, || false);
             let counts = knows && !matches!(self.role, Role::Retired(_) | Role::Merged(_));
             if adopted {
                 // What it adopted was decided long ago, and whoever says so may be the only one that it reaches.

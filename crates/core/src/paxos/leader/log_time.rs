@@ -5,7 +5,7 @@ use crate::effects::MachineOrder;
 use crate::entry::{EntryClock, EntryKind, Room};
 use crate::group::GroupState;
 use crate::paxos::leader::Leading;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::time::LogTime;
 use crate::types::{Slot, Version};
@@ -43,20 +43,16 @@ impl Leader {
         let plain = base.saturating_add(self.advanced_micros).saturating_add(elapsed);
         let wall = cx.now.wall.0.min(LATEST_STAMP);
         let slew = elapsed / if self.expires { SLEW_WITH_DEADLINES } else { SLEW };
-        let advance = if planted::on(Bug::LogTimeJumps) {
-            elapsed + wall.saturating_sub(plain)
-        } else if wall > plain {
-            elapsed + slew.min(wall - plain)
-        } else {
-            elapsed - slew.min(plain - wall)
-        };
+        let advance = if wall > plain { elapsed + slew.min(wall - plain) } else { elapsed - slew.min(plain - wall) };
+        let advance = advance.or_bug(Bug::LogTimeJumps, || elapsed + wall.saturating_sub(plain));
         (advance, Some(LogTime(base.saturating_add(self.advanced_micros).saturating_add(advance))))
     }
 
     /// Whether the next entry would tell of more than [`MOST_ADVANCE_BEHIND`].
     pub(super) fn owes_much_time(&self, cx: &Context<'_>) -> bool {
-        self.clocked_at.is_some_and(|at| cx.now.instant.since(at) > MOST_ADVANCE_BEHIND)
-            && !planted::on(Bug::TimeToldBehind)
+        self.clocked_at
+            .is_some_and(|at| cx.now.instant.since(at) > MOST_ADVANCE_BEHIND)
+            .or_bug(Bug::TimeToldBehind, || false)
     }
 
     pub(super) fn clock(&mut self, slot: Slot, behind_undecided: bool, cx: &Context<'_>) -> EntryClock {
@@ -95,11 +91,12 @@ impl Leading<'_> {
 
     /// Has the machine list what is due, unless something that was is still on its way.
     pub(super) fn order_expired(&mut self, cx: &mut Context<'_>) {
-        let under_way = self.under_way(EntryKind::Expire)
-            || planted::on(Bug::ExpiryAwaitsRest) && self.state.applied < self.state.cursor.through;
+        let under_way = self.under_way(EntryKind::Expire);
+        let under_way =
+            under_way.or_bug(Bug::ExpiryAwaitsRest, || under_way || self.state.applied < self.state.cursor.through);
         let sealed = |state: &GroupState| state.pending.as_ref().is_some_and(|pending| pending.sealed().is_some());
-        let report =
-            self.state.report.as_ref().filter(|report| !planted::on(Bug::SealStopsExpiry) || !sealed(&report.state));
+        let report = self.state.report.as_ref();
+        let report = report.or_bug(Bug::SealStopsExpiry, || report.filter(|report| !sealed(&report.state)));
         let next_expiry = report.and_then(|report| report.next_expiry);
         let group = self.state.name.group;
         if let (Some(next), (_, Some(now))) = (next_expiry, self.leader.advance(cx))

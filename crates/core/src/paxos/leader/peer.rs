@@ -5,7 +5,7 @@ use crate::config::ReadMode;
 use crate::durable::{BOOT_BITS, FIRST_BOOT_BITS};
 use crate::entry::{Entry, Room};
 use crate::paxos::progress::Progress;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::{FeatureLevel, ReplicaName, Slot};
@@ -110,7 +110,7 @@ impl Peer {
 
     /// Whether the process that gave out a number is the one that told how far it is.
     pub(crate) fn gave(&self, number: u64) -> bool {
-        self.process == self.boot_of(number) || planted::on(Bug::FreshBeforeReplay)
+        (self.process == self.boot_of(number)).or_bug(Bug::FreshBeforeReplay, || true)
     }
 
     /// Whether it has said anything a moment ago.

@@ -2,7 +2,7 @@
 
 use crate::effects::{Refused, Reply};
 use crate::paxos::leader::Leading;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::{RequestId, Slot};
@@ -30,12 +30,12 @@ impl Leading<'_> {
             cx.reply(request, Reply::Refused(Refused::Overloaded));
             return;
         }
-        let index = if planted::on(Bug::NoBarrier) { decided } else { decided.max(self.leader.barrier) };
+        let index = decided.max(self.leader.barrier).or_bug(Bug::NoBarrier, || decided);
         let read = PendingRead {
             request,
             after: self.leader.last_stamp,
             index,
-            confirmed: planted::on(Bug::ReadWithoutRound),
+            confirmed: false.or_bug(Bug::ReadWithoutRound, || true),
         };
         self.leader.reads.push_back(read);
         self.leader.rounds.wanted_by_reads = true;

@@ -4,7 +4,7 @@ use crate::config::ReadMode;
 use crate::entry::{Entry, Room};
 use crate::message::Message;
 use crate::paxos::leader::Leading;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica};
 use crate::time::Instant;
 use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, Slot};
@@ -152,8 +152,9 @@ impl Leading<'_> {
         let process = peer.boot_of(accepted.ask);
         // A process that started anew may have yet to apply what its former self had.
         let since = if peer.process == process { peer.applied } else { Slot(0) };
-        let is_idle = accepted.applied >= decided.min(accepted.through) && planted::on(Bug::IdleStoreCounts);
-        if was_heard && accepted.applied > since && accepted.applied >= self.leader.barrier || is_idle {
+        let has_applied = was_heard && accepted.applied > since && accepted.applied >= self.leader.barrier;
+        if has_applied.or_bug(Bug::IdleStoreCounts, || has_applied || accepted.applied >= decided.min(accepted.through))
+        {
             peer.applied_at = Some(cx.now.instant);
         }
         (peer.process, peer.applied) = (process, since.max(accepted.applied));

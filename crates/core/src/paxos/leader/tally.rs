@@ -3,7 +3,7 @@
 use crate::group::Member;
 use crate::paxos::leader::Leading;
 use crate::paxos::quorum::{Miscount, Quorum};
-use crate::planted::{self, Bug, OrBug};
+use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState};
 use crate::types::Slot;
 
@@ -24,12 +24,12 @@ impl Leading<'_> {
         let quorum = self.state.quorum(configuration);
         let tally = self.tally(quorum);
         let decided = match &self.leader.structural {
-            Some(structural) if structural.members && !planted::on(Bug::OldMajorityDecidesConfiguration) => {
+            Some(structural) if structural.members.or_bug(Bug::OldMajorityDecidesConfiguration, || false) => {
                 let before = Slot(structural.slot.0 - 1);
                 let next = self.state.proposed_configuration(structural.slot);
                 let held = |next| self.assembled_tally(quorum.joint(Some(next)), cx) >= structural.slot;
                 // Only who has applied all before it knows of what the members must have assembled.
-                let knows = self.state.applied >= before || planted::on(Bug::UnassembledCounts);
+                let knows = (self.state.applied >= before).or_bug(Bug::UnassembledCounts, || true);
                 let both = knows && next.as_ref().is_some_and(held);
                 if both { structural.slot } else { tally.min(before) }
             }
@@ -42,7 +42,7 @@ impl Leading<'_> {
     /// Whether every majority that has to decide a slot has it on disk. For a set of members only those count that have assembled.
     pub(in crate::paxos) fn is_accepted(&self, slot: Slot, cx: &Context<'_>) -> bool {
         let next = self.state.proposed_configuration(slot);
-        let assembles = next.is_some() && !planted::on(Bug::UnassembledKeepsLeader);
+        let assembles = next.is_some().or_bug(Bug::UnassembledKeepsLeader, || false);
         let Some(configuration) = &self.state.configuration else { return true };
         let quorum = self.state.quorum(configuration).joint(next.as_ref());
         slot <= if assembles { self.assembled_tally(quorum, cx) } else { self.tally(quorum) }
@@ -62,11 +62,7 @@ impl Leading<'_> {
     fn tally_of(&self, quorum: Quorum<'_>, needed: Slot, own_applied: Slot) -> Slot {
         let held_by = |member: &Member| {
             if member.node == self.state.name.node {
-                let own = if planted::on(Bug::OwnVoteBeforeSync) {
-                    Some(self.state.cursor.through)
-                } else {
-                    self.state.cursor.durable
-                };
+                let own = self.state.cursor.durable.or_bug(Bug::OwnVoteBeforeSync, || Some(self.state.cursor.through));
                 let counts = member.incarnation == self.state.name.incarnation && own_applied >= needed;
                 return if counts { own.unwrap_or_default() } else { Slot(0) };
             }
@@ -84,6 +80,6 @@ impl ReplicaState {
     /// The slot that a member must have applied to hold all the positions of the group.
     pub(in crate::paxos) fn to_assemble(&self) -> Slot {
         let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
-        if planted::on(Bug::UnassembledCounts) { Slot(0) } else { reshaped }
+        reshaped.or_bug(Bug::UnassembledCounts, || Slot(0))
     }
 }

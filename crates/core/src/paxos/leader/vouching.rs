@@ -57,7 +57,7 @@ impl Leading<'_> {
             peer.stamp = self.leader.last_stamp;
         }
         // A repeated or overtaken ask needs no answer: the vouch for a later one serves its reads.
-        if number <= peer.last_read_ask && !planted::on(Bug::AskNumbersRepeat) {
+        if (number <= peer.last_read_ask).or_bug(Bug::AskNumbersRepeat, || false) {
             return;
         }
         peer.last_read_ask = number;
@@ -77,8 +77,8 @@ impl Leading<'_> {
         // Earlier leaders may have decided slots up to the barrier, and other members anything past an adopted
         // configuration.
         let is_adopted = self.leader.awaits_adopted_configuration();
-        let skips_barrier = planted::on(if is_adopted { Bug::VouchUnderAdopted } else { Bug::VouchBeforeBarrier });
-        let barrier = if skips_barrier { Slot(0) } else { self.leader.barrier };
+        let bug = if is_adopted { Bug::VouchUnderAdopted } else { Bug::VouchBeforeBarrier };
+        let barrier = self.leader.barrier.or_bug(bug, || Slot(0));
         if self.state.decided < barrier || self.state.recovery.is_some() {
             return;
         }
