@@ -16,7 +16,6 @@ use crate::effects::{Refused, Reply};
 use crate::entry::{EntryKind, Room};
 use crate::group::{Configuration, GroupState, Link, Role as MemberRole};
 use crate::paxos::leader::{Activity, Leader, Leading, Peer};
-use crate::paxos::quorum::Quorum;
 use crate::planted::{Bug, OrBug};
 use crate::replica::Context;
 use crate::ring::{KeyRange, Position};
@@ -207,15 +206,7 @@ impl Leading<'_> {
             true => "most members have yet to apply the group's earlier splits",
             false => "most members have yet to assemble what the group took over",
         };
-        (!self.most_have_applied(state, at, cx)).then(|| Refused::Later(why.to_owned()))
-    }
-
-    /// Whether this leader knows that a majority has applied a slot, so that no crash takes it back.
-    pub(super) fn most_have_applied(&self, state: &GroupState, slot: Slot, cx: &Context<'_>) -> bool {
-        Quorum::majority(&state.configuration).is_met(|node: NodeId| match self.leader.peers.get(&node) {
-            Some(peer) => peer.applied >= slot,
-            None => node == self.state.name.node && self.state.assembled_through(cx) >= slot,
-        })
+        (!self.most_have_applied(&state.configuration, at, cx)).then(|| Refused::Later(why.to_owned()))
     }
 
     /// Gives up a takeover that is being prepared: nothing has begun, and something more urgent is to be done.

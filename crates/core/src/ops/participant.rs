@@ -130,7 +130,7 @@ impl Leading<'_> {
     /// the gainer then ends its machine before that has borne the child.
     fn has_borne_children(&self, state: &GroupState, cx: &Context<'_>) -> bool {
         let last = state.children.last().or_bug(Bug::MergedBeforeChild, || None);
-        last.is_none_or(|(_, at)| self.most_have_applied(state, *at, cx))
+        last.is_none_or(|(_, at)| self.most_have_applied(&state.configuration, *at, cx))
     }
 
     /// A vote tells the clock as it is now: the seal may be long ago, and keys that move have grown older since.

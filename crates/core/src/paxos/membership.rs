@@ -17,6 +17,8 @@
 //! lease forgotten. A leader that is no longer a member hands over ([`super::hand_over`]) and retires like the
 //! others ([`super::retirement`]).
 
+mod switch;
+
 use crate::codec::{Decode, Encode};
 use crate::effects::{Refused, Reply};
 use crate::entry::{EntryKind, Room};
@@ -25,11 +27,9 @@ use crate::paxos::leader::Activity;
 
 use crate::ops::Obligation;
 use crate::ops::recovery::slot_here;
-use crate::paxos::disk_space::may_take;
 use crate::paxos::leader::{Leading, Peer, StepDown};
 use crate::paxos::leader_transfer::HandingOver;
 use crate::paxos::progress::Progress;
-use crate::paxos::quorum::Quorum;
 use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::Instant;
@@ -110,15 +110,6 @@ impl Change {
     fn stand_back(&mut self) {
         self.waits = false;
         self.needed.clear();
-    }
-
-    /// Whether it is time for another empty entry, which shows in a quiet group whose disks still write.
-    fn probes(&mut self, has_probe: bool, cx: &Context<'_>) -> bool {
-        let is_due = !has_probe && self.probed.is_none_or(|at| cx.now.instant.since(at) > cx.lately() / 2);
-        if is_due {
-            self.probed = Some(cx.now.instant);
-        }
-        is_due
     }
 
     /// Whether the next set must wait. Behind something undecided it could be left over: a later leader fills the slots before it with other
@@ -329,15 +320,6 @@ impl Leading<'_> {
         }
     }
 
-    /// Whether the ring neighbours would still find somebody after the change under way. It is put off until they do, but not
-    /// for ever: a neighbour that is gone must not keep the members as they are.
-    fn stays_reachable(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
-        let Some(change) = &self.leader.change else { return true };
-        let late = (change.deadline.since(cx.now.instant) < cx.config.change_patience / 2)
-            .or_bug(Bug::RemovalWaitsForEver, || false);
-        late || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
-    }
-
     /// The last takeover of a part of a neighbour that this one has yet to hear of.
     fn untold(&self) -> Option<Slot> {
         let owed = self.state.report.as_ref()?.state.outbox.iter().filter_map(|owed| match owed {
@@ -349,131 +331,174 @@ impl Leading<'_> {
         owed.max()
     }
 
-    /// Takes the next step of a change of members.
+    /// Takes the next step of the membership change, and replies to the operator once the change has ended.
     pub(crate) fn advance_change(&mut self, cx: &mut Context<'_>) {
-        if self.leader.change.is_none() {
-            return;
+        let Some(mut change) = self.leader.change.take() else { return };
+        match self.step_change(&mut change, cx) {
+            Some(reply) => cx.reply_to(change.request, reply),
+            None => self.leader.change = Some(change),
         }
-        let Some(configuration) = self.state.configuration.clone() else { return };
-        let (barred, assembled) = (self.state.applied, self.state.assembled_through(cx));
-        let own = self.state.name.node;
-        // Members do not change under a lock, nor behind an entry that may lock.
-        let locked = self.is_locked();
-        let untold = self.untold();
-        let reachable = self.stays_reachable(&configuration, cx);
-        let (decided, undecided) = (self.state.decided, self.is_unsettled(&configuration, cx));
-        let can_decide = self.can_decide_a_set(&configuration, cx);
-        let full_laggards = if can_decide { Vec::new() } else { self.full_laggards(&configuration) };
-        let has_probe = self.leader.has_own(EntryKind::Noop);
-        // Else it is this leader that was silent, or stood still.
-        let hears = self.leader.hears_majority(self.state, cx.config.election_min, cx);
-        let (awaits_barrier, is_paused) =
-            (self.is_busy_with(&[Activity::Barrier]), self.is_busy_with(Activity::PAUSING));
-        let Some(change) = &mut self.leader.change else { return };
-        if awaits_barrier && change.stage == ChangeStage::Inviting && cx.now.instant >= change.deadline {
-            // Nothing of it was proposed, and nobody can tell when anything will be.
-            let why = "the leader could not apply its first entry in time: a majority may have no room, or its own store lags";
-            let request = change.request;
-            self.leader.change = None;
-            cx.reply_to(request, Reply::Refused(Refused::GivenUp(why.to_owned())));
-            return;
+    }
+
+    /// Takes one step. Returns the reply if the change has ended.
+    fn step_change(&mut self, change: &mut Change, cx: &mut Context<'_>) -> Option<Reply> {
+        let configuration = &self.state.configuration.clone()?;
+        if self.is_busy_with(Activity::PAUSING) {
+            let is_stuck = self.is_busy_with(&[Activity::Barrier]) && change.stage == ChangeStage::Inviting;
+            let why = "the leader could not apply its first entry in time: \
+                       a majority may be out of disk space, or the leader's store is slow";
+            return (is_stuck && cx.now.instant >= change.deadline).then(|| given_up(why.to_owned()));
         }
-        if is_paused {
-            return;
-        }
-        // A neighbour's replicas that lie beside those of former members may hold what moved. Should this group be lost before the neighbour has heard,
-        // somebody who had it must be left to tell.
-        let has = |node: &NodeId, at| match self.leader.peers.get(node) {
-            // Who is dead cannot tell anybody.
-            Some(peer) => {
-                let lives = cx.now.instant.since(peer.answered_at) <= cx.config.change_patience;
-                peer.applied >= at && (lives.or_bug(Bug::DeadHoldMembers, || true))
-            }
-            None => *node == own && barred >= at,
-        };
-        let untold = untold.or_bug(Bug::LeavesUntold, || None);
-        let leaves_untold = untold.is_some_and(|at| change.remove.iter().any(|node| has(node, at)));
-        let locked = (locked || leaves_untold) && !matches!(change.stage, ChangeStage::Telling(_));
-        let request = change.request;
         if let ChangeStage::Telling(slot) = change.stage {
-            let is_overdue = cx.now.instant >= change.deadline.after(cx.config.change_patience);
-            let is_overdue = is_overdue.or_bug(Bug::TellsForEver, || false);
-            let knows = |node: NodeId| {
-                if node == own {
-                    assembled >= slot
-                } else {
-                    self.leader.peers.get(&node).is_some_and(|peer| peer.applied >= slot)
-                }
-            };
-            if Quorum::majority(&configuration).is_met(knows) {
-                self.leader.change = None;
-                cx.reply_to(request, Reply::Done);
-            } else if is_overdue {
-                // The set is decided, and a store of it may hang: the next order must be able to mend that.
-                self.leader.change = None;
-                cx.reply_to(request, Reply::Lost);
-            }
-            return;
+            return self.await_announcement(change, slot, configuration, cx);
         }
-        let near = change.near(decided, cx);
+        let near = change.near(self.state.decided, cx);
         if change.stage == ChangeStage::Learning {
             change.wait_for(near, &self.leader.peers, cx);
         }
-        let silent = change.silent(&self.leader.peers, cx).filter(|_| hears);
-        if cx.now.instant >= change.deadline || silent.is_some() {
-            let waits = change.waits;
-            self.leader.change = None;
-            let why = match silent {
-                Some(node) => format!("nothing is heard of node {node}"),
-                None if leaves_untold => {
-                    "a neighbour that this group has taken over from has yet to hear of it, and waits for members that are silent: remove those first".to_owned()
-                }
-                None if hears && !can_decide => "too few members that answer and write have applied the group's last split or takeover".to_owned(),
-                None if waits => "what was written before could not be decided".to_owned(),
-                None => "newcomers did not catch up, or no majority of the new set answers".to_owned(),
-            };
-            cx.reply_to(request, Reply::Refused(Refused::GivenUp(format!("{why}; newcomers stay learners"))));
-            return;
+        if let Some(why) = self.timeout_reason(change, configuration, cx) {
+            return Some(given_up(format!("{why}; the new members stay learners")));
         }
-        if locked || !can_decide {
-            // What lifts it has to be decided first, and so does what clients write meanwhile.
+        if self.is_locked() || self.removes_witness(change, cx) {
+            // Writes must continue, because only a further entry can remove the obstacle.
             change.stand_back();
-            if !locked {
-                change.needed = full_laggards;
-                if hears && !undecided && change.probes(has_probe, cx) {
-                    self.leader.propose_own(EntryKind::Noop, Bytes::new());
-                }
+            return None;
+        }
+        let undecided = self.is_unsettled(configuration, cx);
+        if !self.can_decide_a_set(configuration, cx) {
+            change.stand_back();
+            change.needed = self.full_laggards(configuration);
+            if self.is_connected(cx) && !undecided {
+                self.probe_disks(change, cx);
             }
-            return;
+            return None;
         }
         if let Some(node) = change.no_room {
-            if change.must_wait(undecided) {
-                return;
-            }
-            self.turn_back(node, &configuration, cx);
-            return;
+            return (!change.must_wait(undecided)).then(|| self.roll_back_change(change, node, configuration, cx));
         }
         match change.stage {
             ChangeStage::Inviting => {
-                if change.must_wait(undecided) {
-                    return;
-                }
-                change.stage = ChangeStage::Learning;
-                // Who was left over from an earlier change may be farther away now than it was then.
-                for (node, _) in &change.add {
-                    if let Some(peer) = self.leader.peers.get_mut(node) {
-                        peer.progress = Progress::new(cx.now.instant);
-                    }
-                }
-                if let Some(next) = with_learners(&configuration, &change.add) {
-                    self.propose_configuration(&next, cx);
+                let must_wait = change.must_wait(undecided);
+                if !must_wait {
+                    self.add_learners(change, configuration, cx);
                 }
             }
-            ChangeStage::Learning if reachable => self.switch_when_ready(near, &configuration, cx),
+            ChangeStage::Learning if self.stays_reachable(change, configuration, cx) => {
+                self.switch_when_ready(change, near, configuration, cx)
+            }
             ChangeStage::Learning => change.stand_back(),
-            // Goes on when the entry is decided.
+            // `after_structural` continues once the entry is decided.
             ChangeStage::Switching | ChangeStage::Telling(_) => {}
         }
+        None
+    }
+
+    /// Returns true if a quorum has replied recently. Otherwise a member's silence may be this leader's own fault.
+    fn is_connected(&self, cx: &Context<'_>) -> bool {
+        self.leader.hears_majority(self.state, cx.config.election_min, cx)
+    }
+
+    /// Returns the reply once a majority has applied the final configuration at `slot`, or the wait has timed out.
+    fn await_announcement(
+        &self,
+        change: &Change,
+        slot: Slot,
+        configuration: &Configuration,
+        cx: &Context<'_>,
+    ) -> Option<Reply> {
+        if self.most_have_applied(configuration, slot, cx) {
+            return Some(Reply::Done);
+        }
+        // A member's store may hang. The change must still end, so that the next one can replace that member.
+        let is_overdue = cx.now.instant >= change.deadline.after(cx.config.change_patience);
+        is_overdue.or_bug(Bug::TellsForEver, || false).then_some(Reply::Lost)
+    }
+
+    /// Returns the reason to abandon the change, if its deadline has passed or a new learner does not reply.
+    fn timeout_reason(&self, change: &Change, configuration: &Configuration, cx: &Context<'_>) -> Option<String> {
+        if let Some(node) = change.silent(&self.leader.peers, cx).filter(|_| self.is_connected(cx)) {
+            return Some(format!("node {node} does not reply"));
+        }
+        if cx.now.instant < change.deadline {
+            return None;
+        }
+        let why = if self.removes_witness(change, cx) {
+            "a range transfer from a neighbour still waits for members that do not reply: remove those first"
+        } else if self.is_connected(cx) && !self.can_decide_a_set(configuration, cx) {
+            "too few healthy members have applied the group's last split or range transfer"
+        } else if change.waits {
+            "earlier entries could not be decided"
+        } else {
+            "the new members did not catch up, or no majority of the new configuration replies"
+        };
+        Some(why.to_owned())
+    }
+
+    /// Returns true if the change removes a live member that has applied a range transfer whose source group does not know the outcome yet.
+    /// If this group lost its majority now, a recovery would need such a member to report the commit.
+    fn removes_witness(&self, change: &Change, cx: &Context<'_>) -> bool {
+        let Some(at) = self.untold().or_bug(Bug::LeavesUntold, || None) else { return false };
+        change.remove.iter().any(|node| match self.leader.peers.get(node) {
+            Some(peer) => {
+                let is_alive = cx.now.instant.since(peer.answered_at) <= cx.config.change_patience;
+                peer.applied >= at && is_alive.or_bug(Bug::DeadHoldMembers, || true)
+            }
+            None => *node == self.state.name.node && self.state.applied >= at,
+        })
+    }
+
+    /// Returns true if both ring neighbours know a member of the final configuration. Also returns true after half the timeout, because a dead neighbour must not block the change.
+    fn stays_reachable(&self, change: &Change, configuration: &Configuration, cx: &Context<'_>) -> bool {
+        let is_late = change.deadline.since(cx.now.instant) < cx.config.change_patience / 2;
+        is_late.or_bug(Bug::RemovalWaitsForEver, || false)
+            || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
+    }
+
+    /// Proposes a no-op entry at intervals. In an idle group, its acknowledgements show whose disks still work.
+    fn probe_disks(&mut self, change: &mut Change, cx: &Context<'_>) {
+        let is_due = change.probed.is_none_or(|at| cx.now.instant.since(at) > cx.lately() / 2);
+        if is_due && !self.leader.has_own(EntryKind::Noop) {
+            change.probed = Some(cx.now.instant);
+            self.leader.propose_own(EntryKind::Noop, Bytes::new());
+        }
+    }
+
+    /// Proposes the configuration that adds the new members as learners.
+    fn add_learners(&mut self, change: &mut Change, configuration: &Configuration, cx: &mut Context<'_>) {
+        change.stage = ChangeStage::Learning;
+        // A learner left over from an earlier change may have fallen further behind, so its progress is reset.
+        for (node, _) in &change.add {
+            if let Some(peer) = self.leader.peers.get_mut(node) {
+                peer.progress = Progress::new(cx.now.instant);
+            }
+        }
+        if let Some(next) = with_learners(configuration, &change.add) {
+            self.propose_configuration(&next, cx);
+        }
+    }
+
+    /// Abandons the change because `node` has rejected its replica. The new learners are removed; otherwise the node would create an unwanted replica as soon as it has capacity.
+    fn roll_back_change(
+        &mut self,
+        change: &Change,
+        node: NodeId,
+        configuration: &Configuration,
+        cx: &mut Context<'_>,
+    ) -> Reply {
+        let level = self.state.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
+        let is_old = self.leader.peers.get(&node).is_some_and(|peer| (FeatureLevel(1)..level).contains(&peer.level));
+        let is_learner =
+            |node: &NodeId| configuration.member(*node).is_some_and(|member| member.role == MemberRole::Learner);
+        let learners: Vec<NodeId> = change.add.iter().map(|(node, _)| *node).filter(is_learner).collect();
+        if !learners.is_empty() {
+            self.propose_configuration(&with_voters(configuration, &[], &learners), cx);
+        }
+        let why = if is_old {
+            "runs a release that is too old for this group"
+        } else {
+            "accepts no more replicas at the moment"
+        };
+        given_up(format!("node {node} {why}; the new learners are being removed"))
     }
 
     /// A newcomer's node takes in no more replicas.
@@ -481,95 +506,6 @@ impl Leading<'_> {
         let change = self.leader.change.as_mut().filter(|change| change.stage == ChangeStage::Learning);
         if let Some(change) = change.filter(|change| change.add.iter().any(|(newcomer, _)| *newcomer == node)) {
             change.no_room = Some(node);
-        }
-    }
-
-    /// Gives the change up because a newcomer's node has no room, or does not understand the group. Its newcomers go again: that node would else take this one in
-    /// as soon as it has room, though nobody waits for it any more.
-    fn turn_back(&mut self, node: NodeId, configuration: &Configuration, cx: &mut Context<'_>) {
-        let level = self.state.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
-        let Some(change) = self.leader.change.take() else { return };
-        let old = self.leader.peers.get(&node).is_some_and(|peer| (FeatureLevel(1)..level).contains(&peer.level));
-        let learns =
-            |node: &NodeId| configuration.member(*node).is_some_and(|member| member.role == MemberRole::Learner);
-        let newcomers: Vec<NodeId> = change.add.iter().map(|(node, _)| *node).filter(learns).collect();
-        let why = if old {
-            "runs a release that is too old for this group"
-        } else {
-            "takes in no more replicas for the moment"
-        };
-        let why = format!("node {node} {why}; the newcomers are being taken out");
-        cx.reply_to(change.request, Reply::Refused(Refused::GivenUp(why)));
-        if !newcomers.is_empty() {
-            self.propose_configuration(&with_voters(configuration, &[], &newcomers), cx);
-        }
-    }
-
-    /// Proposes the final set once the members that are to decide it have shown that they can: it can be neither taken back nor replaced.
-    fn switch_when_ready(&mut self, near: Slot, configuration: &Configuration, cx: &mut Context<'_>) {
-        let level = self.state.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
-        let (own, decided, undecided) =
-            (self.state.name.node, self.state.decided, self.is_unsettled(configuration, cx));
-        let now = cx.now.instant;
-        let reshaped = self.state.to_assemble().or_bug(Bug::SetNeedsUnassembled, || Slot(0));
-        let hung_counts = planted::on(Bug::HungMemberCounts);
-        let own_assembled = self.state.assembled_through(cx) >= reshaped;
-        let has_probe = self.leader.has_own(EntryKind::Noop);
-        let own_holds =
-            own_assembled && ((self.state.cursor.durable >= Some(decided)).or_bug(Bug::HungLeaderCounts, || true));
-        let Some(change) = &mut self.leader.change else { return };
-        let (add, next) = (change.add.clone(), with_voters(configuration, &change.add, &change.remove));
-        // Whoever was heard a moment ago may have died since, so only answers to what is said from now on count, and if the
-        // newcomers take their time all are asked anew.
-        let asked = *change.asked.get_or_insert_with(|| {
-            self.leader.rounds.wanted = true;
-            self.leader.last_stamp
-        });
-        let answers = |peer: &Peer| peer.stamp > asked && peer.has_answered_lately(cx);
-        // Whether all newcomers and a majority of the final set answer, have caught up, and fit.
-        let is_carried = |own_fits: bool, fits: &dyn Fn(&Peer) -> bool| {
-            let carries = |peer: &Peer| answers(peer) && peer.through >= near && peer.level >= level && fits(peer);
-            let counts =
-                |node: NodeId| if node == own { own_fits } else { self.leader.peers.get(&node).is_some_and(carries) };
-            add.iter().all(|(node, _)| counts(*node)) && Quorum::majority(&next).is_met(counts)
-        };
-        let is_full = |peer: &Peer| peer.room < Room::Enough;
-        let is_behind = |peer: &Peer| is_full(peer) && peer.through < decided;
-        let has_assembled = |peer: &Peer| peer.applied >= reshaped;
-        // The present set has to decide it too. A leader that is cut off from it would leave behind a set that somebody adopts when the
-        // newcomers are long gone.
-        let decides = Quorum::majority(configuration)
-            .is_met(|node| node == own || self.leader.peers.get(&node).is_some_and(answers));
-        if !(decides && is_carried(own_assembled, &|peer| has_assembled(peer) || is_behind(peer))) {
-            return change.stand_back();
-        }
-        // A member whose log or store hangs goes on answering, and in a quiet group lacks nothing.
-        let probed = change.probed;
-        let writes = |peer: &Peer| cx.is_recent(peer.wrote_at) || hung_counts;
-        let applies = |at| cx.is_recent(at).or_bug(Bug::HungStoreCounts, || true) || hung_counts;
-        let works = |peer: &Peer| has_assembled(peer) && writes(peer) && applies(peer.applied_at);
-        let own_applies = applies(self.leader.applied_at).or_bug(Bug::HungLeaderCounts, || true);
-        // All groups of a node share its reserve: only a full member's answer tells that it had room for what it lacked.
-        let estimated = planted::on(Bug::ReserveEstimated);
-        let is_fit = |peer: &Peer| if probed.is_some() { works(peer) } else { has_assembled(peer) };
-        let needs_full = !is_carried(own_assembled, &|peer| !is_full(peer) && is_fit(peer));
-        let is_needed = |node: &NodeId| needs_full && !estimated && self.leader.peers.get(node).is_some_and(is_full);
-        change.needed = next.voters().map(|voter| voter.node).filter(is_needed).collect();
-        let takes = |peer: &Peer| needs_full && (writes(peer) || estimated) && may_take(peer, &self.state.log, decided);
-        let will_hold = |peer: &Peer| if is_behind(peer) { takes(peer) } else { works(peer) };
-        let holds = |peer: &Peer| {
-            if is_behind(peer) { estimated } else { works(peer) && (peer.through >= decided || hung_counts) }
-        };
-        if !is_carried(own_assembled && own_applies, &will_hold) {
-            change.waits = false;
-            if change.probes(has_probe, cx) {
-                self.leader.propose_own(EntryKind::Noop, Bytes::new());
-            }
-        } else if !change.waits && now.since(asked) > cx.config.election_min {
-            change.asked = None;
-        } else if !change.must_wait(undecided || !is_carried(own_holds, &holds)) {
-            change.stage = ChangeStage::Switching;
-            self.propose_configuration(&next, cx);
         }
     }
 
@@ -691,4 +627,8 @@ fn with_voters(configuration: &Configuration, add: &[(NodeId, String)], remove: 
         }
     }
     next
+}
+
+fn given_up(why: String) -> Reply {
+    Reply::Refused(Refused::GivenUp(why))
 }

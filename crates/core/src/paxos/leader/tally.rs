@@ -1,11 +1,11 @@
 //! The count of acknowledgements, by which slots are decided.
 
-use crate::group::Member;
+use crate::group::{Configuration, Member};
 use crate::paxos::leader::Leading;
 use crate::paxos::quorum::{Miscount, Quorum};
 use crate::planted::{Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState};
-use crate::types::Slot;
+use crate::types::{NodeId, Slot};
 
 impl Replica {
     /// Counts acknowledgements.
@@ -18,6 +18,14 @@ impl Replica {
 }
 
 impl Leading<'_> {
+    /// Whether this leader knows that a majority has applied a slot, so that no crash takes it back.
+    pub(crate) fn most_have_applied(&self, configuration: &Configuration, slot: Slot, cx: &Context<'_>) -> bool {
+        Quorum::majority(configuration).is_met(|node: NodeId| match self.leader.peers.get(&node) {
+            Some(peer) => peer.applied >= slot,
+            None => node == self.state.name.node && self.state.assembled_through(cx) >= slot,
+        })
+    }
+
     /// Returns the last slot that a quorum has fsynced, if that is above the decided slot.
     fn decidable(&self, cx: &Context<'_>) -> Option<Slot> {
         let configuration = self.state.configuration.as_ref()?;

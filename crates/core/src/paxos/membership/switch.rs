@@ -1,0 +1,154 @@
+//! The last step of a membership change: proposes the final configuration once its members can decide it.
+//!
+//! A proposed configuration cannot be withdrawn, and it blocks all writes until it is decided. The leader therefore
+//! checks first that the members reply, have caught up, and can still write to disk.
+
+use super::{Change, ChangeStage, with_voters};
+use crate::entry::Room;
+use crate::group::Configuration;
+use crate::paxos::disk_space::may_take;
+use crate::paxos::leader::{Leading, Peer};
+use crate::paxos::quorum::Quorum;
+use crate::planted::{Bug, OrBug};
+use crate::replica::{Context, ReplicaState};
+use crate::time::Instant;
+use crate::types::{NodeId, Slot};
+use std::collections::BTreeMap;
+
+impl Leading<'_> {
+    /// Proposes the final configuration if its members are ready. A member that holds the slot `near` has caught up.
+    pub(super) fn switch_when_ready(
+        &mut self,
+        change: &mut Change,
+        near: Slot,
+        configuration: &Configuration,
+        cx: &mut Context<'_>,
+    ) {
+        let next = with_voters(configuration, &change.add, &change.remove);
+        // A member that replied a moment ago may have died since, so only replies to a new round count.
+        let asked = *change.asked.get_or_insert_with(|| {
+            self.leader.rounds.wanted = true;
+            self.leader.last_stamp
+        });
+        let (state, peers) = (&*self.state, &self.leader.peers);
+        let members = Readiness { state, peers, next: &next, added: &change.add, asked, near, cx };
+        if !members.are_reachable(configuration) {
+            return change.stand_back();
+        }
+        let needs_full = members.need_full_disks(change.probed.is_some());
+        change.needed = members.full_voters().filter(|_| needs_full.or_bug(Bug::ReserveEstimated, || false)).collect();
+        if !members.will_hold_log(self.leader.applied_at, needs_full) {
+            change.waits = false;
+            self.probe_disks(change, cx);
+        } else if !change.waits && cx.now.instant.since(asked) > cx.config.election_min {
+            change.asked = None;
+        } else {
+            let is_early = self.is_unsettled(configuration, cx) || !members.hold_log();
+            if !change.must_wait(is_early) {
+                change.stage = ChangeStage::Switching;
+                self.propose_configuration(&next, cx);
+            }
+        }
+    }
+}
+
+/// The leader's evidence about the members of the final configuration.
+struct Readiness<'a> {
+    state: &'a ReplicaState,
+    peers: &'a BTreeMap<NodeId, Peer>,
+    next: &'a Configuration,
+    added: &'a [(NodeId, String)],
+    /// Only replies to messages sent after this time count.
+    asked: Instant,
+    near: Slot,
+    cx: &'a Context<'a>,
+}
+
+impl Readiness<'_> {
+    /// Returns true if majorities of both configurations reply. A leader that is cut off from the current one would leave an undecided entry, which a later leader might adopt after the new members are gone.
+    fn are_reachable(&self, current: &Configuration) -> bool {
+        let replies =
+            |node| node == self.state.name.node || self.peers.get(&node).is_some_and(|peer| self.replies(peer));
+        Quorum::majority(current).is_met(replies)
+            && self.enough(true, |peer| self.has_data(peer.applied) || self.is_full_and_behind(peer))
+    }
+
+    /// Returns true if the final configuration cannot be decided without a member whose disk is full.
+    fn need_full_disks(&self, is_probed: bool) -> bool {
+        let is_fit = |peer: &Peer| if is_probed { self.is_healthy(peer) } else { self.has_data(peer.applied) };
+        !self.enough(true, |peer| !is_full(peer) && is_fit(peer))
+    }
+
+    fn full_voters(&self) -> impl Iterator<Item = NodeId> {
+        self.next.voters().map(|voter| voter.node).filter(|node| self.peers.get(node).is_some_and(is_full))
+    }
+
+    /// Returns true if enough members are expected to hold the whole log soon after writes pause.
+    fn will_hold_log(&self, leader_applied_at: Option<Instant>, needs_full: bool) -> bool {
+        let uses_reserve = |peer: &Peer| {
+            needs_full
+                && self.writes(peer).or_bug(Bug::ReserveEstimated, || true)
+                && may_take(peer, &self.state.log, self.state.decided)
+        };
+        let leader_applies = self.applies(leader_applied_at).or_bug(Bug::HungLeaderCounts, || true);
+        self.enough(leader_applies, |peer| {
+            if self.is_full_and_behind(peer) { uses_reserve(peer) } else { self.is_healthy(peer) }
+        })
+    }
+
+    /// Returns true if enough healthy members have fsynced every decided entry. A full member must have acknowledged the entries too, because other groups of its node may have used up the reserve.
+    fn hold_log(&self) -> bool {
+        let leader_holds = self.state.cursor.durable >= Some(self.state.decided);
+        self.enough(leader_holds.or_bug(Bug::HungLeaderCounts, || true), |peer| {
+            let has_log =
+                (peer.through >= self.state.decided).or_bug(Bug::HungMemberCounts, || !self.is_full_and_behind(peer));
+            let holds = has_log && self.is_healthy(peer);
+            holds.or_bug(Bug::ReserveEstimated, || holds || self.is_full_and_behind(peer))
+        })
+    }
+
+    /// Returns true if all new members and a majority of the final configuration have caught up and satisfy `fits`.
+    fn enough(&self, leader_fits: bool, fits: impl Fn(&Peer) -> bool) -> bool {
+        let level = self.state.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
+        let is_ready =
+            |peer: &Peer| self.replies(peer) && peer.through >= self.near && peer.level >= level && fits(peer);
+        let counts = |node: NodeId| {
+            if node == self.state.name.node {
+                leader_fits && self.has_data(self.state.assembled_through(self.cx))
+            } else {
+                self.peers.get(&node).is_some_and(is_ready)
+            }
+        };
+        self.added.iter().all(|(node, _)| counts(*node)) && Quorum::majority(self.next).is_met(counts)
+    }
+
+    fn replies(&self, peer: &Peer) -> bool {
+        peer.stamp > self.asked && peer.has_answered_lately(self.cx)
+    }
+
+    /// Returns true if a member at the slot `applied` has applied the group's last split or range transfer.
+    fn has_data(&self, applied: Slot) -> bool {
+        (applied >= self.state.to_assemble()).or_bug(Bug::SetNeedsUnassembled, || true)
+    }
+
+    /// Returns true if the member has recently written and applied an entry. A member whose log or store hangs still replies to heartbeats.
+    fn is_healthy(&self, peer: &Peer) -> bool {
+        self.has_data(peer.applied) && self.writes(peer) && self.applies(peer.applied_at)
+    }
+
+    fn writes(&self, peer: &Peer) -> bool {
+        self.cx.is_recent(peer.wrote_at).or_bug(Bug::HungMemberCounts, || true)
+    }
+
+    fn applies(&self, applied_at: Option<Instant>) -> bool {
+        self.cx.is_recent(applied_at).or_bug(Bug::HungStoreCounts, || true).or_bug(Bug::HungMemberCounts, || true)
+    }
+
+    fn is_full_and_behind(&self, peer: &Peer) -> bool {
+        is_full(peer) && peer.through < self.state.decided
+    }
+}
+
+fn is_full(peer: &Peer) -> bool {
+    peer.room < Room::Enough
+}
