@@ -19,9 +19,9 @@
 //! A leader leaves out its own heartbeat to a member while beats are answered and the member holds and has applied everything.
 //! What it has to say it says as ever: a group may be busy under a cover.
 //!
-//! Reads of covered groups share their confirmation as well: see `cover/read_beats.rs`.
+//! Reads of covered groups share their confirmation as well: see `cover/read_rounds.rs`.
 
-mod read_beats;
+mod read_rounds;
 
 use crate::codec_struct;
 use crate::config::{Config, ReadMode};
@@ -34,7 +34,7 @@ use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, Replica, ReplicaState, Role};
 use crate::time::{Instant, Now, nanos};
 use crate::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName};
-use read_beats::{ReadBeats, is_read_stamp, periodic_stamp};
+use read_rounds::{ReadBeats, is_read_stamp, periodic_stamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

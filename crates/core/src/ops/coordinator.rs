@@ -3,14 +3,12 @@
 //! Everything here follows from the applied state, so the next leader goes on where this one stopped; only timers begin anew.
 
 use super::admin::{UnderWay, all_applied};
-use super::messages::{GroupEnvelope, GroupMessage, Standing, Vote};
+use super::messages::{GroupMessage, Standing, Vote};
 use super::recovery::slot_here;
 use super::{Decide, Obligation, OperationId, Pending, Prepare, Surrender, Takeover};
 use crate::codec::Encode;
-use crate::effects::Outgoing;
 use crate::entry::EntryKind;
 use crate::group::{Configuration, GroupState, Link, Member, newest_lanes};
-use crate::message::PeerMessage;
 use crate::paxos::leader::{Activity, Leading};
 use crate::planted::{self, Bug, OrBug};
 use crate::replica::{Context, ReplicaState};
@@ -21,9 +19,6 @@ use std::sync::Arc;
 
 /// The most bytes of lanes in a commit. Full disks take it out of their log's reserve, which all groups share.
 const MOST_COMMITTED_LANES: usize = 512 << 10;
-
-/// Of how many other groups a leader remembers that their members have changed.
-const MAX_MOVED: usize = 16;
 
 /// Of how many operations that others ask about a leader remembers when they did.
 const MOST_ASKED: usize = 64;
@@ -120,29 +115,6 @@ impl Leading<'_> {
         (pending || self.lock_under_way()).or_bug(Bug::ConfigurationWhileLocked, || false)
     }
 
-    /// Says something to every member of another group that is known.
-    pub(crate) fn tell_group(&self, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
-        self.tell_group_as(self.state.name.group, to, message, cx);
-    }
-
-    /// The same in the name of a group: this one, or one whose place it has taken.
-    fn tell_group_as(&self, from: GroupId, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
-        let moved = self.leader.operations.moved.get(&to.group);
-        let moved = moved.filter(|moved| moved.version > to.configuration_version);
-        let later = moved.into_iter().flat_map(|moved| &moved.members);
-        let links = self.state.report.as_ref().map(|report| &report.state.links);
-        let links = links.into_iter().flat_map(|links| [&links.predecessor, &links.successor]);
-        let links =
-            links.filter(|link| link.group == to.group && link.configuration_version > to.configuration_version);
-        let later = later
-            .chain(links.flat_map(|link| &link.members))
-            .filter(|later| to.members.iter().all(|member| member.node != later.node));
-        for member in to.members.iter().chain(later) {
-            let address = Some(member.address.clone());
-            self.state.tell_as(from, (member.node, address), to.group, message.clone(), cx);
-        }
-    }
-
     /// Goes on with whatever operation is under way, if there is news or it is time.
     pub(crate) fn advance_operations(&mut self, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
@@ -177,18 +149,6 @@ impl Leading<'_> {
         self.tell_neighbours(&state, cx);
         let operations = &mut self.leader.operations;
         operations.outstanding = state.pending.is_some() || !state.outbox.is_empty() || operations.order.is_some();
-    }
-
-    /// A node hosts another group no more, and knew these members later than this leader does.
-    pub(crate) fn on_moved(&mut self, group: GroupId, configuration: Configuration) {
-        let moved = &mut self.leader.operations.moved;
-        if moved.len() >= MAX_MOVED && !moved.contains_key(&group) {
-            moved.pop_first();
-        }
-        let known = moved.entry(group).or_insert_with(|| configuration.clone());
-        if known.version < configuration.version {
-            *known = configuration;
-        }
     }
 
     /// For how long this leader has known of the operation.
@@ -395,31 +355,6 @@ impl ReplicaState {
     /// Returns true if the log holds an entry of this kind above the applied slot.
     pub(crate) fn has_unapplied(&self, kind: EntryKind) -> bool {
         self.log.above(self.applied).any(|(_, _, entry)| entry.kind == kind)
-    }
-
-    /// Says something to the node from which another group's leader spoke.
-    pub(crate) fn tell_node(
-        &self,
-        node: NodeId,
-        address: Option<String>,
-        to: GroupId,
-        message: GroupMessage,
-        cx: &mut Context<'_>,
-    ) {
-        self.tell_as(self.name.group, (node, address), to, message, cx);
-    }
-
-    /// Says something in the name of a group: this one, or one whose place it has taken.
-    pub(crate) fn tell_as(
-        &self,
-        from: GroupId,
-        (node, address): (NodeId, Option<String>),
-        to: GroupId,
-        message: GroupMessage,
-        cx: &mut Context<'_>,
-    ) {
-        let message = PeerMessage::Group { envelope: GroupEnvelope { from, to, message } };
-        cx.effects.messages.push(Outgoing { to: node, address, bulk: false, message });
     }
 }
 

@@ -23,6 +23,7 @@ pub mod messages;
 pub mod neighbour_probes;
 pub mod participant;
 pub mod recovery;
+mod sending;
 pub mod transitions;
 
 use crate::codec::{Decode, DecodeError, Encode};

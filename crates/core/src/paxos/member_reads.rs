@@ -1,4 +1,4 @@
-//! Linearizable reads at a voter that does not lead: the member's side. The leader's side is in `leader/vouching.rs`.
+//! Linearizable reads at a voter that does not lead: the member's side. The leader's side is in `leader/read_index.rs`.
 //!
 //! ```text
 //! reads     member                              leader

@@ -12,7 +12,6 @@ pub(crate) mod lease;
 pub mod log;
 pub(crate) mod member_reads;
 pub(crate) mod membership;
-mod present_set;
 pub(crate) mod progress;
 pub mod quorum;
 pub(crate) mod retirement;

@@ -1,6 +1,6 @@
 //! A member as its leader knows it.
 
-use super::vouching::PendingAsk;
+use super::read_index::PendingAsk;
 use crate::config::ReadMode;
 use crate::durable::{BOOT_BITS, FIRST_BOOT_BITS};
 use crate::entry::{Entry, Room};

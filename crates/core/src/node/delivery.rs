@@ -1,0 +1,128 @@
+//! Delivers messages from peers to the right replica, and replies for replicas that this node does not host.
+
+use super::Node;
+use crate::durable::Merger;
+use crate::effects::{Effects, Outgoing};
+use crate::heartbeats::{Beat, Beaten};
+use crate::message::{Envelope, Message, PeerMessage};
+use crate::ops::messages::{GroupEnvelope, GroupMessage};
+use crate::planted::{Bug, OrBug};
+use crate::time::Now;
+use crate::types::NodeId;
+
+impl Node {
+    pub(super) fn on_message(&mut self, now: Now, from: NodeId, message: PeerMessage, effects: &mut Effects) {
+        match message {
+            PeerMessage::Bind { binding } => self.on_bind(from, binding, effects),
+            PeerMessage::Bound { binding } => self.on_bound(from, &binding, effects),
+            PeerMessage::Group { envelope } => self.on_group_envelope(now, from, envelope, effects),
+            PeerMessage::Gone { to, into, at } if to.node == self.record.node => {
+                self.on_gone(now, to, Merger { into, at }, effects);
+            }
+            PeerMessage::Gone { .. } | PeerMessage::Gossip { .. } => {}
+            PeerMessage::Cover { proposal, groups } => self.on_cover(now, from, proposal, groups, effects),
+            PeerMessage::Covered { proposal, generation, without } => {
+                self.on_covered(now, from, (proposal, generation), &without);
+            }
+            PeerMessage::Beat { generation, stamp, lease_nanos, vouches, except } => {
+                self.on_beat(now, from, &Beat { generation, stamp, lease_nanos, vouches, except }, effects);
+            }
+            PeerMessage::Beaten { generation, stamp, lease_nanos, ask } => {
+                self.on_beaten(now, from, &Beaten { generation, stamp, lease_nanos, ask }, effects);
+            }
+            PeerMessage::Uncovered { generation } => self.on_uncovered(from, generation),
+            PeerMessage::Replica { envelope } => {
+                if envelope.from.node == from && envelope.from.group == envelope.to.group {
+                    self.on_envelope(now, envelope, effects);
+                }
+            }
+        }
+    }
+
+    /// A message between groups. What is meant for a group that was merged away is for the one that took over; what is meant
+    /// for one that has left this node is told where it went.
+    fn on_group_envelope(&mut self, now: Now, from: NodeId, envelope: GroupEnvelope, effects: &mut Effects) {
+        let GroupEnvelope { from: group, to, message } = envelope;
+        let target = self.heir_of(to);
+        let asks = message.asks();
+        if let GroupMessage::Resolve { operation, .. } = &message
+            && target != to
+        {
+            // A group that holds a lock is neither merged away nor recovered: it had heard. Its heir may be known to nobody whom the teller knows.
+            let message = GroupMessage::Resolved { operation: *operation };
+            let message = PeerMessage::Group { envelope: GroupEnvelope { from: to, to: group, message } };
+            effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
+            return;
+        }
+        let is_hosted = self.with(now, target, effects, |replica, cx| match replica.leading() {
+            Some(mut leading) => leading.on_group_message(from, (group, to), message, cx),
+            None => replica.state.point_on(from, (group, to), &message, cx),
+        });
+        if is_hosted {
+            return;
+        }
+        let gone = self.tombstones.get(target);
+        if let Some(configuration) = gone.and_then(|gone| gone.configuration.clone()).filter(|_| asks) {
+            // In the name that was asked for: the asker looks for members under no other.
+            let message = GroupMessage::Moved { configuration };
+            let message = PeerMessage::Group { envelope: GroupEnvelope { from: to, to: group, message } };
+            effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
+        }
+    }
+
+    fn on_envelope(&mut self, now: Now, envelope: Envelope, effects: &mut Effects) {
+        let Envelope { from, to, message } = envelope;
+        if to.node != self.record.node {
+            return;
+        }
+        match self.replicas.get(&to.group) {
+            Some(replica) if (replica.state.name == to).or_bug(Bug::IncarnationIgnored, || true) => {}
+            Some(replica) if replica.state.name.incarnation < to.incarnation => {
+                // The group speaks to a later incarnation: this one was removed and should learn it.
+                self.with(now, to.group, effects, |replica, cx| replica.state.ask_membership_of(from, cx));
+                return;
+            }
+            Some(_) => {
+                // Whoever asks for a former self of this replica knows old members only, and may find nobody else to ask.
+                if let Message::AskMembership { configuration } = message {
+                    self.with(now, to.group, effects, |replica, cx| {
+                        replica.on_ask_membership(from, configuration, cx);
+                    });
+                }
+                return;
+            }
+            None => {
+                self.tell_gone(from, effects);
+                if matches!(message, Message::AskMembership { .. }) {
+                    self.tell_of_removal(from, to, effects);
+                    self.tell_merged(from, to, effects);
+                }
+                let invites = matches!(message, Message::Accept { .. } | Message::PreVote { .. });
+                if !invites || !self.may_host(to) {
+                    return;
+                }
+                if !self.has_room_for(to) {
+                    self.refuse_for_room(from, to, &message, effects);
+                    return;
+                }
+                self.invite(now, to, from, effects);
+            }
+        }
+        self.with(now, to.group, effects, |replica, cx| replica.on_message(from, message, cx));
+    }
+
+    /// Messages between two groups that this node leads need no network. They tell only of what is applied, so they need not
+    /// wait for the disk either. True if there were any.
+    pub(super) fn loop_back(&mut self, now: Now, effects: &mut Effects) -> bool {
+        let own = self.record.node;
+        let (back, out): (Vec<_>, Vec<_>) = std::mem::take(&mut effects.messages)
+            .into_iter()
+            .partition(|outgoing| outgoing.to == own && matches!(outgoing.message, PeerMessage::Group { .. }));
+        effects.messages = out;
+        let any = !back.is_empty();
+        for outgoing in back {
+            self.on_message(now, own, outgoing.message, effects);
+        }
+        any
+    }
+}

@@ -1,0 +1,75 @@
+//! Tracks the node's write batches until their fsync, and then releases the actions that waited for it.
+
+use super::{AfterSync, Node};
+use crate::durable::Write;
+use crate::effects::{Effects, MachineOrder, Reply};
+use crate::entry::Room;
+use crate::planted::{Bug, OrBug};
+use crate::time::Now;
+use crate::types::{GroupId, WriteId};
+use std::collections::BTreeSet;
+
+impl Node {
+    pub(super) fn on_synced(&mut self, now: Now, write: WriteId, effects: &mut Effects) {
+        while self.outstanding.front().is_some_and(|batch| batch.write <= write) {
+            self.outstanding.pop_front();
+        }
+        self.look_for_reserve();
+        while let Some((first, what)) = self.after_sync.front().copied() {
+            if first > write {
+                break;
+            }
+            self.after_sync.pop_front();
+            match what {
+                AfterSync::Boot => {
+                    self.booted = true;
+                    self.lease_on_disk = self.lease_on_disk.max(self.record.longest_lease_nanos);
+                }
+                AfterSync::Lease(nanos) => self.lease_on_disk = self.lease_on_disk.max(nanos),
+                AfterSync::Bind => {
+                    self.birth.is_bound_on_disk = true;
+                    self.send_bind(effects);
+                }
+                AfterSync::Bound(to) => {
+                    self.birth.is_bound_on_disk = true;
+                    self.send_bound(to, effects);
+                }
+                AfterSync::Condemned(request) => effects.replies.push((request, Reply::Done)),
+                AfterSync::Destroy(replica) => effects.orders.push(MachineOrder::Destroy { replica }),
+            }
+        }
+        let waiting: BTreeSet<GroupId> =
+            self.index.unsynced.iter().take_while(|(first, _)| *first <= write).map(|(_, group)| *group).collect();
+        for group in waiting {
+            self.with(now, group, effects, |replica, cx| replica.on_synced(write, cx));
+        }
+    }
+
+    /// The log may have found out that it is full by what was handed to it before. No ordinary write follows that, and all groups here would
+    /// wait behind it for as long as the disk is full: so something follows that has a right to the reserve.
+    pub(super) fn press_outstanding(&mut self, effects: &mut Effects) {
+        let bytes: usize = self.outstanding.iter().map(|batch| batch.bytes).sum();
+        if bytes > 0 && crate::paxos::disk_space::fits_reserve(bytes).or_bug(Bug::FullDiskHeldUp, || false) {
+            self.taken += bytes;
+            self.write_record(effects);
+        }
+    }
+
+    /// With more room than the reserve the log has that whole, once all that was taken is in there.
+    pub(super) fn look_for_reserve(&mut self) {
+        if self.room > Room::Reserve && self.outstanding.is_empty() {
+            self.taken = 0;
+        }
+    }
+
+    pub(crate) fn write_record(&self, effects: &mut Effects) {
+        effects.writes.push(Write::Node { record: self.record.clone() });
+    }
+
+    /// Something waits for this step's batch: it must not be empty.
+    pub(crate) fn force_write(&self, effects: &mut Effects) {
+        if effects.writes.is_empty() {
+            self.write_record(effects);
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Sends messages to other groups, whose leader and current members may be unknown.
+
+use super::messages::{GroupEnvelope, GroupMessage};
+use crate::effects::Outgoing;
+use crate::group::{Configuration, Link};
+use crate::message::PeerMessage;
+use crate::paxos::leader::Leading;
+use crate::replica::{Context, ReplicaState};
+use crate::types::{GroupId, NodeId};
+
+/// Of how many other groups a leader remembers that their members have changed.
+const MAX_MOVED: usize = 16;
+
+impl Leading<'_> {
+    /// Says something to every member of another group that is known.
+    pub(crate) fn tell_group(&self, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
+        self.tell_group_as(self.state.name.group, to, message, cx);
+    }
+
+    /// The same in the name of a group: this one, or one whose place it has taken.
+    pub(super) fn tell_group_as(&self, from: GroupId, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
+        let moved = self.leader.operations.moved.get(&to.group);
+        let moved = moved.filter(|moved| moved.version > to.configuration_version);
+        let later = moved.into_iter().flat_map(|moved| &moved.members);
+        let links = self.state.report.as_ref().map(|report| &report.state.links);
+        let links = links.into_iter().flat_map(|links| [&links.predecessor, &links.successor]);
+        let links =
+            links.filter(|link| link.group == to.group && link.configuration_version > to.configuration_version);
+        let later = later
+            .chain(links.flat_map(|link| &link.members))
+            .filter(|later| to.members.iter().all(|member| member.node != later.node));
+        for member in to.members.iter().chain(later) {
+            let address = Some(member.address.clone());
+            self.state.tell_as(from, (member.node, address), to.group, message.clone(), cx);
+        }
+    }
+
+    /// A node hosts another group no more, and knew these members later than this leader does.
+    pub(crate) fn on_moved(&mut self, group: GroupId, configuration: Configuration) {
+        let moved = &mut self.leader.operations.moved;
+        if moved.len() >= MAX_MOVED && !moved.contains_key(&group) {
+            moved.pop_first();
+        }
+        let known = moved.entry(group).or_insert_with(|| configuration.clone());
+        if known.version < configuration.version {
+            *known = configuration;
+        }
+    }
+}
+
+impl ReplicaState {
+    /// Says something to the node from which another group's leader spoke.
+    pub(crate) fn tell_node(
+        &self,
+        node: NodeId,
+        address: Option<String>,
+        to: GroupId,
+        message: GroupMessage,
+        cx: &mut Context<'_>,
+    ) {
+        self.tell_as(self.name.group, (node, address), to, message, cx);
+    }
+
+    /// Says something in the name of a group: this one, or one whose place it has taken.
+    pub(crate) fn tell_as(
+        &self,
+        from: GroupId,
+        (node, address): (NodeId, Option<String>),
+        to: GroupId,
+        message: GroupMessage,
+        cx: &mut Context<'_>,
+    ) {
+        let message = PeerMessage::Group { envelope: GroupEnvelope { from, to, message } };
+        cx.effects.messages.push(Outgoing { to: node, address, bulk: false, message });
+    }
+}

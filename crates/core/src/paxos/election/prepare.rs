@@ -1,0 +1,228 @@
+//! Phase 1 at the candidate: fsyncs its own promise, collects the promises of a quorum, and adopts their entries.
+
+use super::{Candidate, Stage};
+use crate::codec::Decode;
+use crate::entry::{Entry, EntryClock, EntryKind};
+use crate::group::Configuration;
+use crate::message::{AcceptedEntry, Message, Ticket};
+use crate::paxos::acceptor::Unsynced;
+use crate::paxos::leader::Leader;
+use crate::planted::{self, Bug, OrBug};
+use crate::replica::{Context, Replica, ReplicaState, Role};
+use crate::time::Instant;
+use crate::types::{Ballot, NodeId, ReplicaName, Slot};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The promises of one ballot.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Promises {
+    /// How far each knows the log to be decided.
+    from: BTreeMap<NodeId, Slot>,
+    /// The highest ballot and its entry for each slot.
+    accepted: BTreeMap<Slot, (Ballot, Entry)>,
+    /// The most anybody knows decided, and who.
+    pub(super) decided: (Slot, Option<ReplicaName>),
+}
+
+impl Promises {
+    fn add(&mut self, node: NodeId, decided: Slot, accepted: Vec<AcceptedEntry>) {
+        self.from.insert(node, decided);
+        for AcceptedEntry { slot, ballot, entry } in accepted {
+            let higher = self
+                .accepted
+                .get(&slot)
+                .is_none_or(|(known, _)| (ballot > *known).or_bug(Bug::LowestBallotChosen, || ballot < *known));
+            if higher {
+                self.accepted.insert(slot, (ballot, entry));
+            }
+        }
+    }
+}
+
+impl Replica {
+    /// Promises to itself, durably; then asks the others.
+    pub(super) fn bind(&mut self, ballot: Ballot, ticket: Option<Ticket>, cx: &mut Context<'_>) {
+        if self.state.promise_refusal(ballot, ticket, cx).is_some() {
+            self.step_down(None, cx);
+            return;
+        }
+        self.state.promise(ballot, cx);
+        let patience = self.state.candidate_patience(cx);
+        let patience = cx.rng.span(patience, patience * 2);
+        let deadline = cx.now.instant.after(patience);
+        let (stage, behind) = (Stage::Binding, BTreeSet::new());
+        self.role = Role::Candidate(Candidate { ballot, stage, ticket, deadline, patience, behind, spared: 0 });
+        self.state.unsynced.push_back((cx.write, Unsynced::Candidacy(ballot)));
+        if planted::on(Bug::PrepareBeforeSync) {
+            self.on_candidacy_durable(ballot, cx);
+        }
+    }
+
+    /// A split gave birth to this replica and names it as the leader of the first ballot. It leads once the disk holds its
+    /// promise, and so never again: whoever finds the promise after a restart stands for a later one.
+    pub(crate) fn lead_first_ballot(&mut self, cx: &mut Context<'_>) {
+        let ballot = Ballot { round: 1, node: self.state.name.node, incarnation: self.state.name.incarnation };
+        if self.state.promise_refusal(ballot, None, cx).is_none() && self.state.votes() {
+            self.bind(ballot, None, cx);
+        }
+    }
+
+    /// The candidate's own promise is on disk: phase 1 begins.
+    pub(crate) fn on_candidacy_durable(&mut self, ballot: Ballot, cx: &mut Context<'_>) {
+        let Some(configuration) = &self.state.configuration else { return };
+        let version = configuration.version;
+        let own = self.state.accepted_above(self.state.decided);
+        let (decided, name) = (self.state.decided, self.state.name);
+        let Role::Candidate(candidate) = &mut self.role else { return };
+        if candidate.ballot != ballot || !matches!(candidate.stage, Stage::Binding) || self.state.promised != ballot {
+            return;
+        }
+        let mut promises = Promises { decided: (decided, None), ..Promises::default() };
+        promises.add(name.node, decided, own);
+        if ballot.round == 1 {
+            // The first ballot of a child: nobody can have accepted anything below it, so there is nothing to ask.
+            return self.lead(ballot, BTreeMap::new(), cx);
+        }
+        candidate.stage = Stage::Preparing(promises);
+        // The others' disks take their time, too.
+        candidate.deadline = cx.now.instant.after(candidate.patience);
+        let ticket = candidate.ticket;
+        for other in self.state.others() {
+            if self.state.member_votes(other.node) {
+                self.state.send(other, Message::Prepare { ballot, configuration: version, decided, ticket }, cx);
+            }
+        }
+        self.consider_promises(cx);
+    }
+
+    pub(crate) fn on_promise(
+        &mut self,
+        from: ReplicaName,
+        ballot: Ballot,
+        decided: Slot,
+        truncated: Slot,
+        accepted: Vec<AcceptedEntry>,
+        cx: &mut Context<'_>,
+    ) {
+        let member = self.state.member_name(from.node) == Some(from);
+        let Role::Candidate(candidate) = &mut self.role else { return };
+        let stale = (candidate.ballot != ballot).or_bug(Bug::StalePromise, || false);
+        if stale || !member || truncated > decided {
+            return;
+        }
+        let Stage::Preparing(promises) = &mut candidate.stage else { return };
+        promises.add(from.node, decided, accepted);
+        if decided > promises.decided.0 {
+            promises.decided = (decided, Some(from));
+        }
+        self.consider_promises(cx);
+    }
+
+    /// Leads, once a majority has promised and nobody among them knows more decided.
+    pub(crate) fn consider_promises(&mut self, cx: &mut Context<'_>) {
+        let Some(configuration) = self.state.configuration.clone() else { return };
+        let Role::Candidate(candidate) = &self.role else { return };
+        let Stage::Preparing(promises) = &candidate.stage else { return };
+        let enough = self
+            .state
+            .quorum(&configuration)
+            .is_met(|node| promises.from.contains_key(&node))
+            .or_bug(Bug::SmallerPrepareQuorum, || promises.from.len() + 1 >= configuration.majority());
+        if !enough {
+            return;
+        }
+        // What somebody ahead knows decided, a majority has accepted: any other that has promised reports it. So those who are ahead are needed
+        // only where the others are too few.
+        let no_further = |node| promises.from.get(&node).is_some_and(|decided| *decided <= self.state.decided);
+        let others = self.state.quorum(&configuration).is_met(no_further);
+        let (known, who) = promises.decided;
+        if known > self.state.decided && (!others).or_bug(Bug::CandidateSkipsCatchUp, || false) {
+            if let Some(who) = who {
+                let first = self.state.decided.next();
+                self.state.send(who, Message::CatchUp { first }, cx);
+            }
+            return;
+        }
+        let (ballot, accepted) = (candidate.ballot, promises.accepted.clone());
+        self.lead(ballot, accepted, cx);
+    }
+
+    /// Phase 1 is done: proposes anew what it found, then an entry of its own.
+    fn lead(&mut self, ballot: Ballot, accepted: BTreeMap<Slot, (Ballot, Entry)>, cx: &mut Context<'_>) {
+        let first = self.state.decided.next();
+        let mut entries = Vec::new();
+        let mut adopted = None;
+        if let Some(last) =
+            accepted.keys().next_back().filter(|last| (**last >= first).or_bug(Bug::AdoptsNothing, || false))
+        {
+            for slot in (first.0..=last.0).map(Slot) {
+                let found = accepted.get(&slot).map(|(_, entry)| entry).filter(|entry| self.state.may_adopt(entry));
+                let entry = found.cloned().unwrap_or_else(|| Entry::noop(EntryClock::default()));
+                let members = entry.kind.changes_members();
+                entries.push(entry);
+                if members.or_bug(Bug::ProposesPastAdoptedConfiguration, || false) {
+                    adopted = Some(slot);
+                    break;
+                }
+            }
+        }
+        let entered_at = self.state.entered_with(&entries, cx);
+        let entered_at =
+            entered_at.or_bug(Bug::OutageNotCounted, || if entries.is_empty() { entered_at } else { cx.now.instant });
+        if !entries.is_empty() {
+            // However much that is: else nobody might lead. Others here take the less.
+            let adopted = entries.iter().filter(|entry| !cx.room.admits(entry)).map(Entry::weight);
+            *cx.taken += adopted.sum::<usize>();
+            self.state.append(ballot, first, entries, cx);
+            // Whoever leads next goes by it, too, if no entry has told of that time until then.
+            self.state.entered_at = entered_at;
+        }
+        self.state.fruitless = 0;
+        self.state.conclude_hand_over(Some(self.state.name.node), cx);
+        if self.state.stalled.is_none() {
+            // What it lacked has been found in the logs of others.
+            self.state.fetch = None;
+        }
+        let leader = Leader::new(ballot, self.state.followers(), first, adopted, entered_at, cx);
+        self.role = Role::Leader(Box::new(leader));
+        self.if_leading(|leading| leading.take_office(cx));
+        self.try_decide(cx);
+    }
+}
+
+impl ReplicaState {
+    /// Whether an entry found in phase 1 may have been decided. A configuration that does not follow the one in force was
+    /// proposed behind a slot that took another value since; acknowledgements are cumulative, so had it been decided, that
+    /// slot would have kept its value.
+    fn may_adopt(&self, entry: &Entry) -> bool {
+        if !self.may_recover_with(entry) {
+            return false;
+        }
+        if (entry.kind != EntryKind::Configuration).or_bug(Bug::AdoptsStaleConfiguration, || true) {
+            return true;
+        }
+        let proposed = Configuration::from_all(entry.body.clone());
+        let current = self.configuration.as_ref().map(|configuration| configuration.version);
+        proposed.is_ok_and(|proposed| current.is_some_and(|current| proposed.version == current.next()))
+    }
+
+    /// Since when time counts that no entry tells of, once these stand behind what is decided. Time without a leader does: since the last entry
+    /// that this replica had all the while, but for what those tell that have just come from other logs.
+    pub(crate) fn entered_with(&self, entries: &[Entry], cx: &Context<'_>) -> Instant {
+        let own = self.log.above(self.decided).map(|(_, _, entry)| entry);
+        let had = own.zip(entries).take_while(|(own, entry)| own == entry).count();
+        let next = Slot(self.decided.0 + had as u64 + 1);
+        if had < entries.len() && self.log.get(next).is_some() {
+            // It had something else there, and may have had that for less long.
+            return cx.now.instant;
+        }
+        let lacked = &entries[had..];
+        if lacked.iter().any(Entry::may_set_deadline).or_bug(Bug::DroppedTimeCounted, || false) {
+            // It may be younger than entries tell: time is lost with a restart, and with a barrier that is replaced.
+            return cx.now.instant;
+        }
+        let told = lacked.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));
+        self.entered_at.after(Duration::from_micros(told)).min(cx.now.instant)
+    }
+}

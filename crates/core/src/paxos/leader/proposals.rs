@@ -1,0 +1,192 @@
+//! Proposals: queues client commands with backpressure, batches them into entries, and bounds the pipeline.
+
+use super::{Activity, COMMAND_OVERHEAD, Leader, Leading};
+use crate::effects::{Refused, Reply};
+use crate::entry::{Entry, EntryKind, MAX_ENTRY_BYTES, Room};
+use crate::paxos::counting::Count;
+use crate::paxos::membership::{Change, Structural};
+use crate::planted::{self, Bug, OrBug};
+use crate::replica::Context;
+use crate::types::{RequestId, Slot};
+use bytes::{BufMut, Bytes, BytesMut};
+
+/// From how many commands in the last entry on the next ones wait for company: below it, waiting costs more than it saves.
+const LINGER_FROM: usize = 8;
+
+/// From how many other replicas of the node on entries are expected to have company on their way.
+const SHARED_FROM: usize = 7;
+
+/// What an entry may hold beside a command.
+const ENTRY_MARGIN: usize = 64 << 10;
+
+/// Bytes of commands under way, but for a first entry: a promise carries them, and what another leader had left, in one frame.
+const MOST_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
+
+impl Leading<'_> {
+    /// A client's command.
+    pub(crate) fn on_propose(&mut self, request: RequestId, command: Bytes, cx: &mut Context<'_>) {
+        if self.leader.room < Room::Enough {
+            self.look_for_room(cx);
+        }
+        if self.state.recovery.is_some() {
+            return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
+        }
+        let bytes = self.leader.queue_bytes + command.len();
+        let refused = if !self.leader.room.min(cx.room).admits_command(&command) {
+            // That others have room again is heard only from answers.
+            self.leader.rounds.wanted |= self.leader.room < cx.room;
+            Some(Refused::DiskFull)
+        } else if self.leader.queue.len() >= cx.config.queue_commands || bytes > cx.config.queue_bytes {
+            Some(Refused::Overloaded)
+        } else if command.len() > MAX_ENTRY_BYTES - ENTRY_MARGIN {
+            Some(Refused::Invalid("the command is larger than an entry".to_owned()))
+        } else {
+            None
+        };
+        match refused {
+            Some(refused) => cx.reply(request, Reply::Refused(refused)),
+            None => {
+                self.leader.queue_bytes = bytes;
+                self.leader.queue.push_back((request, command));
+            }
+        }
+    }
+
+    /// Turns what waits into entries, as far as the pipeline allows.
+    pub(super) fn propose_waiting(&mut self, cx: &mut Context<'_>) {
+        loop {
+            let in_flight = self.state.cursor.through.0 - self.state.decided.0;
+            self.leader.lingers_until = None;
+            let changes = self.leader.change.as_ref().is_some_and(Change::waits_for_decisions);
+            let closed =
+                (self.is_busy_with(&[Activity::StructuralEntry]) || changes).or_bug(Bug::WindowOfTwo, || false);
+            let window = if self.leader.owes_much_time(cx) { 1 } else { cx.config.pipeline_entries };
+            if closed || self.is_busy_with(&[Activity::LeaderTransfer]) || in_flight >= window {
+                return;
+            }
+            // Whoever promises another leader tells of all that is undecided in one message, which must fit a frame.
+            let undecided = self.state.log.bytes_above(self.state.decided);
+            let next = match self.leader.own.front() {
+                Some((EntryKind::Expire | EntryKind::Decide, body)) => body.len(),
+                Some(_) => 0,
+                None => self.leader.next_batch_bytes(cx.config.entry_bytes),
+            };
+            if in_flight > 0 && undecided + next > MOST_UNDECIDED_BYTES && next > 0 {
+                return;
+            }
+            if let Some((kind, body)) = self.leader.own.pop_front() {
+                self.propose_one(kind, body, cx);
+                continue;
+            }
+            // While entries are under way, or right after the last, a further one is worth its messages and syncs only if it
+            // takes as many commands as the last: many small entries would cost more than they gain.
+            // Where many groups share a node, their entries share the messages and syncs: a small one costs little.
+            let alone = cx.beside.len() < SHARED_FROM || self.leader.last_batch >= LINGER_FROM;
+            let small = alone
+                && self.leader.queue.len() < self.leader.last_batch
+                && self.leader.queue_bytes < cx.config.entry_bytes;
+            if self.leader.queue.is_empty() || in_flight > 0 && small {
+                return;
+            }
+            if small
+                && self.leader.last_batch >= LINGER_FROM
+                && cx.now.instant < self.leader.batched_at.after(cx.config.linger)
+            {
+                self.leader.lingers_until = Some(self.leader.batched_at.after(cx.config.linger));
+                return;
+            }
+            let (body, waiting) = self.leader.take_batch(cx.config.entry_bytes);
+            self.leader.last_batch = waiting.len();
+            self.leader.batched_at = cx.now.instant;
+            self.propose(EntryKind::Commands, body, waiting, cx);
+        }
+    }
+
+    /// Proposes an entry of the group's own. One that moves positions turns readers back first.
+    fn propose_one(&mut self, kind: EntryKind, body: Bytes, cx: &mut Context<'_>) {
+        let withdraws = kind
+            .is_structural()
+            .or_bug(Bug::WordShownWhileMoving, || false)
+            .or_bug(Bug::WordShownWhileSealing, || kind.is_structural() && kind != EntryKind::Prepare);
+        if withdraws {
+            self.state.word.withdraw();
+        }
+        let slot = self.propose(kind, body, Vec::new(), cx);
+        if withdraws {
+            self.leader.structural = Some(Structural { slot, adopted: false, members: false });
+        }
+        if kind == EntryKind::Correct {
+            self.leader.count = Count::Proposed(slot);
+        }
+    }
+
+    /// Makes an entry at the next slot and accepts it itself.
+    pub(crate) fn propose(
+        &mut self,
+        kind: EntryKind,
+        body: Bytes,
+        waiting: Vec<RequestId>,
+        cx: &mut Context<'_>,
+    ) -> Slot {
+        let slot = self.state.cursor.through.next();
+        let clock = self.leader.clock(slot, self.state.decided < self.state.cursor.through, cx);
+        let ballot = self.leader.ballot;
+        if !waiting.is_empty() {
+            if planted::on(Bug::ReplyBeforeDecided) {
+                for request in &waiting {
+                    cx.effects.replies.push((*request, Reply::Done));
+                }
+            }
+            self.leader.waiting.insert(slot, waiting);
+        }
+        self.state.append(ballot, slot, vec![Entry { kind, clock, body }], cx);
+        slot
+    }
+
+    /// Raises the group's feature level once every member understands the next, and every node that may become one.
+    pub(super) fn propose_level(&mut self, cx: &mut Context<'_>) {
+        let Some(report) = &self.state.report else { return };
+        let level = report.feature_level;
+        let least = self.leader.peers.values().map(|peer| peer.level).min().unwrap_or(cx.config.feature_level);
+        let least = least.min(cx.config.feature_level).min(cx.cluster_level);
+        if least <= level {
+            self.leader.level_proposed = false;
+        } else if !self.leader.level_proposed
+            && !self.is_busy_with(&[Activity::StructuralEntry, Activity::MembershipChange])
+        {
+            // Only a change of members can invalidate the minimum. A recovery may even need the higher level.
+            self.leader.level_proposed = true;
+            self.leader.propose_own(EntryKind::FeatureLevel, crate::codec::Encode::to_bytes(&least));
+        }
+    }
+}
+
+impl Leader {
+    /// About how many bytes the next entry of commands takes.
+    fn next_batch_bytes(&self, limit: usize) -> usize {
+        let first = self.queue.front().map_or(0, |(_, command)| command.len());
+        first.max(self.queue_bytes.min(limit))
+    }
+
+    /// The commands that fit one entry: a count, then each behind its length.
+    fn take_batch(&mut self, limit: usize) -> (Bytes, Vec<RequestId>) {
+        let mut size = COMMAND_OVERHEAD;
+        let mut count = 0;
+        for (_, command) in &self.queue {
+            if count > 0 && size + command.len() + COMMAND_OVERHEAD > limit {
+                break;
+            }
+            size += command.len() + COMMAND_OVERHEAD;
+            count += 1;
+        }
+        let mut body = BytesMut::with_capacity(size);
+        let mut waiting = Vec::with_capacity(count);
+        body.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
+        for (request, command) in self.queue.drain(..count) {
+            self.queue_bytes -= command.len();
+            crate::codec::encode_bytes(&command, &mut body);
+            waiting.push(request);
+        }
+        (body.freeze(), waiting)
+    }
+}

@@ -1,0 +1,304 @@
+//! The steps of a membership change, from the request to the reply.
+
+use super::{Change, ChangeStage, with_voters};
+use crate::effects::{Refused, Reply};
+use crate::entry::EntryKind;
+use crate::group::{Configuration, Member, Role as MemberRole};
+use crate::ops::Obligation;
+use crate::ops::recovery::slot_here;
+use crate::paxos::leader::{Activity, Leading};
+use crate::paxos::leader_transfer::HandingOver;
+use crate::paxos::progress::Progress;
+use crate::planted::{Bug, OrBug};
+use crate::replica::Context;
+use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, NodeId, RequestId, Slot};
+use bytes::Bytes;
+
+fn given_up(why: String) -> Reply {
+    Reply::Refused(Refused::GivenUp(why))
+}
+
+/// Why an order for members of one version is not carried out on another.
+fn other_version(own: ConfigurationVersion, wanted: ConfigurationVersion) -> Option<String> {
+    (own != wanted).then(|| format!("the group's members have changed: their version is {own}, not {wanted}"))
+}
+
+/// Why an order makes no sense, if it does not.
+fn invalid_change(
+    configuration: &Configuration,
+    add: &[(NodeId, String)],
+    remove: &[NodeId],
+    busy: bool,
+) -> Option<String> {
+    let voter = |node: NodeId| configuration.member(node).is_some_and(|member| member.role == MemberRole::Voter);
+    let mut nodes: Vec<NodeId> = add.iter().map(|(node, _)| *node).chain(remove.iter().copied()).collect();
+    nodes.sort_unstable();
+    if busy {
+        Some("the group is busy with another change of members".to_owned())
+    } else if nodes.is_empty() {
+        Some("the order names no node".to_owned())
+    } else if nodes.windows(2).any(|pair| pair[0] == pair[1]) {
+        Some("the order names a node twice".to_owned())
+    } else if let Some((node, _)) = add.iter().find(|(node, _)| voter(*node)) {
+        Some(format!("node {node} is a voter already"))
+    } else if let Some(node) = remove.iter().find(|node| configuration.member(**node).is_none()) {
+        Some(format!("node {node} is no member"))
+    } else if configuration.members.len() + add.len() > crate::group::state::MAX_MEMBERS {
+        Some(format!("a group has at most {} members", crate::group::state::MAX_MEMBERS))
+    } else {
+        let left = configuration.voters().filter(|member| !remove.contains(&member.node)).count() + add.len();
+        (left == 0).then(|| "the order leaves no voter".to_owned())
+    }
+}
+
+/// The set with newcomers as learners, or `None` if all of them are learners already.
+fn with_learners(configuration: &Configuration, add: &[(NodeId, String)]) -> Option<Configuration> {
+    let mut next = configuration.clone();
+    next.version = next.version.next();
+    for (node, address) in add {
+        if next.member(*node).is_none() {
+            let incarnation = Incarnation(next.version.0);
+            next.members.push(Member { node: *node, incarnation, role: MemberRole::Learner, address: address.clone() });
+        }
+    }
+    next.members.sort_by_key(|member| member.node);
+    (next.members.len() > configuration.members.len()).then_some(next)
+}
+
+impl Leading<'_> {
+    /// An operator's order to change the members.
+    pub(crate) fn on_change_members(
+        &mut self,
+        request: RequestId,
+        add: Vec<(NodeId, String)>,
+        remove: Vec<NodeId>,
+        version: Option<ConfigurationVersion>,
+        cx: &mut Context<'_>,
+    ) {
+        if let Some(why) = self.state.configuration.as_ref().and_then(|own| other_version(own.version, version?)) {
+            return cx.reply(request, Reply::Refused(Refused::Invalid(why)));
+        }
+        self.give_way("the group's members are changed instead", cx);
+        let Some(configuration) = &self.state.configuration else {
+            return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
+        };
+        // A leadership transfer only delays the change. If the transfer succeeds, the client is redirected.
+        let busy = self.is_busy_with(&[
+            Activity::StructuralEntry,
+            Activity::MembershipChange,
+            Activity::AdminOperation,
+            Activity::Recovery,
+        ]) || self.is_locked();
+        match invalid_change(configuration, &add, &remove, busy) {
+            Some(why) => cx.reply(request, Reply::Refused(Refused::Invalid(why))),
+            None => self.leader.change = Some(Change::new(Some(request), add, remove, cx)),
+        }
+    }
+
+    /// Has the group have these members, led by that node, at nobody's order: one step at a time, whenever it is called.
+    pub(crate) fn align(&mut self, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
+        let Some(configuration) = self.state.configuration.clone() else { return };
+        let votes = |node: NodeId| configuration.member(node).is_some_and(|member| member.role == MemberRole::Voter);
+        let add: Vec<_> = members.iter().filter(|(node, _)| !votes(*node)).cloned().collect();
+        let wanted = |node: NodeId| members.iter().any(|(wanted, _)| *wanted == node);
+        let remove: Vec<NodeId> =
+            configuration.members.iter().map(|member| member.node).filter(|node| !wanted(*node)).collect();
+        if !(add.is_empty() && remove.is_empty()) {
+            if invalid_change(&configuration, &add, &remove, false).is_none() {
+                self.leader.change = Some(Change::new(None, add, remove, cx));
+            }
+        } else if leader != self.state.name.node && votes(leader) {
+            let deadline = cx.now.instant.after(cx.config.election_max * 4);
+            self.leader.hand_over = Some(HandingOver { request: None, to: leader, deadline });
+        }
+    }
+
+    /// Takes the next step of the membership change, and replies to the operator once the change has ended.
+    pub(crate) fn advance_change(&mut self, cx: &mut Context<'_>) {
+        let Some(mut change) = self.leader.change.take() else { return };
+        match self.step_change(&mut change, cx) {
+            Some(reply) => cx.reply_to(change.request, reply),
+            None => self.leader.change = Some(change),
+        }
+    }
+
+    /// Takes one step. Returns the reply if the change has ended.
+    fn step_change(&mut self, change: &mut Change, cx: &mut Context<'_>) -> Option<Reply> {
+        let configuration = &self.state.configuration.clone()?;
+        if self.is_busy_with(Activity::PAUSING) {
+            let is_stuck = self.is_busy_with(&[Activity::Barrier]) && change.stage == ChangeStage::Inviting;
+            let why = "the leader could not apply its first entry in time: \
+                       a majority may be out of disk space, or the leader's store is slow";
+            return (is_stuck && cx.now.instant >= change.deadline).then(|| given_up(why.to_owned()));
+        }
+        if let ChangeStage::Telling(slot) = change.stage {
+            return self.await_announcement(change, slot, configuration, cx);
+        }
+        let near = change.near(self.state.decided, cx);
+        if change.stage == ChangeStage::Learning {
+            change.wait_for(near, &self.leader.peers, cx);
+        }
+        if let Some(why) = self.timeout_reason(change, configuration, cx) {
+            return Some(given_up(format!("{why}; the new members stay learners")));
+        }
+        if self.is_locked() || self.removes_witness(change, cx) {
+            // Writes must continue, because only a further entry can remove the obstacle.
+            change.stand_back();
+            return None;
+        }
+        let undecided = self.is_unsettled(configuration, cx);
+        if !self.can_decide_a_set(configuration, cx) {
+            change.stand_back();
+            change.needed = self.full_laggards(configuration);
+            if self.is_connected(cx) && !undecided {
+                self.probe_disks(change, cx);
+            }
+            return None;
+        }
+        if let Some(node) = change.no_room {
+            return (!change.must_wait(undecided)).then(|| self.roll_back_change(change, node, configuration, cx));
+        }
+        match change.stage {
+            ChangeStage::Inviting => {
+                let must_wait = change.must_wait(undecided);
+                if !must_wait {
+                    self.add_learners(change, configuration, cx);
+                }
+            }
+            ChangeStage::Learning if self.stays_reachable(change, configuration, cx) => {
+                self.switch_when_ready(change, near, configuration, cx)
+            }
+            ChangeStage::Learning => change.stand_back(),
+            // `after_structural` continues once the entry is decided.
+            ChangeStage::Switching | ChangeStage::Telling(_) => {}
+        }
+        None
+    }
+
+    /// Returns true if a quorum has replied recently. Otherwise a member's silence may be this leader's own fault.
+    fn is_connected(&self, cx: &Context<'_>) -> bool {
+        self.leader.hears_majority(self.state, cx.config.election_min, cx)
+    }
+
+    /// Returns the reply once a majority has applied the final configuration at `slot`, or the wait has timed out.
+    fn await_announcement(
+        &self,
+        change: &Change,
+        slot: Slot,
+        configuration: &Configuration,
+        cx: &Context<'_>,
+    ) -> Option<Reply> {
+        if self.most_have_applied(configuration, slot, cx) {
+            return Some(Reply::Done);
+        }
+        // A member's store may hang. The change must still end, so that the next one can replace that member.
+        let is_overdue = cx.now.instant >= change.deadline.after(cx.config.change_patience);
+        is_overdue.or_bug(Bug::TellsForEver, || false).then_some(Reply::Lost)
+    }
+
+    /// Returns the reason to abandon the change, if its deadline has passed or a new learner does not reply.
+    fn timeout_reason(&self, change: &Change, configuration: &Configuration, cx: &Context<'_>) -> Option<String> {
+        if let Some(node) = change.silent(&self.leader.peers, cx).filter(|_| self.is_connected(cx)) {
+            return Some(format!("node {node} does not reply"));
+        }
+        if cx.now.instant < change.deadline {
+            return None;
+        }
+        let why = if self.removes_witness(change, cx) {
+            "a range transfer from a neighbour still waits for members that do not reply: remove those first"
+        } else if self.is_connected(cx) && !self.can_decide_a_set(configuration, cx) {
+            "too few healthy members have applied the group's last split or range transfer"
+        } else if change.waits {
+            "earlier entries could not be decided"
+        } else {
+            "the new members did not catch up, or no majority of the new configuration replies"
+        };
+        Some(why.to_owned())
+    }
+
+    /// Returns true if the change removes a live member that has applied a range transfer whose source group does not know the outcome yet.
+    /// If this group lost its majority now, a recovery would need such a member to report the commit.
+    fn removes_witness(&self, change: &Change, cx: &Context<'_>) -> bool {
+        let Some(at) = self.untold().or_bug(Bug::LeavesUntold, || None) else { return false };
+        change.remove.iter().any(|node| match self.leader.peers.get(node) {
+            Some(peer) => {
+                let is_alive = cx.now.instant.since(peer.answered_at) <= cx.config.change_patience;
+                peer.applied >= at && is_alive.or_bug(Bug::DeadHoldMembers, || true)
+            }
+            None => *node == self.state.name.node && self.state.applied >= at,
+        })
+    }
+
+    /// The last takeover of a part of a neighbour that this one has yet to hear of.
+    fn untold(&self) -> Option<Slot> {
+        let owed = self.state.report.as_ref()?.state.outbox.iter().filter_map(|owed| match owed {
+            Obligation::Tell { operation, committed, .. } => {
+                committed.map(|at| slot_here(self.state.name.group, operation, at))
+            }
+            Obligation::Bury { .. } => None,
+        });
+        owed.max()
+    }
+
+    /// Returns true if both ring neighbours know a member of the final configuration. Also returns true after half the timeout, because a dead neighbour must not block the change.
+    fn stays_reachable(&self, change: &Change, configuration: &Configuration, cx: &Context<'_>) -> bool {
+        let is_late = change.deadline.since(cx.now.instant) < cx.config.change_patience / 2;
+        is_late.or_bug(Bug::RemovalWaitsForEver, || false)
+            || self.is_reachable_with(&with_voters(configuration, &change.add, &change.remove))
+    }
+
+    /// Proposes a no-op entry at intervals. In an idle group, its acknowledgements show whose disks still work.
+    pub(super) fn probe_disks(&mut self, change: &mut Change, cx: &Context<'_>) {
+        let is_due = change.probed.is_none_or(|at| cx.now.instant.since(at) > cx.lately() / 2);
+        if is_due && !self.leader.has_own(EntryKind::Noop) {
+            change.probed = Some(cx.now.instant);
+            self.leader.propose_own(EntryKind::Noop, Bytes::new());
+        }
+    }
+
+    /// Proposes the configuration that adds the new members as learners.
+    fn add_learners(&mut self, change: &mut Change, configuration: &Configuration, cx: &mut Context<'_>) {
+        change.stage = ChangeStage::Learning;
+        // A learner left over from an earlier change may have fallen further behind, so its progress is reset.
+        for (node, _) in &change.add {
+            if let Some(peer) = self.leader.peers.get_mut(node) {
+                peer.progress = Progress::new(cx.now.instant);
+            }
+        }
+        if let Some(next) = with_learners(configuration, &change.add) {
+            self.propose_configuration(&next, cx);
+        }
+    }
+
+    /// A newcomer's node takes in no more replicas.
+    pub(crate) fn on_no_room(&mut self, node: NodeId) {
+        let change = self.leader.change.as_mut().filter(|change| change.stage == ChangeStage::Learning);
+        if let Some(change) = change.filter(|change| change.add.iter().any(|(newcomer, _)| *newcomer == node)) {
+            change.no_room = Some(node);
+        }
+    }
+
+    /// Abandons the change because `node` has rejected its replica. The new learners are removed; otherwise the node would create an unwanted replica as soon as it has capacity.
+    fn roll_back_change(
+        &mut self,
+        change: &Change,
+        node: NodeId,
+        configuration: &Configuration,
+        cx: &mut Context<'_>,
+    ) -> Reply {
+        let level = self.state.report.as_ref().map(|report| report.feature_level).unwrap_or_default();
+        let is_old = self.leader.peers.get(&node).is_some_and(|peer| (FeatureLevel(1)..level).contains(&peer.level));
+        let is_learner =
+            |node: &NodeId| configuration.member(*node).is_some_and(|member| member.role == MemberRole::Learner);
+        let learners: Vec<NodeId> = change.add.iter().map(|(node, _)| *node).filter(is_learner).collect();
+        if !learners.is_empty() {
+            self.propose_configuration(&with_voters(configuration, &[], &learners), cx);
+        }
+        let why = if is_old {
+            "runs a release that is too old for this group"
+        } else {
+            "accepts no more replicas at the moment"
+        };
+        given_up(format!("node {node} {why}; the new learners are being removed"))
+    }
+}

@@ -1,0 +1,119 @@
+//! Decides when a replica persists its promise and its decided slot, and when it truncates its log.
+
+use super::{Context, Replica, ReplicaState};
+use crate::durable::{HardState, Write};
+use crate::effects::LogRead;
+use crate::ops::Pending;
+use crate::paxos::acceptor::Unsynced;
+use crate::planted::{Bug, OrBug};
+use crate::types::{ReplicaName, Slot, WriteId};
+
+/// Bytes of flushed entries that a replica keeps for those that lag while a disk runs short.
+const SHORT_RETAIN_BYTES: usize = 2 << 20;
+
+impl Replica {
+    /// Some promises wait for the disk; it has everything up to `write`.
+    pub(crate) fn on_synced(&mut self, write: WriteId, cx: &mut Context<'_>) {
+        while let Some((first, _)) = self.state.unsynced.front() {
+            if *first > write {
+                break;
+            }
+            if let Some((_, unsynced)) = self.state.unsynced.pop_front() {
+                self.on_durable(unsynced, cx);
+            }
+        }
+    }
+}
+
+impl ReplicaState {
+    /// A changed promise goes to disk at once; a changed decided mark rides along.
+    pub(super) fn flush_hard(&mut self, cx: &mut Context<'_>) {
+        // The mark never goes back: a replica that is still to be born again has its log, and knows how much of it is decided.
+        let known = self.hard.decided.or_bug(Bug::DecidedMarkFalls, || Slot(0));
+        let decided = self.decided.max(known);
+        let state = HardState { promised: self.promised, decided, led_round: self.hard.led_round };
+        let promised = state.promised != self.hard.promised;
+        let rides = !cx.effects.writes.is_empty() && state.decided > self.hard.decided;
+        let lags = state.decided.0 > self.hard.decided.0 + 64;
+        let awaited = cx.effects.writes.is_empty() && self.waits_for(cx.write);
+        // Others wait for news of a configuration that is decided here for good.
+        let configured = self.hard.decided < self.configuration_slot && self.configuration_slot <= state.decided;
+        // What was sealed, taken over or given to a child must be known to be, for this node to make it again after a crash:
+        // others may not be able to help.
+        let seal = self.report.as_ref().and_then(|report| report.state.pending.as_ref()).and_then(Pending::seal);
+        let reshaped = self.report.as_ref().map(|report| report.state.reshaped);
+        let moved =
+            |slot: Slot| self.hard.decided < slot && (slot <= state.decided).or_bug(Bug::AssembledInMemory, || false);
+        let sealed = seal.into_iter().chain(reshaped).any(moved);
+        // After a restart only what the mark covers is known to be the decided entries.
+        let flushed = self.hard.decided < self.flushed;
+        let rests = std::mem::take(&mut self.rests) && self.hard.decided < state.decided;
+        let needed = promised || awaited || configured || flushed || sealed || rests;
+        if needed || rides || lags {
+            cx.effects.presses |= needed;
+            if state.decided > self.hard.decided {
+                self.unsynced.push_back((cx.write, Unsynced::Decided(state.decided)));
+            }
+            self.hard = state;
+            cx.write(Write::Hard { group: self.name.group, state });
+        }
+    }
+
+    /// Whether the group has come to rest: then the decided mark goes to disk, too. Should all members die before that, one whose store was
+    /// ahead of the mark would have to cut from its log what the others may still need.
+    pub(crate) fn note_rest(&mut self, cx: &Context<'_>) {
+        let quiet = cx.now.instant.since(self.entered_at) >= cx.config.heartbeat;
+        let all = self.decided == self.cursor.through && self.hard.decided < self.decided;
+        self.rests |= quiet && all;
+    }
+
+    /// Brings the decided mark on disk up to date, for a process about to end.
+    pub(crate) fn settle(&mut self, cx: &mut Context<'_>) {
+        if self.hard.decided < self.decided && !self.gone {
+            self.hard = HardState { decided: self.decided, ..self.hard };
+            self.unsynced.push_back((cx.write, Unsynced::Decided(self.decided)));
+            cx.write(Write::Hard { group: self.name.group, state: self.hard });
+        }
+    }
+
+    /// Remembers on disk that a lease of this length was granted. True if it must not be told yet: another replica here may have
+    /// had it written a moment ago.
+    pub(crate) fn remember_lease(nanos: u64, cx: &mut Context<'_>) -> bool {
+        let longer = nanos > cx.record.longest_lease_nanos;
+        if longer {
+            cx.record.longest_lease_nanos = nanos;
+            let record = cx.record.clone();
+            cx.write(Write::Node { record });
+        }
+        (nanos > cx.lease_on_disk).or_bug(Bug::LeaseToldUnsynced, || longer)
+    }
+
+    /// The machine is durable up to `slot`: the log below may go, but for a tail that helps others.
+    pub(crate) fn on_flushed(&mut self, slot: Slot, cx: &mut Context<'_>) {
+        self.flushed = self.flushed.max(slot.min(self.applied));
+        self.truncate(cx);
+    }
+
+    pub(crate) fn truncate(&mut self, cx: &mut Context<'_>) {
+        let few = Slot(self.decided.0.saturating_sub(cx.config.log_retain_slots));
+        // For want of room those that lag for long do without it. They take snapshots, if their disks have more.
+        let most = if cx.short { SHORT_RETAIN_BYTES } else { usize::MAX };
+        let kept = few.max(self.log.beyond(cx.config.log_retain_bytes.min(most)));
+        let kept = kept.or_bug(Bug::ShortKeepsNothing, || if cx.short { self.flushed } else { kept });
+        let mut through = self.flushed.min(kept);
+        self.pins.retain(|_, (_, until)| (cx.now.instant < *until).or_bug(Bug::LogCutBehindSnapshot, || false));
+        through = self.pins.values().map(|(slot, _)| *slot).fold(through, Slot::min);
+        if through > self.log.truncated() {
+            self.log.truncate(through);
+            cx.write(Write::Truncate { group: self.name.group, through });
+        }
+    }
+
+    /// Has old entries read back from the disk, for a member that lags. Only up to the decided mark on disk: above it the disk
+    /// may still hold what was accepted before.
+    pub(crate) fn read_log(&self, to: ReplicaName, first: Slot, cx: &mut Context<'_>) {
+        let last = self.decided.min(self.decided_on_disk).or_bug(Bug::LogReadPastMark, || self.decided);
+        let (group, bytes) = (self.name.group, cx.config.message_bytes);
+        cx.effects.log_reads.push(LogRead { group, to, first, last, bytes });
+    }
+}
