@@ -1,25 +1,23 @@
-//! Covers: what one node says to another on behalf of all the groups that have nothing to say.
+//! Coalesced heartbeats: one message between two nodes replaces the heartbeats of their idle groups.
 //!
 //! ```text
-//! node that leads                                  node that follows
-//!   | Cover([(group, incarnation, ballot), …]) ------> |  each follows in that ballot here, and what it promised is on disk?
-//!   | <------------------------- Covered(7, without …) |  this set is called generation 7 here
-//!   | Beat(7, stamp, lease, vouches) ----------------> |  an Accept without entries to each of them
-//!   | <------------------ Beaten(7, stamp, lease, ask) |  an Accepted of each of them
-//!   |                 …                                |
-//!   | <---------------------------------- Uncovered(7) |  it started anew, or one of them promised another ballot
+//! leaders' node                                          followers' node
+//!   | HeartbeatSet([(group, incarnation, ballot), …]) ---> |  checks that each group has fsynced that promise
+//!   | <----------------- HeartbeatSetAck(7, without …) --- |  assigns generation 7 to the set
+//!   | NodeHeartbeat(7, send time, lease) ----------------> |  acts as an empty Accept for each group
+//!   | <--------- NodeHeartbeatAck(7, send time, lease) --- |  acts as an Accepted from each group
+//!   | <------------------------ HeartbeatSetDropped(7) --- |  after a restart, or a promise to another ballot
 //! ```
 //!
-//! A beat is heard by every replica of the generation as an Accept without entries, and its answer by every leader as an
-//! Accepted that tells of no slot: each grants and counts its own lease, by the rules of [`crate::paxos`]. So what holds of
-//! leases holds here. A generation is a set that never changes, named by whoever listens: a proposal that comes twice, when some
-//! groups follow no more, makes another generation, which the one who speaks does not know; whoever finds one of it different drops the whole, and the
-//! groups speak for themselves until the next one is agreed.
+//! Each group still grants and counts its own lease, by the rules of [`crate::paxos`].
 //!
-//! A leader leaves out its own heartbeat to a member while beats are answered and the member holds and has applied everything.
-//! What it has to say it says as ever: a group may be busy under a cover.
+//! A generation identifies an immutable set. The receiver assigns it, so a duplicated proposal cannot change a set that
+//! is in use. If any group no longer matches, either node drops the whole set. The groups then send their own
+//! heartbeats until a new set is agreed.
 //!
-//! Reads of covered groups share their confirmation as well: see `cover/read_rounds.rs`.
+//! A leader omits its own heartbeat to a member that has applied the whole log and acknowledges node heartbeats. It
+//! sends entries as usual, so a group in a set may be busy. `heartbeats/read_rounds.rs` uses the same messages for
+//! reads.
 
 mod read_rounds;
 
@@ -38,36 +36,36 @@ use read_rounds::{ReadBeats, is_read_stamp, periodic_stamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A cover for fewer says no less than they do.
+/// The minimum size of a heartbeat set. A smaller set would save no messages.
 const FEWEST: usize = 2;
 
-/// How many heartbeats lie between two looks at who might be covered.
+/// The number of heartbeat intervals between two searches for idle groups.
 const LOOK_EVERY: u32 = 10;
 
-/// For how many heartbeats an answer to a beat spares the group's own, if followers wait for twice as long.
+/// The number of heartbeat intervals for which an acknowledgement suppresses a group's own heartbeat.
 const SPARED_FOR: u32 = 3;
 
-/// For how long an answer to a beat spares the group's own heartbeat. Should nobody speak for the group any more, its own word must
-/// come before followers stand for election.
+/// Returns the time for which an acknowledgement suppresses a group's own heartbeat. If node heartbeats stop, the
+/// group's own must resume before the election timeout.
 fn spared_for(config: &Config) -> Duration {
     let most = (config.election_min / 2).or_bug(Bug::CoverSparesTooLong, || Duration::MAX);
     (config.heartbeat * SPARED_FOR).min(most)
 }
 
-/// A group under a cover.
+/// A group in a heartbeat set.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Covered {
-    /// The group.
+    /// The group's id.
     pub group: GroupId,
-    /// As which incarnation the listener is a member.
+    /// The incarnation of the follower.
     pub incarnation: Incarnation,
-    /// The ballot that the speaker leads.
+    /// The ballot of the leader.
     pub ballot: Ballot,
 }
 
 codec_struct!(Covered { group, incarnation, ballot });
 
-/// An Accept without entries to every group of a generation, unpacked.
+/// The fields of a node heartbeat, which acts as an empty `Accept` for every group in a set.
 pub(crate) struct Beat {
     pub(crate) generation: u64,
     pub(crate) stamp: Instant,
@@ -76,7 +74,7 @@ pub(crate) struct Beat {
     pub(crate) except: Vec<GroupId>,
 }
 
-/// An Accepted from every group of a generation, unpacked.
+/// The fields of a node heartbeat's acknowledgement, which acts as an `Accepted` from every group in a set.
 pub(crate) struct Beaten {
     pub(crate) generation: u64,
     pub(crate) stamp: Instant,
@@ -84,56 +82,57 @@ pub(crate) struct Beaten {
     pub(crate) ask: u64,
 }
 
-/// What this node says of the groups it leads, to one other node.
+/// A heartbeat set of groups that this node leads, towards one peer.
 #[derive(Debug)]
 struct Given {
     proposal: u64,
-    /// What the other node calls these groups, once it has agreed.
+    /// The peer's id for the set, once the peer has agreed.
     generation: Option<u64>,
     groups: BTreeSet<Covered>,
     beat_at: Instant,
-    /// What the other node asked last, and when.
+    /// The peer's latest freshness request.
     ask: u64,
     asked_at: Instant,
-    /// The newest stamp that it has answered.
+    /// The newest send time that the peer has echoed.
     echoed: Instant,
     reads: ReadBeats,
 }
 
 impl Given {
-    /// What may be answered with the next beat: who has no leases knows only by an answer to what was said since that it still leads.
+    /// Returns the freshness request that the next heartbeat may answer; zero for none. Without leases, the peer must
+    /// first have acknowledged a heartbeat sent after the request.
     fn vouches(&self, config: &Config) -> u64 {
         let may = config.read_mode == ReadMode::Lease || self.echoed > self.asked_at;
         if may { self.ask } else { 0 }
     }
 }
 
-/// What another node says of the groups it leads.
+/// A heartbeat set of groups that one peer leads.
 #[derive(Debug)]
 struct Held {
     proposal: u64,
     generation: u64,
     groups: Vec<Covered>,
-    /// The ask under way, and when it was made: everything acknowledged before is to be vouched for.
+    /// The open freshness request, and the time of its creation.
     asked: (u64, Instant),
-    /// When a beat last found that all groups follow; `None` if any replica here has promised a ballot since.
+    /// The time at which all groups were last found to follow the peer; `None` after any local promise.
     checked_at: Option<Instant>,
 }
 
-/// All covers of a node.
+/// All heartbeat sets of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Covers {
     given: BTreeMap<NodeId, Given>,
     held: BTreeMap<NodeId, Held>,
-    /// The nodes for which groups wait to send a read beat.
+    /// The peers for which groups wait to start a batched ReadIndex round.
     awaited: BTreeSet<NodeId>,
-    /// How many numbers this process has given away.
+    /// The count of unique numbers that this process has issued.
     numbers: u64,
     look_at: Instant,
 }
 
 impl Covers {
-    /// When a beat or a look is due.
+    /// Returns the time of the next node heartbeat or search for idle groups.
     pub(crate) fn deadline(&self) -> Instant {
         let beats = self.given.values().filter(|given| given.generation.is_some()).map(|given| given.beat_at);
         beats.fold(self.look_at, Instant::min)
@@ -141,12 +140,12 @@ impl Covers {
 }
 
 impl Node {
-    /// When covers want attention: only of a node that leads several groups.
+    /// Returns the next timer for coalesced heartbeats, if this node leads enough groups to use them.
     pub(crate) fn covers_deadline(&self) -> Option<Instant> {
         (self.config.covers && self.index.led.len() >= FEWEST).then(|| self.covers.deadline())
     }
 
-    /// Beats that are due go out, and now and then it is looked who might be covered.
+    /// Sends the node heartbeats that are due, and periodically updates the sets.
     pub(crate) fn tick_covers(&mut self, now: Now, effects: &mut Effects) {
         if self.covers_deadline().is_none_or(|at| now.instant < at) {
             return;
@@ -163,7 +162,7 @@ impl Node {
         self.replicas = replicas;
     }
 
-    /// Another node wants to speak for groups that it leads.
+    /// Accepts a peer's proposed heartbeat set, without the groups that do not follow that peer.
     pub(crate) fn on_cover(
         &mut self,
         now: Now,
@@ -187,7 +186,7 @@ impl Node {
         say(effects, from, PeerMessage::Covered { proposal, generation, without });
     }
 
-    /// Another node agreed to a cover.
+    /// Activates a heartbeat set that the peer has accepted.
     pub(crate) fn on_covered(
         &mut self,
         now: Now,
@@ -204,12 +203,12 @@ impl Node {
         given.beat_at = now.instant;
     }
 
-    /// Another node speaks for the groups of a generation.
+    /// Delivers a node heartbeat to every group in its set, and acknowledges it or drops the set.
     pub(crate) fn on_beat(&mut self, now: Now, from: NodeId, beat: &Beat, effects: &mut Effects) {
         if self.answer_read_beat(now, from, beat, effects) {
             return;
         }
-        // A lease longer than the disk knows of is granted to messages that can wait for it.
+        // A lease above the persisted maximum needs an fsync, which only a group's own heartbeat can wait for.
         let leased = beat.lease_nanos <= self.lease_on_disk.min(nanos(self.config.lease_limit));
         let known = self.covers.held.get(&from).is_some_and(|held| held.generation == beat.generation);
         let held = if known { self.covers.held.remove(&from) } else { None };
@@ -242,7 +241,7 @@ impl Node {
         say(effects, from, answer);
     }
 
-    /// Another node has granted for all groups of a generation.
+    /// Delivers the acknowledgement of a node heartbeat to the leader of every group in its set.
     pub(crate) fn on_beaten(&mut self, now: Now, from: NodeId, beaten: &Beaten, effects: &mut Effects) {
         let known = self.covers.given.get(&from).is_some_and(|given| given.generation == Some(beaten.generation));
         if !known {
@@ -271,14 +270,14 @@ impl Node {
         self.covers.given.insert(from, given);
     }
 
-    /// Groups that came to rest under a cover have something for the disk.
+    /// Schedules a flush for the groups that have become idle and must persist their decided slot.
     fn touch_resting<'a>(&mut self, covered: impl Iterator<Item = &'a Covered>) {
         let rests = |covered: &&Covered| self.replicas.get(&covered.group).is_some_and(|replica| replica.state.rests);
         let resting: Vec<GroupId> = covered.filter(rests).map(|covered| covered.group).collect();
         self.touched.extend(resting);
     }
 
-    /// Another node does not go by a generation any more.
+    /// Discards a heartbeat set that the peer has dropped.
     pub(crate) fn on_uncovered(&mut self, from: NodeId, generation: u64) {
         if self.covers.given.get(&from).is_some_and(|given| given.generation == Some(generation)) {
             self.covers.given.remove(&from);
@@ -287,7 +286,7 @@ impl Node {
 }
 
 impl Covers {
-    /// A number that no process of this node uses twice.
+    /// Returns a number that is unique for this node, even across restarts.
     fn number(&mut self, record: &NodeRecord) -> u64 {
         self.numbers += 1;
         record.numbers_after() + self.numbers
@@ -329,7 +328,7 @@ impl Covers {
         }
     }
 
-    /// Proposes covers anew where more groups could be under one.
+    /// Proposes a new heartbeat set to each peer whose eligible groups have changed.
     fn look(&mut self, replicas: &BTreeMap<GroupId, Box<Replica>>, cx: &mut Context<'_>) {
         if cx.disk_stalled {
             self.given.clear();
@@ -377,7 +376,7 @@ fn say(effects: &mut Effects, to: NodeId, message: PeerMessage) {
 }
 
 impl Replica {
-    /// Whether it follows `from` in this ballot, for all that the disk knows.
+    /// Returns true if this replica follows `from` in the given ballot, and that promise is fsynced.
     fn follows(&self, from: NodeId, covered: &Covered) -> bool {
         let Role::Follower(follower) = &self.role else { return false };
         let leader = ReplicaName { node: from, incarnation: covered.ballot.incarnation, ..self.state.name };
@@ -386,8 +385,8 @@ impl Replica {
         named && self.state.promised == covered.ballot && durable && follower.leader == Some(leader)
     }
 
-    /// A beat is an Accept without entries; `fresh` is the moment before which everything acknowledged is vouched to be applied
-    /// here. False if this replica does not go by it.
+    /// Handles a node heartbeat like an empty `Accept`. `fresh` is the time of the freshness request that it answers.
+    /// Returns false if the heartbeat is not valid for this replica.
     fn on_beat(
         &mut self,
         from: NodeId,
@@ -402,7 +401,7 @@ impl Replica {
         let leader = ReplicaName { node: from, incarnation: covered.ballot.incarnation, ..self.state.name };
         self.follow(leader, cx);
         if let Some(at) = fresh {
-            // The speaker goes by what was applied here once; a process that started anew may have yet to do it again.
+            // The leader relies on an earlier report. After a restart, those entries may need to be applied again.
             self.state.freshness.note(self.state.heard_decided.max(self.state.decided), at);
             self.state.settle_freshness();
             if planted::on(Bug::FreshBeforeReplay) {
@@ -415,7 +414,7 @@ impl Replica {
 }
 
 impl Leading<'_> {
-    /// Whether a beat may be sent for this group; it counts as a message of its leader's.
+    /// Returns true if a node heartbeat may stand for this group, and records its send time as the leader's.
     fn beats(&mut self, node: NodeId, covered: &Covered, stamp: Instant) -> bool {
         let peer = self.leader.peers.get(&node).is_some_and(|peer| peer.name.incarnation == covered.incarnation);
         let leads = self.leader.ballot == covered.ballot
@@ -427,7 +426,7 @@ impl Leading<'_> {
         leads && peer
     }
 
-    /// Whether everything acknowledged so far is applied at a member ([`crate::paxos::freshness`]).
+    /// Returns true if the member has applied every acknowledged write ([`crate::paxos::freshness`]).
     fn vouches(&self, node: NodeId, generation: u64, asked_at: Instant, cx: &Context<'_>) -> bool {
         let holds = self
             .leader
@@ -437,7 +436,7 @@ impl Leading<'_> {
         holds && self.may_vouch(asked_at, cx)
     }
 
-    /// The answer to a beat is an Accepted that tells of no slot.
+    /// Handles the acknowledgement of a node heartbeat like an `Accepted` without a new slot.
     fn on_beaten(&mut self, from: NodeId, covered: &Covered, beaten: &Beaten, cx: &mut Context<'_>) {
         let name = ReplicaName { group: covered.group, node: from, incarnation: covered.incarnation };
         if self.leader.ballot != covered.ballot || self.leader.peers.get(&from).is_none_or(|peer| peer.name != name) {
@@ -447,9 +446,9 @@ impl Leading<'_> {
         if let Some(peer) = self.leader.peers.get_mut(&from).filter(|peer| peer.gave(beaten.generation)) {
             peer.spared_until = cx.now.instant.after(spared_for(cx.config));
         }
-        // Deadlines within the group want its own ticks.
+        // A group whose keys have a TTL needs its own timer ticks.
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
-        // So does a machine that may hang.
+        // A group with unapplied entries needs ticks too, to detect a hung state machine.
         let decided = self.state.decided == self.state.cursor.through && self.state.applied >= self.state.handed;
         let spared = self.leader.peers.values().all(|peer| peer.is_spared(self.state.decided, cx.now.instant));
         if spared && decided && !expires && self.leader.is_quiet_but_for_reads(self.state) && !self.leader.has_readers()
@@ -472,14 +471,14 @@ impl Peer {
         self.through >= decided && self.next > decided && self.applied >= decided
     }
 
-    /// Whether the group's own heartbeat to this member would say nothing that a beat has not said.
+    /// Returns true if node heartbeats make the group's own heartbeat to this member redundant.
     pub(crate) fn is_spared(&self, decided: crate::types::Slot, now: Instant) -> bool {
         now < self.spared_until && self.holds_all(decided)
     }
 }
 
 impl Leader {
-    /// Whether a member needs nothing but to be told now and then that its leader is there.
+    /// Returns true if the member needs nothing but heartbeats.
     fn is_idle(&self, state: &ReplicaState, peer: &Peer, cx: &Context<'_>) -> bool {
         let settled = self.is_quiet_but_for_reads(state)
             && !self.is_busy_with(state, &[Activity::Barrier])

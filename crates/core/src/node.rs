@@ -1,7 +1,7 @@
-//! One node: all its replicas, its own record, and the one place where inputs come in and effects go out.
+//! One node: its replicas, its durable record, and the entry point for all inputs.
 //!
-//! The shell's loop is: take every input that waits, [`Node::step`] each, then [`Node::flush`] once, then carry out the
-//! effects. What one burst brought in shares entries, messages and the sync.
+//! The I/O layer calls [`Node::step`] for each waiting input, then [`Node::flush`] once, and then carries out the
+//! effects. The inputs of one batch share entries, messages and one fsync.
 
 mod delivery;
 mod index;
@@ -32,84 +32,83 @@ use crate::types::{ClusterId, FeatureLevel, GroupId, NodeId, ReplicaName, Reques
 use index::Index;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Why a node cannot start from what its disk holds.
+/// The reason why a node cannot start from its data directory.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// It was refused as rolled back, cloned or condemned in an earlier life.
+    /// The node has abandoned its id, because peers rejected it as rolled back, cloned or fenced.
     #[error(
         "this node gave up its id {0}: its disk was rolled back or cloned, or a group was recovered without it; start it on an \
          empty directory"
     )]
     GivenUp(NodeId),
-    /// A later version of the program has raised a group's feature level.
+    /// A newer release has raised a group's feature level.
     #[error("group {group} is at feature level {level} and this program knows {known}: run the newer version")]
     TooNew {
-        /// The group.
+        /// The affected group.
         group: GroupId,
-        /// Its level.
+        /// The group's feature level.
         level: FeatureLevel,
-        /// The newest level this program understands.
+        /// The highest feature level that this release supports.
         known: FeatureLevel,
     },
-    /// Log and data store do not fit together: something that was on disk is gone.
+    /// The data store has lost entries that the log has already truncated.
     #[error("the data of group {group} is older than its log: applied {applied}, log begins after {truncated}")]
     Damaged {
-        /// The group.
+        /// The affected group.
         group: GroupId,
-        /// What its machine holds.
+        /// The last slot that the store has applied.
         applied: Slot,
-        /// Where its log begins.
+        /// The last slot that the log has truncated.
         truncated: Slot,
     },
 }
 
-/// What is fresh at every start.
+/// The values that the I/O layer supplies at every start.
 #[derive(Clone, Debug)]
 pub struct Boot {
-    /// The id to take if the disk is empty.
+    /// The node id to use if the data directory is empty.
     pub fresh_id: NodeId,
-    /// A number nobody drew before.
+    /// A random number that identifies this start.
     pub nonce: u64,
-    /// Seeds everything that is left to chance.
+    /// The seed of the core's random number generator.
     pub seed: u64,
-    /// What the settings say about the beginning of the cluster.
+    /// The settings for bootstrapping or joining a cluster.
     pub origin: Origin,
 }
 
-/// What must wait for the node's own record to be on disk.
+/// A node-level action that waits for an fsync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum AfterSync {
-    /// The node may speak.
+    /// Start communicating: the new boot counter is durable.
     Boot,
-    /// The node's record tells of leases this long, in nanoseconds.
+    /// Allow lease grants up to this length, in nanoseconds.
     Lease(u64),
-    /// Bound itself: asks the others to.
+    /// Send this node's bootstrap binding to the other initial members.
     Bind,
-    /// Bound itself at somebody's request.
+    /// Acknowledge another node's bootstrap binding.
     Bound(NodeId),
-    /// Remembers whom nobody is to listen to, at an operator's request.
+    /// Reply to an operator's request to fence nodes.
     Condemned(RequestId),
-    /// Buried a replica: its data may go. Without the tombstone it would come back without them.
+    /// Delete a replica's data. Without a durable tombstone, the replica would restart without its data.
     Destroy(ReplicaName),
 }
 
-/// What the data store holds when a node starts.
+/// The contents of the data store when a node starts.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Machines {
-    /// The machines.
+    /// The state machines, by replica.
     pub live: Vec<(ReplicaName, MachineReport)>,
-    /// Replicas whose machine was taken over by another group's.
+    /// The replicas whose state machine was merged into another group's.
     pub merged: Vec<(ReplicaName, Merger)>,
 }
 
-/// How many mergers one after the other are followed to find who has what a group had.
+/// The longest chain of merges that is followed to find the current owner of a group's range.
 const MAX_MERGERS: usize = 64;
 
-/// How many rounds of messages between two groups led here one burst may take: more than any exchange has that waits for no
-/// log.
+/// The limit on message rounds between local leaders in one batch. It exceeds every exchange that needs no entry.
 const MAX_LOOPS: usize = 8;
 
-/// A batch that was handed to the disk.
+/// A write batch that waits for its fsync.
 #[derive(Clone, Copy, Debug)]
 struct Outstanding {
     write: WriteId,
@@ -117,105 +116,104 @@ struct Outstanding {
     bytes: usize,
 }
 
-/// A node.
+/// The protocol state of one node.
 #[derive(Debug)]
 pub struct Node {
     pub(crate) config: Config,
     pub(crate) record: NodeRecord,
     pub(crate) nonce: u64,
     peers: BTreeMap<NodeId, PeerRecord>,
-    /// Boxed, since each is taken out while it acts and many lie in one node of the tree.
+    /// Replicas are boxed, because each is moved out of the map while it handles an input.
     pub(crate) replicas: BTreeMap<GroupId, Box<Replica>>,
     tombstones: Tombstones,
     pub(crate) rng: Rng,
     pub(crate) birth: Birth,
     pub(crate) after_sync: VecDeque<(WriteId, AfterSync)>,
     pub(crate) next_write: WriteId,
-    /// Batches handed to the disk.
+    /// The write batches that wait for their fsync, oldest first.
     outstanding: VecDeque<Outstanding>,
     room: Room,
-    /// A disk runs short: the logs keep little for those that lag.
+    /// True if disk space is low, so that logs retain few entries for lagging members.
     short: bool,
     /// See [`Input::Congested`].
     congested: bool,
-    /// Bytes that replicas took for which there was no room.
+    /// Bytes that replicas have written into the log's disk reserve.
     taken: usize,
-    /// The record of this boot is on disk: the node may speak.
+    /// True once this start's boot counter is fsynced. The node sends nothing before that.
     booted: bool,
-    /// The longest lease that the disk knows was granted, in nanoseconds.
+    /// The longest granted lease that is recorded on disk, in nanoseconds.
     pub(crate) lease_on_disk: u64,
-    /// What every node of the cluster understands, as far as is known.
+    /// The highest feature level that all known nodes support.
     pub(crate) cluster_level: FeatureLevel,
     pub(crate) touched: BTreeSet<GroupId>,
-    /// Replicas that are to come to be here, each with whom to ask.
+    /// Replicas to create after the current step, each with a peer that can supply its state.
     wanted: Vec<(ReplicaName, ReplicaName)>,
     looking: Looking,
     pub(crate) index: Index,
     pub(crate) covers: Covers,
-    /// Groups that wait for news of their machine.
+    /// The groups that need their state machine's next report promptly.
     eager: BTreeSet<GroupId>,
-    /// Groups that were merged away here and whose logs are kept for others.
+    /// The merged groups whose logs this node still keeps for lagging members.
     merged: BTreeSet<GroupId>,
-    /// The clocks of the step under way.
+    /// The clock readings of the current step.
     pub(crate) now: Now,
 }
 
 impl Node {
-    /// Its id.
+    /// Returns the node's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.record.node
     }
 
-    /// Its own durable record.
+    /// Returns the node's durable record.
     #[must_use]
     pub fn record(&self) -> &NodeRecord {
         &self.record
     }
 
-    /// The cluster it belongs to, if any yet.
+    /// Returns the cluster id, once the node has bootstrapped or joined a cluster.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         self.record.cluster
     }
 
-    /// Why no cluster comes to be, for a person; `None` if nothing is wrong.
+    /// Returns a message that explains why bootstrap cannot proceed, if it cannot.
     #[must_use]
     pub fn birth_problem(&self) -> Option<&str> {
         self.birth.problem()
     }
 
-    /// The settings.
+    /// Returns the protocol settings.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// How busy a group that is led here is, for its neighbours to hear.
+    /// Records the load of a group that this node leads, for reports to its neighbours.
     pub fn note_load(&mut self, group: GroupId, load: GroupLoad) {
         if let Some(leading) = self.replicas.get_mut(&group).and_then(|replica| replica.leading()) {
             leading.leader.operations.surroundings.note_load(load);
         }
     }
 
-    /// Whether leaders here look for groups further ahead than their successor: only on a ring larger than what routes are
-    /// otherwise known of.
+    /// Enables or disables far links. They are needed only on a ring that is too large for gossip.
     pub fn seek_far_links(&mut self, on: bool) {
         self.looking.far = on;
     }
 
-    /// What every node of the cluster is known to understand. Groups led here go no further: their next member may be any node.
+    /// Sets the feature level that all nodes support. No group exceeds it, because any node may become a member.
     pub fn note_cluster_level(&mut self, level: FeatureLevel) {
         self.cluster_level = level;
     }
 
-    /// Whether the record of this start is on disk. Before that nobody may be told its number.
+    /// Returns true once the boot counter is fsynced. The node must not reveal the counter before that.
     #[must_use]
     pub fn is_recorded(&self) -> bool {
         self.booted
     }
 
-    /// When [`Input::Tick`] is due although nothing else happens.
+    /// Returns the time at which the next [`Input::Tick`] is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         if !self.booted || self.record.given_up {
@@ -225,7 +223,7 @@ impl Node {
         replicas.into_iter().chain(self.birth_deadline()).chain(self.covers_deadline()).min()
     }
 
-    /// One thing happened.
+    /// Handles one input, and appends the resulting actions to `effects`.
     pub fn step(&mut self, now: Now, input: Input, effects: &mut Effects) {
         self.now = now;
         if self.record.given_up || !self.booted && from_outside(&input) {
@@ -233,12 +231,12 @@ impl Node {
         }
         match input {
             Input::Tick => self.on_tick(now, effects),
-            // A connection from before it was condemned: the shell ends it.
+            // The connection predates the fencing; the I/O layer closes it.
             Input::Message { from, .. } if self.is_condemned(from) => {}
             Input::Message { from, message } => self.on_message(now, from, message, effects),
             Input::Synced { write } => self.on_synced(now, write, effects),
             Input::Room { room } => {
-                // What this burst wrote before was taken when there was room.
+                // Earlier writes of this batch were accepted while there was space, so they may use the reserve.
                 effects.presses |= room < self.room && !effects.writes.is_empty();
                 if room < self.room && room == Room::Reserve {
                     self.press_outstanding(effects);
@@ -278,7 +276,7 @@ impl Node {
                 });
             }
             Input::Applied { group, report } | Input::Installed { group, report } if !self.is_own(group, &report) => {
-                // A machine that is to be destroyed told of itself.
+                // The report comes from an earlier incarnation, whose state machine is about to be deleted.
                 drop(report);
             }
             Input::Applied { group, report } => {
@@ -348,19 +346,20 @@ impl Node {
         }
     }
 
-    /// Whether a report is of the machine of the replica that is here, or of no replica.
+    /// Returns false if the report belongs to a different incarnation than the local replica.
     fn is_own(&self, group: GroupId, report: &MachineReport) -> bool {
         self.replicas.get(&group).is_none_or(|replica| replica.state.name.incarnation == report.incarnation)
     }
 
-    /// A program does not serve a group whose entries it may misunderstand.
+    /// Stops the node if a group uses a feature level that this release does not support.
     fn check_level(&self, group: GroupId, level: FeatureLevel, effects: &mut Effects) {
         if level > self.config.feature_level {
             effects.too_new = Some((group, level));
         }
     }
 
-    /// Brings to disk what saves the next start work. For a process about to end; flush and carry out the effects afterwards.
+    /// Persists the decided slots before the process exits, to speed up the next start. Call [`Self::flush`] and carry
+    /// out the effects afterwards.
     pub fn settle(&mut self, now: Now, effects: &mut Effects) {
         self.now = now;
         let groups: Vec<GroupId> = self.groups().collect();
@@ -369,8 +368,7 @@ impl Node {
         }
     }
 
-    /// Ends a burst of steps: entries are formed, messages and writes made. Must be called before the effects are carried
-    /// out.
+    /// Ends a batch of inputs, and creates its entries, messages and writes. Call this before carrying out the effects.
     pub fn flush(&mut self, now: Now, effects: &mut Effects) {
         self.now = now;
         for _ in 0..MAX_LOOPS {
@@ -381,7 +379,7 @@ impl Node {
         }
         self.flush_touched(now, effects);
         self.send_read_beats(now, effects);
-        // More of them than any exchange takes: whoever waits for an answer asks again.
+        // Drop local messages that exceed the round limit; their senders retry.
         let own = self.record.node;
         effects.messages.retain(|outgoing| outgoing.to != own);
         if !effects.writes.is_empty() && effects.write.is_none() {
@@ -416,12 +414,12 @@ impl Node {
         }
     }
 
-    /// Groups that came or went here, or have another leader or ballot, since this was called last.
+    /// Returns the groups that were added or removed, or changed their leader or ballot, since the last call.
     pub fn take_changed(&mut self) -> BTreeSet<GroupId> {
         std::mem::take(&mut self.index.changed)
     }
 
-    /// The leader that waits for this group's seal to be applied here goes on at once.
+    /// Wakes the local target leader that waits for this source group to apply its seal.
     fn nudge_gainer(&mut self, report: &MachineReport) {
         if let Some(Pending::Loses { gainer, .. }) = &report.state.pending
             && let Some(replica) = self.replicas.get_mut(&gainer.group)
@@ -466,7 +464,7 @@ impl Node {
         let Some(mut replica) = self.replicas.remove(&group) else { return false };
         self.touched.insert(group);
         if replica.state.gone {
-            // Its tombstone is among the writes: nothing may follow it there.
+            // The tombstone must be the replica's last record in the log.
             self.replicas.insert(group, replica);
             return false;
         }
@@ -512,7 +510,7 @@ impl Node {
         let due: BTreeSet<GroupId> =
             self.index.deadlines.iter().take_while(|(at, _)| *at <= now.instant).map(|(_, group)| *group).collect();
         for group in due {
-            // Beats put deadlines off and leave it to this moment to tell the index.
+            // Node heartbeats postpone deadlines without updating the index, so the index is corrected here.
             let deadline = self.replicas.get(&group).and_then(|replica| replica.deadline());
             if deadline.is_some_and(|at| at > now.instant) {
                 self.index.set_deadline(group, deadline);
@@ -524,7 +522,7 @@ impl Node {
     }
 }
 
-/// Whether an input comes from another node, a client or the clock, rather than from this node's own disk and machines.
+/// Returns true for an input from a peer, a client or a timer; false for one from the local disk or applier.
 fn from_outside(input: &Input) -> bool {
     match input {
         Input::Tick
@@ -558,7 +556,7 @@ fn from_outside(input: &Input) -> bool {
     }
 }
 
-/// A node that does not listen still answers its own clients.
+/// Rejects a client's request while the node is not processing inputs.
 fn refuse_request(input: &Input, effects: &mut Effects) {
     if let Input::Propose { request, .. }
     | Input::Read { request, .. }

@@ -1,7 +1,11 @@
-//! One replica: acceptor, learner and, when its turn comes, proposer of one group.
+//! One replica: the acceptor, learner and possibly leader of one group on one node.
 //!
-//! This file holds the state and the way a message takes to its handler; the handlers live with their roles in
-//! [`crate::paxos`].
+//! This file dispatches messages and timers, and passes decided entries to the state machine. The handlers are in
+//! [`crate::paxos`] and [`crate::ops`], as methods of one of three types:
+//!
+//! - `ReplicaState`, for code that does not depend on the role;
+//! - `Leading`, for the duties of a leader;
+//! - [`Replica`], for code that inspects or changes the role.
 
 mod context;
 mod dependencies;
@@ -27,22 +31,22 @@ use crate::planted::{self, Bug, OrBug};
 use crate::time::Instant;
 use crate::types::{ReplicaName, RequestId, Slot};
 
-/// What a replica does in its group besides accepting.
+/// A replica's role, with the state that exists only in that role.
 #[derive(Debug)]
 pub(crate) enum Role {
     /// Follows a leader, or waits for one.
     Follower(Follower),
-    /// Stands for election.
+    /// Campaigns for leadership.
     Candidate(Candidate),
-    /// Leads.
+    /// Has won an election, and proposes entries.
     Leader(Box<Leader>),
-    /// Was removed: serves catch-up until the others hold everything, then goes.
+    /// Was removed from the group. Serves catch-up until a majority of the new members has applied the removal.
     Retired(Retired),
-    /// Its group was merged into another here: serves catch-up up to the seal until everybody has assembled, then goes.
+    /// Belongs to a group that was merged. Serves catch-up until all voters of the target have imported the data.
     Merged(Merger),
 }
 
-/// One replica.
+/// A node's copy of one group.
 #[derive(Debug)]
 pub struct Replica {
     pub(crate) state: ReplicaState,
@@ -98,7 +102,7 @@ impl Replica {
         follower.leader
     }
 
-    /// Takes a message to its handler. The names have been checked.
+    /// Dispatches a message. The node has already checked the sender and the recipient.
     pub(crate) fn on_message(&mut self, from: ReplicaName, message: Message, cx: &mut Context<'_>) {
         if let Role::Merged(_) = &self.role {
             return self.answer_merged(from, message, cx);
@@ -159,7 +163,7 @@ impl Replica {
         }
     }
 
-    /// Learns that everything up to `to` is decided. Each slot above the known mark must hold its decided entry.
+    /// Marks the slots up to `to` as decided. The log must hold the decided entry, not an older one, in each slot.
     pub(crate) fn advance_decided(&mut self, to: Slot, cx: &mut Context<'_>) {
         while self.state.decided < to {
             let slot = self.state.decided.next();
@@ -179,7 +183,7 @@ impl Replica {
         }
     }
 
-    /// Hands decided entries to the machine, with those who wait for them.
+    /// Passes newly decided entries to the state machine, with the requests that wait for their outcomes.
     pub(crate) fn hand_to_machine(&mut self, cx: &mut Context<'_>) {
         if self.state.report.is_none() || self.state.handed >= self.state.decided {
             return;
@@ -209,7 +213,7 @@ impl Replica {
         cx.effects.applies.push(Apply { group: self.state.name.group, entries, waiting });
     }
 
-    /// The machine applied what it was handed.
+    /// Records the progress of the state machine, and shrinks the entry cache.
     pub(crate) fn on_applied(&mut self, report: MachineReport, cx: &mut Context<'_>) {
         if report.applied < self.state.applied {
             return;
@@ -226,7 +230,7 @@ impl Replica {
         self.state.settle_freshness();
     }
 
-    /// Whether something waits for the machine, beside those who are answered by it.
+    /// Returns true if the replica needs the state machine's next report promptly.
     pub(crate) fn waits_for_machine(&self) -> bool {
         match &self.role {
             Role::Follower(_) => {
@@ -237,7 +241,7 @@ impl Replica {
         }
     }
 
-    /// When something must happen although nothing is heard.
+    /// Returns the time of the replica's next timer.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let role = match &self.role {
             Role::Follower(follower) => {
@@ -262,7 +266,7 @@ impl Replica {
             .min()
     }
 
-    /// Something that a deadline announced may be due.
+    /// Runs the timers that are due.
     pub(crate) fn on_tick(&mut self, cx: &mut Context<'_>) {
         self.state.tick_fetch(cx);
         self.tick_stalled(cx);
@@ -281,10 +285,10 @@ impl Replica {
         }
     }
 
-    /// Ends a burst of inputs: proposes what waits, sends what is due, tells the disk what changed.
+    /// Ends a batch of inputs: proposes queued commands, sends pending messages, and persists the hard state.
     pub(crate) fn flush(&mut self, cx: &mut Context<'_>) {
         if self.state.gone {
-            // Its tombstone is the last that the log takes of it.
+            // The tombstone must be the replica's last record in the log.
             return;
         }
         if let Some(how) = self.leading().and_then(|leading| leading.flush_leader(cx)) {
@@ -293,13 +297,13 @@ impl Replica {
         self.flush_member_reads(cx);
         self.state.flush_hard(cx);
         self.state.flush_owed(cx);
-        // Before anything leaves that shows a slot as decided, readers beside the loop must wait for that slot.
+        // Before any message reveals a slot as decided, reads on other threads must start waiting for that slot.
         if !planted::on(Bug::FloorNotRaised) {
             self.state.word.raise_floor(self.state.decided);
         }
     }
 
-    /// Where a client should ask instead.
+    /// Returns a rejection that redirects the client to the leader, if one is known.
     pub(crate) fn refused_not_leader(&self) -> Refused {
         let named = self.followed_leader().and_then(|name| {
             let member = self.state.configuration.as_ref()?.member(name.node)?;

@@ -1,19 +1,19 @@
-//! Read beats: one `Beat` confirms the leaders of all covered groups whose reads wait for the same node.
+//! Batched ReadIndex rounds: one node heartbeat confirms the leaders of all groups whose reads wait for the same peer.
 //!
 //! ```text
-//! node that leads g1, g2, g3                      node that follows
-//!   | [g1 and g2 begin a round]                       |
-//!   | -- Beat(7, stamp 101) ------------------------> |  no promise since the cover was last checked
-//!   | [g3 begins a round, and waits for the answer]   |
-//!   | <---------------------- Beaten(7, stamp 101) -- |  counts for g1 and g2 only
-//!   | -- Beat(7, stamp 103) ------------------------> |  for g3, and all that began a round since
+//! leader of g1, g2, g3                                  follower
+//!   | [g1 and g2 start a round]                            |
+//!   | -- NodeHeartbeat(set 7, sent at 101) --------------> |  no promise since the set was last checked
+//!   | [g3 starts a round, and waits]                       |
+//!   | <------------ NodeHeartbeatAck(set 7, sent at 101) - |  counts for g1 and g2 only
+//!   | -- NodeHeartbeat(set 7, sent at 103) --------------> |  for g3 and all other waiting groups
 //! ```
 //!
-//! Neither node walks the whole cover for a read beat, so its cost depends only on the groups with reads. Read beats
-//! have odd stamps and periodic beats even ones. An answer to a read beat must never count for the other groups of the
-//! cover: their last stamp was not raised, so it would confirm reads that arrived after the beat was sent.
+//! Neither node visits the whole heartbeat set, so the cost depends only on the groups with reads. Heartbeats for reads
+//! have odd send times, and periodic heartbeats even ones. The reply must not count for the other groups in the set: it
+//! would confirm reads that arrived after the heartbeat was sent.
 //!
-//! A lost beat needs no timer here. Each group widens its round after [`patience`], with messages of its own.
+//! A lost heartbeat needs no timer here. Each group widens its own round after [`patience`].
 
 use super::{Beat, Covered, Covers, say};
 use crate::config::ReadMode;
@@ -28,29 +28,29 @@ use crate::time::{Instant, Now};
 use crate::types::{FeatureLevel, NodeId};
 use std::collections::BTreeSet;
 
-/// The read beats to one node. Both collections are subsets of the cover.
+/// The batched rounds with one peer. Both collections are subsets of the heartbeat set.
 #[derive(Debug, Default)]
 pub(super) struct ReadBeats {
-    /// The groups that wait for the next beat.
+    /// The groups that wait for the next round.
     next: BTreeSet<Covered>,
-    /// The groups that the last beat was sent for, until it is answered.
+    /// The groups of the round in flight.
     open: Vec<Covered>,
     stamp: Instant,
     sent_at: Instant,
 }
 
-/// Whether a stamp belongs to a read beat.
+/// Returns true if the send time belongs to a batched ReadIndex round.
 pub(super) fn is_read_stamp(stamp: Instant) -> bool {
     stamp.0 % 2 == 1
 }
 
-/// The stamp of a periodic beat that is sent now.
+/// Returns the send time for a periodic node heartbeat.
 pub(super) fn periodic_stamp(now: Instant) -> Instant {
     Instant(now.0 & !1)
 }
 
 impl Covers {
-    /// A replica here promises a ballot, so the next beat of each cover must check all its groups again.
+    /// Records that a local replica has promised a ballot. The next heartbeat of each set must check all groups again.
     pub(crate) fn on_promise(&mut self) {
         if !planted::on(Bug::ReadBeatIgnoresPromise) {
             self.held.values_mut().for_each(|held| held.checked_at = None);
@@ -59,8 +59,7 @@ impl Covers {
 }
 
 impl Node {
-    /// Ends a burst: sends a read beat to each node for which groups wait, unless the previous beat may be answered
-    /// soon.
+    /// Starts a round with each peer for which groups wait, unless the previous round is about to end.
     pub(crate) fn send_read_beats(&mut self, now: Now, effects: &mut Effects) {
         let mut waiting = std::mem::take(&mut self.covers.awaited);
         waiting.retain(|node| {
@@ -92,13 +91,12 @@ impl Node {
         self.covers.awaited = waiting;
     }
 
-    /// Answers a read beat without visiting the groups, if they were checked recently and none has promised since. True
-    /// if it did.
+    /// Acknowledges a round without visiting the groups, if they were checked recently and none has promised since.
+    /// Returns true on success.
     pub(super) fn answer_read_beat(&self, now: Now, from: NodeId, beat: &Beat, effects: &mut Effects) -> bool {
         let Beat { generation, stamp, lease_nanos, vouches, .. } = *beat;
         let Some(held) = self.covers.held.get(&from).filter(|held| held.generation == generation) else { return false };
-        // Older releases send periodic beats with odd stamps too. Those must still reach the groups, to delay
-        // elections.
+        // Older releases also use odd send times for periodic heartbeats, which must still reset election timeouts.
         let is_checked = held.checked_at.is_some_and(|at| now.instant.since(at) < self.config.heartbeat / 2);
         let answers = is_checked && is_read_stamp(stamp) && lease_nanos == 0 && vouches == 0;
         if answers {
@@ -107,7 +105,7 @@ impl Node {
         answers
     }
 
-    /// Another node has answered a read beat of the current generation.
+    /// Handles a peer's acknowledgement of a batched round.
     pub(super) fn on_read_beaten(&mut self, now: Now, from: NodeId, stamp: Instant, effects: &mut Effects) {
         let Some(given) = self.covers.given.get_mut(&from).filter(|given| given.reads.stamp == stamp) else { return };
         let mut groups = std::mem::take(&mut given.reads.open);
@@ -125,11 +123,10 @@ impl Node {
 }
 
 impl Leading<'_> {
-    /// Leaves this round's message to `node` to the next read beat, if a cover allows it. True if it did.
+    /// Adds this group to the next batched round with `node`. Returns false if it must send its own heartbeat.
     pub(crate) fn join_read_beat(&self, node: NodeId, cx: &mut Context<'_>) -> bool {
         let Some(peer) = self.leader.peers.get(&node) else { return false };
-        // An older release would walk the whole cover for each beat, and a distant node would answer after the round
-        // has widened.
+        // An older release would visit the whole set for each round. A distant peer would reply after the timeout.
         let is_cheap = peer.level >= FeatureLevel::MEMBER_READS && peer.trip < patience(cx.config);
         if !is_cheap || cx.config.read_mode != ReadMode::Quorum || self.is_busy_with(&[Activity::LeaderTransfer]) {
             return false;
@@ -145,7 +142,7 @@ impl Leading<'_> {
         true
     }
 
-    /// Counts the answer to a read beat, and releases the reads that it confirms. True if other reads still wait.
+    /// Counts a batched acknowledgement, and releases the reads that it confirms. Returns true if reads still wait.
     fn on_read_beaten(&mut self, from: NodeId, covered: &Covered, stamp: Instant, cx: &mut Context<'_>) -> bool {
         if self.leader.ballot != covered.ballot {
             return false;

@@ -39,8 +39,8 @@ impl Node {
         }
     }
 
-    /// A message between groups. What is meant for a group that was merged away is for the one that took over; what is meant
-    /// for one that has left this node is told where it went.
+    /// Delivers a message between groups. A message for a merged group goes to its merge target. If the group has left
+    /// this node, the reply names its last known members.
     fn on_group_envelope(&mut self, now: Now, from: NodeId, envelope: GroupEnvelope, effects: &mut Effects) {
         let GroupEnvelope { from: group, to, message } = envelope;
         let target = self.heir_of(to);
@@ -48,7 +48,8 @@ impl Node {
         if let GroupMessage::Resolve { operation, .. } = &message
             && target != to
         {
-            // A group that holds a lock is neither merged away nor recovered: it had heard. Its heir may be known to nobody whom the teller knows.
+            // A group with a pending operation cannot be merged or recovered, so this one had learned the outcome.
+            // Acknowledge here, because the coordinator may be unable to find the merge target.
             let message = GroupMessage::Resolved { operation: *operation };
             let message = PeerMessage::Group { envelope: GroupEnvelope { from: to, to: group, message } };
             effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
@@ -63,7 +64,7 @@ impl Node {
         }
         let gone = self.tombstones.get(target);
         if let Some(configuration) = gone.and_then(|gone| gone.configuration.clone()).filter(|_| asks) {
-            // In the name that was asked for: the asker looks for members under no other.
+            // Reply under the requested group id, because the sender tracks members by that id.
             let message = GroupMessage::Moved { configuration };
             let message = PeerMessage::Group { envelope: GroupEnvelope { from: to, to: group, message } };
             effects.messages.push(Outgoing { to: from, address: None, bulk: false, message });
@@ -78,12 +79,12 @@ impl Node {
         match self.replicas.get(&to.group) {
             Some(replica) if (replica.state.name == to).or_bug(Bug::IncarnationIgnored, || true) => {}
             Some(replica) if replica.state.name.incarnation < to.incarnation => {
-                // The group speaks to a later incarnation: this one was removed and should learn it.
+                // The message is for a later incarnation, so the local replica was removed and must find that out.
                 self.with(now, to.group, effects, |replica, cx| replica.state.ask_membership_of(from, cx));
                 return;
             }
             Some(_) => {
-                // Whoever asks for a former self of this replica knows old members only, and may find nobody else to ask.
+                // A peer that addresses an earlier incarnation knows only old members, and may have no other contact.
                 if let Message::AskMembership { configuration } = message {
                     self.with(now, to.group, effects, |replica, cx| {
                         replica.on_ask_membership(from, configuration, cx);
@@ -111,8 +112,8 @@ impl Node {
         self.with(now, to.group, effects, |replica, cx| replica.on_message(from, message, cx));
     }
 
-    /// Messages between two groups that this node leads need no network. They tell only of what is applied, so they need not
-    /// wait for the disk either. True if there were any.
+    /// Delivers messages between two local groups, and returns true if there were any. These messages describe applied
+    /// state only, so they need not wait for an fsync.
     pub(super) fn loop_back(&mut self, now: Now, effects: &mut Effects) -> bool {
         let own = self.record.node;
         let (back, out): (Vec<_>, Vec<_>) = std::mem::take(&mut effects.messages)

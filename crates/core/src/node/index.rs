@@ -1,36 +1,36 @@
-//! What is asked of all replicas at once, kept up to date with each step of one of them.
+//! Indexes over all replicas of a node, so that a timer or an fsync visits only the replicas that it affects.
 
 use super::Node;
 use crate::time::Instant;
 use crate::types::{Ballot, GroupId, NodeId, WriteId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is asked of one replica.
+/// The indexed properties of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct Indexed {
     deadline: Option<Instant>,
-    /// The first batch of writes that it waits for.
+    /// The oldest write batch whose fsync the replica waits for.
     unsynced: Option<WriteId>,
-    /// It misses somebody.
+    /// True if the replica has lost contact with its leader or a member.
     lonely: bool,
-    /// It leads.
+    /// True if the replica leads its group.
     led: bool,
-    /// Who leads and the ballot; `None` if no replica is here.
+    /// The leader and the promised ballot; `None` if the node has no replica of the group.
     leadership: Option<(Option<NodeId>, Ballot)>,
 }
 
-/// What is asked of all replicas at once, kept up to date with each step of one of them: a node may host thousands, most of
-/// them idle. Most steps change little of it, so what is known of one is compared first.
+/// The indexes. A node can host thousands of mostly idle replicas, so each step updates only the changed properties of
+/// one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     of: BTreeMap<GroupId, Indexed>,
     pub(super) deadlines: BTreeSet<(Instant, GroupId)>,
     pub(super) unsynced: BTreeSet<(WriteId, GroupId)>,
-    /// Those that miss somebody.
+    /// The groups whose replica has lost contact with its leader or a member.
     pub(crate) lonely: BTreeSet<GroupId>,
-    /// Those led here.
+    /// The groups that this node leads.
     pub(crate) led: BTreeSet<GroupId>,
-    /// Groups that came, went, or have another leader or ballot, since the shell asked.
+    /// The groups for the next call of [`Node::take_changed`].
     pub(super) changed: BTreeSet<GroupId>,
 }
 
@@ -60,7 +60,7 @@ impl Index {
     }
 }
 
-/// Puts a group elsewhere in what is ordered by something of it.
+/// Changes a group's sort key in an ordered index.
 fn exchange<T: Ord + Copy>(set: &mut BTreeSet<(T, GroupId)>, old: Option<T>, new: Option<T>, group: GroupId) {
     if old != new {
         old.map(|old| set.remove(&(old, group)));
@@ -69,7 +69,7 @@ fn exchange<T: Ord + Copy>(set: &mut BTreeSet<(T, GroupId)>, old: Option<T>, new
 }
 
 impl Node {
-    /// Brings up to date what is asked of all replicas at once.
+    /// Updates the indexes for one group.
     pub(super) fn reindex(&mut self, group: GroupId) {
         let leadership = self.leadership(group);
         let replica = self.replicas.get(&group);

@@ -1,4 +1,4 @@
-//! Replicas come and go: births, mergers, invitations, burials, and what is told of those that are gone.
+//! The lifecycle of replicas on a node: creation by a split or an invitation, merges, and tombstones.
 
 use super::{AfterSync, MAX_MERGERS, Node};
 use crate::durable::{Merger, Tombstone, Write};
@@ -14,7 +14,8 @@ use crate::time::Now;
 use crate::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot};
 
 impl Node {
-    /// A split gave birth to a machine here. A replica that was there before it, waiting, has its machine now.
+    /// Creates the replica of a child group after a split has created its state machine. If an empty replica already
+    /// exists, it receives the state machine.
     pub(super) fn on_born(
         &mut self,
         now: Now,
@@ -34,9 +35,9 @@ impl Node {
                     }
                 });
             }
-            // However many replicas there are: what is born here may have its data nowhere else.
+            // The replica limit does not apply, because this node may have the only copy of the child's data.
             None if !self.has_buried(child) => {
-                // Should the machine be lost with the store, and its parent have gone on, another member has it.
+                // Record a peer that can supply the state if the store loses it after the parent has moved on.
                 let inviter = another_member(child, Some(leader), &report.state.configuration);
                 effects.writes.push(Write::Create { replica: child, after: Slot(1), inviter });
                 let mut replica = Replica::blank(child, Slot(1), &mut self.context(now, effects));
@@ -50,17 +51,17 @@ impl Node {
                     }
                 });
             }
-            // It came and went before its parent was this far.
+            // This replica of the child was already removed before the local parent applied the split.
             Some(_) | None => effects.orders.push(MachineOrder::Destroy { replica: child }),
         }
     }
 
-    /// A machine here was taken over by its gainer's.
+    /// Handles the applier's report that a target group has imported the whole state machine of a source group.
     pub(super) fn on_merged(&mut self, now: Now, loser: ReplicaName, merger: Merger, effects: &mut Effects) {
         if self.replicas.get(&loser.group).is_some_and(|replica| replica.state.name == loser) {
             self.with(now, loser.group, effects, |replica, cx| replica.on_merged(merger, cx));
             self.merged.insert(loser.group);
-            // The gainer here may have been buried while its machine took over.
+            // The local target replica may have been tombstoned during the import.
             self.settle_merged(now, None, effects);
             if planted::on(Bug::BuriedAtOnce) {
                 self.with(now, loser.group, effects, |replica, cx| replica.on_settled(merger, cx));
@@ -70,8 +71,8 @@ impl Node {
         }
     }
 
-    /// Buries the replicas of groups that were merged into `gainer`, once everybody has assembled and this node's store
-    /// holds what it has assembled for good.
+    /// Tombstones the replicas that were merged into the given target group. All voters must have imported the data,
+    /// and the local store must have flushed it.
     pub(super) fn settle_merged(&mut self, now: Now, gainer: Option<GroupId>, effects: &mut Effects) {
         let mut settled = Vec::new();
         for group in &self.merged {
@@ -87,9 +88,8 @@ impl Node {
         }
         for (group, merger) in settled {
             self.merged.remove(&group);
-            // Who has no part in a recovery cannot know that the survivors hold anything: it must not tell anybody that the
-            // group is gone. Whoever was a member of the recovered group and has left it can: to be merged away or to do without a member
-            // takes a majority that has it.
+            // A node outside a recovery cannot know that the survivors hold the data, so it must not report the group
+            // as merged. A former member of the recovered group can: its removal needed a majority with the data.
             let has_part = self.replicas.contains_key(&merger.into) || self.tombstones.get(merger.into).is_some();
             let left_out = is_recovery(merger) && !has_part;
             self.with(now, group, effects, |replica, cx| {
@@ -98,11 +98,10 @@ impl Node {
         }
     }
 
-    /// Somebody has buried the group of a replica here: it was merged into another, and every member had assembled. What this
-    /// one holds nobody needs, unless the gainer beside it is still to assemble.
+    /// Handles a report that a local replica's group was merged, and that all voters have imported its data. The
+    /// replica stays only if the local target replica still needs it.
     pub(super) fn on_gone(&mut self, now: Now, to: ReplicaName, merger: Merger, effects: &mut Effects) {
-        // A newcomer to the gainer that is no member, and may never be one, was not waited for: it takes a snapshot. Nor was who had been removed
-        // from it.
+        // The merge did not wait for a target replica that was not yet added or already removed.
         let awaited = |gainer: &Replica| !gainer.state.is_no_member() && !matches!(gainer.role, Role::Retired(_));
         let waits =
             self.replicas.get(&merger.into).is_some_and(|gainer| awaited(gainer) && gainer.state.flushed < merger.at);
@@ -126,11 +125,11 @@ impl Node {
         let configuration = replica.state.configuration.clone();
         let tombstone =
             Tombstone { replica: replica.state.name, removed_by: replica.state.ruled_out(), merged, configuration };
-        // After a restart the log tells of the last one, too.
+        // Only a group's latest tombstone is kept, as in the log after a restart.
         self.tombstones.insert(tombstone);
     }
 
-    /// The group that has what `group` had, as far as this node has seen groups being merged.
+    /// Returns the group that `group` was ultimately merged into, as far as this node knows; otherwise `group`.
     #[must_use]
     pub fn heir_of(&self, group: GroupId) -> GroupId {
         let mut heir = group;
@@ -149,7 +148,8 @@ impl Node {
         heir
     }
 
-    /// Who has what a group had that was never here, or is forgotten: a member that came later than the merger or recovery.
+    /// Finds the merge target of a group without a local replica, in the state of the local groups. This works on a
+    /// node that joined after the merge or recovery.
     pub(super) fn absorber_of(&self, group: GroupId) -> Option<Merger> {
         if self.replicas.contains_key(&group) {
             return None;
@@ -161,11 +161,11 @@ impl Node {
         })
     }
 
-    /// A replica comes to be here without any state, for which it may ask `inviter`. Whether there is room is asked before; a child whose
-    /// parent here waits for it needs none.
+    /// Creates an empty replica, which asks `inviter` for its state. The caller checks the replica limits; they do not
+    /// apply to a child that its local parent waits for.
     pub(super) fn invite(&mut self, now: Now, name: ReplicaName, inviter: ReplicaName, effects: &mut Effects) {
         if let Some(waiting) = self.replicas.get_mut(&name.group) {
-            // Whom it knows may know nothing: it asks another as well.
+            // The previous inviter may not know the group, so try the new one.
             if waiting.state.report.is_none() && waiting.state.inviter != Some(inviter) {
                 waiting.state.inviter = Some(inviter);
                 waiting.state.ask_at = now.instant;
@@ -176,7 +176,7 @@ impl Node {
         if !self.may_host(name) {
             return;
         }
-        // What begins a group is slot 1, which no log holds.
+        // Slot 1 stands for the creation of the group, and is in no log.
         let after = Slot(u64::from(name.incarnation == Incarnation(1)));
         effects.writes.push(Write::Create { replica: name, after, inviter: Some(inviter) });
         let mut replica = Replica::blank(name, after, &mut self.context(now, effects));
@@ -187,13 +187,13 @@ impl Node {
         self.touched.insert(name.group);
     }
 
-    /// Whether a new replica of this name may come to be here.
+    /// Returns true if the node belongs to a cluster and no tombstone forbids this replica.
     pub(super) fn may_host(&self, name: ReplicaName) -> bool {
         self.record.cluster.is_some() && !self.has_buried(name)
     }
 
-    /// Whether there is room for a replica that comes to be by what a leader or candidate says to it. One of the first
-    /// incarnation is a voter from its group's birth, which nothing takes back.
+    /// Returns true if the replica limits allow an invited replica. An initial member is always allowed, because its
+    /// group already counts it as a voter.
     pub(super) fn has_room_for(&self, name: ReplicaName) -> bool {
         let is_child = name.incarnation == Incarnation(1);
         let fits = !self.is_full() && (is_child || self.incoming() < self.config.max_incoming);
@@ -204,9 +204,10 @@ impl Node {
         self.replicas.len() >= self.config.max_replicas
     }
 
-    /// How many replicas here wait for their first state. Whoever no leader has spoken to for as long as a change of members
-    /// takes does not count: its change was given up or its group is gone, and it takes nobody's room while it waits to
-    /// hear so. Nor do learners that have what they came for, since one that was left over may stay.
+    /// Returns the number of replicas that wait for their first snapshot.
+    ///
+    /// A replica without contact to a leader for a whole membership timeout does not count, because its change was
+    /// abandoned. A learner that already has its state does not count either.
     #[must_use]
     pub fn incoming(&self) -> usize {
         self.replicas.values().filter(|replica| self.is_incoming(replica)).count()
@@ -218,7 +219,7 @@ impl Node {
         replica.state.report.is_none() && lately
     }
 
-    /// Tells a leader at once that its newcomer has no room here.
+    /// Replies to a leader that this node has no capacity for the new replica.
     pub(super) fn refuse_for_room(&self, from: ReplicaName, to: ReplicaName, message: &Message, effects: &mut Effects) {
         let Message::Accept { ballot, .. } = message else { return };
         let refusal = Refusal::NoRoom;
@@ -227,27 +228,27 @@ impl Node {
         effects.messages.push(Outgoing { to: from.node, address: None, bulk: false, message });
     }
 
-    /// Whether a tombstone rules out that a replica of this name lives here.
+    /// Returns true if a tombstone forbids a replica with this name.
     pub(super) fn has_buried(&self, name: ReplicaName) -> bool {
         self.tombstones.get(name.group).is_some_and(|gone| {
             name.incarnation <= gone.replica.incarnation.max(gone.removed_by) || gone.merged.is_some()
         })
     }
 
-    /// Whether every member of a gainer here has assembled what it took over from a group that it merged with.
+    /// Returns true if all voters of the merge target have imported the source group's data.
     fn has_settled(&self, loser: GroupId, merger: Merger) -> bool {
         let gainer = self.replicas.get(&merger.into).filter(|gainer| gainer.state.flushed >= merger.at);
         gainer.and_then(|gainer| gainer.state.report.as_ref()).is_some_and(|report| {
-            // Of a group that it was recovered from the survivors may hold all there is.
+            // After a recovery, the survivors' old replicas may hold the only copies of the data.
             let recovered = report.state.recovered.iter().any(|recovered| recovered.group == loser);
             !recovered && !report.state.owes_burial(loser, merger.at)
         })
     }
 
-    /// Tells a replica of a group that was merged away that its group is no more.
+    /// Notifies a remote replica that its group's merge is complete.
     pub(super) fn tell_gone(&self, to: ReplicaName, effects: &mut Effects) {
         let merger = self.tombstones.get(to.group).and_then(|gone| gone.merged);
-        // Those who buried it may all be gone, and only members that came later be left.
+        // All nodes with a tombstone may have left, so later members of the target reply too.
         let merger = merger.or_else(|| self.absorber_of(to.group).filter(|merger| self.has_settled(to.group, *merger)));
         let merger = merger.or_bug(Bug::GoneUntold, || None);
         if let Some(Merger { into, at }) = merger {
@@ -256,8 +257,8 @@ impl Node {
         }
     }
 
-    /// Answers for a replica that was merged away, where none is left to. This does not wait until everybody has assembled: the asker's node may be
-    /// the one that has not, and cannot before it knows.
+    /// Replies on behalf of a merged replica that no longer exists. The reply does not wait until all voters have
+    /// imported the data, because the requester's node may need it in order to import.
     pub(super) fn tell_merged(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
         let merger = self.tombstones.get(gone.group).and_then(|tombstone| tombstone.merged);
         if merger.or_else(|| self.absorber_of(gone.group)).is_some().or_bug(Bug::MergedChildUntold, || false) {
@@ -267,8 +268,7 @@ impl Node {
         }
     }
 
-    /// Tells a replica that asks whether it is still a member what one that lived here knew last: it may have nobody else to
-    /// ask.
+    /// Answers a membership query with the configuration from a tombstone. The requester may know no other peer.
     pub(super) fn tell_of_removal(&self, to: ReplicaName, gone: ReplicaName, effects: &mut Effects) {
         let last = self.tombstones.get(gone.group);
         if let Some(Tombstone { replica, configuration: Some(configuration), .. }) = last {
@@ -279,7 +279,7 @@ impl Node {
     }
 }
 
-/// Somebody else of a replica's group, if possible the one that leads.
+/// Returns another member of the replica's group, preferably the leader.
 pub(super) fn another_member(
     name: ReplicaName,
     leader: Option<NodeId>,

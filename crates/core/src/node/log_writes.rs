@@ -45,8 +45,8 @@ impl Node {
         }
     }
 
-    /// The log may have found out that it is full by what was handed to it before. No ordinary write follows that, and all groups here would
-    /// wait behind it for as long as the disk is full: so something follows that has a right to the reserve.
+    /// Lets the outstanding batches use the disk reserve, by appending a write that is entitled to it. A batch that hit
+    /// a full disk would otherwise block all groups until space is freed.
     pub(super) fn press_outstanding(&mut self, effects: &mut Effects) {
         let bytes: usize = self.outstanding.iter().map(|batch| batch.bytes).sum();
         if bytes > 0 && crate::paxos::disk_space::fits_reserve(bytes).or_bug(Bug::FullDiskHeldUp, || false) {
@@ -55,7 +55,7 @@ impl Node {
         }
     }
 
-    /// With more room than the reserve the log has that whole, once all that was taken is in there.
+    /// Resets the reserve usage once the disk has free space again and all batches are fsynced.
     pub(super) fn look_for_reserve(&mut self) {
         if self.room > Room::Reserve && self.outstanding.is_empty() {
             self.taken = 0;
@@ -66,7 +66,7 @@ impl Node {
         effects.writes.push(Write::Node { record: self.record.clone() });
     }
 
-    /// Something waits for this step's batch: it must not be empty.
+    /// Ensures that the current batch is not empty, so that an action can wait for its fsync.
     pub(crate) fn force_write(&self, effects: &mut Effects) {
         if effects.writes.is_empty() {
             self.write_record(effects);

@@ -1,4 +1,4 @@
-//! Whom a node believes: introductions of others, and when it gives up its own id.
+//! Peer admission: checks handshakes, detects rolled-back or cloned disks, and fences nodes after a recovery.
 
 use super::Node;
 use crate::durable::{NodeRecord, PeerRecord, Write};
@@ -10,7 +10,7 @@ use crate::types::NodeId;
 use std::collections::BTreeSet;
 
 impl Node {
-    /// How this node introduces itself to `to`.
+    /// Returns this node's handshake message for `to`.
     #[must_use]
     pub fn hello(&self, to: Option<NodeId>) -> Hello {
         let NodeRecord { cluster, node, boot, ref nonces, .. } = self.record;
@@ -18,13 +18,13 @@ impl Node {
         Hello { cluster, from: node, to, boot, nonce: self.nonce, earlier }
     }
 
-    /// Whether another node has introduced itself before, as far as this one remembers.
+    /// Returns true if this node has a record of `node`.
     #[must_use]
     pub fn has_seen(&self, node: NodeId) -> bool {
         self.peers.contains_key(&node)
     }
 
-    /// Whether another node's introduction is believed. What is learned about it goes to disk with the next batch.
+    /// Validates a peer's handshake. The peer's boot counter is persisted with the next batch.
     pub fn check_hello(&mut self, hello: &Hello, effects: &mut Effects) -> Result<(), HelloError> {
         if self.record.given_up {
             return Err(HelloError::GivenUp);
@@ -54,19 +54,19 @@ impl Node {
         Ok(())
     }
 
-    /// Whether a group went on without a node, so that nobody listens to it: a connection with it is to be closed, so that it hears
-    /// why when it comes with the next.
+    /// Returns true if `node` is fenced. The I/O layer must close its connections; the node learns the reason from its
+    /// next handshake.
     #[must_use]
     pub fn is_condemned(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.condemned).or_bug(Bug::CondemnedHeard, || false)
     }
 
-    /// All nodes that this one has noted nobody is to listen to.
+    /// Returns all fenced nodes.
     pub(super) fn condemned(&self) -> BTreeSet<NodeId> {
         self.peers.values().filter(|peer| peer.condemned).map(|peer| peer.node).collect()
     }
 
-    /// Listens to these nodes no more. Whoever is among them itself gives up.
+    /// Fences `nodes`. If this node is one of them, it abandons its id.
     pub(super) fn condemn(&mut self, nodes: &[NodeId], effects: &mut Effects) {
         for node in nodes {
             if *node == self.record.node {
@@ -82,14 +82,14 @@ impl Node {
         }
     }
 
-    /// A group here was recovered: whom it did without is not listened to. Its later members learn it so.
+    /// Fences the nodes that a recovery of this group has excluded. Later members learn of the fencing this way.
     pub(super) fn heed_recoveries(&mut self, report: &MachineReport, effects: &mut Effects) {
         for recovered in &report.state.recovered {
             self.condemn(&recovered.condemned, effects);
         }
     }
 
-    /// Whether a node that was seen at the boot `known` cannot have come to this hello from there.
+    /// Returns true if the handshake cannot follow from the peer's last known boot.
     pub(super) fn is_rolled_back(&self, hello: &Hello, known: &PeerRecord) -> bool {
         let is_rolled_back = hello.remembers(known) == Some(false);
         is_rolled_back

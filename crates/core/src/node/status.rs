@@ -12,35 +12,35 @@ use crate::time::{Instant, Now};
 use crate::types::{Ballot, GroupId, NodeId, ReplicaName, Slot};
 use std::sync::Arc;
 
-/// How a replica stands, for people and metrics.
+/// The status of a replica, for status pages and metrics.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaStatus {
-    /// Its name.
+    /// The replica's name.
     pub replica: ReplicaName,
     /// `leader`, `follower`, `candidate`, `learner`, `retired`, `merged` or `joining`.
     pub role: &'static str,
-    /// Whether it belongs to its group.
+    /// The replica's membership in its group.
     pub membership: Membership,
-    /// Who leads, as far as it knows.
+    /// The leader, if the replica knows one.
     pub leader: Option<NodeId>,
-    /// The ballot it has promised.
+    /// The promised ballot.
     pub ballot: Ballot,
-    /// What it knows decided, has applied, and has durably applied.
+    /// The last slot known to be decided.
     pub decided: Slot,
-    /// See `decided`.
+    /// The last applied slot.
     pub applied: Slot,
-    /// See `decided`.
+    /// The last slot that is durable in the data store.
     pub flushed: Slot,
-    /// The newest configuration it knows.
+    /// The newest known configuration.
     pub configuration: Option<Configuration>,
-    /// Entries proposed and not decided; zero unless it leads.
+    /// The number of undecided entries at a leader; zero at other replicas.
     pub pending: u64,
-    /// What is left of the lease; zero unless it leads.
+    /// The remaining time of a leader's lease; zero at other replicas.
     pub lease: std::time::Duration,
 }
 
 impl Node {
-    /// How the replicas stand, by group.
+    /// Returns the status of all replicas, ordered by group.
     #[must_use]
     pub fn status(&self, now: Now) -> Vec<ReplicaStatus> {
         self.replicas.values().map(|replica| self.replica_status(replica, now)).collect()
@@ -78,13 +78,13 @@ impl Node {
         }
     }
 
-    /// The read word of a replica; the same for the replica's life in this process.
+    /// Returns a replica's read gate, which stays valid until the replica is deleted or the process exits.
     #[must_use]
     pub fn read_gate(&self, group: GroupId) -> Option<Arc<ReadGate>> {
         self.replicas.get(&group).map(|replica| replica.state.word.clone())
     }
 
-    /// Who leads a group, as far as its replica here knows, and the highest ballot it has promised.
+    /// Returns the group's leader as the local replica knows it, and the promised ballot.
     #[must_use]
     pub fn leadership(&self, group: GroupId) -> Option<(Option<NodeId>, Ballot)> {
         let replica = self.replicas.get(&group)?;
@@ -96,34 +96,34 @@ impl Node {
         Some((leader, replica.state.promised))
     }
 
-    /// What keeps a group that is led here from anything new, if something does.
+    /// Returns the reason why a group that this node leads cannot start an operation, if there is one.
     #[must_use]
     pub fn busy(&self, group: GroupId) -> Option<Busy> {
         self.replicas.get(&group).and_then(|replica| replica.as_leader()?.busy(&replica.state))
     }
 
-    /// How busy the ring neighbours of a group that is led here said they are, predecessor and successor: `None` of one whose
-    /// word is too old, or was of another range.
+    /// Returns the reported loads of the predecessor and successor of a group that this node leads. A load is `None` if
+    /// the report is too old or refers to another range.
     #[must_use]
     pub fn neighbour_loads(&self, group: GroupId, now: Instant) -> [Option<GroupLoad>; 2] {
         let span = self.config.look_around;
         self.replicas.get(&group).map(|replica| replica.neighbour_loads(now, span)).unwrap_or_default()
     }
 
-    /// What a group that is led here knows of groups ahead of it.
+    /// Returns the far links of a group that this node leads.
     #[must_use]
     pub fn far_links(&self, group: GroupId) -> Option<&FarLinks> {
         Some(self.replicas.get(&group)?.as_leader()?.operations.surroundings.far_links())
     }
 
-    /// How often leaders here have asked other groups, and how often nobody answered in time.
+    /// Returns the counters of neighbour probes.
     #[must_use]
     pub fn looked(&self) -> Looked {
         self.looking.looked
     }
 
-    /// The groups led here with a neighbour or a loser whom nobody answers for, although asked several times: all members that are known of it
-    /// may be gone. Whoever has routes should say what [`Node::hints`] makes of them ([`Input::Found`]).
+    /// Returns the groups led here whose neighbour or source group has repeatedly failed to reply. All its known
+    /// members may have left. The caller should pass the result of [`Node::hints`] back as [`Input::Found`].
     pub fn seeking_neighbours(&self) -> impl Iterator<Item = GroupId> + '_ {
         let seeks = |replica: &Replica| {
             replica.as_leader().is_some_and(|leader| {
@@ -134,7 +134,7 @@ impl Node {
         self.replicas.values().filter(move |replica| seeks(replica)).map(|replica| replica.state.name.group)
     }
 
-    /// The groups among these routes that lie next to one that is led here, or where a loser that it seeks has been.
+    /// Selects the routes that are adjacent to `group`, or that cover the last known range of a silent source group.
     #[must_use]
     pub fn hints(&self, group: GroupId, routes: &RoutingTable) -> Vec<Link> {
         let Some((replica, report)) = self.replicas.get(&group).and_then(|it| Some((it, it.state.report.as_ref()?)))
@@ -149,12 +149,12 @@ impl Node {
         routes.beside(&report.state.range).chain(traces).map(|route| route.link()).collect()
     }
 
-    /// The groups with a replica here.
+    /// Returns the groups that have a replica on this node.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
         self.replicas.keys().copied()
     }
 
-    /// The members of each group with a replica here, and whether that replica knows a leader.
+    /// Returns the members of all local groups, each with a flag that is true if its group has a known leader.
     pub fn members(&self) -> impl Iterator<Item = (&Member, bool)> {
         self.replicas.iter().flat_map(|(group, replica)| {
             let has_leader = self.leadership(*group).is_some_and(|(leader, _)| leader.is_some());
@@ -162,8 +162,8 @@ impl Node {
         })
     }
 
-    /// Who could lead a group instead of this node: of the voters that are `able` to, or of all if none is, the one that has most of
-    /// the log. `None` unless this node leads it.
+    /// Returns the best target for a leadership transfer: the voter with the longest log, preferring `able` nodes.
+    /// Returns `None` unless this node leads the group.
     #[must_use]
     pub fn successor(&self, group: GroupId, able: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let replica = self.replicas.get(&group)?;
@@ -174,21 +174,21 @@ impl Node {
         best.map(|peer| peer.name.node)
     }
 
-    /// Whether some replica can go on only once its machine has: [`Input::Applied`] should not wait for other inputs.
+    /// Returns true if a replica waits for its state machine, so that [`Input::Applied`] must not be delayed.
     #[must_use]
     pub fn waits_for_machines(&self) -> bool {
         !self.eager.is_empty()
     }
 
-    /// Whether an [`Input::MemberRead`] waits at this node's follower of the group. While one does, the shell must pass
-    /// the group's decided entries to the state machine at once, including those that it has held back.
+    /// Returns true if an [`Input::MemberRead`] waits at this node's follower. The I/O layer must then apply the
+    /// group's decided entries at once, including deferred ones.
     #[must_use]
     pub fn awaits_apply_for_read(&self, group: GroupId) -> bool {
         self.replicas.get(&group).is_some_and(|replica| !replica.state.member_reads.is_empty())
     }
 
-    /// How many reads other members have reported to this node's replica while it led the group. The count never falls
-    /// during the replica's life in this process; it is zero without a replica.
+    /// Returns the number of member reads that were reported while the local replica led. The count never decreases
+    /// while the replica exists in this process.
     #[must_use]
     pub fn member_reads(&self, group: GroupId) -> u64 {
         self.replicas.get(&group).map_or(0, |replica| replica.state.reported_reads)

@@ -1,12 +1,13 @@
-//! Orders of operators and policies: a split of this group, or a takeover from a neighbour.
+//! Admin operations from operators and policies: a split of this group, or a range transfer from a neighbour.
 //!
 //! ```text
-//! TakeOver:  Inspect the neighbour --> members or leader differ? Align it, inspect again --> Begin
-//!              --> committed: done.  aborted, or busy: again after a random pause that grows
+//! range transfer:  Inspect the neighbour --> Align its members and leader if they differ --> TransferBegin
+//!                  --> committed: done
+//!                  --> aborted or busy: retry with randomized exponential backoff
 //! ```
 //!
-//! An order lives with the leader that took it. If that leader goes, the order is given up; what was begun is brought to its
-//! end by whoever leads next.
+//! An admin operation exists only in the leader's memory, and fails if that leader steps down. The next leader still
+//! finishes a group operation that has reached the log.
 
 use super::messages::GroupMessage;
 use super::{Begin, Obligation, OperationId, Pending, Split, Takeover};
@@ -26,32 +27,32 @@ use std::time::Duration;
 /// One of the two neighbours of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
-    /// Whose range ends where the group's starts.
+    /// The group whose range ends where this group's range starts.
     Predecessor,
-    /// Whose range starts where the group's ends.
+    /// The group whose range starts where this group's range ends.
     Successor,
 }
 
 codec_enum!(Side { 1 => Predecessor, 2 => Successor });
 
-/// What a group is ordered to do.
+/// A requested change of a group's key range.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// Give the part from a position on to a new group.
+    /// Moves the upper part of the range to a new group.
     Split {
         /// The first position of the new group.
         at: Position,
     },
-    /// Take over positions of a neighbour.
+    /// Acquires all or part of a neighbour's range.
     TakeOver {
-        /// Which neighbour.
+        /// The neighbour that gives up the range.
         from: Side,
-        /// The new boundary between the two; `None` for all the neighbour has.
+        /// The new boundary between the two groups; `None` to merge them.
         boundary: Option<Position>,
     },
 }
 
-/// What the neighbour said of itself.
+/// The neighbour's reply to `Inspect`.
 #[derive(Clone, Debug)]
 pub(crate) struct Inspected {
     link: Link,
@@ -60,44 +61,44 @@ pub(crate) struct Inspected {
     busy: bool,
 }
 
-/// How far an order is.
+/// The stage of an admin operation.
 #[derive(Clone, Debug)]
 enum Stage {
-    /// A split is proposed; nothing of the kind is done before this slot is applied.
+    /// The split that creates this child is proposed.
     Splitting(GroupId),
-    /// The neighbour is asked what it is, and brought into line.
+    /// The neighbour is being inspected and aligned.
     Preparing,
-    /// A Begin entry is proposed.
+    /// The `TransferBegin` entry is proposed.
     Beginning,
-    /// The operation runs.
+    /// The two-phase commit is in progress.
     Running(OperationId),
 }
 
-/// An order under way.
+/// An admin operation in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct UnderWay {
     request: RequestId,
     order: Order,
     stage: Stage,
     deadline: Instant,
-    /// Nothing is done before this: the neighbour was busy.
+    /// The end of the current backoff.
     pause_until: Instant,
     pauses: u32,
-    /// The group that it is about: whoever lies there later is not meant.
+    /// The intended source group. The operation fails if another group becomes the neighbour.
     neighbour: Option<GroupId>,
-    /// The version that its range had when whoever ordered it looked, if told.
+    /// The range version that the requester expects the source group to have, if given.
     neighbour_version: Option<RangeVersion>,
     inspected: Option<Inspected>,
-    /// Why it has not come to an end yet.
+    /// The current obstacle, for the error message after a timeout.
     reason: String,
 }
 
 impl UnderWay {
-    /// What the operator hears if this leader goes. What was begun is brought to its end by the next one, so an order that
-    /// went further than questions may still be carried out: to repeat it could take over from the wrong neighbour.
+    /// Returns the reply to the operator if this leader steps down. The next leader may finish a proposed operation, so
+    /// an automatic retry could take a range from the wrong neighbour.
     pub(crate) fn left_by_leader(self) -> (RequestId, Reply) {
         let reply = match self.stage {
-            // Whoever lies next to the group when the next leader looks may be another one.
+            // A redirected retry might find a different neighbour.
             Stage::Preparing if self.neighbour.is_some() => {
                 Reply::Refused(Refused::Invalid("the leader changed before it had begun: order it again".to_owned()))
             }
@@ -107,15 +108,15 @@ impl UnderWay {
         (self.request, reply)
     }
 
-    /// Whether this order of `own` does not stand in the way of one that `other` has. Of two groups that are both about to take
-    /// over from each other the one with the lower id goes first: if each held the other for busy, neither ever would.
+    /// Returns true if this operation of `own` gives way to an operation of `other`. When two groups prepare transfers
+    /// from each other, the lower id goes first; otherwise both would wait indefinitely.
     pub(crate) fn yields(&self, own: GroupId, other: GroupId) -> bool {
         matches!(self.stage, Stage::Preparing) && other < own
     }
 }
 
 impl Leading<'_> {
-    /// An operator's or a policy's order.
+    /// Validates and starts a split or a range transfer.
     pub(crate) fn on_order(
         &mut self,
         request: RequestId,
@@ -169,7 +170,7 @@ impl Leading<'_> {
         });
     }
 
-    /// Why an order makes no sense, if so.
+    /// Returns the rejection if the group is busy or the operation is invalid.
     fn order_refusal(&self, state: &GroupState, order: &Order, busy: bool) -> Option<Refused> {
         if busy || state.pending.is_some().or_bug(Bug::TwoPendingOperations, || false) {
             return Some(Refused::Invalid("the group is busy with another operation".to_owned()));
@@ -194,8 +195,11 @@ impl Leading<'_> {
         why.map(|why| Refused::Invalid(why.to_owned())).or_else(|| awaited.map(|why| Refused::GivenUp(why.to_owned())))
     }
 
-    /// A member that has not assembled what the group took over votes for a split, and bears no child: that might be born on one node alone.
-    /// Nor does a group forget a child before a majority holds it: no snapshot waits for one that is forgotten.
+    /// Delays a split until a majority has applied the range changes that it depends on.
+    ///
+    /// A member that has not imported the last transfer can accept the split but cannot create the child, which might
+    /// then exist on one node only. A split can also evict the oldest child from the group's list. Snapshots do not
+    /// wait for an evicted child, so a majority must hold it first.
     fn split_too_early(&self, state: &GroupState, order: &Order, cx: &Context<'_>) -> Option<Refused> {
         let Order::Split { .. } = order else { return None };
         let gained = state.gained.last().or_bug(Bug::SplitBeforeAssembled, || None).map(|gain| gain.at);
@@ -209,21 +213,21 @@ impl Leading<'_> {
         (!self.most_have_applied(&state.configuration, at, cx)).then(|| Refused::Later(why.to_owned()))
     }
 
-    /// Gives up a takeover that is being prepared: nothing has begun, and something more urgent is to be done.
+    /// Cancels a range transfer that has not reached the log, in favour of more urgent work.
     pub(crate) fn give_way(&mut self, why: &str, cx: &mut Context<'_>) {
         if self.leader.operations.order.as_ref().is_some_and(|order| matches!(order.stage, Stage::Preparing)) {
             self.end_order(Reply::Refused(Refused::Later(why.to_owned())), cx);
         }
     }
 
-    /// Ends the order under way.
+    /// Ends the current admin operation with `reply`.
     fn end_order(&mut self, reply: Reply, cx: &mut Context<'_>) {
         if let Some(order) = self.leader.operations.order.take() {
             cx.reply(order.request, reply);
         }
     }
 
-    /// Takes the next step of the order under way. `due` says that unanswered messages are to be repeated.
+    /// Takes the next step of the current admin operation. `due` is true if unanswered messages must be resent.
     pub(crate) fn advance_order(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
         let Some(order) = self.leader.operations.order.clone() else { return };
         match order.stage {
@@ -231,7 +235,7 @@ impl Leading<'_> {
                 if self.under_way(EntryKind::Split) {
                     return;
                 }
-                // The child may be a neighbour no more by the time that the machine reports.
+                // Check the list of children, because the child may no longer be a neighbour by now.
                 let born = state.children.iter().any(|(born, _)| *born == child);
                 let born = born.or_bug(Bug::SplitJudgedByLink, || state.links.successor.group == child);
                 let why = || Reply::Refused(Refused::Invalid("the group has changed meanwhile".to_owned()));
@@ -262,7 +266,7 @@ impl Leading<'_> {
         }
     }
 
-    /// The operation has ended, or has not.
+    /// Replies once the two-phase commit has committed, or retries after an abort.
     fn conclude_order(&mut self, state: &GroupState, operation: OperationId, cx: &mut Context<'_>) {
         if state.pending.as_ref().is_some_and(|pending| pending.operation() == operation) {
             return;
@@ -283,7 +287,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Tries again after a random pause, longer each time, so that two that stand in each other's way part.
+    /// Schedules a retry with randomized exponential backoff, which resolves conflicts between two groups.
     fn pause_order(&mut self, reason: &str, cx: &mut Context<'_>) {
         let Some(order) = &mut self.leader.operations.order else { return };
         let most = cx.config.group_resend * (2 << order.pauses.min(5));
@@ -294,7 +298,7 @@ impl Leading<'_> {
         order.pause_until = cx.now.instant.after(cx.rng.span(Duration::ZERO, most));
     }
 
-    /// What the neighbour said of itself.
+    /// Records the neighbour's reply to `Inspect`.
     pub(crate) fn on_inspected(&mut self, link: Link, operations: OperationCounter, leader: NodeId, busy: bool) {
         if let Some(order) = &mut self.leader.operations.order {
             order.inspected = Some(Inspected { link, operations, leader, busy });
@@ -302,7 +306,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Asks the neighbour what it is, brings it into line, and begins.
+    /// Inspects and aligns the neighbour, and then proposes `TransferBegin`.
     fn prepare_takeover(&mut self, state: &GroupState, order: &UnderWay, due: bool, cx: &mut Context<'_>) {
         let Order::TakeOver { from, boundary } = &order.order else { return };
         let neighbour = match from {
@@ -312,7 +316,7 @@ impl Leading<'_> {
         let meant = order.neighbour.unwrap_or(neighbour.group);
         if meant != neighbour.group {
             let why = "another group lies next to this one by now".to_owned();
-            // Nobody may order the same again without having looked.
+            // The error must not be retryable: the requester has to look at the ring again.
             return self.end_order(Reply::Refused(Refused::Invalid(why)), cx);
         }
         if let Some(order) = &mut self.leader.operations.order {
@@ -325,7 +329,7 @@ impl Leading<'_> {
             }
             return;
         };
-        // One that has not heard yet how the last operation ended does not lie next to this group until it has.
+        // Check this first: a neighbour that awaits the outcome of a transfer still reports its old range.
         if inspected.busy {
             return self.pause_order("the neighbour is busy with another operation", cx);
         }
@@ -338,9 +342,9 @@ impl Leading<'_> {
             Ok(begin) => begin,
             Err(why) => return self.end_order(Reply::Refused(Refused::Invalid(why.to_owned())), cx),
         };
-        // Of what moves the neighbour hears only once every member here has taken it over: till then it is held.
-        // Who lacks a split of this group's would need the child first, whose data others here may be about to move: they could wait for each
-        // other in a circle. And whoever needs a copy, or has a full disk, may need long.
+        // A repartition needs all members to be healthy, because the source stays sealed until every voter has imported
+        // the range. A member that needs a snapshot or has a full disk can take a long time. A member that lacks a
+        // split could deadlock with the child's replica.
         let patience = cx.config.election_max;
         let (reshaped, truncated) = (state.reshaped, self.state.log.truncated());
         let falls_behind = |peer: &Peer| {
@@ -357,7 +361,7 @@ impl Leading<'_> {
         let aligned = super::transitions::same_voters(&state.configuration.members, &inspected.link.members);
         let together = inspected.leader == self.state.name.node;
         if (!aligned || !together).or_bug(Bug::UnalignedTakeover, || false) {
-            // It is asked again and again; what it says next tells whether it has followed.
+            // The next inspection shows whether the neighbour has aligned itself.
             let members = state.configuration.members.iter().map(|member| (member.node, member.address.clone()));
             let align = GroupMessage::Align { members: members.collect(), leader: self.state.name.node };
             let link = inspected.link.clone();
@@ -379,7 +383,7 @@ impl Leading<'_> {
     }
 }
 
-/// The Begin entry of a takeover, or why there can be none.
+/// Returns the body of the `TransferBegin` entry, or the reason why the transfer is impossible.
 fn begin_of(
     state: &GroupState,
     from: Side,
@@ -418,8 +422,8 @@ fn begin_of(
     })
 }
 
-/// Whether everything up to `slot` was applied by a leader and all voters. Learners came after what moved, for there were none when the
-/// operation began: what they lack of it they have from a snapshot of a voter, and their copies may take long.
+/// Returns true if the leader and all voters have applied `slot`. Learners do not count: they joined after the transfer
+/// began, and get its data from a voter's snapshot.
 pub(crate) fn all_applied(leader: &Leader, members: Option<&Configuration>, own: Slot, slot: Slot) -> bool {
     let learns = |peer: &Peer| members.is_some_and(|members| members.has(peer.name) && !members.is_voter(peer.name));
     own >= slot && leader.peers.values().all(|peer| peer.applied >= slot || learns(peer))

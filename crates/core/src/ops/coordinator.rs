@@ -1,6 +1,7 @@
-//! The coordinator's leader: asks for the vote, decides, and sees to it that what was decided is carried out.
+//! The coordinator of a range transfer's two-phase commit: requests the vote, decides, and delivers the outcome.
 //!
-//! Everything here follows from the applied state, so the next leader goes on where this one stopped; only timers begin anew.
+//! The target group's leader runs this code. Every step follows from the applied state, so a new leader resumes the
+//! operation; only the timers restart.
 
 use super::admin::{UnderWay, all_applied};
 use super::messages::{GroupMessage, Standing, Vote};
@@ -17,54 +18,55 @@ use crate::types::{FeatureLevel, GroupId, NodeId, Slot};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The most bytes of lanes in a commit. Full disks take it out of their log's reserve, which all groups share.
+/// The limit on lane data in a commit entry, in bytes. On a full disk, the entry must fit into the shared reserve.
 const MOST_COMMITTED_LANES: usize = 512 << 10;
 
-/// Of how many operations that others ask about a leader remembers when they did.
+/// The limit on outcome queries that wait for a ReadIndex round.
 const MOST_ASKED: usize = 64;
 
-/// After so many tellings of an outcome without an acknowledgement its loser is looked for elsewhere.
+/// After this many unacknowledged deliveries of an outcome, the coordinator searches the routes for the source.
 const SEEK_TELLINGS: u32 = 16;
 
-/// What a leader remembers of group operations beside what is applied. All of it can be lost.
+/// A leader's volatile state for group operations. Losing it does not affect safety.
 #[derive(Debug, Default)]
 pub(crate) struct Operations {
-    /// The order under way.
+    /// The admin operation in progress.
     pub(crate) order: Option<UnderWay>,
-    /// The vote heard for the pending operation.
+    /// The source group's vote on the pending operation.
     pub(crate) vote: Option<(OperationId, Vote)>,
-    /// Members of other groups that are later than what the links say.
+    /// Configurations of other groups that may be newer than the links.
     pub(crate) moved: BTreeMap<GroupId, Configuration>,
-    /// How often outcomes were told since none was owed.
+    /// The number of outcome messages sent since the outbox last had no outcome to deliver.
     tellings: u32,
-    /// Nodes that may know what became of a loser whom nobody answers for: members of the groups that were found last.
+    /// Nodes from routing hints that may know where a silent source group has gone.
     hinted: Vec<Member>,
-    /// Why the last vote was no.
+    /// The reason for the last negative vote.
     pub(crate) no_reason: Option<String>,
-    /// The pending operation, and since when this leader knows of it.
+    /// The pending operation, and the time at which this leader first saw it.
     since: Option<(OperationId, Instant)>,
-    /// The Prepare made here, and who waits for the vote.
+    /// The operation whose `TransferPrepare` this leader has proposed, and the node that waits for the vote.
     pub(crate) voting: Option<(OperationId, NodeId)>,
-    /// The Resolve made here, and who waits for the acknowledgement.
+    /// The operation whose `TransferResolve` this leader has proposed, and the node that waits for the reply.
     pub(crate) resolving: Option<(OperationId, NodeId)>,
-    /// Operations nobody here knows of that somebody asked about, with the last stamp and the decided mark before the first time.
+    /// Queries about unknown operations, each with the last send time and the decided slot at its first arrival.
     asked: BTreeMap<OperationId, (Instant, Slot)>,
-    /// When unanswered messages are repeated.
+    /// The time at which unanswered messages are resent.
     again_at: Instant,
-    /// Something is outstanding.
+    /// True while an operation or an outbox item is unfinished.
     outstanding: bool,
-    /// News came that may let something go on.
+    /// True if an event may allow the next step before the timer expires.
     pub(crate) nudged: bool,
-    /// The applied state looked at last.
+    /// The applied state at the last step, to detect changes.
     seen: Option<Arc<GroupState>>,
-    /// What the neighbours were told.
+    /// The progress of link updates to the neighbours.
     pub(crate) telling: super::links::Telling,
-    /// What was heard of the groups around.
+    /// The results of neighbour probes.
     pub(crate) surroundings: super::neighbour_probes::Surroundings,
 }
 
 impl Operations {
-    /// The losers that do not acknowledge an outcome, as they were at its Begin. They may have heard it, and left every node that is known.
+    /// Returns the last known links of source groups that do not acknowledge an outcome. Such a group may have learned
+    /// the outcome and then moved to other nodes.
     pub(crate) fn sought_losers<'a>(&self, state: &'a ReplicaState) -> impl Iterator<Item = &'a Link> {
         let seeks = self.tellings >= SEEK_TELLINGS;
         let report = state.report.as_ref().filter(|_| seeks.or_bug(Bug::LoserNotSought, || false));
@@ -74,7 +76,7 @@ impl Operations {
         })
     }
 
-    /// When something is to be repeated.
+    /// Returns the time of the next retransmission or probe.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let again = self.outstanding.then_some(self.again_at);
         again.into_iter().chain(self.telling.deadline()).chain(self.surroundings.deadline()).min()
@@ -82,12 +84,12 @@ impl Operations {
 }
 
 impl Leading<'_> {
-    /// Whether an entry of this kind was made here and is not applied yet.
+    /// Returns true if an entry of this kind is queued, or proposed and not yet applied.
     pub(crate) fn under_way(&self, kind: EntryKind) -> bool {
         self.leader.has_own(kind) || self.state.has_unapplied(kind)
     }
 
-    /// Whether an entry that may lock the group, or that a lock forbids, is not applied yet.
+    /// Returns true if a queued or unapplied entry starts a group operation or conflicts with one.
     pub(crate) fn lock_under_way(&self) -> bool {
         let locks = |kind: EntryKind| match kind {
             EntryKind::Begin
@@ -109,13 +111,13 @@ impl Leading<'_> {
         queued || self.state.log.above(self.state.applied).any(|(_, _, entry)| locks(entry.kind))
     }
 
-    /// Whether a group operation holds this group, or is about to.
+    /// Returns true if the group has a pending operation, or is about to have one.
     pub(crate) fn is_locked(&self) -> bool {
         let pending = self.state.report.as_ref().is_some_and(|report| report.state.pending.is_some());
         (pending || self.lock_under_way()).or_bug(Bug::ConfigurationWhileLocked, || false)
     }
 
-    /// Goes on with whatever operation is under way, if there is news or it is time.
+    /// Advances group operations after a state change, a message or a timeout.
     pub(crate) fn advance_operations(&mut self, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let now = cx.now.instant;
@@ -151,7 +153,7 @@ impl Leading<'_> {
         operations.outstanding = state.pending.is_some() || !state.outbox.is_empty() || operations.order.is_some();
     }
 
-    /// For how long this leader has known of the operation.
+    /// Returns the time since this leader first saw the operation.
     pub(crate) fn pending_for(&mut self, operation: OperationId, now: Instant) -> std::time::Duration {
         match self.leader.operations.since {
             Some((known, since)) if known == operation => now.since(since),
@@ -164,7 +166,7 @@ impl Leading<'_> {
         }
     }
 
-    /// The operation this group coordinates: asks, or decides.
+    /// Requests the source's vote, and proposes the decision once the vote has arrived or timed out.
     fn advance_coordinator(
         &mut self,
         state: &GroupState,
@@ -203,7 +205,7 @@ impl Leading<'_> {
         self.leader.propose_own(EntryKind::Decide, Decide { operation, commit }.to_bytes());
     }
 
-    /// Whether the replica of the loser beside this one has applied the seal: only then would the machine not stand still.
+    /// Returns true if the local source replica has applied the seal. An earlier commit would stall the state machine.
     fn may_assemble(&self, operation: OperationId, loser: GroupId, surrender: &Surrender, cx: &Context<'_>) -> bool {
         cx.beside.get(&loser).and_then(|beside| beside.state.report.as_ref()).is_some_and(|report| {
             let sealed = report.state.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
@@ -211,14 +213,14 @@ impl Leading<'_> {
         })
     }
 
-    /// A vote was heard.
+    /// Records the source group's vote.
     pub(crate) fn on_voted(&mut self, operation: OperationId, vote: Vote) {
         let pending = self.state.report.as_ref().and_then(|report| report.state.pending.as_ref());
         if pending.is_none_or(|pending| pending.operation() != operation) {
             return;
         }
         let operations = &mut self.leader.operations;
-        // The first that counts stays: a yes is the loser's for good, a no ends the operation.
+        // The first vote is final: a yes cannot be withdrawn, and a no aborts the operation.
         if operations.vote.as_ref().is_none_or(|(known, _)| *known != operation) {
             if let Vote::No { reason } = &vote {
                 operations.no_reason = Some(reason.clone());
@@ -228,7 +230,7 @@ impl Leading<'_> {
         }
     }
 
-    /// What was decided reaches whom it concerns.
+    /// Delivers the outcomes in the outbox, and settles completed merges.
     fn advance_obligations(&mut self, state: &GroupState, due: bool, cx: &mut Context<'_>) {
         let applied = self.state.assembled_through(cx);
         let members = self.state.configuration.clone();
@@ -238,7 +240,7 @@ impl Leading<'_> {
         let first = Slot(0).or_bug(Bug::OutboxNotInherited, || self.leader.barrier);
         for obligation in state.outbox.iter().filter(|obligation| obligation.operation().slot >= first) {
             match obligation {
-                // Until everybody has taken over what moved, the loser keeps it: its replicas are where it is taken from.
+                // The source must keep the data until all voters have imported it from their local source replicas.
                 Obligation::Tell { operation, committed: Some(at), .. }
                     if !all_applied(
                         self.leader,
@@ -271,7 +273,8 @@ impl Leading<'_> {
         }
     }
 
-    /// The members of these groups are told outcomes as well. Only the loser, or a node that knows its heir, acknowledges one.
+    /// Adds the members of these groups to the recipients of outcomes. A wrong hint is harmless: only the source, or a
+    /// node that knows its merge target, acknowledges an outcome.
     pub(crate) fn hint_at_losers(&mut self, links: &[Link]) {
         if self.leader.operations.sought_losers(self.state).next().is_some() {
             self.leader.operations.hinted = links.iter().flat_map(|link| link.members.iter().cloned()).collect();
@@ -282,7 +285,7 @@ impl Leading<'_> {
         self.leader.propose_own(EntryKind::Settle, operation.to_bytes());
     }
 
-    /// The loser has applied the outcome.
+    /// Removes an outcome from the outbox after the source group has applied it.
     pub(crate) fn on_resolved(&mut self, operation: OperationId) {
         let owed = self.state.report.as_ref().is_some_and(|report| {
             let told = |obligation: &Obligation| matches!(obligation, Obligation::Tell { operation: of, .. } if *of == operation);
@@ -293,8 +296,8 @@ impl Leading<'_> {
         }
     }
 
-    /// A participant that holds a lock asks what became of the operation. Only this group can say, and only a leader that has
-    /// applied all that was decided before it.
+    /// Answers a sealed source group's query for the outcome of an operation. The caller has checked that the barrier
+    /// is applied.
     pub(crate) fn on_ask(&mut self, node: NodeId, group: GroupId, operation: OperationId, cx: &mut Context<'_>) {
         let Some(report) = &self.state.report else { return };
         let owed = report.state.outbox.iter().find(|obligation| obligation.operation() == operation);
@@ -311,7 +314,7 @@ impl Leading<'_> {
             Some(Obligation::Tell { committed: None, .. }) => Standing::Aborted,
             None if pending => Standing::Undecided,
 
-            // Everybody has heard: the asker is behind and hears it from its own group, unless that has forgotten.
+            // The operation is already settled. The sender either lags behind its group or was recovered.
             None => {
                 let current = self.knows_what_was_decided(operation, cx);
                 let standing = self.state.standing_of_unknown(operation, current);
@@ -330,14 +333,14 @@ impl Leading<'_> {
         );
     }
 
-    /// Whether this leader has applied all that was decided before it was first asked about an operation: by its lease, or, without
-    /// one, because a majority has answered what it sent since. Whoever asks, asks again.
+    /// Returns true if this leader has applied every entry decided before the first query about `operation`. The check
+    /// works like a ReadIndex read, and the sender retries until it succeeds.
     pub(super) fn knows_what_was_decided(&mut self, operation: OperationId, cx: &Context<'_>) -> bool {
         let is_leased = cx.now.instant < self.lease_deadline(cx);
         let (round, decided, applied) = (self.confirmed_stamp(), self.state.decided, self.state.applied);
         let asked = &mut self.leader.operations.asked;
         if asked.len() >= MOST_ASKED && !asked.contains_key(&operation) {
-            // Whoever asked about these has gone, or asks again.
+            // Dropping queries is safe, because live senders retry.
             asked.clear();
         }
         let (after, decided) = *asked.entry(operation).or_insert((self.leader.last_stamp, decided));
@@ -358,9 +361,9 @@ impl ReplicaState {
     }
 }
 
-/// Leaves the oldest lanes out, as a group forgets them. `None` if they do not read.
+/// Evicts the oldest lanes until the commit fits into an entry. Returns `None` if the lanes cannot be decoded.
 pub(super) fn fit_for_entry(mut surrender: Surrender, gainer: &GroupState, entry_bytes: usize) -> Option<Surrender> {
-    // At the first level an earlier state of a lane that the gainer knows would be trusted.
+    // At feature level 1, the target would trust its own outdated copy of an evicted lane.
     let level = gainer.feature_level.max(surrender.feature_level);
     if (level >= FeatureLevel::CORRECTED).or_bug(Bug::CommitWithAllLanes, || false) {
         let (lanes, forgotten) = newest_lanes(&surrender.lanes, entry_bytes.min(MOST_COMMITTED_LANES)).ok()?;

@@ -1,17 +1,16 @@
-//! Links to the ring neighbours: each leader tells both what its group is, until they have it.
+//! Link updates: each leader sends its group's range and members to both ring neighbours until they acknowledge.
 //!
 //! ```text
-//! teller                          neighbour
-//!   | Neighbour(link) ------------> |  news? [Links entry]          (the answer is: again)
-//!   | <--- Heard(link, known: no) - |
-//!   | Neighbour(link) ------------> |  applied, or what is known is as new
-//!   | <-- Heard(link, known: yes) - |
+//! sender                                     neighbour
+//!   | Neighbour(link) ----------------------> |  [proposes a Links entry if the link is new]
+//!   | <--- NeighbourAck(link, known: false) - |
+//!   | Neighbour(link) ----------------------> |  the entry is applied, or a newer link is known
+//!   | <---- NeighbourAck(link, known: true) - |
 //! ```
 //!
-//! An answer carries the hearer's own link: a teller that spoke to a group that is its neighbour no more learns whom to ask.
-//! If nobody answers, every member that is known of the neighbour may be gone, and those that are its members now, or of whatever took
-//! its place, may know as little of the teller. Then whatever else was heard of next to it is told as well; only
-//! its answer is believed.
+//! The reply carries the neighbour's own link, which corrects an outdated link at the sender. If no reply arrives, both
+//! groups may have replaced all the members that the other one knows. The sender then also contacts adjacent groups
+//! from routing hints, but changes its links only after a reply.
 
 use super::messages::GroupMessage;
 use super::transitions::is_newer;
@@ -24,22 +23,22 @@ use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
 
-/// The longest pause between two repetitions, in rounds of [`crate::Config::group_resend`].
+/// The longest retransmission interval, as a multiple of [`crate::Config::group_resend`].
 const MOST_ROUNDS: u32 = 32;
 
-/// After a pause of so many rounds without an answer a neighbour is looked for elsewhere.
+/// The retransmission interval, in the same unit, from which routing hints are used to find a silent neighbour.
 const SEEK_ROUNDS: u32 = 8;
 
-/// What was told: to whom, and the teller's versions.
+/// A link update: the recipient, and the sender's range and configuration versions.
 type Told = (GroupId, RangeVersion, ConfigurationVersion);
 
-/// What a leader's neighbours were told. A new leader tells them anew.
+/// The progress of link updates. A new leader sends them again.
 #[derive(Debug, Default)]
 pub(crate) struct Telling {
-    /// What each is to know, and what it has acknowledged: predecessor, successor.
+    /// The update that the predecessor and the successor should have. `known` holds the acknowledged updates.
     wanted: [Option<Told>; 2],
     known: [Option<Told>; 2],
-    /// The members that each has acknowledged to know.
+    /// The members of this group that each neighbour has acknowledged.
     reached: [Vec<NodeId>; 2],
     again_at: Instant,
     rounds: u32,
@@ -64,7 +63,7 @@ impl Telling {
     }
 }
 
-/// What the neighbours of a group are to know: predecessor, successor.
+/// Returns the updates that the predecessor and the successor should have.
 fn wanted(state: &GroupState) -> [Option<Told>; 2] {
     let (range, configuration) = (state.range_version, state.configuration.version);
     let neighbours = [&state.links.predecessor, &state.links.successor];
@@ -72,21 +71,21 @@ fn wanted(state: &GroupState) -> [Option<Told>; 2] {
 }
 
 impl Leading<'_> {
-    /// Whether both neighbours have told this leader that they know its group as it is. One that is sealed does not before it has heard
-    /// how that ended.
+    /// Returns true if both neighbours have acknowledged the current link. A sealed neighbour acknowledges it only
+    /// after learning its operation's outcome.
     fn is_known_around(&self, state: &GroupState) -> bool {
         let known = &self.leader.operations.telling.known;
         wanted(state).iter().zip(known).all(|(wanted, known)| wanted.is_none() || wanted == known)
     }
 
-    /// Why this group must neither end nor split yet, if so. It alone remembers the one it was recovered from, and a neighbour that is still
-    /// sealed has to find it next to itself and ask.
+    /// Returns the reason why a recovered group must not split or be merged yet. Only this group can answer a sealed
+    /// neighbour's query about the lost group, so it must stay adjacent.
     pub(crate) fn awaited_by_neighbour(&self, state: &GroupState) -> Option<&'static str> {
         let awaited = !state.recovered.is_empty() && !self.is_known_around(state);
         awaited.then_some("the group was recovered, and a neighbour has yet to hear of it")
     }
 
-    /// Whether each neighbour knows a member of the set that is to come: else none of them would be found.
+    /// Returns true if each neighbour knows at least one member of `next`, and so could still reach the group.
     pub(crate) fn is_reachable_with(&self, next: &Configuration) -> bool {
         let telling = &self.leader.operations.telling;
         telling
@@ -96,7 +95,7 @@ impl Leading<'_> {
             .all(|(wanted, reached)| wanted.is_none() || reached.iter().any(|node| next.member(*node).is_some()))
     }
 
-    /// Tells the neighbours what they do not know yet.
+    /// Sends the current link to the neighbours that have not acknowledged it, with exponential backoff.
     pub(crate) fn tell_neighbours(&mut self, state: &GroupState, cx: &mut Context<'_>) {
         let now = cx.now.instant;
         let neighbours = [&state.links.predecessor, &state.links.successor];
@@ -122,7 +121,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Groups were heard of that may lie next to this one: those of whom it knows nothing as new hear of it.
+    /// Sends this group's link to possible neighbours from routing hints, if the hints are newer than its links.
     pub(crate) fn on_found(&mut self, links: &[Link], cx: &mut Context<'_>) {
         self.hint_at_losers(links);
         let Some(state) = self
@@ -140,14 +139,14 @@ impl Leading<'_> {
         }
     }
 
-    /// Another group says what it is.
+    /// Handles another group's link update.
     pub(crate) fn on_neighbour(&mut self, node: NodeId, link: Link, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let ends = state.pending.as_ref().is_some_and(|pending| pending.sealed().is_some());
         let news = state.is_news(&link, false) || state.is_news(&link, true);
         let sides = [&state.links.predecessor, &state.links.successor];
         let adjacent = link.range.start == state.range.end || link.range.end == state.range.start;
-        // What is no news was known already, or was replaced by something later.
+        // A link that is not new is either already stored or superseded.
         let old = sides.iter().any(|known| known.group == link.group && !is_newer(&link, known));
         let known = (!ends && !news && (adjacent || old)).or_bug(Bug::LinkAcknowledgedUnread, || true);
         if news && !ends {
@@ -157,7 +156,7 @@ impl Leading<'_> {
         self.state.tell_node(node, None, group, GroupMessage::Heard { of: link, known, link: own }, cx);
     }
 
-    /// What a neighbour made of what it was told.
+    /// Handles a neighbour's reply to a link update.
     pub(crate) fn on_heard(&mut self, of: &Link, known: bool, link: Link) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let current = state.link();

@@ -1,17 +1,17 @@
-//! What a leader hears of the groups around its own: how busy the ring neighbours are, and who lies far ahead.
+//! Neighbour probes: a leader learns the load of its ring neighbours, and maintains its far links.
 //!
 //! ```text
-//! asker                                      the group at level i of its far links; level 0 is its successor
-//!   | Look(i, load) ------------------------> |  of its predecessor it takes the load
-//!   | <--- Seen(i, self, link at i, load) --- |  that link becomes the asker's at level i + 1; of its successor it takes the load
+//! sender                                       the group at level i of the far links (level 0 is the successor)
+//!   | Probe(i, load) --------------------------> |  records the load if the sender is a neighbour
+//!   | <--- ProbeReply(i, self, link at i, load) - |  the link becomes the sender's link at level i + 1
 //! ```
 //!
-//! Each turn of [`crate::Config::look_around`] a leader asks its successor and, while far links are wanted, one group further
-//! ahead, the levels in turn ([`FarLinks`]). A question goes to the node that spoke for the group last, and in the next turn, if it
-//! was not answered, to all members; who is silent then is given up. The successor is not: the group knows it for certain.
+//! In every [`crate::Config::look_around`] interval, a leader probes its successor. If far links are enabled, it also
+//! probes one further level, round-robin ([`FarLinks`]). A probe goes to the last known leader, and is retried once to
+//! all members. After that the link is dropped, unless it is the successor, which is part of the replicated state.
 //!
-//! All of it is hints, and none of it is in any log: a leader keeps it in memory, and the next one asks anew. A stale link costs
-//! a hop, a stale load a needless operation.
+//! The results are hints, and exist only in the leader's memory. A stale link costs an extra hop, and a stale load at
+//! worst an unnecessary operation.
 
 use super::messages::GroupMessage;
 use crate::group::{Descriptor, GroupState, Link};
@@ -24,60 +24,59 @@ use crate::types::{GroupId, NodeId, RangeVersion};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For how many turns a load counts.
+/// The number of probe intervals for which a load report stays valid.
 const MOST_TURNS: u32 = 4;
 
-/// Into how many parts a turn is divided, in each of which some of a node's groups ask. Those of one part share a burst.
+/// The number of phases over which a node spreads its probes. Groups in the same phase share a batch.
 const PARTS: u64 = 16;
 
-/// The levels that are known without asking anybody but the successor.
+/// The number of link levels that probes of the successor alone can maintain.
 const NEAR_LEVELS: usize = 2;
 
-/// How far the leaders of a node look around.
+/// A node's settings and counters for neighbour probes.
 #[derive(Debug, Default)]
 pub(crate) struct Looking {
-    /// Further than the successor.
+    /// True if leaders also probe beyond their successor.
     pub(crate) far: bool,
     pub(crate) looked: Looked,
 }
 
-/// How often leaders looked around since the process started.
+/// The counters of neighbour probes since the process started.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Looked {
-    /// Questions to other groups.
+    /// The number of probes sent.
     pub asked: u64,
-    /// Those that nobody had answered by the next turn.
+    /// The number of probes without a reply within one interval.
     pub unanswered: u64,
 }
 
-/// A neighbour's load.
+/// A neighbour's load report.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
     load: GroupLoad,
-    /// Whose, as which range, and when it was heard.
     group: GroupId,
     range_version: RangeVersion,
     at: Instant,
 }
 
 impl Heard {
-    /// The load, if it is that of the neighbour as the group knows it, and not too old.
+    /// Returns the load if the report is recent and matches the current link.
     fn current(&self, link: &Link, now: Instant, turn: Duration) -> Option<GroupLoad> {
         let same = self.group == link.group && self.range_version == link.range_version;
         (same && now.since(self.at) <= turn * MOST_TURNS).then_some(self.load)
     }
 }
 
-/// A question to a group further ahead that waits for its answer.
+/// An unanswered probe of a far link.
 #[derive(Clone, Copy, Debug)]
 struct Open {
     group: GroupId,
     level: usize,
-    /// It went to all members.
+    /// True if the probe was sent to all members.
     to_all: bool,
 }
 
-/// What one leader has heard of the groups around.
+/// The probe state of one leader.
 #[derive(Debug, Default)]
 pub(crate) struct Surroundings {
     links: FarLinks,
@@ -85,11 +84,11 @@ pub(crate) struct Surroundings {
     near: Option<GroupId>,
     further: Option<Open>,
     load: Option<GroupLoad>,
-    /// Of predecessor and successor.
+    /// The load reports of the predecessor and the successor.
     heard: [Option<Heard>; 2],
-    /// There is somebody to ask.
+    /// True if the ring has other groups.
     beside_others: bool,
-    /// The next turn; none is set before the leader has applied what came before it.
+    /// The time of the next probe; `None` until the barrier is applied.
     again_at: Option<Instant>,
 }
 
@@ -106,12 +105,12 @@ impl Surroundings {
         &self.links
     }
 
-    /// Level 0 is the successor that the group knows of.
+    /// Sets level 0 to the successor in the replicated state.
     fn set_successor(&mut self, state: &GroupState) {
         self.links.set_successor(&state.range, Arc::new(state.links.successor.descriptor()));
     }
 
-    /// Whom to ask in this turn, and whether all members of it.
+    /// Returns this interval's probes, each with a flag that is true if it goes to all members.
     fn questions(&mut self, looking: &mut Looking) -> Vec<(Question, bool)> {
         let mut questions = Vec::new();
         if let Some(successor) = self.links.level(0).cloned() {
@@ -123,14 +122,14 @@ impl Surroundings {
             questions.extend(self.further_question(looking));
         } else {
             self.further = None;
-            // What nobody asks about any more would only grow old.
+            // Links that are no longer probed would become stale.
             self.links.truncate(NEAR_LEVELS);
         }
         looking.looked.asked += questions.len() as u64;
         questions
     }
 
-    /// The question that was not answered, once more and to all, or the next level's.
+    /// Returns a retry of the unanswered far probe, or else the probe of the next level.
     fn further_question(&mut self, looking: &mut Looking) -> Option<(Question, bool)> {
         if let Some(open) = self.further.take() {
             looking.looked.unanswered += 1;
@@ -143,13 +142,13 @@ impl Surroundings {
                 self.links.forget(open.group);
             }
         }
-        // The successor is asked in every turn.
+        // Skip level 0, because the successor is probed in every interval anyway.
         let question = self.links.question().filter(|question| question.level > 0)?;
         self.further = Some(Open { group: question.ask.group, level: question.level, to_all: false });
         Some((question, false))
     }
 
-    /// Takes what a group says of its own load, if it is a neighbour.
+    /// Records a group's load if the group is a neighbour.
     fn hear(&mut self, state: &GroupState, from: (GroupId, RangeVersion), load: Option<GroupLoad>, at: Instant) {
         let Some(load) = load else { return };
         let (group, range_version) = from;
@@ -160,14 +159,14 @@ impl Surroundings {
         }
     }
 
-    /// Whether somebody answers what was asked.
+    /// Closes the matching open probe. Returns false if there is none.
     fn is_answered(&mut self, by: GroupId, level: usize) -> bool {
         let near = level == 0 && self.near.take_if(|group| *group == by).is_some();
         near || self.further.take_if(|open| open.group == by && open.level == level).is_some()
     }
 }
 
-/// When a group's next turn is. Each group has its own part of the turn, so that those of a node do not all ask at once.
+/// Returns the time of a group's next probe. The phase depends on the group id, to spread a node's probes.
 fn next_turn(now: Instant, group: GroupId, every: Duration) -> Instant {
     let part = (nanos(every) / PARTS).max(1);
     let (here, own) = (now.0 / part, group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 60);
@@ -176,7 +175,7 @@ fn next_turn(now: Instant, group: GroupId, every: Duration) -> Instant {
 }
 
 impl Replica {
-    /// What the ring neighbours said of their loads, as far as it still counts.
+    /// Returns the neighbours' load reports that are still valid.
     pub(crate) fn neighbour_loads(&self, now: Instant, turn: Duration) -> [Option<GroupLoad>; 2] {
         let (Some(report), Some(leader)) = (&self.state.report, self.as_leader()) else { return [None; 2] };
         let links = [&report.state.links.predecessor, &report.state.links.successor];
@@ -186,7 +185,7 @@ impl Replica {
 }
 
 impl Leading<'_> {
-    /// Asks the groups around, if it is this group's turn.
+    /// Sends the probes that are due.
     pub(crate) fn look_around(&mut self, cx: &mut Context<'_>) {
         let (now, group) = (cx.now.instant, self.state.name.group);
         let surroundings = &self.leader.operations.surroundings;
@@ -209,7 +208,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Asks the node that leads another group, if that is known, or all its members.
+    /// Sends a probe to another group's leader if known, and otherwise to all its members.
     fn ask_ahead(&self, whom: &Descriptor, to_all: bool, message: GroupMessage, cx: &mut Context<'_>) {
         let leader = whom.leader.filter(|_| !to_all).and_then(|node| whom.configuration.member(node));
         match leader {
@@ -218,7 +217,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Another group looks around.
+    /// Answers another group's probe.
     pub(crate) fn on_look(
         &mut self,
         node: NodeId,
@@ -241,7 +240,7 @@ impl Leading<'_> {
         self.state.tell_node(node, None, from, seen, cx);
     }
 
-    /// A group that was asked says what it is and whom it knows ahead.
+    /// Updates the loads and far links from a probe reply.
     pub(crate) fn on_seen(
         &mut self,
         level: usize,
@@ -252,7 +251,7 @@ impl Leading<'_> {
     ) {
         let Some(report) = &self.state.report else { return };
         let surroundings = &mut self.leader.operations.surroundings;
-        // What was not asked for, or long ago, tells of another time.
+        // An unsolicited or late reply may be stale.
         if surroundings.is_answered(own.group, level) {
             surroundings.hear(&report.state, (own.group, own.range_version), load, cx.now.instant);
             surroundings.links.heard(level, own);

@@ -1,4 +1,5 @@
-//! The participant's leader: votes, and learns what was decided.
+//! The participant of a range transfer's two-phase commit: the source group's leader votes and applies the outcome.
+//! This file also dispatches all messages between groups.
 
 use super::messages::{GroupMessage, Standing, Vote};
 use super::{OperationId, Pending, Prepare, Resolve, Surrender};
@@ -11,7 +12,7 @@ use crate::replica::{Context, ReplicaState};
 use crate::types::{GroupId, NodeId, Slot};
 
 impl Leading<'_> {
-    /// A message from another group's leader, to this group or to one that went up in it.
+    /// Dispatches a message from another group's leader to this group, or to a group that was merged into it.
     pub(crate) fn on_group_message(
         &mut self,
         node: NodeId,
@@ -21,7 +22,7 @@ impl Leading<'_> {
     ) {
         let behind = self.is_busy_with(&[Activity::Barrier]).or_bug(Bug::NoRecordIsAbort, || false);
         if behind || self.state.report.is_none() {
-            // What is not applied yet may be the answer.
+            // The applied state may be stale. The sender retries.
             return;
         }
         match message {
@@ -29,7 +30,7 @@ impl Leading<'_> {
             GroupMessage::Inspected { link, operations, leader, busy } if link.group == from => {
                 self.on_inspected(link, operations, leader, busy);
             }
-            // Not what was meant for a group that this one took over.
+            // An alignment request for a merged group does not apply to its merge target.
             GroupMessage::Align { members, leader } if to == self.state.name.group => {
                 self.on_align(from, &members, leader, cx);
             }
@@ -64,7 +65,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Another group, `by`, that is to take over from this one asks it to have these members, led by that node.
+    /// Adopts the members and leader of the group `by`, which prepares a range transfer from this group.
     fn on_align(&mut self, by: GroupId, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
         if self.is_busy_for(by) || self.is_locked() || members.is_empty() {
             return;
@@ -79,7 +80,7 @@ impl Leading<'_> {
         self.is_busy_with(Activity::EXCLUSIVE) || own.is_some_and(|own| !own.yields(self.state.name.group, target))
     }
 
-    /// Tells what this group is.
+    /// Replies with this group's link, its leader, and whether it is busy.
     fn on_inspect(&mut self, node: NodeId, from: GroupId, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let locked = self.is_locked().or_bug(Bug::TwoPendingOperations, || false);
@@ -88,7 +89,7 @@ impl Leading<'_> {
         self.state.tell_node(node, None, from, GroupMessage::Inspected { link, operations, leader, busy }, cx);
     }
 
-    /// A neighbour's leader asks for a vote.
+    /// Handles a vote request: proposes the seal, repeats an earlier yes, or votes no.
     fn on_group_prepare(&mut self, node: NodeId, from: GroupId, prepare: Prepare, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let operation = prepare.operation;
@@ -103,7 +104,7 @@ impl Leading<'_> {
         }
 
         if self.under_way(EntryKind::Prepare) {
-            // Perhaps this very one. It is asked again.
+            // The seal in flight may belong to this operation. The coordinator retries.
             return;
         }
         // This group's own admin operation is no obstacle until it has proposed an entry.
@@ -126,21 +127,21 @@ impl Leading<'_> {
         self.leader.propose_own(EntryKind::Prepare, prepare.to_bytes());
     }
 
-    /// Whether a majority holds every child. A member may accept a seal without knowing that the split before it is decided, and a snapshot of
-    /// the gainer then ends its machine before that has borne the child.
+    /// Returns true if a majority has created every child. Otherwise a member could accept the seal without having
+    /// applied the split, and a snapshot of the target would then delete the child's data.
     fn has_borne_children(&self, state: &GroupState, cx: &Context<'_>) -> bool {
         let last = state.children.last().or_bug(Bug::MergedBeforeChild, || None);
         last.is_none_or(|(_, at)| self.most_have_applied(&state.configuration, *at, cx))
     }
 
-    /// A vote tells the clock as it is now: the seal may be long ago, and keys that move have grown older since.
+    /// Returns a yes vote with the current log time, because the TTLs of the moving keys have run on since the seal.
     fn vote_yes(&self, surrender: &Surrender, cx: &Context<'_>) -> Vote {
         let now = self.log_time_now(cx).or_bug(Bug::ClockOfSeal, || None);
         let log_time = now.unwrap_or(surrender.log_time);
         Vote::Yes { surrender: Surrender { log_time, ..surrender.clone() } }
     }
 
-    /// Tells the vote as soon as the entry that made it is applied.
+    /// Sends the vote once the `TransferPrepare` entry is applied.
     pub(crate) fn answer_prepared(&mut self, state: &GroupState, cx: &mut Context<'_>) {
         if self.under_way(EntryKind::Prepare) {
             return;
@@ -155,7 +156,7 @@ impl Leading<'_> {
         self.state.tell_node(node, None, operation.coordinator, GroupMessage::Voted { operation, vote }, cx);
     }
 
-    /// The operation this group has voted yes on: asks what became of it, if nothing is heard.
+    /// Queries the coordinator if the outcome of the pending operation is overdue.
     pub(crate) fn advance_participant(
         &mut self,
         operation: OperationId,
@@ -176,26 +177,26 @@ impl Leading<'_> {
         }
     }
 
-    /// The coordinator tells what was decided.
+    /// Handles the coordinator's decision.
     fn on_resolve(&mut self, node: NodeId, operation: OperationId, committed: Option<Slot>, cx: &mut Context<'_>) {
         let Some(state) = self.state.report.as_ref().map(|report| report.state.clone()) else { return };
         let held = state.pending.as_ref().filter(|pending| pending.operation() == operation);
         match held {
-            // Nothing is logged of a merge: each member of this group ends with its gainer beside it.
+            // A committed merge needs no entry here: each replica ends when its local target imports the data.
             Some(Pending::Loses { takeover, .. }) if takeover.merge && committed.is_some() => return,
             Some(_) => {}
-            // It was applied before, unless others lead the group by now and this one has yet to hear that it was ever sealed.
+            // The commit was already applied, unless this leader is deposed and has missed the seal.
             None if committed.is_some() => {
                 if self.knows_what_was_decided(operation, cx) {
                     self.state.tell_node(node, None, operation.coordinator, GroupMessage::Resolved { operation }, cx);
                 }
                 return;
             }
-            // Perhaps of an operation never heard of, whose Prepare is still on its way: the counter must rise.
+            // The aborted operation's vote request may still be in flight. Raising the counter invalidates it.
             None => {}
         }
         if self.under_way(EntryKind::Resolve) || self.lock_under_way() {
-            // It is told again.
+            // The coordinator retries.
             return;
         }
         self.leader.operations.resolving = Some((operation, node));
@@ -213,7 +214,7 @@ impl Leading<'_> {
 }
 
 impl ReplicaState {
-    /// A member that does not lead tells who the members are: the leader may be one that the asker does not know.
+    /// Replies from a non-leader with the current members, because the sender may not know the leader's node.
     pub(crate) fn point_on(
         &self,
         node: NodeId,

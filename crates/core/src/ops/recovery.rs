@@ -1,17 +1,19 @@
-//! Recovery of a group that has lost its majority for good: its survivors go on as another group.
+//! Unsafe recovery: after the permanent loss of a majority, the survivors continue as a new group.
 //!
 //! ```text
-//! operator           base B                      other survivors
-//!   | recover -------> | stands --- Prepare -------> |   the quorum is *all* survivors, not a majority
-//!   |                  | <------------- Promise ---- |   what any of them has accepted is adopted
-//!   |                  | leads; open operations come to their end: the other groups are asked
-//!   |                  | Recover(child, survivors) -> |   decided once all survivors have it on disk
-//!   | <- child ------- | child is born, this group ends, as in a split and a merge
+//! operator           survivor B                  other survivors
+//!   | recover -------> | -------- Prepare ---------> |   the quorum is all survivors, not a majority
+//!   |                  | <------- Promise ---------- |   B adopts the entries that any survivor has accepted
+//!   |                  | [leads, and resolves pending operations with the other groups]
+//!   |                  | Recover(child, survivors) -> |   decided once all survivors have fsynced it
+//!   | <- child ------- | [the child replaces this group]
 //! ```
 //!
-//! Unsafe, because what only the lost members had is gone, and because they may not be lost at all: then there are two
-//! owners until they hear of it. `docs/internals/recovery.md` tells what holds nevertheless. Nothing is served while it lasts.
-//! It lives with the replica that took the order; what it had decided when that one goes is found by the next attempt.
+//! Recovery is unsafe for two reasons. Writes that only the lost members held are gone. If those members are in fact
+//! alive, the range has two owners until they are fenced. `docs/internals/recovery.md` lists the remaining guarantees.
+//!
+//! The group serves no requests during a recovery. The recovery exists only in one replica's memory; after a failure,
+//! the next attempt finds the entries that were decided.
 
 use super::claims::{self, Claim, Left, MAX_CLAIMS, RecoveryOrder};
 use super::{Begin, Decide, OperationId, Pending, Prepare, Recover, Split, Takeover};
@@ -32,49 +34,49 @@ use crate::types::{ConfigurationVersion, GroupId, NodeId, RequestId, Slot};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// An order to go on with these members alone, under way.
+/// A recovery in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Recovery {
-    /// Who ordered it. Nobody did if it only seals the group for a gainer that is being recovered.
+    /// The request to reply to; `None` if the recovery only seals this group for a target that is being recovered.
     request: Option<RequestId>,
-    /// Who is left, by id.
+    /// The surviving voters, sorted by id.
     survivors: Vec<NodeId>,
-    /// Whom this node listened to no more when it was ordered.
+    /// The nodes that were fenced when the recovery started.
     condemned: BTreeSet<NodeId>,
-    /// Voters that the group had gone on without before it was lost, though not all survivors have heard of it.
+    /// Voters that were removed before the loss, although some survivors missed the removal. They are not fenced.
     spared: Vec<NodeId>,
-    /// What is known of the groups around this one, which the survivors may not have heard.
+    /// The ranges that other groups claim, which may be newer than the survivors' state.
     claims: Vec<Claim>,
     /// The configuration that has lost its majority.
     lost: ConfigurationVersion,
-    /// The id of the next group that is born of it.
+    /// The id for the next group that the recovery creates.
     child: GroupId,
     deadline: Instant,
-    /// Why it has not come to an end yet.
+    /// The current obstacle, for the error message after a timeout.
     reason: String,
 }
 
-/// What a gainer beside this replica has taken over from its group, by a commit that it has not applied.
+/// A committed range transfer from this group that a local target replica has not applied yet.
 enum Awaited {
-    /// It waits until the group is sealed so, at this slot or behind it.
+    /// The target waits for this seal, at the given slot or later.
     Seal(Box<Prepare>, Slot),
-    /// It has yet to find out that it began.
+    /// The target has not yet applied the start of the transfer.
     Begin(GroupId),
 }
 
 impl Recovery {
-    /// Who must have promised, and accepted.
+    /// Returns the nodes that must all promise and accept.
     pub(crate) fn quorum(&self, own: NodeId) -> impl Iterator<Item = NodeId> + '_ {
         let only = None.or_bug(Bug::RecoveryAsksNobody, || Some(own));
         self.survivors.iter().copied().filter(move |node| only.is_none_or(|only| only == *node))
     }
 
-    /// Whether a member is lost: it votes, and is not among those that are left.
+    /// Returns true if `member` is a voter but not a survivor.
     pub(crate) fn has_lost(&self, member: &Member) -> bool {
         member.role == MemberRole::Voter && !self.survivors.contains(&member.node)
     }
 
-    /// Whether these are the members that the survivors stand for. A set that was on its way to take their place may have a living
+    /// Returns true if the survivors replace the majority of `configuration`. A newer configuration may have a live
     /// majority of its own.
     pub(crate) fn stands_for(&self, configuration: &Configuration) -> bool {
         configuration.version <= self.lost
@@ -84,18 +86,20 @@ impl Recovery {
         self.deadline
     }
 
-    /// Whether an entry that was found in a survivor's log, and that none of them knows to be decided, is to be decided now. One that splits off a
-    /// child of which nobody has heard, from what another group owns, was never decided. The end that an earlier order proposed may take what others own.
+    /// Returns true if an undecided entry from a survivor's log may be decided now.
+    ///
+    /// A split cannot have been decided if its child is unknown and another group owns the child's range. The `Recover`
+    /// entry of an earlier attempt may claim a range that other groups own.
     fn may_adopt(&self, entry: &Entry, state: &GroupState) -> bool {
         match entry.kind {
             EntryKind::Recover => Recover::from_all(entry.body.clone()).is_ok_and(|found| {
                 let Ok(Left::Part(kept)) = self.left(state) else { return false };
                 let left = found.survivors.iter().filter(|node| self.survivors.contains(node)).count();
                 if left < majority_of(found.survivors.len()) {
-                    // The group that would be born has lost its majority, too.
+                    // The group that this entry creates would have no live majority either.
                     return false;
                 }
-                // What was heard since may be above the version that it leaps to.
+                // Newer claims may exceed the range version that the entry assigns.
                 found.kept.map_or_else(
                     || kept.range == state.range,
                     |found| found.range == kept.range && found.range_version >= kept.range_version,
@@ -114,7 +118,7 @@ impl Recovery {
         }
     }
 
-    /// What the survivors may go on with of the group's range. Or else why there is nothing.
+    /// Returns the part of the range that the survivors may keep, or the reason why they cannot continue.
     fn left(&self, state: &GroupState) -> Result<Left, String> {
         let claims = self.claims.as_slice().or_bug(Bug::ClaimsIgnored, || &[]);
         let left = claims::left_beside(state.group, (&state.range, state.range_version), claims)?;
@@ -126,14 +130,15 @@ impl Recovery {
         Err(why.to_owned())
     }
 
-    /// Whether all survivors understand more than that the whole range goes on under the next version, which those of an earlier release do not.
+    /// Returns true if all survivors support a recovery that changes the range. Older releases can only recover the
+    /// whole range under the next version.
     fn understand(&self, state: &GroupState) -> bool {
         self.survivors.len() == 1 || state.is_corrected()
     }
 }
 
 impl Replica {
-    /// An operator's order. `condemned` are the nodes that this one does not listen to any more.
+    /// Validates and starts a recovery, given the nodes that are already fenced.
     pub(crate) fn on_recover(
         &mut self,
         request: RequestId,
@@ -157,7 +162,7 @@ impl Replica {
         } else if let Some((from, _)) =
             order.ahead.filter(|(_, slot)| (*slot > self.state.decided).or_bug(Bug::AheadIgnored, || false))
         {
-            // What was decided and only learners have is kept, and nothing that it replaced is found in the survivors' logs.
+            // Fetch decided entries that only a learner has, so that the survivors do not adopt superseded ones.
             self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
             let why = format!("node {} knows more of what was decided: that is fetched first", from.node);
             cx.reply(request, Reply::Refused(Refused::Later(why)));
@@ -187,10 +192,10 @@ impl Replica {
         self.stand(cx);
     }
 
-    /// A gainer that is recovered from here may stand still before a takeover, because the seal that it waits for lay on lost members
-    /// alone. Then its survivors seal this group once more.
+    /// Starts an auxiliary recovery that seals this group again. A recovering local target needs this if it is stalled
+    /// because only lost members had the original seal.
     fn help_gainer(&mut self, cx: &mut Context<'_>) {
-        // Who has a leader has a majority, and can seal by the ordinary way.
+        // A group with a leader has a majority, and seals itself normally.
         let nobody_recovers = cx.beside.values().all(|gainer| gainer.state.recovery.is_none());
         if nobody_recovers || !matches!(self.role, Role::Candidate(_)) {
             return;
@@ -206,7 +211,7 @@ impl Replica {
         }
     }
 
-    /// Why an order makes no sense, or is not called for, if so.
+    /// Returns an error message if the recovery is invalid or unnecessary.
     fn recovery_refusal(
         &self,
         survivors: &[NodeId],
@@ -235,31 +240,31 @@ impl Replica {
         } else if self.leader_lives(None, cx) {
             Some("the group has a leader".to_owned())
         } else {
-            // The order may be about members of the past: these may live, and the entry would condemn them.
+            // The request may be based on old members. The entry would then fence nodes that are alive.
             let member = configuration.voters().find(heard)?;
             Some(format!("node {} is neither among the survivors nor condemned: condemn the lost first", member.node))
         }
     }
 
-    /// The order has taken too long: what is in its way is told.
+    /// Abandons a recovery that has timed out, and reports the obstacle.
     pub(crate) fn tick_recovery(&mut self, cx: &mut Context<'_>) {
         if self.state.recovery.is_none() {
             self.help_gainer(cx);
         }
         if let Some(recovery) = self.state.recovery.take_if(|recovery| cx.now.instant >= recovery.deadline) {
-            // What is proposed may be decided, and applied elsewhere.
+            // A proposed `Recover` entry may already be decided, so the outcome is unknown.
             let is_queued = self.as_leader().is_some_and(|leader| leader.has_own(EntryKind::Recover));
             let ends = is_queued || self.state.has_unapplied(EntryKind::Recover);
             let reply = if ends { Reply::Lost } else { Reply::Refused(Refused::GivenUp(recovery.reason)) };
             cx.reply_to(recovery.request, reply);
-            // It led by the consent of too few.
+            // The replica must step down, because less than a majority elected it.
             self.step_down(None, cx);
         }
     }
 }
 
 impl Leading<'_> {
-    /// Takes the next step: once this replica leads and nothing is open any more, the entry that ends the group.
+    /// Takes the next step of a recovery. Proposes the `Recover` entry once no operation is pending.
     #[must_use]
     pub(crate) fn advance_recovery(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
         self.state.recovery.as_ref()?;
@@ -279,7 +284,7 @@ impl Leading<'_> {
         }
         match awaited {
             Some(Awaited::Seal(prepare, seal)) => {
-                // A gainer that lives has other members with all of it: this one takes a snapshot, and what is left here may be too old for it.
+                // A target with a live majority gets the data from a snapshot. The local source data may be too old.
                 let gainer = prepare.gainer.group;
                 if cx.beside.get(&gainer).is_some_and(|gainer| gainer.state.recovery.is_some()) {
                     self.seal_again(&prepare, seal);
@@ -295,7 +300,7 @@ impl Leading<'_> {
                 return None;
             }
             None if recovery.request.is_none() => {
-                // The other survivors may need a leader to hear of the seal, until the gainer has all of them.
+                // Keep leading until the target is recovered, so that the other survivors receive the seal.
                 if cx.beside.values().all(|gainer| gainer.state.recovery.is_none()) {
                     self.state.recovery = None;
                     return Some(StepDown::Plain);
@@ -307,7 +312,7 @@ impl Leading<'_> {
         let state = &report.state;
         let (leader, range_version) = (self.state.name.node, state.range_version);
         let next = recovery.left(state).and_then(|left| match left {
-            // The part is recovered by an order of its own.
+            // The split-off part needs a separate recovery request.
             Left::Parts(at) => {
                 let split = Split { at, child: recovery.child, leader, range_version, keeps_version: true };
                 let refusal = state.split_refusal(&split).map(str::to_owned);
@@ -334,8 +339,8 @@ impl Leading<'_> {
         None
     }
 
-    /// Seals the group for a takeover that was committed, though the first seal is lost. It must not lie before that one: by its slot
-    /// the gainer's members know that they have everything.
+    /// Repeats the lost seal of a committed transfer. No-ops pad the log up to the original slot, because the target's
+    /// replicas wait until the source has applied that slot.
     fn seal_again(&mut self, prepare: &Prepare, seal: Slot) {
         let refusal = self.state.report.as_ref().and_then(|report| report.state.prepare_refusal(prepare));
         if let (Some(why), Some(recovery)) = (refusal, &mut self.state.recovery) {
@@ -349,7 +354,7 @@ impl Leading<'_> {
 }
 
 impl ReplicaState {
-    /// Whether an entry that a survivor has, and that may never have been decided, is to be decided in a recovery.
+    /// Returns true if a recovery may adopt an entry that was possibly never decided.
     pub(crate) fn may_recover_with(&self, entry: &Entry) -> bool {
         let (Some(recovery), Some(report)) = (&self.recovery, &self.report) else { return true };
         if entry.kind != EntryKind::Decide {
@@ -359,14 +364,14 @@ impl ReplicaState {
         let begun = || Begin::from_all(self.log.get(operation.slot)?.1.body.clone()).ok().map(|begin| begin.takeover);
         let pending = report.state.pending.as_ref().filter(|pending| pending.operation() == operation);
         let Some(takeover) = pending.map(|pending| pending.takeover().clone()).or_else(begun) else { return true };
-        // Held by the operation the loser could not have got other members. So it heard that it was aborted, if it lives, or if others have had of it
-        // what was to move, or have recovered it.
+        // A sealed source cannot change its members, so it would have lost its majority too. If it is alive, or a newer
+        // live group owns the moving range, the transfer was aborted.
         let later = |claim: &Claim| claim.group != report.state.group && claim.range_version > takeover.range_version;
         let owns = |claim: &Claim| claim.group == takeover.loser || later(claim);
         !recovery.claims.iter().any(|claim| claim.lives && claim.range.overlaps(&takeover.moving) && owns(claim))
     }
 
-    /// What a gainer here waits for from this group, if it does.
+    /// Returns the transfer from this group that a local target replica waits for, if any.
     fn awaited_beside(&self, cx: &Context<'_>) -> Option<Awaited> {
         let state = &self.report.as_ref().filter(|report| report.state.pending.is_none())?.state;
         let own = |takeover: &Takeover| takeover.loser == state.group;
@@ -380,7 +385,7 @@ impl ReplicaState {
                 if let Some(Pending::Gains { operation: open, takeover, .. }) = &known.pending
                     && *open == operation
                 {
-                    // What this replica lacks may have raised its counters: what counts is the range.
+                    // Use the local versions: the lost entries may have raised them, and only the range matters.
                     let takeover = Takeover {
                         range_version: state.range_version,
                         configuration_version: state.configuration.version,
@@ -403,8 +408,7 @@ impl ReplicaState {
         Quorum::majority(configuration).recovering(self.recovery.as_ref(), self.name.node)
     }
 
-    /// A change of members that was under way is decided: perhaps the new ones need no recovery, and who is lost is another
-    /// question now.
+    /// Cancels the recovery if it has decided a new configuration. The new members may have a live majority.
     pub(crate) fn reconsider_recovery(&mut self, cx: &mut Context<'_>) {
         let changed = |recovery: &mut Recovery| {
             self.configuration.as_ref().is_some_and(|configuration| !recovery.stands_for(configuration))
@@ -415,7 +419,7 @@ impl ReplicaState {
         }
     }
 
-    /// The group has ended here: by the recovery, or because another group had taken it over.
+    /// Replies to the recovery request after the group has ended, by the recovery itself or by an earlier merge.
     pub(crate) fn conclude_recovery(&mut self, merger: Merger, cx: &mut Context<'_>) {
         let Some(recovery) = self.recovery.take() else { return };
         let reply = if is_recovery(merger) {
@@ -426,12 +430,11 @@ impl ReplicaState {
         cx.reply_to(recovery.request, reply);
     }
 
-    /// What is known of an operation that is neither open nor owed. `current` says that this leader has applied all that was
-    /// ever decided.
+    /// Returns the outcome of an operation that is neither pending nor in the outbox, if it can be inferred. `current`
+    /// is true if this leader has applied every decided entry.
     ///
-    /// A participant that holds the operation has not heard how it ended: either it was recovered without having heard, or the
-    /// group that began it was, without its survivors knowing of the beginning. The takeovers of old are remembered; what is
-    /// not among them and not too old was aborted, or never will be anything else.
+    /// Such a query comes after a recovery of the source or of the coordinator. The group remembers its recent commits,
+    /// so a recent operation that is not among them was aborted.
     pub(crate) fn standing_of_unknown(&self, operation: OperationId, current: bool) -> Option<Standing> {
         let state = &self.report.as_ref()?.state;
         if let Some(recovered) = state.recovered.iter().find(|recovered| recovered.group == operation.coordinator) {
@@ -450,13 +453,13 @@ impl ReplicaState {
     }
 }
 
-/// Whether a group ended because its survivors go on as another: no takeover is the first entry of a group.
+/// Returns true if a group ended by recovery. A real merge is never at slot 1 of its target.
 pub(crate) fn is_recovery(merger: Merger) -> bool {
     merger.at == Slot(1)
 }
 
-/// The slot of this group from which on its members have what an operation did at a slot of its coordinator: the first one, if
-/// that is a group which this one was recovered from.
+/// Translates the commit slot of an operation into this group's log. An operation from before a recovery maps to
+/// slot 1.
 pub(crate) fn slot_here(own: GroupId, operation: &OperationId, at: Slot) -> Slot {
     if operation.coordinator == own { at } else { Slot(1) }
 }
@@ -465,7 +468,7 @@ fn votes_in(configuration: &Configuration, node: NodeId) -> bool {
     configuration.voters().any(|member| member.node == node)
 }
 
-/// Why an open operation stands in the way, for a person.
+/// Returns a message that explains why a pending operation blocks the recovery.
 fn open_operation(pending: &Pending) -> String {
     match pending {
         Pending::Gains { operation, loser, .. } => {

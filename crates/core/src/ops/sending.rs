@@ -8,16 +8,16 @@ use crate::paxos::leader::Leading;
 use crate::replica::{Context, ReplicaState};
 use crate::types::{GroupId, NodeId};
 
-/// Of how many other groups a leader remembers that their members have changed.
+/// The limit on other groups whose new members a leader remembers.
 const MAX_MOVED: usize = 16;
 
 impl Leading<'_> {
-    /// Says something to every member of another group that is known.
+    /// Sends a message to every known member of another group.
     pub(crate) fn tell_group(&self, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
         self.tell_group_as(self.state.name.group, to, message, cx);
     }
 
-    /// The same in the name of a group: this one, or one whose place it has taken.
+    /// Sends a message to every known member of another group, on behalf of the group `from`.
     pub(super) fn tell_group_as(&self, from: GroupId, to: &Link, message: &GroupMessage, cx: &mut Context<'_>) {
         let moved = self.leader.operations.moved.get(&to.group);
         let moved = moved.filter(|moved| moved.version > to.configuration_version);
@@ -35,7 +35,7 @@ impl Leading<'_> {
         }
     }
 
-    /// A node hosts another group no more, and knew these members later than this leader does.
+    /// Records another group's configuration from a redirect, if it is newer.
     pub(crate) fn on_moved(&mut self, group: GroupId, configuration: Configuration) {
         let moved = &mut self.leader.operations.moved;
         if moved.len() >= MAX_MOVED && !moved.contains_key(&group) {
@@ -49,7 +49,7 @@ impl Leading<'_> {
 }
 
 impl ReplicaState {
-    /// Says something to the node from which another group's leader spoke.
+    /// Sends a message to another group's replica on one node.
     pub(crate) fn tell_node(
         &self,
         node: NodeId,
@@ -61,7 +61,7 @@ impl ReplicaState {
         self.tell_as(self.name.group, (node, address), to, message, cx);
     }
 
-    /// Says something in the name of a group: this one, or one whose place it has taken.
+    /// Sends a message on behalf of `from`, which is this group or a group that it has replaced.
     pub(crate) fn tell_as(
         &self,
         from: GroupId,

@@ -1,4 +1,4 @@
-//! The acceptor: promises, accepts and grants leases; tells of each only once the disk holds it.
+//! The Paxos acceptor: promises ballots, accepts entries and grants leases. It replies only after the fsync.
 //!
 //! ```text
 //! leader                    follower                      its disk
@@ -7,8 +7,8 @@
 //!   | <---- Accepted(b, 7) -- |
 //! ```
 //!
-//! The answer is cumulative: *everything* up to `through` is on this disk, accepted in ballot `b` or decided. That is what
-//! makes one number enough, and what lets a structural entry count acknowledgements of "the entry and all before".
+//! An acknowledgement is cumulative: every entry up to `through` is durable, and is either decided or accepted in
+//! ballot `b`. A quorum for one entry is therefore a quorum for all earlier entries too.
 
 use crate::durable::Write;
 use crate::entry::Entry;
@@ -19,31 +19,30 @@ use crate::time::Instant;
 use crate::types::{Ballot, ConfigurationVersion, ReplicaName, Slot, WriteId};
 use std::time::Duration;
 
-/// The gapless stream accepted in one ballot.
+/// The end of the contiguous entries accepted in one ballot.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cursor {
-    /// The ballot.
     pub(crate) ballot: Ballot,
-    /// The last slot of it in memory.
+    /// The last accepted slot.
     pub(crate) through: Slot,
-    /// The last slot of it on disk; everything before it is on disk too.
+    /// The last fsynced slot. All earlier slots are durable too.
     pub(crate) durable: Option<Slot>,
 }
 
-/// What waits for the disk.
+/// A write whose fsync triggers an action.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Unsynced {
-    /// The stream of a ballot up to a slot.
+    /// The entries of a ballot, up to a slot.
     Stream(Ballot, Slot),
-    /// A promise to a candidate that knows everything up to the slot.
+    /// A promise to a candidate.
     Promise(ReplicaName, Ballot),
-    /// This replica's own candidacy.
+    /// This replica's promise to its own ballot.
     Candidacy(Ballot),
-    /// A longer lease than ever before.
+    /// A new maximum length of granted leases.
     Lease,
-    /// The decided mark.
+    /// The decided slot.
     Decided(Slot),
-    /// That the replica exists.
+    /// The creation of the replica.
     Created,
 }
 
@@ -55,20 +54,20 @@ pub(crate) struct Grant {
     pub(crate) until: Instant,
 }
 
-/// An answer owed to a leader.
+/// A pending `Accepted` reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Acknowledgement {
     pub(crate) to: ReplicaName,
     pub(crate) stamp: Instant,
     pub(crate) lease_nanos: u64,
     pub(crate) want: Option<Slot>,
-    /// To be sent now; else it waits for the disk.
+    /// True if the reply can be sent; false while it waits for an fsync.
     pub(crate) due: bool,
-    /// The lease is longer than the disk knows yet.
+    /// True if the lease is longer than the persisted maximum, so that the reply must not mention it yet.
     pub(crate) lease_unsynced: bool,
 }
 
-/// Phase 2a, unpacked.
+/// The fields of [`Message::Accept`] (phase 2a).
 pub(crate) struct Accept {
     pub(crate) ballot: Ballot,
     pub(crate) stamp: Instant,
@@ -112,7 +111,7 @@ impl Replica {
         }
     }
 
-    /// Whether `from` may stand for election here; answers for itself if not.
+    /// Returns true if `from` is eligible as a candidate. Sends a rejection if its configuration is outdated.
     pub(crate) fn may_elect(
         &mut self,
         from: ReplicaName,
@@ -124,7 +123,7 @@ impl Replica {
             return true;
         }
         if configuration < known.version {
-            // It lags: what it does not know is that somebody else decides now (hazard 1).
+            // A quorum of the candidate's outdated configuration might not intersect a quorum of the current one.
             let decided = self.state.decided;
             let refuse = Message::Refuse {
                 ballot: Ballot::ZERO,
@@ -161,7 +160,7 @@ impl Replica {
             return;
         }
         if accept.ballot > self.state.promised && self.state.has_missed_a_set(from, accept.decided) {
-            // Members of an earlier set that have missed its end elect each other, and may never hear an answer.
+            // Former members that missed their removal can elect each other. Send them the configuration.
             return self.on_ask_membership(from, ConfigurationVersion(0), cx);
         }
         if self.state.too_new {
@@ -171,13 +170,13 @@ impl Replica {
             return;
         }
         if accept.ballot > self.state.promised {
-            // Whoever leads this ballot was elected by a majority that no running lease stands against.
+            // A leader's ballot needs no lease check: a majority has already checked its leases in phase 1.
             self.step_down(Some(from), cx);
             self.state.promise(accept.ballot, cx);
         }
         self.follow(from, cx);
         self.state.ask_for_state(from, cx);
-        // One that is longer than this node grants to anybody is not granted, and so not told.
+        // A lease above this node's limit is neither granted nor acknowledged.
         let longest = crate::time::nanos(cx.config.lease_limit);
         let granted = (accept.lease_nanos <= longest).or_bug(Bug::LeaseToldUngranted, || true);
         let lease_nanos = if granted { accept.lease_nanos } else { 0 };
@@ -206,7 +205,7 @@ impl Replica {
         }
     }
 
-    /// The disk holds it: it may be told.
+    /// Runs the action that waited for an fsync. From this point on, an entry counts towards its quorum.
     pub(crate) fn on_durable(&mut self, unsynced: Unsynced, cx: &mut Context<'_>) {
         match unsynced {
             Unsynced::Stream(ballot, through) => {
@@ -221,7 +220,7 @@ impl Replica {
             Unsynced::Created => self.state.on_disk = true,
             Unsynced::Decided(slot) => self.state.decided_on_disk = self.state.decided_on_disk.max(slot),
             Unsynced::Lease => {
-                // A longer one may have been granted since.
+                // An even longer lease may have been granted since.
                 let waits = self.state.unsynced.iter().any(|(_, later)| matches!(later, Unsynced::Lease));
                 if let Some(owed) = &mut self.state.owed {
                     owed.lease_unsynced &=
@@ -233,14 +232,14 @@ impl Replica {
 }
 
 impl ReplicaState {
-    /// Begins the stream of the promised ballot anew at what is decided.
+    /// Restarts the cursor at the decided slot, for the promised ballot.
     pub(crate) fn reset_cursor(&mut self, cx: &mut Context<'_>) {
         self.cursor = Cursor { ballot: self.promised, through: self.decided, durable: None };
         self.unsynced.push_back((cx.write, Unsynced::Stream(self.promised, self.decided)));
     }
 
-    /// After a restart: what the log holds of the promised ballot right above what is decided belongs to the stream still,
-    /// and its leader may know that it does.
+    /// Advances the cursor after a restart over logged entries of the promised ballot. The leader may already have
+    /// their acknowledgement, and would not resend them.
     pub(crate) fn resume_stream(&mut self, cx: &mut Context<'_>) {
         while self.log.get(self.cursor.through.next()).is_some_and(|(ballot, _)| *ballot == self.promised) {
             self.cursor.through = self.cursor.through.next();
@@ -248,19 +247,19 @@ impl ReplicaState {
         self.unsynced.push_back((cx.write, Unsynced::Stream(self.promised, self.cursor.through)));
     }
 
-    /// Takes `ballot` as the lowest that still counts.
+    /// Promises `ballot`: lower ballots are rejected from now on.
     pub(crate) fn promise(&mut self, ballot: Ballot, cx: &mut Context<'_>) {
         assert!(ballot > self.promised, "a promise never falls (invariant I3)");
         self.promised = ballot;
         cx.covers.on_promise();
-        // An answer to the ballot before would go out as one to this.
+        // A pending acknowledgement of the old ballot must not be sent under the new one.
         self.owed = None;
         self.fruitless = self.fruitless.saturating_add(1);
         self.barren = self.barren.saturating_add(1);
         self.reset_cursor(cx);
     }
 
-    /// Why `ballot` may not be promised, if so.
+    /// Returns the reason why `ballot` cannot be promised, if there is one.
     pub(crate) fn promise_refusal(&self, ballot: Ballot, ticket: Option<Ticket>, cx: &Context<'_>) -> Option<Refusal> {
         if ballot <= self.promised {
             return Some(Refusal::Promised);
@@ -286,12 +285,13 @@ impl ReplicaState {
         self.send(to, promise, cx);
     }
 
-    /// Every accepted entry above `slot`, as a promise reports it.
+    /// Returns the accepted entries above `slot`, for a promise.
     pub(crate) fn accepted_above(&self, slot: Slot) -> Vec<AcceptedEntry> {
         self.log.above(slot).map(|(slot, ballot, entry)| AcceptedEntry { slot, ballot, entry: entry.clone() }).collect()
     }
 
-    /// Whether a leader that knows so much decided has certainly missed a change of members. Any other may need this replica to get on.
+    /// Returns true if a leader with this decided slot has certainly missed a membership change. In doubt the replica
+    /// follows the leader, which may need it for a quorum.
     fn has_missed_a_set(&self, leader: ReplicaName, decided: Slot) -> bool {
         let known = self.configuration.as_ref();
         let is_removed = known.is_some_and(|known| known.version.0 >= leader.incarnation.0 && !known.has(leader));
@@ -301,8 +301,7 @@ impl ReplicaState {
             .or_bug(Bug::LeaseOfAdopted, || false)
     }
 
-    /// Grants the lease asked for, from this moment on this replica's clock. True if the disk must learn of its length
-    /// before it is told.
+    /// Grants a lease that starts now on the local clock. Returns true if the grant must wait for an fsync.
     pub(crate) fn grant_lease(
         &mut self,
         ballot: Ballot,
@@ -327,7 +326,7 @@ impl ReplicaState {
         unsynced || self.owed.is_some_and(|owed| owed.lease_unsynced)
     }
 
-    /// Takes what continues the stream. True if anything went to the disk.
+    /// Accepts the entries that directly follow the cursor and fit on the disk. Returns true if there were any.
     fn accept_entries(&mut self, accept: &Accept, cx: &mut Context<'_>) -> bool {
         let next = self.cursor.through.next();
         if accept.entries.is_empty() || accept.first > next || self.configuration.is_none() {
@@ -347,7 +346,7 @@ impl ReplicaState {
         true
     }
 
-    /// Appends entries to the stream of the promised ballot, in memory and towards the disk.
+    /// Appends entries of the promised ballot to the in-memory log and to this step's write batch.
     pub(crate) fn append(&mut self, ballot: Ballot, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
         assert_eq!(first, self.cursor.through.next(), "the stream has no gap (invariant I5)");
         assert_eq!(ballot, self.promised, "entries are accepted in the promised ballot (invariant I3)");
@@ -361,7 +360,7 @@ impl ReplicaState {
             self.cursor.through = slot;
             slot = slot.next();
         }
-        // What is written although it has no room is pressed for, or was adopted: others wait for it.
+        // An entry that gets here despite a full disk blocks the group, so it may use the disk reserve.
         let has_room = entries.iter().all(|entry| cx.room.admits(entry)).or_bug(Bug::FullDiskUnpressed, || true);
         cx.effects.presses |= !has_room;
         cx.write(Write::Accept { group: self.name.group, ballot, first, entries });
@@ -379,7 +378,7 @@ impl ReplicaState {
         }
     }
 
-    /// Sends the acknowledgement that is owed, if it is due. Called once per burst, so one answer covers many messages.
+    /// Sends the pending acknowledgement, if it is due. One acknowledgement covers a whole batch of inputs.
     pub(crate) fn flush_owed(&mut self, cx: &mut Context<'_>) {
         let Some(owed) = self.owed else { return };
         let Some(through) = self.cursor.durable else { return };
@@ -403,7 +402,7 @@ impl ReplicaState {
         self.send(owed.to, accepted, cx);
     }
 
-    /// Whether something waits for this batch of writes, which therefore must not be empty.
+    /// Returns true if an action waits for this write batch. An empty batch would never be fsynced.
     pub(crate) fn waits_for(&self, write: WriteId) -> bool {
         self.unsynced.back().is_some_and(|(last, _)| *last == write)
     }

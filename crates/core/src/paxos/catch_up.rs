@@ -1,19 +1,20 @@
-//! Catching up: decided entries from any member, else a snapshot.
+//! Catch-up: a lagging replica fetches decided entries from any member, or a snapshot if they are truncated.
 //!
 //! ```text
-//! behind                      ahead
+//! lagging replica             peer
 //!   | CatchUp(from 12) -------> |
-//!   | <------ Decided(12..40) - |          or, if 12 is forgotten:
+//!   | <------ Decided(12..40) - |  or, if slot 12 is truncated:
 //!   | <------- Truncated(30) -- |
-//!   | SnapshotPull(new) ------> |  [pins a view of its store, keeps its log from there for a while]
+//!   | SnapshotPull(new) ------> |  [pins a view of its store, and retains the log after it]
 //!   | <-- SnapshotChunk(s, 1) - |
-//!   | [stored in a fresh tablet]|
-//!   | SnapshotPull(s, after 1)->|  and so on, each piece pulled while the one before it is being stored; the last switches
-//!   | <-- SnapshotChunk(s, 2) - |  the tablet in by one batch
+//!   | [stores it in a new tablet]
+//!   | SnapshotPull(s, after 1)->|  each chunk is requested while the previous one is being stored
+//!   | <-- SnapshotChunk(s, 2) - |  the last chunk activates the tablet atomically
 //! ```
 //!
-//! The one behind pulls, piece by piece: it sets the pace, resumes where it stopped, and asks another member when one
-//! falls silent. No more than two pieces are in its memory. A leader's stream ([`crate::paxos::leader`]) serves most laggards without any of this.
+//! The receiver pulls, so it controls the rate and holds at most two chunks in memory. It resumes after a lost message,
+//! and switches to another member after a timeout. Normal replication ([`crate::paxos::leader`]) is enough for most
+//! lagging replicas.
 
 mod snapshots;
 
@@ -44,7 +45,7 @@ impl Replica {
         self.state.send(from, Message::Decided { first, entries, decided }, cx);
     }
 
-    /// Decided entries from another member.
+    /// Stores decided entries that another member has sent.
     pub(crate) fn on_decided(
         &mut self,
         from: ReplicaName,
@@ -59,7 +60,7 @@ impl Replica {
         }
         let skip = usize::try_from(next.0 - first.0).unwrap_or(usize::MAX);
         let told = Slot((first.0 + entries.len() as u64).saturating_sub(1));
-        // Whoever stands cannot lead without them, and the others wait for it.
+        // A candidate or leader may use the disk reserve, because the whole group waits for it to catch up.
         let stands = matches!(self.role, Role::Candidate(_) | Role::Leader(_));
         let has_room = |entry: &Entry| cx.room.admits(entry) || stands && cx.takes_from_reserve(entry);
         let fresh: Vec<Entry> = entries.into_iter().skip(skip).take_while(has_room).collect();
@@ -69,7 +70,7 @@ impl Replica {
         let differs =
             |(slot, entry): (u64, &Entry)| self.state.log.get(Slot(slot)).is_some_and(|(_, own)| own != entry);
         if self.is_leader() && (next.0..).zip(&fresh).any(differs) {
-            // A higher ballot has decided otherwise. What this one's followers hold of its ballot must not count as decided.
+            // A higher ballot has decided different entries. Followers must not take this leader's entries as decided.
             self.step_down(None, cx);
         }
         cx.effects.presses |= stands;
@@ -78,7 +79,7 @@ impl Replica {
         self.state.entered_at = self.state.entered_with(&fresh, cx);
         let mut slot = next;
         for entry in &fresh {
-            // Decided in some ballot; every higher one has the same value, so the promised ballot tells no lie.
+            // Using the promised ballot is safe: every ballot after the deciding one has the same value.
             self.state.log.set(slot, self.state.promised, entry.clone());
             slot = slot.next();
         }
@@ -95,18 +96,18 @@ impl Replica {
                 crate::paxos::acceptor::Unsynced::Stream(self.state.promised, self.state.decided),
             ));
         }
-        // A full disk takes no more for the moment.
+        // Request more only if all entries fitted on the disk.
         if last == told && last < decided {
             self.state.send(from, Message::CatchUp { first: last.next() }, cx);
         }
-        // A leader may hear from a former one that what it adopted is decided.
+        // The entries may show that the configuration this leader adopted is already decided.
         self.after_structural(cx);
         self.restart_candidacy(version, cx);
         self.consider_promises(cx);
     }
 
-    /// A leader knows all that is decided, unless it waits for a change of members that it found in phase 1: the group may have gone on from there
-    /// long ago.
+    /// Returns true if the replica ignores catch-up data. A leader needs such data only while it waits for an adopted
+    /// configuration, because the group may have moved past that configuration long ago.
     pub(super) fn needs_no_news(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => !leader.awaits_adopted_configuration(),
@@ -117,8 +118,8 @@ impl Replica {
 }
 
 impl ReplicaState {
-    /// A replica that has no machine asks whoever has one for it. Its leader may not know: what it holds of the log it has
-    /// acknowledged, before its machine was lost with a store that a split had just filled.
+    /// Requests the state from `from` if this replica has no state machine. The leader may not notice the need: a child
+    /// can acknowledge entries and then lose its unflushed state machine in a crash.
     pub(crate) fn ask_for_state(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
         if self.report.is_none() && self.fetch.is_none() && cx.now.instant >= self.state_asked_at {
             self.state_asked_at = cx.now.instant.after(cx.config.group_resend);

@@ -1,7 +1,7 @@
-//! A leader has its machine count what the group holds, while the counters are estimates.
+//! Recounts a group's keys and bytes after a range change has turned the counters into estimates.
 //!
-//! `group/count.rs` tells how, and why what is found holds at any later slot. Here it is asked for slice by slice, and the
-//! correction proposed. Whatever goes wrong on the way, it begins anew: a correction that comes twice or too late does nothing.
+//! The leader requests the count in slices and proposes a correction. `group/count.rs` explains why the correction is
+//! valid at any later slot. After a failure the count restarts; a duplicate or late correction has no effect.
 
 use crate::effects::MachineOrder;
 use crate::entry::EntryKind;
@@ -10,26 +10,26 @@ use crate::replica::Context;
 use crate::types::Slot;
 use bytes::Bytes;
 
-/// How far a leader is on the way to exact counters.
+/// The stage of a leader's recount.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Count {
-    /// Nothing is under way.
+    /// No recount is in progress.
     Idle,
-    /// The machine counts a slice.
+    /// The state machine is counting a slice.
     Asked,
-    /// The correction waits for its place in the log.
+    /// The correction is queued for proposal.
     Found,
-    /// It has one. What a change of the range made void is found anew once that is applied.
+    /// The correction is proposed at this slot. If a range change invalidates it, the count restarts.
     Proposed(Slot),
 }
 
 impl Leading<'_> {
-    /// Has the machine count what the group holds, if its counters are estimates and nothing more important is under way.
+    /// Starts a recount if the counters are estimates and the leader is not busy.
     pub(crate) fn order_count(&mut self, cx: &mut Context<'_>) {
         let unlocked = |state: &crate::group::GroupState| state.pending.is_none();
         let estimated = self.state.report.as_ref().is_some_and(|report| !report.counted && unlocked(&report.state));
         let (group, applied) = (self.state.name.group, self.state.applied);
-        // A recovery may part the range without a new version, which is all that makes a count void.
+        // Only a new range version invalidates a count, and a recovery can split the range without one.
         let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_busy_with(&[Activity::Barrier]);
         let free = match self.leader.count {
             Count::Idle => true,
@@ -42,7 +42,7 @@ impl Leading<'_> {
         }
     }
 
-    /// The machine has counted a slice.
+    /// Proposes the correction, or requests the next slice.
     pub(crate) fn on_counted(&mut self, count: u64, correction: Option<Bytes>, cx: &mut Context<'_>) {
         let group = self.state.name.group;
         if self.leader.count != Count::Asked {

@@ -1,8 +1,8 @@
-//! Room on the members' disks, as the leader counts it.
+//! The leader's handling of members with full disks.
 //!
-//! Each answer tells how much room a member's disk has. What a majority has no room for is refused to clients by name. What was proposed
-//! before that was known stays under way; as soon as something stands behind it that does have room, full disks are *pressed* to take
-//! both, out of their log's reserve.
+//! Each acknowledgement reports the member's free space. The leader rejects a write with `DiskFull` if no quorum has
+//! space for it. A write that was already proposed stays in the log, where it can block an entry that is still allowed,
+//! such as a delete. The leader then instructs full members to write both entries into their disk reserve.
 
 use crate::effects::{Refused, Reply};
 use crate::entry::{Entry, Room};
@@ -15,25 +15,25 @@ use crate::replica::Context;
 use crate::types::{NodeId, Slot};
 use std::time::Duration;
 
-/// How many bytes a member may lack of what is decided, and still take that out of its reserve.
+/// The largest backlog of decided entries that a member may write into its disk reserve, in bytes.
 const MOST_PRESSED: usize = 1 << 20;
 
-/// How many bytes all replicas of a node may take for which it has no room. Its log has one reserve, and what does not fit in there holds up
-/// the promises of all groups.
+/// The most bytes that all replicas of a node may write into the disk reserve. An exhausted reserve would block the
+/// promises of every group.
 const MOST_TAKEN: usize = 1 << 20;
 
-/// How large an entry may be that is taken so as the only one. A larger one would not fit the reserve beside what the log itself needs.
+/// The limit for a single entry in an otherwise unused reserve. The log needs the rest for its own records.
 const MOST_TAKEN_ALONE: usize = 7 << 18;
 
-/// For how long a majority refuses what others wait behind, before it is let go on without that.
+/// The time after which a leader steps down if full disks keep rejecting an entry that blocks the log.
 const MOST_REFUSED: Duration = Duration::from_secs(5);
 
-/// Whether so much that waits for a disk without room may share the reserve.
+/// Returns true if outstanding writes of this size may use the disk reserve.
 pub(crate) const fn fits_reserve(bytes: usize) -> bool {
     bytes <= MOST_TAKEN
 }
 
-/// Whether a full member is likely to take soon, out of its reserve, what it lacks of what is decided.
+/// Returns true if the decided entries that a full member lacks will probably fit into its disk reserve.
 pub(super) fn may_take(peer: &Peer, log: &Log, decided: Slot) -> bool {
     let in_memory = peer.through >= decided || log.get(peer.through.next()).is_some();
     let lacks = log.above(peer.through).take_while(|(slot, _, _)| *slot <= decided);
@@ -42,7 +42,7 @@ pub(super) fn may_take(peer: &Peer, log: &Log, decided: Slot) -> bool {
 }
 
 impl Context<'_> {
-    /// Whether an entry for which there is no room may be taken out of the reserve, which is then counted.
+    /// Charges an entry to the disk reserve. Returns false if it does not fit.
     pub(super) fn takes_from_reserve(&mut self, entry: &Entry) -> bool {
         let bytes = *self.taken + entry.weight();
         let fits = bytes <= if *self.taken == 0 { MOST_TAKEN_ALONE } else { MOST_TAKEN };
@@ -54,15 +54,15 @@ impl Context<'_> {
 }
 
 impl Leading<'_> {
-    /// Counts whose disks have room. If that is less than before, what waits and has none is refused: once proposed, nobody could
-    /// tell what became of it.
+    /// Recomputes the free space of a quorum, and rejects queued commands that no longer fit. Once proposed, such a
+    /// command could only end with an unknown outcome.
     pub(super) fn look_for_room(&mut self, cx: &mut Context<'_>) {
         let least = self.leader.peers.values().map(|peer| peer.room).fold(cx.room, Room::min);
         if least == Room::Enough && self.leader.queue_room == Room::Enough {
             self.leader.room = Room::Enough;
             return;
         }
-        // Without a majority last words are all there is to go by, and it is not for want of room that nothing is decided.
+        // Without a live quorum, use each member's last report, so that an outage is not reported as a full disk.
         let lately = cx.config.election_max * 2;
         let hears = self.leader.hears_majority(self.state, lately, cx);
         let (Some(configuration), own) = (&self.state.configuration, self.state.name.node) else { return };
@@ -71,7 +71,7 @@ impl Leading<'_> {
             if node == own {
                 return cx.room;
             }
-            // Whoever is gone has no room for anything.
+            // A member that does not reply counts as full.
             let peer = self.leader.peers.get(&node);
             let peer = peer.filter(|peer| !hears || cx.now.instant.since(peer.answered_at) <= lately);
             peer.map_or(Room::Reserve, |peer| peer.room)
@@ -92,17 +92,18 @@ impl Leading<'_> {
         self.leader.queue_room = room;
     }
 
-    /// Up to which slot a member's full disk is to take what it lacks, out of its reserve: something that has no room is among that, and
-    /// something that has stands behind it, or waits for the pipeline. Whoever lacks much takes nothing so, for the reserve is small, and
-    /// who has less room than the majority is needed only if the members change.
+    /// Returns the slot up to which a full member must write missing entries into its disk reserve; zero for none.
+    ///
+    /// The reserve is used only if an entry that does not fit blocks an allowed entry. It is not used for a large
+    /// backlog. A member with less space than the quorum uses it only for a structural entry or a membership change.
     pub(super) fn press_for(&self, node: NodeId, cx: &Context<'_>) -> Slot {
         self.press_with(node, Slot(0), &[], cx)
     }
 
-    /// The same if entries from `first` on were read from the disk for it: what it lacks is not all in memory.
+    /// Computes the reserve slot for a member whose missing entries, from `first` on, were read from the disk.
     pub(super) fn press_with(&self, node: NodeId, first: Slot, read: &[Entry], cx: &Context<'_>) -> Slot {
         let Some(peer) = self.leader.peers.get(&node) else { return Slot(0) };
-        // A new set may need members that the present one can do without.
+        // The new configuration may need members that the current one does not.
         let is_set_open = self.leader.structural.is_some_and(|structural| structural.members);
         let is_awaited = self.leader.change.as_ref().is_some_and(|change| change.presses(node));
         let room = if is_set_open || is_awaited { self.leader.room.min(peer.room) } else { self.leader.room };
@@ -118,9 +119,9 @@ impl Leading<'_> {
         let last_read = Slot(peer.through.0 + read.len() as u64);
         let in_memory = self.state.log.above(last_read).map(|(slot, _, entry)| (slot, entry));
         for (slot, entry) in (next.0..).map(Slot).zip(read).chain(in_memory) {
-            // What is undecided is bounded by the pipeline already, and everybody waits for it.
+            // Undecided entries do not count: the pipeline already bounds them, and the whole group waits for them.
             bytes += if slot <= self.state.decided { entry.weight() } else { 0 };
-            // One reading may end before what is in memory begins: the next goes on from there.
+            // A disk read may end before the cached entries begin. The next read closes the gap.
             let follows = slot == next || !read.is_empty();
             if !follows || bytes > MOST_PRESSED {
                 return Slot(0);
@@ -137,13 +138,15 @@ impl Leading<'_> {
         if has_no_room && waits { self.state.cursor.through } else { press }
     }
 
-    /// Lets somebody else lead if a majority has refused for long what others wait behind, for it is larger than their reserves. Those who refuse it
-    /// can elect one of them by themselves, and do not know of it. So this replica, which does, neither votes nor stands until they had time
-    /// to. Should another member that holds it vote, the one elected takes it whatever room there is: each time one more holds it, until they are a
-    /// majority. True if this replica leads no longer.
+    /// Nominates a successor if a blocking entry is too large for the members' reserves. Returns true if this leader
+    /// must step down.
+    ///
+    /// The members that lack the entry can elect a leader that drops it, so this replica abstains for a while. If
+    /// another holder of the entry votes, the new leader adopts it regardless of disk space. Each election then adds a
+    /// holder, until the holders are a majority.
     pub(super) fn hand_on_if_refused(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(configuration) = &self.state.configuration else { return false };
-        // Only the one whom a recovery began with can bring it to its end.
+        // Only the replica that started a recovery can finish it.
         if self.leader.room == Room::Enough || self.state.recovery.is_some() {
             return false;
         }
@@ -155,11 +158,11 @@ impl Leading<'_> {
         let Some(held) = self.leader.peers.values().filter(|peer| refuses(peer)).map(|peer| peer.through).max() else {
             return false;
         };
-        // A member with less room than the majority is not even pressed.
+        // A member with less space than the quorum is never sent the entry, so it never rejects it.
         let is_spared =
             |peer: &Peer| peer.room < self.leader.room && peer.through <= held && now.since(peer.answered_at) <= lately;
         let lacks = |peer: &Peer| refuses(peer) || is_spared(peer).or_bug(Bug::FullestNotCounted, || false);
-        // Of an even number of voters half are enough to keep it undecided.
+        // With an even number of voters, half of them can keep the entry undecided.
         let is_refused =
             !Quorum::majority(configuration).is_met(|node| !self.leader.peers.get(&node).is_some_and(lacks));
         if is_refused {

@@ -1,20 +1,20 @@
-//! Elections: a replica that hears of no leader asks around, then runs phase 1.
+//! Leader election: a pre-vote after the election timeout, then Paxos phase 1.
 //!
 //! ```text
-//! candidate            others
-//!    | PreVote(b) ----->|   binds nobody: keeps a replica that cannot win from disturbing one that leads
+//! candidate            voters
+//!    | PreVote(b) ----->|   changes no state; keeps a hopeless candidate from disrupting a leader
 //!    | <---- PreVoted --|
-//!    | [promise b, sync]|
-//!    | Prepare(b) ----->|   [promise b unless a lease stands against it, sync]
-//!    | <---- Promise ---|   with every accepted entry above the acceptor's decided mark
-//!    | CatchUp -------->|   if anybody knows more decided than the candidate
+//!    | [promise b, fsync]
+//!    | Prepare(b) ----->|   [promise b unless a lease forbids it, fsync]
+//!    | <---- Promise ---|   with every accepted entry above the voter's decided slot
+//!    | CatchUp -------->|   if a voter has a higher decided slot
 //!    | <---- Decided ---|
-//!    | leads: proposes anew, in slot order, what it found
+//!    | leads, and proposes the reported entries again
 //! ```
 //!
-//! For each slot the candidate takes the value of the highest ballot reported, or nothing if none was. It stops at the
-//! first configuration it adopts so: entries behind it, if any, were decided by *another* set of members. Once that
-//! configuration is decided anew, phase 1 runs again with the new set.
+//! For each slot, the candidate adopts the entry with the highest ballot, or a no-op if none was reported. It stops at
+//! the first configuration entry, because different members decide the slots after it. Once that configuration is
+//! decided, phase 1 runs again with the new members.
 
 mod prepare;
 
@@ -30,71 +30,71 @@ use prepare::Promises;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A candidate that lacks more decided slots than this finds nobody: it would keep others from leading while it catches up.
+/// A voter rejects the pre-vote of a candidate that is more than this many decided slots behind.
 const MOST_BEHIND: u64 = 256;
 
-/// A member whose machine hangs lets all but one in so many of its turns to stand pass.
+/// A member with a hung state machine campaigns on average once per this many election timeouts.
 const HUNG_STANDS_ONCE_IN: u64 = 16;
 
-/// A leader whose majority answers stands again for a higher promise at most once in so many times its patience.
+/// The minimum interval, in quorum timeouts, at which a leader with a live quorum reacts to a higher ballot.
 const REFUSAL_PATIENCES: u32 = 2;
 
-/// How often the patience of candidates doubles at most.
+/// The limit of the exponential backoff of election timeouts, in doublings.
 const MOST_DOUBLED: u32 = 4;
 
-/// Waiting for a leader, or behind one.
+/// The state of the follower role.
 #[derive(Clone, Debug)]
 pub(crate) struct Follower {
-    /// Whom it follows, if anybody.
+    /// The current leader, if known.
     pub(crate) leader: Option<ReplicaName>,
-    /// When it last heard from them.
+    /// The time of the leader's last message.
     pub(crate) heard_at: Instant,
-    /// When it stands for election.
+    /// The time at which the election timeout expires.
     pub(crate) election_at: Instant,
 }
 
 impl Follower {
-    /// A follower of nobody, with a timeout drawn anew.
+    /// Creates a follower without a leader. Every call draws a new random election timeout.
     pub(crate) fn waiting(cx: &mut Context<'_>) -> Self {
         let wait = cx.rng.span(cx.config.election_min, cx.config.election_max);
         Self { leader: None, heard_at: cx.now.instant, election_at: cx.now.instant.after(wait) }
     }
 }
 
-/// What a candidate is doing.
+/// The stage of a campaign.
 #[derive(Clone, Debug)]
 pub(crate) enum Stage {
-    /// Asking who would promise.
+    /// Collecting pre-votes.
     Asking(BTreeSet<NodeId>),
-    /// Its own promise is on the way to its disk.
+    /// Waiting for the fsync of the candidate's own promise.
     Binding,
     /// Collecting promises.
     Preparing(Promises),
 }
 
-/// Standing for election.
+/// The state of the candidate role.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) ballot: Ballot,
     pub(crate) stage: Stage,
-    /// Lets it pass over the leases of the leader that handed over.
+    /// Proof that the previous leader has released its leases.
     pub(crate) ticket: Option<Ticket>,
-    /// When it starts over.
+    /// The time at which the campaign restarts.
     pub(crate) deadline: Instant,
-    /// How long it waits for promises, once its own is on disk.
+    /// The time to wait for promises, counted from the fsync of the candidate's own promise.
     patience: Duration,
-    /// Who would vote for it and lacks what its log no longer holds: it would have to be given a copy of everything.
+    /// Voters that granted a pre-vote but would need a snapshot from this candidate.
     behind: BTreeSet<NodeId>,
-    /// How often in a row it asked for votes and had too few without those.
+    /// The number of consecutive pre-vote rounds that failed without the votes in `behind`.
     spared: u32,
 }
 
-/// How often a candidate does without those who are behind at most, if they could elect one of their own.
+/// The number of pre-vote rounds in which a candidate ignores lagging voters that form a majority themselves.
 const MOST_SPARED: u32 = 8;
 
 impl Candidate {
-    /// Whether the votes of those who are behind count. Not at first, nor soon if they are a majority by themselves: whoever they elect
-    /// serves at once, while this one would have to copy all that the group holds.
+    /// Returns true if pre-votes of lagging voters count. They never count in the first round. If they form a majority,
+    /// they get more rounds to elect their own leader, which can serve without sending snapshots.
     fn counts_laggards(&self, configuration: &Configuration) -> bool {
         let without = Quorum::majority(configuration).is_met(|node| self.behind.contains(&node));
         let enough = if without { MOST_SPARED } else { 1 };
@@ -103,7 +103,7 @@ impl Candidate {
 }
 
 impl Replica {
-    /// Heard from the leader of the promised ballot.
+    /// Resets the election timeout after a message from the leader of the promised ballot.
     pub(crate) fn follow(&mut self, leader: ReplicaName, cx: &mut Context<'_>) {
         self.state.conclude_hand_over(Some(leader.node), cx);
         self.state.fruitless = 0;
@@ -116,7 +116,7 @@ impl Replica {
         }
     }
 
-    /// Promised to somebody: gives them time, and more if those before them had too little.
+    /// Resets the election timeout after a promise to a candidate, with backoff if earlier elections failed.
     pub(crate) fn postpone_election(&mut self, cx: &mut Context<'_>) {
         let mut follower = Follower::waiting(cx);
         let more = self.state.candidate_patience(cx).saturating_sub(cx.config.candidate_patience);
@@ -128,8 +128,8 @@ impl Replica {
         }
     }
 
-    /// A candidate's time is over, and it stands again. One that could not catch up with its voters lets them try first: each of its ballots puts their
-    /// own elections off.
+    /// Restarts a campaign that has timed out. A candidate that could not catch up pauses first, because each of its
+    /// ballots delays the campaigns of better candidates.
     pub(crate) fn end_candidacy(&mut self, cx: &mut Context<'_>) {
         let is_behind =
             |stage: &Stage| matches!(stage, Stage::Preparing(promises) if promises.decided.0 > self.state.decided);
@@ -150,7 +150,7 @@ impl Replica {
         }
     }
 
-    /// Stops leading or standing, in favour of `leader` if somebody is known to lead.
+    /// Turns a leader or candidate into a follower of `leader`.
     pub(crate) fn step_down(&mut self, leader: Option<ReplicaName>, cx: &mut Context<'_>) {
         self.if_leading(|leading| leading.vouch_for_itself(cx));
         let mut follower = Follower::waiting(cx);
@@ -172,7 +172,8 @@ impl Replica {
         if !votes || cx.now.instant < follower.election_at {
             return;
         }
-        // Elected, it would only hand on, perhaps to the one that has just given way. It stands now and then, should nobody else be able to.
+        // A replica with a hung state machine would give up leadership again. It still campaigns occasionally, in case
+        // no other member can.
         if self.state.machine_hangs(cx)
             && self.state.stalled.is_none()
             && !cx.rng.next().is_multiple_of(HUNG_STANDS_ONCE_IN)
@@ -183,19 +184,19 @@ impl Replica {
         }
     }
 
-    /// A replica that hears no leader, whether it waits or stands, asks now and then whether it is still a member.
+    /// Periodically asks peers whether this replica is still a member, while it has no working leader.
     pub(crate) fn tick_membership(&mut self, cx: &mut Context<'_>) {
         if cx.now.instant < self.state.ask_at {
             return;
         }
-        // Who has heard that it was removed waits for others to say so, too.
+        // After a first report of its removal, the replica seeks confirmation more often.
         let patience = cx.config.membership_patience;
         self.state.ask_at = cx.now.instant.after(if self.state.removal.is_some() { patience / 3 } else { patience });
         let waits = match &self.role {
             Role::Follower(_) | Role::Candidate(_) => true,
-            // A gainer here that is no member, and may never be one, does not hear when all members have assembled.
+            // If the local target replica is not a member, it never learns that all voters have imported the data.
             Role::Merged(merger) => cx.beside.get(&merger.into).is_some_and(|gainer| gainer.state.is_no_member()),
-            // What it adopted may have been decided long ago, and all who did may be gone.
+            // The adopted configuration may have been decided long ago, by members that have all left since.
             Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdoptedAsksNobody, || false),
             Role::Retired(_) => false,
         };
@@ -203,7 +204,7 @@ impl Replica {
             return;
         }
         match self.state.inviter {
-            // It knows nobody but the one that first spoke to it, and the one that it made a promise to.
+            // Without a configuration, the only known peers are the inviter and the owner of the promised ballot.
             Some(inviter) if self.state.configuration.is_none() => {
                 self.state.ask_membership_of(inviter, cx);
                 self.state.ask_successors(cx);
@@ -212,7 +213,7 @@ impl Replica {
                 if self.state.promised > Ballot::default() && promised != inviter {
                     self.state.ask_membership_of(promised, cx);
                 }
-                // Both may be lost. Who is near in other groups may have been a member and know that the group is gone.
+                // Both peers may be dead. A member of another local group may know that this group has ended.
                 let near: Vec<NodeId> =
                     cx.beside.values().flat_map(|beside| beside.state.others()).map(|other| other.node).collect();
                 if let Some(most) = near.len().checked_sub(1) {
@@ -224,7 +225,7 @@ impl Replica {
         }
     }
 
-    /// Asks the others whether they would promise.
+    /// Starts a campaign with a pre-vote round.
     pub(crate) fn stand(&mut self, cx: &mut Context<'_>) {
         self.stand_with(None, cx);
     }
@@ -275,17 +276,17 @@ impl Replica {
         cx: &mut Context<'_>,
     ) {
         if self.state.report.is_none() {
-            // It has the state that this replica waits for, and may not find a majority without it.
+            // The candidate has the state that this replica lacks, and may need this replica's vote.
             return self.state.ask_for_state(from, cx);
         }
         if !self.may_elect(from, configuration, cx) {
             return;
         }
-        // Whoever knows a later set may be needed by it, while the one heard here waits for a former one that is gone.
+        // A candidate with a newer configuration takes precedence: the current leader may depend on former members.
         let later = self.state.configuration.as_ref().is_some_and(|known| configuration > known.version);
         let lives = (!later && self.leader_lives(ticket, cx)).then_some(Refusal::Lease);
-        // It could not lead before it has caught up, and would keep those who could from standing for as long as that takes. Whoever
-        // has most is refused by nobody.
+        // A candidate that is far behind would block better candidates while it catches up. This rule never rejects the
+        // most advanced replica.
         let lags = decided < self.state.log.truncated() || decided.0.saturating_add(MOST_BEHIND) < self.state.decided.0;
         let lags = (lags && self.state.votes().or_bug(Bug::LaggardElected, || false)).then_some(Refusal::Promised);
         let refusal = self.state.promise_refusal(ballot, ticket, cx).or(lives).or(lags);
@@ -293,8 +294,8 @@ impl Replica {
         self.state.send(from, answer, cx);
     }
 
-    /// Whether somebody leads as far as this replica can tell, other than whom the ticket lets go. Without it two replicas
-    /// that cannot reach each other would depose one another for ever where no lease stands against it.
+    /// Returns true if a leader is active and has not released its ballot with `ticket`. Without this check and without
+    /// leases, two replicas that cannot reach each other would depose each other endlessly.
     pub(crate) fn leader_lives(&self, ticket: Option<Ticket>, cx: &Context<'_>) -> bool {
         let lately = cx.config.heartbeat * 3;
         let released = ticket.is_some_and(|ticket| ticket.ballot == self.state.promised);
@@ -346,7 +347,7 @@ impl Replica {
         self.bind(ballot, ticket, cx);
     }
 
-    /// The configuration changed while standing: the promises asked for are of the wrong set.
+    /// Restarts the campaign if the configuration has changed, because the promises would be from the wrong voters.
     pub(crate) fn restart_candidacy(&mut self, version: ConfigurationVersion, cx: &mut Context<'_>) {
         let changed = self.state.configuration.as_ref().is_some_and(|configuration| configuration.version != version);
         if changed && matches!(self.role, Role::Candidate(_)) {
@@ -389,7 +390,7 @@ impl Replica {
         }
     }
 
-    /// Somebody promised a higher ballot: the next one stood with must be higher still. Nothing is promised by this.
+    /// Ends a campaign that a higher ballot has preempted. The next campaign uses a higher round.
     fn outbid(&mut self, promised: Ballot, cx: &mut Context<'_>) {
         let mut follower = Follower::waiting(cx);
         let patience = self.state.candidate_patience(cx);
@@ -439,15 +440,15 @@ impl Leading<'_> {
 }
 
 impl ReplicaState {
-    /// How long a candidate waits for answers: longer, the more promises in a row brought no leader. Disks may be slow, and ways
-    /// long.
+    /// Returns the time that a candidate waits for replies. It doubles with each failed election, to allow for slow
+    /// disks and networks.
     fn candidate_patience(&self, cx: &Context<'_>) -> Duration {
         let doubled = self.fruitless.saturating_sub(1).or_bug(Bug::PatienceFixed, || 0);
         cx.config.candidate_patience * (1 << doubled.min(MOST_DOUBLED))
     }
 
-    /// How long a leader goes on without an answer from a majority: longer, the more ballots in a row came to nothing. What they have to bring to
-    /// the others may take long on its way, and each new leader begins with it.
+    /// Returns the time after which a leader without replies from a quorum steps down. It doubles with each ballot that
+    /// decided nothing, because every new leader must first resend the same, possibly large, entries.
     pub(crate) fn leader_patience(&self, cx: &Context<'_>) -> Duration {
         cx.config.election_max * (2 << self.barren.saturating_sub(1).min(MOST_DOUBLED))
     }

@@ -1,17 +1,17 @@
-//! How old the data of a replica that does not lead may be, for reads that allow for some age.
+//! Bounded-staleness reads: tracks how old a replica's data can be.
 //!
 //! ```text
-//! follower                                      leader
-//!   | own clock 5.000: Accepted(…, ask 17) ------> |
-//!   | <------ Accept(…, decided 40, vouches 17) -- |   while its lease holds
-//!   | applied 40: holds all that was acknowledged before 5.000
+//! follower                                                  leader
+//!   | at 5.000: Accepted(freshness request 17) ------------> |
+//!   | <------------ Accept(decided 40, freshness reply 17) - |  only with a lease or a confirmed round
+//!   | after applying slot 40, holds every write acknowledged before 5.000
 //! ```
 //!
-//! Why that is so: the leader answered after 5.000, and while its lease held nobody else had decided anything, so whatever
-//! had been acknowledged by then lies at or below what it knew decided. The moment is one of the follower's own clock, taken
-//! *before* it asked; no two clocks are compared, and a late message makes data look older than it is, never younger.
+//! The leader replies after 5.000 and knows that it still leads, so its decided slot covers every earlier write. The
+//! follower reads its own clock before it sends the request. No two clocks are compared, and a delayed message only
+//! makes the data look older.
 //!
-//! An ask is a number that no process of this node uses twice, so an answer to somebody's former self counts for nothing.
+//! Request numbers are unique across restarts, so a reply to an earlier process is ignored.
 
 use crate::paxos::leader::{Activity, Leading};
 use crate::planted::{Bug, OrBug};
@@ -20,20 +20,21 @@ use crate::time::Instant;
 use crate::types::Slot;
 use std::collections::VecDeque;
 
-/// Asks that may still be answered, and answers that wait for the machine: the oldest make room.
+/// The limit on open requests, and on replies that wait for the state machine.
 const MOST_KEPT: usize = 16;
 
-/// What a replica knows of its own age.
+/// A replica's evidence about the age of its data.
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
-    /// Asks sent, rising, with when each was sent first.
+    /// The open request numbers in ascending order, each with the time at which it was first sent.
     asks: VecDeque<(u64, Instant)>,
-    /// Everything acknowledged before the moment lies at or below the slot, which is not applied yet.
+    /// Slots that are not applied yet. Each covers all writes acknowledged before its time.
     vouched: VecDeque<(Slot, Instant)>,
 }
 
 impl Freshness {
-    /// The ask to send along. A new one now and then: each costs its leader a look at the lease.
+    /// Returns the request number for the next acknowledgement. New numbers are rate-limited, because each costs the
+    /// leader a lease check.
     pub(crate) fn ask(&mut self, cx: &Context<'_>) -> u64 {
         let now = cx.now.instant;
         if let Some((ask, at)) = self.asks.back()
@@ -41,7 +42,7 @@ impl Freshness {
         {
             return *ask;
         }
-        // Those that are kept may still be answered; a newer one would take the place of what is under way on a long way.
+        // On a slow link, a new request would evict one whose reply is still in flight.
         if self.asks.len() >= MOST_KEPT
             && let Some((ask, at)) = self.asks.back()
             && now.since(*at) < cx.config.election_max * 2
@@ -56,17 +57,17 @@ impl Freshness {
         last + 1
     }
 
-    /// A leader vouches that `decided` covers all that was acknowledged when it heard the ask.
+    /// Handles a freshness reply: `decided` covers every write acknowledged before the request was sent.
     pub(crate) fn vouched(&mut self, ask: u64, decided: Slot, now: Instant) {
         let Some(index) = self.asks.iter().position(|(asked, _)| *asked == ask) else { return };
         let at = self.asks[index].1;
-        // The newest stays, so that the next is a new number.
+        // The answered request stays in the queue, so that its number is not reused.
         self.asks.drain(..index);
         let at = at.or_bug(Bug::FreshFromArrival, || now);
         self.note(decided, at);
     }
 
-    /// Everything acknowledged before the moment lies at or below `decided`.
+    /// Records that `decided` covers every write acknowledged before `at`.
     pub(crate) fn note(&mut self, decided: Slot, at: Instant) {
         let known = self.vouched.back().is_some_and(|(_, known)| *known >= at);
         if !known && self.vouched.len() < MOST_KEPT {
@@ -74,7 +75,7 @@ impl Freshness {
         }
     }
 
-    /// The newest moment before which everything acknowledged is applied, if it has moved.
+    /// Returns the latest time before which all acknowledged writes are applied, if that time has advanced.
     pub(crate) fn settle(&mut self, applied: Slot) -> Option<Instant> {
         let mut newest = None;
         while let Some((slot, at)) = self.vouched.front().copied()
@@ -88,8 +89,8 @@ impl Freshness {
 }
 
 impl Leading<'_> {
-    /// A leader vouches for itself, now and then and when it ceases to lead: as long as its lease held, or until it said what a majority
-    /// has answered, nobody else had decided anything. If nobody else leads, its data is the youngest there is.
+    /// Records the freshness of the leader's own data. The data is current until the end of the lease, or the send time
+    /// of the last message that a quorum has confirmed.
     pub(crate) fn vouch_for_itself(&mut self, cx: &Context<'_>) {
         if self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry]) {
             return;
@@ -101,7 +102,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Whether this leader knows everything that was acknowledged before it let out the stamp: nobody else has led until then.
+    /// Returns true if this leader knows every write acknowledged before `asked_at`.
     pub(crate) fn may_vouch(&self, asked_at: Instant, cx: &Context<'_>) -> bool {
         let settled = !self.is_busy_with(&[Activity::Barrier, Activity::StructuralEntry]);
         let leads = || {
@@ -111,7 +112,7 @@ impl Leading<'_> {
         settled && leads()
     }
 
-    /// The ask of a member that the leader may answer with the message at hand; zero for none.
+    /// Returns the member's freshness request that the next message may answer; zero for none.
     pub(crate) fn vouch_for(&mut self, node: crate::types::NodeId, cx: &Context<'_>) -> u64 {
         let waiting = self.leader.peers.get(&node).filter(|peer| peer.ask != peer.vouched);
         if waiting.is_none_or(|peer| !self.may_vouch(peer.asked_at, cx)) {
@@ -125,7 +126,7 @@ impl Leading<'_> {
 }
 
 impl ReplicaState {
-    /// Shows readers how old this replica's data may be.
+    /// Publishes the freshness of the applied data in the read gate.
     pub(crate) fn settle_freshness(&mut self) {
         if let Some(at) = self.freshness.settle(self.applied) {
             self.word.set_fresh(at);

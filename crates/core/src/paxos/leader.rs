@@ -1,17 +1,17 @@
-//! The leader: turns requests into entries, streams them, counts acknowledgements, keeps its lease.
+//! The leader: batches commands into entries, replicates them, and counts acknowledgements.
 //!
 //! ```text
-//! clients          leader                         followers
-//!   | put --------> | [waits for a place]
-//!   | put --------> | one entry for all that waits
-//!   |               | -- Accept(b, stamp, 8, decided 7) -> | [sync]
-//!   |               | [own sync]                           |
-//!   |               | <------ Accepted(b, stamp, 8) ------ |   8 is decided: a majority's disks hold it
-//!   | <- outcome -- | [machine applies 8]                  |
+//! clients          leader                               followers
+//!   | put --------> | [queued]
+//!   | put --------> | [one entry for all queued commands]
+//!   |               | -- Accept(b, slot 8, decided 7) ---> | [fsync]
+//!   |               | [fsync]                              |
+//!   |               | <------------------ Accepted(b, 8) - |   a quorum has fsynced slot 8: it is decided
+//!   | <- outcome -- | [the state machine applies slot 8]   |
 //! ```
 //!
-//! Everything a step brought in is proposed at its end, so batches grow by themselves with load. The decided mark rides
-//! on the next message. Every message asks for a lease; see [`crate::paxos::lease`].
+//! Commands are proposed at the end of each batch of inputs, so entries grow with the load. The decided slot is
+//! piggybacked on the next message. In lease mode, every message also renews the lease ([`crate::paxos::lease`]).
 
 mod activity;
 mod log_time;
@@ -44,13 +44,14 @@ use reads::PendingRead;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Bytes in front of each command of an entry, and in front of all.
+/// The size of a command's length prefix, and of the command count at the start of an entry.
 const COMMAND_OVERHEAD: usize = 4;
 
 /// A replica that is known to lead. Every leader duty is a method of this handle; see [`Replica::leading`].
 ///
 /// The handle borrows the replica's role, so the role cannot change while the handle exists. A duty that ends the
-/// leadership returns a [`StepDown`]. Deciding a slot can also end it, so [`Replica::try_decide`] needs the whole replica.
+/// leadership returns a [`StepDown`]. Deciding a slot can also end it, so [`Replica::try_decide`] needs the whole
+/// replica.
 pub(crate) struct Leading<'a> {
     pub(crate) leader: &'a mut Leader,
     pub(crate) state: &'a mut ReplicaState,
@@ -69,61 +70,61 @@ pub(crate) enum StepDown {
     Campaign(Ticket),
 }
 
-/// Leading in one ballot.
+/// The state of the leader role, valid for one ballot.
 #[derive(Debug)]
 pub(crate) struct Leader {
     pub(crate) ballot: Ballot,
     pub(crate) peers: BTreeMap<NodeId, Peer>,
-    /// The first fresh entry of this ballot: nothing is read before it is applied.
+    /// The first new entry of this ballot. The leader serves no read before it is applied.
     pub(crate) barrier: Slot,
-    /// The structural entry under way; nothing is proposed past it.
+    /// The undecided entry that changes the members or the key range. Nothing is proposed after it.
     pub(crate) structural: Option<Structural>,
-    /// Whether it asks for leases. Who adopted a change of members never does in that ballot: it was elected by members that may
-    /// have been replaced, whose successors may have granted a lease to somebody else.
+    /// True if this leader requests leases. A leader that adopted a configuration does not: its voters may have been
+    /// replaced, and their successors may have granted a lease to another leader.
     pub(crate) leases: bool,
     pub(super) queue: VecDeque<(RequestId, Bytes)>,
     pub(super) queue_bytes: usize,
-    /// How much room there is for what clients write on the disks of a majority.
+    /// The free disk space that a quorum has.
     pub(super) room: Room,
-    /// What waits in the queue has room where there is so much.
+    /// The disk space against which the queued commands were last checked.
     pub(super) queue_room: Room,
-    /// How many commands the last entry took, and when it was made.
+    /// The number of commands in the last entry.
     last_batch: usize,
     batched_at: Instant,
-    /// Until when commands wait for more to share their entry.
+    /// The time until which queued commands wait for a larger batch.
     lingers_until: Option<Instant>,
-    /// Entries of the group's own, before client commands.
+    /// Queued internal entries, which are proposed before client commands.
     pub(super) own: VecDeque<(EntryKind, Bytes)>,
     pub(crate) waiting: BTreeMap<Slot, Vec<RequestId>>,
     reads: VecDeque<PendingRead>,
     pub(crate) last_stamp: Instant,
-    /// Only stamps after this count for the lease.
+    /// Only replies to messages sent after this time count towards the lease.
     pub(crate) lease_after: Instant,
     pub(crate) heartbeat_at: Instant,
     pub(crate) rounds: Rounds,
-    /// When the last entry was made, or came if somebody else led then, for the elapsed time of the next.
+    /// The instant up to which entries have advanced log time.
     clocked_at: Option<Instant>,
-    /// Log time handed out in this ballot: the sum up to each slot not yet applied, and in all.
+    /// For each unapplied slot, the total log time that this ballot has added up to that slot, in microseconds.
     advances: VecDeque<(Slot, u64)>,
     advanced_micros: u64,
     /// Log time at the beginning of this ballot; known once the barrier is applied.
     log_time_base: Option<u64>,
-    /// Whether anything has a time to live, as far as is applied.
+    /// True if the applied state has a key with a TTL.
     expires: bool,
     expiry_asked: bool,
     pub(crate) count: Count,
     pub(crate) change: Option<Change>,
-    /// A newcomer whose addition was lost and that is about to be ruled out, and when it asked.
+    /// A replica whose addition was never decided, and the time of its last membership query.
     pub(super) never_added: Option<(ReplicaName, Instant)>,
     pub(crate) hand_over: Option<HandingOver>,
-    /// When its own machine last applied something.
+    /// The time at which the leader's own state machine last applied an entry.
     pub(super) applied_at: Option<Instant>,
-    /// Since when its machine stands still, as long as it leads.
+    /// The time since which the leader's own state machine has been stalled.
     pub(crate) stalled_since: Option<Instant>,
-    /// The first undecided slot, and since when no majority accepts it though nobody is on the way there.
+    /// The first undecided slot, and the time since which it has made no progress towards a quorum.
     pub(super) unaccepted: Option<(Slot, Instant)>,
     level_proposed: bool,
-    /// Operations among groups.
+    /// The leader's volatile state for group operations.
     pub(crate) operations: Operations,
 }
 
@@ -176,14 +177,14 @@ impl Leader {
     }
 
     pub(crate) fn deadline(&self, state: &ReplicaState) -> Instant {
-        // What stands still has no deadline, or it would come again and again.
+        // Ignore the timer of a paused group operation: it would fire in a busy loop.
         let goes_on = (!self.is_busy_with(state, Activity::PAUSING)).or_bug(Bug::DeadlineAtStandstill, || true);
         let operations = self.operations.deadline().filter(|_| goes_on);
         let others = [self.lingers_until, self.rounds.widens_at, operations];
         others.into_iter().flatten().fold(self.heartbeat_at, Instant::min)
     }
 
-    /// Whether the barrier, a read or an order waits until more is applied.
+    /// Returns true if a read or an activity waits for the state machine.
     pub(crate) fn waits_for_machine(&self, state: &ReplicaState) -> bool {
         self.is_busy_with(
             state,
@@ -216,7 +217,7 @@ impl Leader {
         self.last_stamp
     }
 
-    /// A member has answered a message of this stamp, and granted a lease from when it heard it.
+    /// Records a member's reply to the message with the given send time, and any lease that the reply grants.
     pub(crate) fn granted(&mut self, from: NodeId, stamp: Instant, lease_nanos: u64, cx: &Context<'_>) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         peer.answered_at = cx.now.instant;
@@ -235,19 +236,19 @@ impl Leader {
         }
     }
 
-    /// Whether at most reads wait here.
+    /// Returns true if the leader has no work other than reads.
     pub(crate) fn is_quiet_but_for_reads(&self, state: &ReplicaState) -> bool {
         let changes = self
             .is_busy_with(state, &[Activity::StructuralEntry, Activity::MembershipChange, Activity::LeaderTransfer]);
         !changes && self.queue.is_empty() && self.own.is_empty() && !self.rounds.wanted
     }
 
-    /// Whether a read of its own or an ask of a member waits.
+    /// Returns true if a local read or a member's ReadIndex request is waiting.
     pub(crate) fn has_readers(&self) -> bool {
         !self.reads.is_empty() || self.has_asks()
     }
 
-    /// What members granted so far counts no more: only what they grant to later stamps.
+    /// Discards all lease grants. Only replies to later messages count.
     pub(crate) fn forget_lease(&mut self) {
         self.lease_after = self.last_stamp;
         for peer in self.peers.values_mut() {
@@ -256,24 +257,24 @@ impl Leader {
         }
     }
 
-    /// Queues an entry of the group's own.
+    /// Queues an internal entry.
     pub(crate) fn propose_own(&mut self, kind: EntryKind, body: Bytes) {
         self.own.push_back((kind, body));
     }
 
-    /// The kinds of the group's own entries that wait for a slot.
+    /// Returns the kinds of the queued internal entries.
     pub(crate) fn own_kinds(&self) -> impl Iterator<Item = EntryKind> + '_ {
         self.own.iter().map(|(kind, _)| *kind)
     }
 
-    /// Whether an entry of this kind waits for a slot.
+    /// Returns true if an internal entry of this kind is queued.
     pub(crate) fn has_own(&self, kind: EntryKind) -> bool {
         self.own_kinds().any(|own| own == kind)
     }
 }
 
 impl Replica {
-    /// No longer leads: nobody may read here, and those who wait are told what is known.
+    /// Closes the read gate and fails the waiting requests. The outcome of a proposed command is unknown.
     pub(crate) fn leave_office(&mut self, leader: Leader, cx: &mut Context<'_>) {
         self.state.word.withdraw();
         let refused = self.refused_not_leader();
@@ -329,7 +330,7 @@ impl Replica {
         leading.hand_on_if_stalled(cx);
         leading.propose_level(cx);
         leading.order_count(cx);
-        // What the members must have assembled may have become durable without a word from any of them.
+        // A local flush can complete the configuration's quorum without any new message.
         if leading.leader.structural.is_some_and(|structural| structural.members) {
             self.try_decide(cx);
         }
@@ -340,7 +341,7 @@ impl Replica {
 }
 
 impl Leading<'_> {
-    /// Just elected: a barrier entry, unless an adopted configuration must be decided first.
+    /// Proposes the barrier after an election, unless an adopted configuration must be decided first.
     pub(crate) fn take_office(&mut self, cx: &mut Context<'_>) {
         self.state.word.withdraw();
         if self.leader.structural.is_none() {
@@ -348,9 +349,9 @@ impl Leading<'_> {
         }
     }
 
-    /// The machine has moved on.
+    /// Updates log time and key expiry after the state machine has advanced.
     pub(crate) fn leader_after_apply(&mut self, cx: &mut Context<'_>) {
-        // Of much that is due at once only some is listed at a time.
+        // Expired keys are listed in batches, so more may be due.
         self.order_expired(cx);
         let applied = self.state.applied;
         let log_time = self.state.report.as_ref().map(|report| report.log_time);
@@ -369,7 +370,7 @@ impl Leading<'_> {
         }
     }
 
-    /// The end of a burst at the leader.
+    /// Runs the leader's duties at the end of a batch of inputs. Returns how to step down if the leadership has ended.
     #[must_use]
     pub(crate) fn flush_leader(mut self, cx: &mut Context<'_>) -> Option<StepDown> {
         self.advance_change(cx);
@@ -408,7 +409,7 @@ impl Leading<'_> {
             self.stream_to(node, due || is_asked, is_asked, cx);
         }
         if (due || round.is_some()) && self.leader.peers.is_empty() {
-            // Alone, the leader's own grant is the majority.
+            // In a group of one, the leader's own grant is the majority.
             self.leader.next_stamp(cx.now.instant);
         }
         self.renew_own_grant(cx);

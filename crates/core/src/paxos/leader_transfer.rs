@@ -1,4 +1,4 @@
-//! Hand-over of leadership: by order, or because this leader cannot serve.
+//! Leadership transfer, on request or because the leader can no longer serve its group.
 
 use crate::effects::{Refused, Reply};
 use crate::entry::Room;
@@ -9,23 +9,24 @@ use crate::replica::{Context, ReplicaState};
 use crate::time::Instant;
 use crate::types::{NodeId, RequestId};
 
-/// A machine that applies nothing for so many times [`crate::Config::disk_stall`] hangs. A flush may take longer than a sync.
+/// A state machine counts as hung after this multiple of [`crate::Config::disk_stall`] without progress. A flush of the
+/// store can take longer than an fsync.
 const HUNG_STALLS: u32 = 5;
 
-/// A leader that decides nothing for so many times its patience with a silent majority lets others try.
+/// A leader steps down after this many quorum timeouts without a decision.
 const FRUITLESS_PATIENCES: u32 = 12;
 
-/// An order to let another member lead, under way.
+/// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HandingOver {
-    /// Who ordered it; nobody, if another group asked for it.
+    /// The request to reply to; `None` if this leader or another group started the transfer.
     pub(crate) request: Option<RequestId>,
     pub(crate) to: NodeId,
     pub(crate) deadline: Instant,
 }
 
 impl Leading<'_> {
-    /// Lets the member that has most take over, of those that fit.
+    /// Instructs the most advanced voter that satisfies `fits` to campaign. The caller must then step down.
     pub(super) fn hand_over_to_best(&mut self, fits: impl Fn(&Peer) -> bool, cx: &mut Context<'_>) {
         let Some(configuration) = self.state.configuration.clone() else { return };
 
@@ -44,7 +45,7 @@ impl Leading<'_> {
         }
     }
 
-    /// An operator's order to let another member lead.
+    /// Starts a leadership transfer on request.
     pub(crate) fn on_order_hand_over(&mut self, request: RequestId, to: NodeId, cx: &mut Context<'_>) {
         let votes = self.state.member_votes(to);
         let own = to == self.state.name.node;
@@ -61,8 +62,8 @@ impl Leading<'_> {
         }
     }
 
-    /// A leader whose machine stands still has things decided and can answer nobody. If it does for longer than an election takes,
-    /// it lets somebody lead who has assembled what it lacks.
+    /// Transfers leadership to a voter that is further ahead if the local state machine has been stalled for longer
+    /// than an election timeout. A stalled leader decides entries but cannot reply to clients.
     pub(crate) fn hand_on_if_stalled(&mut self, cx: &Context<'_>) {
         let (stalled, configuration) = (self.state.stalled, &self.state.configuration);
         let Some((slot, _)) = stalled else {
@@ -94,15 +95,17 @@ impl Leading<'_> {
         self.hand_on_if_hung(cx).or_else(|| self.step_down_if_fruitless(cx).then_some(StepDown::Yield))
     }
 
-    /// A leader whose store hangs or fails has things decided, answers nobody, and ends no change of members. Whatever is under way, it
-    /// gives way to a voter that has applied more, or to those that it does not hear: its followers keep them from standing. True if it did.
+    /// Gives up leadership if the local store hangs, even during a membership change, which could never finish.
+    ///
+    /// The leader prefers a voter that has applied more. Failing that, it yields to voters that it cannot reach,
+    /// because its followers reject their pre-votes while it leads.
     #[must_use]
     pub(crate) fn hand_on_if_hung(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
         let configuration = self.state.configuration.as_ref()?;
         let (applied, hangs) = (self.state.applied, self.state.machine_hangs(cx));
         let can_serve = |peer: &Peer| peer.applied > applied && peer.has_answered_lately(cx);
         let has_heir = || self.leader.peers.values().any(|peer| configuration.is_voter(peer.name) && can_serve(peer));
-        // Only the one whom a recovery began with can bring it to its end.
+        // Only the replica that started a recovery can finish it.
         if !hangs || self.state.recovery.is_some().or_bug(Bug::HungMachineLeads, || true) {
             return None;
         }
@@ -118,21 +121,21 @@ impl Leading<'_> {
         gives_way.then_some(StepDown::Yield)
     }
 
-    /// A majority may answer and yet not accept: a disk among it hangs, or a proposed set is out of this leader's reach. Another member may reach
-    /// those that this one does not, so it steps down and stands later than they. True if it did.
+    /// Returns true if a quorum replies but has accepted nothing for a long time. A member's disk may hang, or a
+    /// proposed configuration may be unreachable from here. Another leader may reach more members.
     pub(crate) fn step_down_if_fruitless(&mut self, cx: &mut Context<'_>) -> bool {
         let (now, first) = (cx.now.instant, self.state.decided.next());
         let waits = first <= self.state.cursor.through && self.state.recovery.is_none() && !self.is_accepted(first, cx);
         let patience = self.state.leader_patience(cx) * FRUITLESS_PATIENCES;
         let next = waits.then(|| self.state.proposed_configuration(first)).flatten();
         let votes = |peer: &Peer| self.state.configuration.iter().chain(&next).any(|set| set.is_voter(peer.name));
-        // A voter that comes nearer gets there, and full disks have rules of their own.
+        // Keep waiting for a voter that is catching up.
         let comes = |peer: &Peer| {
             let moves =
                 (votes(peer) && now.since(peer.progress.at) < patience / 2).or_bug(Bug::IdleLaggardAwaited, || true);
             peer.through.next() < first && peer.has_answered_lately(cx) && moves
         };
-        // A set of members is taken out of the reserve.
+        // `disk_space.rs` handles full disks. They do not explain a stuck configuration, which may use the reserve.
         let lacks_room =
             self.leader.room < Room::Enough && (next.is_none().or_bug(Bug::FullKeepsSetUndecided, || true));
         if !waits || lacks_room || self.leader.peers.values().any(comes) {
@@ -144,7 +147,7 @@ impl Leading<'_> {
         (now.since(since) >= patience).or_bug(Bug::FruitlessLeads, || false).or_bug(Bug::AdoptedAsksNobody, || false)
     }
 
-    /// Lets go of leadership once the target has everything. True if it did.
+    /// Completes a leadership transfer once the target has the whole log. Returns how to step down in that case.
     #[must_use]
     pub(crate) fn advance_hand_over(&mut self, cx: &mut Context<'_>) -> Option<StepDown> {
         let (through, decided) = (self.state.cursor.through, self.state.decided);
@@ -155,10 +158,10 @@ impl Leading<'_> {
             cx.reply_to(hand_over.request, Reply::Refused(Refused::GivenUp(why)));
             return None;
         }
-        // In a quiet group that is true of who died long ago, too.
+        // In an idle group, a member that died long ago also has the whole log.
         let ready = |peer: &&Peer| peer.through == through && peer.has_answered_lately(cx);
         let peer = self.leader.peers.get(&hand_over.to).filter(ready)?;
-        // Where full disks keep this one from deciding, the target may reach others.
+        // Do not wait for decisions that full disks prevent: the target may reach other members.
         if decided != through && self.leader.room == Room::Enough {
             return None;
         }
@@ -172,7 +175,7 @@ impl Leading<'_> {
             cx.reply_to(hand_over.request, Reply::Done);
             return Some(StepDown::Follow(name));
         }
-        // It is done once the other one leads.
+        // The request succeeds only when the target has become leader.
         self.state.handed_over =
             Some(HandingOver { deadline: cx.now.instant.after(cx.config.election_max * 4), ..hand_over });
         Some(StepDown::Follow(name)).or_bug(Bug::HandOverRenewed, || None)
@@ -180,12 +183,12 @@ impl Leading<'_> {
 }
 
 impl ReplicaState {
-    /// Whether the machine has had something to apply for long, and has not got on.
+    /// Returns true if the state machine has had work for a long time without making progress.
     pub(super) fn machine_hangs(&self, cx: &Context<'_>) -> bool {
         self.applied < self.handed && cx.now.instant.since(self.moved_at) > cx.config.disk_stall * HUNG_STALLS
     }
 
-    /// Somebody leads after this replica had handed over, or nobody in time.
+    /// Replies to a transfer request once the new leader is known, or after the timeout (`leader` is `None`).
     pub(crate) fn conclude_hand_over(&mut self, leader: Option<NodeId>, cx: &mut Context<'_>) {
         if let Some(handed) = self.handed_over.take() {
             cx.reply_to(handed.request, if leader == Some(handed.to) { Reply::Done } else { Reply::Lost });

@@ -1,12 +1,12 @@
-//! The leader's lease: until when no other leader can have decided anything.
+//! The leader lease: the time until which no other leader can have decided anything.
 //!
-//! A follower that answers a message promises no other ballot for the lease's length, counted on *its* clock from when it
-//! took the message. The leader counts from when it *sent* the message, on its own clock, cut by twice the bound on clock
-//! rate drift. So its view ends first. A majority of voters must grant (learners do not count); any new leader needs a
-//! promise of one of them. The leader grants to itself like everybody else.
+//! A follower that grants a lease promises no other ballot for the lease's length, counted on its own clock from the
+//! arrival of the request. The leader counts from the send time, and subtracts twice the bound on clock drift. The
+//! lease therefore ends at the leader first. A majority of voters must grant it, so every new leader needs a promise
+//! from a voter that granted it.
 //!
-//! A reconfiguration zeroes the lease *before* it is proposed; grants count again only from stamps sent after it was
-//! decided, for the majority may be another.
+//! The leader discards its lease before it proposes a configuration, because the majority may change. Only messages
+//! sent after the configuration is decided can renew the lease.
 
 use crate::config::ReadMode;
 use crate::group::Member;
@@ -18,11 +18,11 @@ use crate::replica::Context;
 use crate::time::Instant;
 
 impl Leading<'_> {
-    /// Until when, by this clock, this leader alone may decide. Zero if it holds no lease.
+    /// Returns the end of the lease on the local clock; zero without a lease.
     pub(crate) fn lease_deadline(&self, cx: &Context<'_>) -> Instant {
         let Some(configuration) = &self.state.configuration else { return Instant(0) };
         if self.state.recovery.is_some() {
-            // Nobody reads by the leave of too few.
+            // No lease during unsafe recovery: the survivors are not a majority.
             return Instant(0);
         }
         let structural = self.is_busy_with(&[Activity::StructuralEntry]).or_bug(Bug::WordNotWithdrawn, || false);
@@ -43,7 +43,7 @@ impl Leading<'_> {
         quorum.value(granted_until).unwrap_or_default()
     }
 
-    /// The newest stamp that a majority has echoed: this leader still led after it was sent.
+    /// Returns the newest send time that a majority has echoed. This replica was still the leader at that time.
     pub(crate) fn confirmed_stamp(&self) -> Instant {
         let pending =
             self.leader.structural.as_ref().and_then(|structural| self.state.proposed_configuration(structural.slot));
@@ -57,7 +57,7 @@ impl Leading<'_> {
         Quorum::majority(configuration).joint(pending.as_ref()).value(echoed).unwrap_or_default()
     }
 
-    /// The leader grants to itself what it asks of others.
+    /// Grants the leader's own share of the lease.
     pub(crate) fn renew_own_grant(&mut self, cx: &Context<'_>) {
         if cx.config.read_mode == ReadMode::Quorum || !self.leader.leases || cx.disk_stalled {
             return;
@@ -70,7 +70,7 @@ impl Leading<'_> {
         };
     }
 
-    /// Shows readers beside the loop what they may do.
+    /// Publishes the lease and the decided slot in the read gate, for reads on other threads.
     pub(crate) fn publish(&self, cx: &Context<'_>) {
         let structural = self.is_busy_with(&[Activity::StructuralEntry]).or_bug(Bug::WordNotWithdrawn, || false);
         let barred = self.is_busy_with(&[Activity::Barrier]).or_bug(Bug::NoBarrier, || false);

@@ -1,16 +1,15 @@
-//! The part of a replica's log that is in memory: everything not yet applied, and a bounded tail of what is. Of the rest, which
-//! is on disk only, it knows how much that is.
+//! The in-memory part of a replica's log: all unapplied entries, and a bounded cache of applied ones. It also tracks
+//! the size of the entries that are only on disk.
 
 use crate::entry::Entry;
 use crate::types::{Ballot, Slot};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Up to so many bytes a body is copied when it is kept. It may be a small part of the buffer that it was read into, all of
-/// which it would hold on to for as long as a quiet group keeps its last entries.
+/// Bodies up to this size are copied. A small slice would otherwise keep its whole network buffer allocated.
 const COPIED_BYTES: usize = 1024;
 
-/// How exactly it is known where in the log its bytes lie.
+/// The granularity at which the size of the log on disk is tracked.
 const STRETCH_BYTES: usize = 1 << 20;
 
 /// Accepted entries by slot.
@@ -18,27 +17,26 @@ const STRETCH_BYTES: usize = 1 << 20;
 pub struct Log {
     entries: BTreeMap<Slot, (Ballot, Entry)>,
     bytes: usize,
-    /// The last slot that is gone from the disk too.
+    /// The last slot that was truncated from the disk.
     truncated: Slot,
-    /// What is on disk, as far as it was accepted since the process started: consecutive slots, of each stretch the last one and
-    /// all its bytes.
+    /// The last slot and the size of each run of entries written since the process started.
     stretches: VecDeque<(Slot, usize)>,
 }
 
 impl Log {
-    /// An empty log above `truncated`.
+    /// Creates an empty log that starts after `truncated`.
     #[must_use]
     pub fn new(truncated: Slot) -> Self {
         Self { truncated, ..Self::default() }
     }
 
-    /// The entry at `slot`, if in memory.
+    /// Returns the entry at `slot`, if it is in memory.
     #[must_use]
     pub fn get(&self, slot: Slot) -> Option<&(Ballot, Entry)> {
         self.entries.get(&slot)
     }
 
-    /// Accepts an entry over whatever stood there.
+    /// Stores an entry, replacing any earlier entry in its slot.
     pub fn set(&mut self, slot: Slot, ballot: Ballot, mut entry: Entry) {
         if entry.body.len() <= COPIED_BYTES {
             entry.body = Bytes::copy_from_slice(&entry.body);
@@ -47,7 +45,7 @@ impl Log {
         let old = self.entries.insert(slot, (ballot, entry)).map_or(0, |(_, old)| old.weight());
         self.bytes = self.bytes + weight - old;
         match self.stretches.back_mut() {
-            // What is accepted again lies near the end.
+            // A replaced entry is near the end of the log, so it is charged to the last run.
             Some((last, bytes)) if slot <= *last || *bytes < STRETCH_BYTES => {
                 *last = slot.max(*last);
                 *bytes = (*bytes + weight).saturating_sub(old);
@@ -56,25 +54,25 @@ impl Log {
         }
     }
 
-    /// The last slot with an entry, if any is in memory.
+    /// Returns the last slot that is in memory.
     #[must_use]
     pub fn last(&self) -> Option<Slot> {
         self.entries.keys().next_back().copied()
     }
 
-    /// Entries above `slot`, rising.
+    /// Returns the entries above `slot` in ascending order.
     pub fn above(&self, slot: Slot) -> impl Iterator<Item = (Slot, Ballot, &Entry)> {
         self.entries.range(slot.next()..).map(|(slot, (ballot, entry))| (*slot, *ballot, entry))
     }
 
-    /// Bytes of the entries above `slot`.
+    /// Returns the total size of the entries above `slot`.
     #[must_use]
     pub fn bytes_above(&self, slot: Slot) -> usize {
         self.above(slot).map(|(_, _, entry)| entry.weight()).sum()
     }
 
-    /// Entries from `first` without a gap, up to and including `last`, about `bytes` of them but at least one. Empty if
-    /// the first is not in memory.
+    /// Returns contiguous entries from `first` to at most `last`, limited to `bytes` but at least one entry. The result
+    /// is empty if `first` is not in memory.
     #[must_use]
     pub fn run(&self, first: Slot, last: Slot, bytes: usize) -> Vec<Entry> {
         let mut run = Vec::new();
@@ -92,13 +90,13 @@ impl Log {
         run
     }
 
-    /// The last slot that is gone from the disk.
+    /// Returns the last slot that was truncated from the disk.
     #[must_use]
     pub fn truncated(&self) -> Slot {
         self.truncated
     }
 
-    /// Forgets everything up to `through`, in memory and (by the caller's write) on disk.
+    /// Discards the entries up to `through`. The caller truncates the log on disk.
     pub fn truncate(&mut self, through: Slot) {
         self.truncated = self.truncated.max(through);
         self.drop_memory(through);
@@ -107,7 +105,7 @@ impl Log {
         }
     }
 
-    /// The last slot before the newest `bytes` of what is on disk; zero if there is no more than that.
+    /// Returns the slot at which to truncate so that about `bytes` remain on disk; zero if the log is smaller.
     #[must_use]
     pub fn beyond(&self, bytes: usize) -> Slot {
         let mut left = bytes;
@@ -120,7 +118,7 @@ impl Log {
         Slot(0)
     }
 
-    /// Lets go of the memory of slots up to `limit`, oldest first, while it takes more than `bytes`.
+    /// Evicts the oldest entries, up to the slot `limit`, until the memory use is at most `bytes`.
     pub fn trim(&mut self, limit: Slot, bytes: usize) {
         while self.bytes > bytes {
             match self.entries.first_key_value() {

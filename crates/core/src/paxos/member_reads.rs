@@ -1,15 +1,15 @@
-//! Linearizable reads at a voter that does not lead: the member's side. The leader's side is in `leader/read_index.rs`.
+//! Member reads: linearizable reads at a follower. The leader's side is in `leader/read_index.rs`.
 //!
 //! ```text
-//! reads     member                              leader
-//!   | x, y --> | -- ReadAsk(ballot, 17) ---------> |  a majority confirms the leader; the asker is part of it
-//!   | z -----> | [z needs a later ask]             |
-//!   |          | <----- ReadVouch(ballot, 17, 40)  |  slot 40 covers all writes acknowledged before the ask
-//!   | <- x, y  | [once slot 40 is applied]         |
+//! reads     follower                                 leader
+//!   | x, y --> | -- ReadIndex(ballot, 17) ------------> |  a majority, including the sender, confirms the leader
+//!   | z -----> | [z needs a later request]              |
+//!   |          | <----- ReadIndexReply(ballot, 17, 40)  |  slot 40 covers all writes acknowledged before request 17
+//!   | <- x, y  | [once slot 40 is applied]              |
 //! ```
 //!
-//! An ask serves only the reads that arrived before it was sent, and no process of a node repeats an ask number. No
-//! clock takes part in the argument: timers only pace the asks and end the wait.
+//! A request serves only the reads that arrived before it was sent. Request numbers are unique across restarts. Safety
+//! does not depend on clocks: timers only pace requests and end waits.
 
 use crate::effects::{Effects, Refused, Reply};
 use crate::message::Message;
@@ -20,17 +20,17 @@ use crate::types::{Ballot, FeatureLevel, ReplicaName, RequestId, Slot};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The most asks that a member has open, and that a leader keeps for one member.
+/// The limit on one member's open ReadIndex requests, at the member and at the leader.
 pub(crate) const MAX_OPEN_ASKS: usize = 32;
 
-/// New reads wait at most this long for the answer to the previous ask before they get their own.
+/// New reads wait at most this long for the previous reply before the member sends another request.
 const ASK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A read that waits at a member.
 #[derive(Clone, Copy, Debug)]
 struct WaitingRead {
     request: RequestId,
-    /// The first ask that is sent after the read arrived. A vouch for it or for a later one serves the read.
+    /// The first request sent after the read arrived. The reply to it, or to a later request, serves the read.
     ask: u64,
     expires_at: Instant,
 }
@@ -39,16 +39,16 @@ struct WaitingRead {
 #[derive(Debug, Default)]
 pub(crate) struct MemberReads {
     unvouched: VecDeque<WaitingRead>,
-    /// Each with the slot that must be applied first.
+    /// Reads that have their read index, and wait until it is applied.
     vouched: VecDeque<(Slot, WaitingRead)>,
-    /// How many asks this replica has sent in this process.
+    /// The number of requests that this replica has sent since the process started.
     asks: u64,
-    /// The leader and ballot of the last ask.
+    /// The leader and ballot of the last request.
     asked: Option<(ReplicaName, Ballot)>,
     asked_at: Instant,
-    /// When the next ask is due, if a read needs one.
+    /// The time of the next request, if a read needs one.
     next_ask_at: Option<Instant>,
-    /// Client reads that no ask has reported yet.
+    /// The number of client reads that no request has reported to the leader yet.
     unreported: u32,
 }
 
@@ -57,18 +57,18 @@ impl MemberReads {
         self.unvouched.is_empty() && self.vouched.is_empty()
     }
 
-    /// Whether a read has its vouch and waits only for the state machine.
+    /// Returns true if a read has its read index and waits only for the state machine.
     pub(crate) fn waits_for_machine(&self) -> bool {
         !self.vouched.is_empty()
     }
 
-    /// When the oldest read expires or the next ask is due.
+    /// Returns the time at which the oldest read expires or the next request is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let oldest = self.vouched.front().map(|(_, read)| read).or(self.unvouched.front())?;
         Some(self.next_ask_at.map_or(oldest.expires_at, |at| at.min(oldest.expires_at)))
     }
 
-    /// Refuses the reads that expire at or before `until`.
+    /// Rejects the reads that expire at or before `until`.
     fn refuse_until(&mut self, until: Instant, refused: &Refused, effects: &mut Effects) {
         while let Some((_, read)) = self.vouched.pop_front_if(|(_, read)| read.expires_at <= until) {
             effects.replies.push((read.request, Reply::Refused(refused.clone())));
@@ -78,18 +78,17 @@ impl MemberReads {
         }
     }
 
-    /// Refuses every read.
     pub(crate) fn refuse_all(&mut self, refused: &Refused, effects: &mut Effects) {
         self.refuse_until(Instant(u64::MAX), refused, effects);
     }
 
-    /// The number of the last ask. Numbers of earlier processes are lower than all of this one.
+    /// Returns the number of the last request. Numbers increase across restarts.
     fn last_ask(&self, cx: &Context<'_>) -> u64 {
         let base = cx.record.numbers_after().or_bug(Bug::AskNumbersRepeat, || 0);
         base + self.asks
     }
 
-    /// When the next ask to `leader` is due; `None` if no read needs one, or too many are open.
+    /// Returns the time of the next request to `leader`; `None` if no read needs one or too many are open.
     fn ask_due(&self, leader: (ReplicaName, Ballot), cx: &Context<'_>) -> Option<Instant> {
         let (oldest, newest) = (self.unvouched.front()?, self.unvouched.back()?);
         let last = self.last_ask(cx);
@@ -97,7 +96,7 @@ impl MemberReads {
         if open == 0 || self.asked != Some(leader) {
             return Some(cx.now.instant);
         }
-        // Without new reads, a further ask only replaces a message that may be lost.
+        // Without new reads, another request is only a retransmission.
         let wait = if newest.ask > last { ASK_INTERVAL } else { cx.config.heartbeat };
         (open < MAX_OPEN_ASKS as u64).then(|| self.asked_at.after(wait))
     }
@@ -107,7 +106,7 @@ impl Replica {
     /// See [`crate::Input::MemberRead`].
     pub(crate) fn on_member_read(&mut self, request: RequestId, reads: u32, cx: &mut Context<'_>) {
         if self.leader_to_ask().is_none() {
-            // A leader serves it as its own read, and any other replica refuses.
+            // A leader serves the read itself, and any other replica rejects it.
             return self.serve_as_leader(request, cx, |leading, cx| leading.on_read(request, cx));
         }
         let waiting = &mut self.state.member_reads;
@@ -121,7 +120,7 @@ impl Replica {
         waiting.unreported = waiting.unreported.saturating_add(reads);
     }
 
-    /// The leader of the promised ballot, if this replica may serve member reads.
+    /// Returns the leader of the promised ballot, if this replica may serve member reads.
     fn leader_to_ask(&self) -> Option<(ReplicaName, Ballot)> {
         let Role::Follower(follower) = &self.role else { return None };
         let level = self.state.report.as_ref()?.feature_level;
@@ -131,18 +130,18 @@ impl Replica {
             return None;
         }
 
-        // After a hand-over the successor is known before its ballot is.
+        // After a leadership transfer, the successor is known before its ballot is.
         let leader = follower.leader.filter(|leader| leader.node == self.state.promised.node);
         let current = leader.map(|leader| (leader, self.state.promised));
         current.or_bug(Bug::AskAfterPromise, || self.state.member_reads.asked.or(current))
     }
 
-    /// The leader of `ballot` vouches that `slot` is decided and covers every write acknowledged before `ask` was sent.
+    /// Handles a ReadIndex reply: `slot` is decided, and covers every write acknowledged before the request was sent.
     pub(crate) fn on_read_vouch(&mut self, ballot: Ballot, ask: u64, slot: Slot, cx: &mut Context<'_>) {
         if ask > self.state.member_reads.last_ask(cx) {
             return;
         }
-        // The vouch holds whichever ballot is promised by now.
+        // The reply stays valid even if this replica has promised another ballot since.
         let waiting = &mut self.state.member_reads;
         while let Some(read) = waiting.unvouched.pop_front_if(|read| read.ask <= ask) {
             waiting.vouched.push_back((slot, read));
@@ -155,8 +154,7 @@ impl Replica {
         }
     }
 
-    /// Ends a burst: answers the reads whose slot is applied, refuses those that cannot be served, and sends the next
-    /// ask.
+    /// Releases the reads whose index is applied, rejects reads that cannot be served, and sends the next request.
     pub(crate) fn flush_member_reads(&mut self, cx: &mut Context<'_>) {
         if self.state.member_reads.is_empty() {
             return;

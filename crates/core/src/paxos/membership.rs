@@ -1,21 +1,21 @@
-//! Change of members.
+//! Membership changes: new members catch up as learners, then a joint quorum decides the final configuration.
 //!
 //! ```text
-//! order: add D, remove A            group {A, B, C}, led by B
-//!   1. propose {A, B, C, d}         d learns: receives the log, counts nowhere
-//!   2. d has caught up
-//!   3. propose {B, C, D}            decided by majorities of {A, B, C} *and* {B, C, D}
-//!      the operator hears that it is done when a majority of {B, C, D} has applied it
-//!   4. A learns that it is removed, keeps its data and answers catch-up
-//!   5. A asks {B, C, D}; a majority has applied the change: A deletes and leaves a tombstone
+//! add D, remove A                   group {A, B, C}, led by B
+//!   1. propose {A, B, C, d}         d is a learner: it receives the log but does not vote
+//!   2. d catches up
+//!   3. propose {B, C, D}            needs majorities of both {A, B, C} and {B, C, D}
+//!      reply to the operator once a majority of {B, C, D} has applied the entry
+//!   4. A retires: it keeps its data and serves catch-up
+//!   5. A learns that a majority has applied the entry, deletes its data and writes a tombstone
 //! ```
 //!
-//! A node takes in only so many replicas at once, however many leaders it is offered to by: it answers the first message to one
-//! more that there is no room. The change is then given up at once, and its newcomers leave again.
+//! A node limits how many replicas it receives at once, and rejects further ones. The leader then abandons the change
+//! and removes its new learners.
 //!
-//! Nothing is proposed past a configuration that is not decided. Before it is proposed the read word is withdrawn and the
-//! lease forgotten. A leader that is no longer a member hands over ([`super::hand_over`]) and retires like the
-//! others ([`super::retirement`]).
+//! The leader closes the read gate and discards its lease before it proposes a configuration. It proposes nothing
+//! further until the configuration is decided. A leader that has removed itself transfers leadership
+//! ([`super::leader_transfer`]) and retires ([`super::retirement`]).
 
 mod change;
 mod current_quorum;
@@ -36,39 +36,39 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The structural entry a leader waits for.
+/// An undecided entry that changes the members or the key range.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Structural {
     pub(crate) slot: Slot,
-    /// It was found in phase 1, not made here: whatever follows it was decided by others, so phase 1 runs again.
+    /// True if the entry was found in phase 1. Phase 1 must then run again with the new members.
     pub(crate) adopted: bool,
-    /// It changes the members; else it only moves positions.
+    /// True if the entry changes the members; false if it changes only the key range.
     pub(crate) members: bool,
 }
 
-/// An operator's order to change the members, under way.
+/// A membership change in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
-    /// Who ordered it; nobody, if another group asked for it.
+    /// The request to reply to; `None` if another group asked for the change.
     pub(crate) request: Option<RequestId>,
     add: Vec<(NodeId, String)>,
     remove: Vec<NodeId>,
-    /// When it is given up, unless a newcomer comes further until then.
+    /// The time at which the change is abandoned. Progress of the new learners extends it.
     deadline: Instant,
-    /// When it is given up at the latest.
+    /// The upper limit for `deadline`.
     limit: Instant,
-    /// What was decided at a moment, and at one before that.
+    /// A periodic sample of the decided slot, with its time. The next field holds the previous sample.
     marked: (Instant, Slot),
     marked_before: Slot,
-    /// Only answers to later messages show that those who are to decide the set are alive.
+    /// Only replies to messages sent after this time prove that a member is alive.
     asked: Option<Instant>,
-    /// When an empty entry was last made to see whose disks still write.
+    /// The time of the last no-op entry that tested the members' disks.
     probed: Option<Instant>,
-    /// A newcomer whose node takes in no more replicas.
+    /// A node that has rejected its new replica.
     no_room: Option<NodeId>,
-    /// The next set waits for all before it to be decided.
+    /// True while writes are paused so that all entries before the next configuration get decided.
     waits: bool,
-    /// Members with full disks that the present or the final set cannot do without. They are pressed to take what they lack.
+    /// Members with full disks that a quorum needs. They must catch up by using their disk reserve.
     needed: Vec<NodeId>,
     stage: ChangeStage,
 }
@@ -94,25 +94,27 @@ impl Change {
         }
     }
 
-    /// Whether nothing is to be proposed, so that the next set comes right behind what is decided.
+    /// Returns true if writes are paused, so that the next configuration directly follows the decided slot.
     pub(crate) fn waits_for_decisions(&self) -> bool {
         self.waits
     }
 
-    /// Whether the next set waits for this member to take what it lacks out of its reserve.
+    /// Returns true if the change waits for `node` to catch up by using its disk reserve.
     pub(super) fn presses(&self, node: NodeId) -> bool {
         matches!(self.stage, ChangeStage::Inviting | ChangeStage::Learning) && self.needed.contains(&node)
     }
 
-    /// Lets writes go on, and presses nobody: the next set is not about to be proposed.
+    /// Resumes writes and stops using disk reserves, because no configuration is about to be proposed.
     fn stand_back(&mut self) {
         self.waits = false;
         self.needed.clear();
     }
 
-    /// Whether the next set must wait. Behind something undecided it could be left over: a later leader fills the slots before it with other
-    /// entries, and one after that adopts it, though its members may be gone. Full disks take meanwhile what is undecided out of
-    /// their reserves ([`super::room`]).
+    /// Pauses writes and returns true if the next configuration must wait for undecided entries.
+    ///
+    /// A configuration proposed after undecided entries could outlive them in some log. A much later leader could then
+    /// adopt it, although its members are gone. During the pause, full members use their reserve
+    /// ([`super::disk_space`]).
     fn must_wait(&mut self, undecided: bool) -> bool {
         self.waits =
             undecided.or_bug(Bug::SetBehindUndecided, || false).or_bug(Bug::AdoptsStaleConfiguration, || false);
@@ -122,31 +124,31 @@ impl Change {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ChangeStage {
-    /// Newcomers are to become learners.
+    /// The new members are about to be added as learners.
     Inviting,
-    /// Learners catch up.
+    /// The learners are catching up.
     Learning,
-    /// The final set is proposed.
+    /// The final configuration is proposed.
     Switching,
-    /// It is decided at this slot, and its members are told. Until a majority of them knows, they would still look for the
-    /// majority of the former set if they lost this leader.
+    /// The final configuration is decided at this slot, and is being announced. Until a majority knows it, an election
+    /// would still need the old members.
     Telling(Slot),
 }
 
 impl Change {
-    /// What the operator hears if this leader goes.
+    /// Returns the reply to the operator if this leader steps down.
     pub(crate) fn left_by_leader(&self) -> Reply {
         match self.stage {
             ChangeStage::Inviting => Reply::Refused(Refused::NotLeader { leader: None }),
 
-            // Newcomers that learn stay. The next leader may decide the set, or find that it is.
+            // The outcome is unknown: the learners stay, and the next leader may decide the configuration.
             ChangeStage::Learning | ChangeStage::Switching => Reply::Lost,
             ChangeStage::Telling(_) => Reply::Lost.or_bug(Bug::ChangeDoneUntold, || Reply::Done),
         }
     }
 
-    /// A newcomer that is spoken to as a learner and has answered nothing for long: it is dead, or takes in no replica. While
-    /// it is waited for, the other newcomers count as busy, and other groups may find no node that fits.
+    /// Returns a new learner that has stopped replying. Waiting for it would keep the other new members' nodes busy,
+    /// and so block other groups' changes.
     fn silent(&self, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) -> Option<NodeId> {
         let patience = (cx.config.change_patience / 4).max(cx.config.election_max * 2);
         let is_silent = |peer: &Peer| cx.now.instant.since(peer.answered_at) > patience;
@@ -155,8 +157,10 @@ impl Change {
         newcomers.find(|node| peers.get(node).is_some_and(is_silent))
     }
 
-    /// Whoever holds the log up to here has caught up: all but the last entries, or, where those are many and answers are long on their
-    /// way, what was decided a while ago. At least one slot: a newcomer that holds nothing has not caught up with a young group either.
+    /// Returns the slot that a learner must hold to count as caught up.
+    ///
+    /// The slot is a few pipelines behind the decided slot. For slow links under load, a slot decided a short while ago
+    /// is enough. It is at least 1, so that an empty learner never counts.
     fn near(&mut self, decided: Slot, cx: &Context<'_>) -> Slot {
         let now = cx.now.instant;
         if now.since(self.marked.0) >= cx.config.election_min {
@@ -167,7 +171,7 @@ impl Change {
         last.min(self.marked_before).max(Slot(1))
     }
 
-    /// Puts off the end while each newcomer that is still behind `near` comes further: a copy takes as long as there is much to copy.
+    /// Extends the deadline while every learner behind `near` makes progress, because a snapshot can be large.
     fn wait_for(&mut self, near: Slot, peers: &BTreeMap<NodeId, Peer>, cx: &Context<'_>) {
         let behind = self.add.iter().filter_map(|(node, _)| peers.get(node)).filter(|peer| peer.through < near);
         if let Some(moved) = behind.map(|peer| peer.progress.excused_at()).min() {
@@ -177,7 +181,7 @@ impl Change {
 }
 
 impl Context<'_> {
-    /// For how long an entry that a member wrote or applied shows that it still can.
+    /// Returns the time for which a written or applied entry proves that a member's disk works.
     pub(super) fn lately(&self) -> Duration {
         self.config.election_max * 4
     }
@@ -216,7 +220,7 @@ impl Replica {
 }
 
 impl Leading<'_> {
-    /// Proposes a new set of members.
+    /// Proposes a configuration, after closing the read gate.
     fn propose_configuration(&mut self, configuration: &Configuration, cx: &mut Context<'_>) {
         if !planted::on(Bug::WordNotWithdrawn) {
             self.state.word.withdraw();
@@ -226,7 +230,7 @@ impl Leading<'_> {
         let name = self.state.name;
         self.leader.structural = Some(Structural { slot, adopted: false, members: true });
         self.leader.forget_lease();
-        // Newcomers must acknowledge the entry too, so they are spoken to before it is decided.
+        // Replication to new members starts before the entry is decided, because they must acknowledge it too.
         for member in &configuration.members {
             let is_new = known.as_ref().is_none_or(|known| known.member(member.node).is_none());
             if is_new && member.node != name.node {
@@ -256,7 +260,7 @@ impl Leading<'_> {
         Some(structural)
     }
 
-    /// Speaks to the members of the new configuration, and once more to those it does without.
+    /// Rebuilds the peer list for the new configuration, and sends a last heartbeat to removed members.
     fn renew_peers(&mut self, cx: &mut Context<'_>) {
         let others = self.state.followers();
         let next = self.state.cursor.through.next();
@@ -271,8 +275,8 @@ impl Leading<'_> {
         }
     }
 
-    /// A replica was invited by a leader whose change of members never came about. It cannot tell that from one that is still to come, and would
-    /// stay for ever; a later version of the same set, without it, tells.
+    /// Cleans up a replica whose addition was never decided. That replica cannot distinguish a lost addition from a
+    /// delayed one, so the leader proposes the same members under a new version.
     pub(super) fn on_never_added(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
         let must_show = self.rule_out(from, cx);
         if must_show && self.leader.room == Room::Enough {
@@ -281,7 +285,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Goes on with that once the members have written an empty entry.
+    /// Continues the clean-up of a replica that was never added, once the members have acknowledged a no-op.
     pub(crate) fn advance_ruling_out(&mut self, cx: &mut Context<'_>) {
         self.leader.never_added.take_if(|(_, asked)| !cx.is_recent(Some(*asked)));
         if let Some((from, _)) = self.leader.never_added {
@@ -289,7 +293,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Whether the set is left unproposed only because the members have yet to show that they can decide it.
+    /// Proposes the current members under a new version to exclude `from`. Returns true if the only obstacle is that
+    /// the members have not yet shown that their disks work.
     fn rule_out(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
         let Some(configuration) = self.state.configuration.clone() else { return false };
         let rests = !self.is_unsettled(&configuration, cx) && !self.is_locked();
@@ -308,12 +313,12 @@ impl Leading<'_> {
 }
 
 impl ReplicaState {
-    /// The configuration that the entry at `slot` proposes.
+    /// Returns the configuration that the entry at `slot` proposes.
     pub(crate) fn proposed_configuration(&self, slot: Slot) -> Option<Configuration> {
         let (_, entry) = self.log.get(slot)?;
         match entry.kind {
             EntryKind::Configuration => Configuration::from_all(entry.body.clone()).ok(),
-            // Those it names are those who are counted anyway.
+            // A recovery needs no second quorum: the current one already consists of the survivors.
             EntryKind::Recover => self.configuration.clone(),
             EntryKind::Noop
             | EntryKind::Commands
@@ -331,7 +336,7 @@ impl ReplicaState {
     }
 }
 
-/// The set with newcomers voting and the removed gone.
+/// Returns the next configuration, with `add` promoted to voters and `remove` left out.
 fn with_voters(configuration: &Configuration, add: &[(NodeId, String)], remove: &[NodeId]) -> Configuration {
     let mut next = configuration.clone();
     next.version = next.version.next();

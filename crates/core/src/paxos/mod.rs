@@ -1,4 +1,4 @@
-//! Multi-Paxos in one group, by role.
+//! Multi-Paxos within one group. Ballot, slot and decided correspond to Raft's term, index and committed.
 
 pub(crate) mod acceptor;
 pub(crate) mod catch_up;

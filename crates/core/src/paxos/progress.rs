@@ -1,24 +1,24 @@
-//! How a member comes nearer to what its leader has, for a change of members to know whether to wait for it.
+//! Tracks whether a lagging member is catching up, so that the leader knows whether to wait for it.
 
 use crate::planted::{self, Bug};
 use crate::time::Instant;
 use bytes::Bytes;
 
-/// How many snapshots a member may begin and still count as one that comes further.
+/// After this many snapshot attempts, further chunk requests no longer count as progress.
 const MOST_SNAPSHOTS: u32 = 4;
 
-/// A member on its way.
+/// The catch-up progress of one member.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
-    /// When it last came nearer: it lacked less of the log than ever, or asked for another piece of a snapshot.
+    /// The time at which the member last reduced its lag or requested a new snapshot chunk.
     pub(super) at: Instant,
-    /// When it was last told to wait for a snapshot.
+    /// The time at which the member last had to wait because no snapshot was available.
     waited_at: Instant,
-    /// How many slots it lacked when that were fewest.
+    /// The smallest lag so far, in slots.
     least_gap: u64,
-    /// The snapshot, and the piece of it that it asked for last.
+    /// The snapshot id and the cursor of the last chunk request.
     pulled: (u64, Option<Bytes>),
-    /// How many snapshots it began.
+    /// The number of snapshots that the member has started to fetch.
     snapshots: u32,
 }
 
@@ -27,14 +27,14 @@ impl Progress {
         Self { at: now, waited_at: now, least_gap: u64::MAX, pulled: (0, None), snapshots: 0 }
     }
 
-    /// It lacks so many slots of what is decided.
+    /// Records that the member lacks `gap` decided slots.
     pub(super) fn on_gap(&mut self, gap: u64, now: Instant) {
         if gap < self.least_gap {
             (self.least_gap, self.at) = (gap, now);
         }
     }
 
-    /// It waits for a snapshot while others read theirs, which is no fault of its own.
+    /// Records that the member must wait until other snapshot transfers finish.
     pub(super) fn on_wait(&mut self, now: Instant) {
         self.waited_at = now;
         if planted::on(Bug::WaitingKeepsLeader) {
@@ -42,12 +42,13 @@ impl Progress {
         }
     }
 
-    /// When it last came nearer or waited for its turn. A change of members can afford that patience; a group that decides nothing cannot.
+    /// Returns the time of the last progress or forced wait. Only a membership change treats a wait as progress; a
+    /// leader that cannot decide entries does not.
     pub(super) fn excused_at(&self) -> Instant {
         self.at.max(self.waited_at)
     }
 
-    /// It asks for a piece of a snapshot. The same one again does not bring it further, nor does one snapshot after the other.
+    /// Records a chunk request. A retry of the same chunk is not progress.
     pub(super) fn on_pull(&mut self, snapshot: u64, cursor: Option<&Bytes>, now: Instant) {
         if cursor.is_none() {
             return;

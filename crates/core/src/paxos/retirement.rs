@@ -1,5 +1,4 @@
-//! The end of a replica: it learns that it was removed or its group merged away, stays while anybody needs it, and
-//! leaves a tombstone.
+//! The end of a replica: it learns of its removal or merge, stays while peers need it, and then writes a tombstone.
 
 use crate::durable::{Merger, Write};
 use crate::effects::Reply;
@@ -13,33 +12,35 @@ use crate::time::Instant;
 use crate::types::{ConfigurationVersion, Incarnation, NodeId, ReplicaName, RequestId, Slot};
 use std::collections::BTreeMap;
 
-/// What a member was told by members of a set that does without it. Until a majority of them has said so it goes on as if it had not been told: the
-/// one who said it may be lost before anybody else knows, and then the others need its vote.
+/// Unconfirmed reports that this replica was removed.
+///
+/// The replica keeps voting until a majority of the new configuration confirms the removal. A single reporter could
+/// fail before the others learn of the change, and they would then need this replica's vote.
 #[derive(Clone, Debug)]
 pub(crate) struct Removal {
-    /// The first set that it was told of.
+    /// The version of the first reported configuration.
     removed_by: ConfigurationVersion,
-    /// The newest one.
+    /// The newest reported configuration.
     newest: Configuration,
-    /// Who has said that they applied it.
+    /// The members that have confirmed the removal, with their applied versions.
     told: BTreeMap<NodeId, ConfigurationVersion>,
 }
 
-/// Removed: waits until the others hold what it holds.
+/// The state of a removed replica, which waits until the new members no longer need its data.
 #[derive(Clone, Debug)]
 pub(crate) struct Retired {
-    /// The configuration that does without it.
+    /// The version of the configuration that removed the replica.
     removed_by: ConfigurationVersion,
-    /// Which members have told that they applied it.
+    /// The members that have confirmed the removal, with their applied versions.
     told: BTreeMap<NodeId, ConfigurationVersion>,
     pub(crate) since: Instant,
     pub(crate) ask_at: Instant,
-    /// Who ordered, of the leader that this was, the change that removed it: done once the others know.
+    /// The request with which this replica, as leader, removed itself. It succeeds once a majority confirms.
     pub(super) request: Option<RequestId>,
 }
 
 impl Replica {
-    /// Becomes a removed replica.
+    /// Enters the retired role after a removal.
     pub(crate) fn retire(&mut self, cx: &mut Context<'_>) {
         let Some(configuration) = &self.state.configuration else { return };
         let removed_by = configuration.version;
@@ -62,10 +63,10 @@ impl Replica {
         }
         let is_overdue = cx.now.instant.since(retired.since) >= cx.config.change_patience * 2;
         if is_overdue.or_bug(Bug::RetiredAwaitsForEver, || false) {
-            // The set is decided, and its stores may hang.
+            // The configuration is decided, but hung stores may prevent a confirmation.
             cx.reply_to(retired.request.take(), Reply::Lost);
         }
-        // Who ordered its removal waits for the answer.
+        // Poll more often while an operator waits for the reply.
         let awaited = retired.request.is_some();
         let patience = if awaited { cx.config.heartbeat * 2 } else { cx.config.membership_patience / 3 };
         retired.ask_at = cx.now.instant.after(patience);
@@ -77,21 +78,22 @@ impl Replica {
         self.learn_of_asker(from, version, cx);
         let Some(report) = &self.state.report else { return };
         let configuration = report.state.configuration.clone();
-        // A removed replica forgets what it holds on the strength of this answer, so it must outlive a crash of this node:
-        // what was applied in memory alone would leave the one that is asked with an undecided entry and nobody to ask.
+        // A removed replica deletes its data because of this reply, so the reply must remain true after a crash.
+        // Otherwise this replica could restart with an undecided configuration whose old voters are gone.
         let newest = self.state.configuration.as_ref().is_some_and(|known| known.version == configuration.version);
         let assembled = self.state.assembled_through(cx) >= report.applied;
         let told = newest && self.state.is_configured_for_good() && assembled;
         if !configuration.has(from) && !told {
             return;
         }
-        // Silence would do for a member that knows as much; a removed one waits for the answer.
+        // A member that is up to date needs no reply. A removed replica waits for one.
         if configuration.version > version || !configuration.has(from) {
             self.state.send(from, Message::Membership { configuration }, cx);
         }
     }
 
-    /// An asker knows of a later set. A leader usually tells of it within a moment; if none does, the asker may be the only one to know.
+    /// Catches up from a peer that has a newer configuration, if no leader supplies it within an election timeout. The
+    /// peer may be the only replica that knows the configuration.
     fn learn_of_asker(&mut self, from: ReplicaName, version: ConfigurationVersion, cx: &mut Context<'_>) {
         let Some(known) = self.state.configuration.as_ref().map(|known| known.version).filter(|known| *known < version)
         else {
@@ -105,12 +107,12 @@ impl Replica {
         }
     }
 
-    /// Tells a replica that speaks as a member that this one knows better. True if this replica is retired.
+    /// Sends the configuration to `from` if either replica was removed. Returns true if this replica is retired.
     pub(crate) fn tell_membership_if_removed(&mut self, from: ReplicaName, cx: &mut Context<'_>) -> bool {
         let retired = matches!(self.role, Role::Retired(_));
         let Some(report) = &self.state.report else { return false };
         let known = if retired { self.state.configuration.as_ref() } else { Some(&report.state.configuration) };
-        // Whoever is told so may forget all it holds: the disk must know, as for an answer to somebody who asks.
+        // The recipient may delete its data, so the configuration must be persisted as decided.
         let for_good = self.state.is_configured_for_good().or_bug(Bug::RemovalToldUnsynced, || true);
         if let Some(known) = known.filter(|known| retired || for_good && !known.has(from)) {
             let configuration = known.clone();
@@ -120,7 +122,7 @@ impl Replica {
         false
     }
 
-    /// A member told what configuration it has applied.
+    /// Handles a peer's report of its applied configuration.
     pub(crate) fn on_membership(&mut self, from: ReplicaName, configuration: Configuration, cx: &mut Context<'_>) {
         let version = configuration.version;
         let known = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
@@ -129,19 +131,20 @@ impl Replica {
             let adopted = self.as_leader().is_some_and(Leader::awaits_adopted_configuration);
             if !self.state.is_removed_by(&configuration) {
                 if adopted && version > known.next() {
-                    // The group has moved past the adopted configuration. Followers must not wait for this leader to catch up.
+                    // The group has moved past the adopted configuration. Followers must not wait for this leader to
+                    // catch up.
                     self.step_down_for(cx.config.election_max * 2, cx);
                 }
                 self.state.catch_up_with(from, &configuration, cx);
                 return;
             }
-            // Who does not know that it votes may do so all the same: a member from the beginning may have yet to replay how its group was
-            // born, and others may need its vote though it holds nothing.
+            // An initial member is a voter even before it has replayed its group's creation, so peers may need its
+            // vote.
             let from_birth = self.state.name.incarnation == Incarnation(1);
             let knows = self.state.configuration.is_some() || from_birth.or_bug(Bug::UnbornRetires, || false);
             let counts = knows && !matches!(self.role, Role::Retired(_) | Role::Merged(_));
             if adopted {
-                // What it adopted was decided long ago, and whoever says so may be the only one that it reaches.
+                // The adopted configuration is already decided, and the reporter may be the only reachable source.
                 self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
             }
             if counts {
@@ -151,10 +154,10 @@ impl Replica {
                 }
             }
             if let Role::Leader(leader) = &mut self.role {
-                // Answers that it had are not those of a majority of another set.
+                // Grants from the old members do not count in the new configuration.
                 leader.forget_lease();
             }
-            // The others went on without this replica; what it lacks it will never get. The set to ask is the newer one.
+            // This replica receives no more entries. From now on it polls the members of the newer configuration.
             self.state.configuration = Some(configuration);
             self.state.configuration_slot = self.state.configuration_slot.max(self.state.decided);
             if !matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
@@ -174,23 +177,23 @@ impl Replica {
         }
     }
 
-    /// The members that are left know that they are: who ordered it of the leader that this was hears that it is done.
+    /// Reports success for the request with which this replica, as leader, removed itself.
     fn answer_for_removal(&mut self, cx: &mut Context<'_>) {
         if let Role::Retired(retired) = &mut self.role {
             cx.reply_to(retired.request.take(), Reply::Done);
         }
     }
 
-    /// Everything this replica holds is safe with others: it goes for good.
+    /// Deletes the replica, now that no other node needs its data.
     fn forget(&mut self, cx: &mut Context<'_>) {
         self.state.dismissed = true;
-        // What other machines here were made of from this log must outlive it.
+        // Local state machines that were built from this log must be durable first.
         if !self.state.is_needed_here(cx) {
             self.bury_with(None, cx);
         }
     }
 
-    /// Ends this replica for good.
+    /// Writes the replica's tombstone.
     fn bury_with(&mut self, merged: Option<Merger>, cx: &mut Context<'_>) {
         if std::mem::replace(&mut self.state.gone, true) {
             return;
@@ -208,7 +211,7 @@ impl Replica {
         }
     }
 
-    /// The machine was taken over by the group's gainer beside it.
+    /// Enters the merged role after the local target replica has imported this replica's data.
     pub(crate) fn on_merged(&mut self, merger: Merger, cx: &mut Context<'_>) {
         self.state.word.withdraw();
         self.state.settle(cx);
@@ -222,13 +225,13 @@ impl Replica {
         self.role = Role::Merged(merger);
     }
 
-    /// Nobody needs what this replica of a merged group holds any more.
+    /// Deletes the replica of a merged group, whose data is no longer needed.
     pub(crate) fn on_settled(&mut self, merger: Merger, cx: &mut Context<'_>) {
         self.state.word.withdraw();
         self.bury_with(Some(merger), cx);
     }
 
-    /// Its group is gone elsewhere, with all that it had. Who is needed here for something else asks again.
+    /// Handles a report that the group's merge is complete. A replica that is still needed locally asks again later.
     pub(crate) fn on_gone(&mut self, merger: Merger, cx: &mut Context<'_>) {
         self.state.dismissed = true;
         if !self.state.is_needed_here(cx) {
@@ -236,13 +239,13 @@ impl Replica {
         }
     }
 
-    /// The survivors of its group go on without this replica.
+    /// Deletes the replica because its group was recovered without it.
     pub(crate) fn on_left_out(&mut self, cx: &mut Context<'_>) {
         self.state.word.withdraw();
         self.bury_with(None, cx);
     }
 
-    /// A replica whose group ended here votes no more. It helps those that lag.
+    /// Handles a message in the merged role: the replica no longer votes, but still serves catch-up.
     pub(crate) fn answer_merged(&mut self, from: ReplicaName, message: Message, cx: &mut Context<'_>) {
         match message {
             Message::CatchUp { first } => self.on_catch_up(from, first, cx),
@@ -271,7 +274,7 @@ impl Replica {
 }
 
 impl ReplicaState {
-    /// Asks everybody what configuration they have applied.
+    /// Asks all known members for their applied configuration.
     pub(crate) fn ask_membership(&mut self, cx: &mut Context<'_>) {
         for other in self.others() {
             self.ask_membership_of(other, cx);
@@ -279,18 +282,19 @@ impl ReplicaState {
         self.ask_successors(cx);
     }
 
-    /// Asks one replica what configuration it has applied.
+    /// Asks one replica for its applied configuration.
     pub(crate) fn ask_membership_of(&mut self, other: ReplicaName, cx: &mut Context<'_>) {
         let configuration = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
         self.send(other, Message::AskMembership { configuration }, cx);
     }
 
-    /// Whether the newest configuration known here is still known to be decided after a crash.
+    /// Returns true if the newest configuration would still be known as decided after a crash.
     pub(crate) fn is_configured_for_good(&self) -> bool {
         self.configuration_slot <= self.decided_on_disk.max(self.flushed)
     }
 
-    /// A member of a later set says that this voter is not in it. Who said so, once those are a majority of the newest set told of.
+    /// Records a report of this replica's removal. Returns the reporters once they form a majority of the newest
+    /// reported configuration.
     fn hear_of_removal(
         &mut self,
         from: ReplicaName,
@@ -321,7 +325,7 @@ impl ReplicaState {
         None
     }
 
-    /// Asks the members of the set that this voter is said not to be in.
+    /// Asks the members of the reported configuration to confirm this replica's removal.
     pub(crate) fn ask_successors(&mut self, cx: &mut Context<'_>) {
         let Some(removal) = &self.removal else { return };
         let known = self.configuration.as_ref().map(|known| known.version).unwrap_or_default();
@@ -331,8 +335,8 @@ impl ReplicaState {
         }
     }
 
-    /// A later configuration has this replica: asks whoever told of it for what lies between. A teller that is no member there
-    /// may hold nothing any more, or be the last that does; so all those are asked as well that are.
+    /// Requests the entries up to a newer configuration that includes this replica. A reporter that is no longer a
+    /// member may have deleted them, so in that case all members are asked too.
     fn catch_up_with(&self, teller: ReplicaName, configuration: &Configuration, cx: &mut Context<'_>) {
         let first = self.decided.next();
         self.send(teller, Message::CatchUp { first }, cx);
@@ -345,8 +349,7 @@ impl ReplicaState {
         }
     }
 
-    /// Whether `configuration` does without this replica. One from before it was added says nothing; the one that it is named
-    /// after has it, if it was ever a member.
+    /// Returns true if `configuration` excludes this replica. Configurations from before its addition do not count.
     pub(crate) fn is_removed_by(&self, configuration: &Configuration) -> bool {
         configuration.version.0 >= self.name.incarnation.0 && !configuration.has(self.name)
     }
@@ -356,8 +359,8 @@ impl ReplicaState {
         self.configuration.as_ref().is_some_and(|configuration| self.is_removed_by(configuration))
     }
 
-    /// The last incarnation on this node that the removal of this replica rules out. The newest configuration it was told of
-    /// may have the node again, under a later incarnation: that one may live.
+    /// Returns the highest incarnation that this replica's tombstone forbids. The node may have been added again with a
+    /// later incarnation, which must stay allowed.
     pub(crate) fn ruled_out(&self) -> Incarnation {
         let Some(configuration) = &self.configuration else { return self.name.incarnation };
         match configuration.member(self.name.node) {
@@ -366,7 +369,7 @@ impl ReplicaState {
         }
     }
 
-    /// Another member's group ended there: what this one lacks up to the seal is still to be had from it.
+    /// Handles a peer's report that the group was merged, and fetches the missing entries up to the seal from it.
     pub(crate) fn on_merged_away(&mut self, from: ReplicaName, decided: Slot, cx: &mut Context<'_>) {
         self.told_merged = true;
         if decided > self.decided {

@@ -1,15 +1,15 @@
-//! Heartbeat rounds: how a leader finds out that it still leads, whatever clocks do.
+//! ReadIndex rounds: the leader confirms its leadership with heartbeats, without relying on clocks.
 //!
 //! ```text
-//! reads     leader                     B         C
-//!   | x ----> | -- Accept(stamp 7) ---> |         |    whoever answers soonest will do
-//!   | y ----> | [waits for the end]     |         |
-//!   |         | <--- Accepted(7) ------ |         |    with itself a majority: x may be read
-//!   |         | -- Accept(stamp 8) ---> |         |    for y, and all that came since
+//! reads     leader                       B         C
+//!   | x ----> | -- Accept(sent at 7) ---> |         |    B has the lowest round-trip time
+//!   | y ----> | [y waits]                 |         |
+//!   |         | <-- Accepted(sent at 7) - |         |    the leader and B are a majority: x is confirmed
+//!   |         | -- Accept(sent at 8) ---> |         |    for y and all other waiting reads
 //! ```
 //!
-//! One round for reads is under way at a time, and all who come meanwhile share the next. For reads only as many are asked as make a majority:
-//! the others would answer for nothing. If those do not answer soon, everybody is asked.
+//! One round for reads is in flight at a time, and reads that arrive meanwhile share the next round. Such a round
+//! contacts only the fastest majority. After a short timeout it widens to all members.
 
 use crate::config::Config;
 use crate::paxos::leader::Leading;
@@ -19,36 +19,36 @@ use crate::time::Instant;
 use crate::types::NodeId;
 use std::time::Duration;
 
-/// Everybody is asked once a few have not answered for this long.
+/// Returns the timeout after which a round widens to all members.
 pub(crate) fn patience(config: &Config) -> Duration {
     config.heartbeat / 8
 }
 
-/// What a leader has asked, and who wants more.
+/// The current round, and the demand for the next one.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Rounds {
-    /// Somebody waits for one that asks everybody.
+    /// True if the leader needs a round that contacts all members.
     pub(crate) wanted: bool,
-    /// A read waits for one.
+    /// True if a read waits for a new round.
     pub(crate) wanted_by_reads: bool,
-    /// The last stamp before the newest: it ends when a majority has echoed a later one.
+    /// The last send time before the current round. The round ends when a majority has echoed a later time.
     before: Instant,
     began: Instant,
-    /// It asked only a few members, who have not answered: when everybody is to be asked.
+    /// The time at which the current round widens to all members.
     pub(crate) widens_at: Option<Instant>,
 }
 
-/// What is due at the end of a burst.
+/// The timers that have expired at the end of a batch of inputs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Due {
-    /// The group's heartbeat.
+    /// True if the group's periodic heartbeat is due.
     pub(super) heartbeat: bool,
-    /// Those few that were asked have not answered soon.
+    /// True if the current round has reached its timeout.
     pub(super) widens: bool,
 }
 
 impl Leading<'_> {
-    /// Begins the round that somebody waits for, unless one is under way that may end soon. Returns who is asked.
+    /// Starts a round if one is needed and none is about to end. Returns the members to contact.
     pub(super) fn begin_round(&mut self, due: Due, cx: &Context<'_>) -> Option<Vec<NodeId>> {
         let Rounds { wanted, wanted_by_reads, widens_at, .. } = self.leader.rounds;
         if !(wanted || wanted_by_reads || due.widens || widens_at.is_some()) {
@@ -61,12 +61,12 @@ impl Leading<'_> {
         let widens = due.widens && !has_ended;
         let may_end = !has_ended && !widens && now < rounds.began.after(cx.config.heartbeat);
         let is_wanted = rounds.wanted || rounds.wanted_by_reads || widens;
-        // Only reads can wait for the end of another: who asks everybody has something to say to them.
+        // Only reads wait for the current round. A round to all members carries news, so it starts at once.
         if !is_wanted || may_end && !rounds.wanted {
             return None;
         }
         if widens {
-            // Others are asked from now on, until they turn out to be slower.
+            // Raise the round-trip estimate of the slow members, so that later rounds prefer others.
             for peer in self.leader.peers.values_mut().filter(|peer| peer.stamp <= rounds.before) {
                 peer.trip = peer.trip.max(now.since(rounds.began));
             }
@@ -82,7 +82,7 @@ impl Leading<'_> {
         Some(few.unwrap_or_else(|| self.leader.peers.keys().copied().collect()))
     }
 
-    /// The members that answered soonest of late, as many as make a majority with this one; `None` while that may not be enough.
+    /// Returns the fastest voters that form a majority with the leader; `None` if the quorum may be different.
     fn soonest_majority(&self) -> Option<Vec<NodeId>> {
         let configuration = self.state.configuration.as_ref()?;
         let trip = |node: NodeId| Some((self.leader.peers.get(&node)?.trip, node));

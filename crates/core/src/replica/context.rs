@@ -12,61 +12,60 @@ use crate::time::Now;
 use crate::types::{FeatureLevel, GroupId, ReplicaName, RequestId, WriteId};
 use std::collections::BTreeMap;
 
-/// However many replicas share the node's memory for applied entries, each keeps so many bytes of them.
+/// The minimum size of a replica's cache of applied entries, in bytes, however many replicas share the node.
 const LEAST_LOG_MEMORY: usize = 64 << 10;
 
-/// What every handler may use besides its replica.
+/// The node's resources, lent to a replica for one step.
 pub(crate) struct Context<'a> {
     pub(crate) now: Now,
     pub(crate) config: &'a Config,
     pub(crate) effects: &'a mut Effects,
     pub(crate) rng: &'a mut Rng,
-    /// The id under which this step's writes will be synced.
+    /// The id of the batch in which this step's writes will be fsynced.
     pub(crate) write: WriteId,
-    /// The node's own disk has not answered for too long.
+    /// True if an fsync has been outstanding for longer than [`Config::disk_stall`].
     pub(crate) disk_stalled: bool,
-    /// How much room the node's own disk has.
+    /// The free space of this node's disk.
     pub(crate) room: Room,
-    /// What is kept for others takes room that this node needs.
+    /// True if disk space is low, so that logs retain few entries for lagging members.
     pub(crate) short: bool,
-    /// Bytes that replicas of this node took out of the log's reserve.
+    /// Bytes that this node's replicas have written into the log's disk reserve.
     pub(crate) taken: &'a mut usize,
     pub(crate) record: &'a mut NodeRecord,
-    /// The longest lease that the disk knows was granted, in nanoseconds.
+    /// The longest granted lease that is recorded on disk, in nanoseconds.
     pub(crate) lease_on_disk: u64,
-    /// What every node of the cluster understands, as far as is known.
+    /// The highest feature level that all known nodes support.
     pub(crate) cluster_level: FeatureLevel,
     /// The other replicas of this node.
     pub(crate) beside: &'a BTreeMap<GroupId, Box<Replica>>,
-    /// Those that are gone.
+    /// The tombstones of this node's deleted replicas.
     pub(crate) tombstones: &'a Tombstones,
-    /// Replicas that are to come to be here, each with whom to ask for their state.
+    /// Replicas that the node must create after this step, each with a peer that can supply its state.
     pub(crate) wanted: &'a mut Vec<(ReplicaName, ReplicaName)>,
-    /// How far leaders look around.
+    /// The node's settings and counters for neighbour probes.
     pub(crate) looking: &'a mut Looking,
-    /// The covers that this node has agreed with others.
+    /// The node's state for coalesced heartbeats.
     pub(crate) covers: &'a mut Covers,
 }
 
 impl Context<'_> {
-    /// Hands a change to the disk with this step's batch.
+    /// Adds a write to this step's batch, and returns the batch's id.
     pub(crate) fn write(&mut self, write: Write) -> WriteId {
         self.effects.writes.push(write);
         self.write
     }
 
-    /// Bytes of applied entries that one replica keeps in memory: they share the node's, but for a little of their own.
+    /// Returns one replica's share of the node's cache of applied entries, in bytes.
     pub(crate) fn log_memory(&self) -> usize {
         let all = self.config.log_memory_bytes;
         (all / (self.beside.len() + 1)).max(all.min(LEAST_LOG_MEMORY))
     }
 
-    /// Answers a request.
     pub(crate) fn reply(&mut self, request: RequestId, reply: Reply) {
         self.effects.replies.push((request, reply));
     }
 
-    /// Answers a request, if there was one: another group's leader asks without.
+    /// Replies if there is a request. Work that another group's leader has started has none.
     pub(crate) fn reply_to(&mut self, request: Option<RequestId>, reply: Reply) {
         if let Some(request) = request {
             self.reply(request, reply);

@@ -9,21 +9,23 @@ use crate::planted::{self, Bug, OrBug};
 use crate::types::{GroupId, Slot};
 
 impl ReplicaState {
-    /// Whether something here could not be made again, should the process die, without this replica: groups that were born of
-    /// it, and gainers beside it. Of what has yet to be replayed nobody can tell.
+    /// Returns true if a local child or target group could not be rebuilt after a crash without this replica. Also
+    /// returns true during replay, when the dependencies are unknown.
     pub(crate) fn is_needed_here(&self, cx: &Context<'_>) -> bool {
         let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
         let bore = (self.flushed < reshaped).or_bug(Bug::ParentForgottenUnflushed, || false);
         let parted =
             |gainer: &Replica| gainer.may_be_made_of(self.name.group, cx).or_bug(Bug::AssembledInMemory, || false);
-        // What was handed to the machine may bear or part as well.
+        // Entries that are being applied may also create a child or give up a range.
         let works = self.report.is_some() && self.stalled.is_none() && self.applied < self.handed;
         let works = works.or_bug(Bug::ForgottenUnreplayed, || false);
         bore || works || self.awaits_replay(cx) || cx.beside.values().any(|gainer| parted(gainer))
     }
 
-    /// How far this replica has applied for good: what it took over from others, and its store does not hold durably, it could
-    /// assemble again from the loser's replica beside it, whose disk knows that the seal is decided.
+    /// Returns the last applied slot whose effects this node could restore after a crash without help from peers.
+    ///
+    /// An unflushed range transfer counts only if it can be repeated from the local source replica, which must have
+    /// persisted its seal as decided.
     pub(crate) fn assembled_through(&self, cx: &Context<'_>) -> Slot {
         let Some(report) = &self.report else { return Slot(0) };
         let gained = &report.state.gained;
@@ -40,10 +42,10 @@ impl ReplicaState {
                         .get(&gain.loser)
                         .is_some_and(|loser| !loser.state.gone && loser.state.decided_on_disk >= gain.seal)
         };
-        // Nor counts what may have to be decided again, by members that are gone by then.
+        // A configuration counts only once it is persisted as decided: its old voters may be gone after a crash.
         let known = self.is_configured_for_good().or_bug(Bug::ChangeDoneUntold, || true);
         let applied = if known { self.applied } else { self.applied.min(Slot(self.configuration_slot.0 - 1)) };
-        // Nor a split that a crash would take back: boundaries move on the strength of it.
+        // A split counts only once it survives a crash, because later repartitions rely on it.
         let durable = self.decided_on_disk.max(self.flushed).max(Slot(1));
         let is_unsure = (report.state.reshaped > durable).or_bug(Bug::SplitToldUnsynced, || false);
         let applied = if is_unsure { applied.min(durable) } else { applied };
@@ -54,24 +56,24 @@ impl ReplicaState {
         }
     }
 
-    /// Whether the machine is on its way to where it may have been before the process started. One that stands still is not: what it
-    /// waits for was never here, unless somebody else is on the way there. Nor is one that is still to be born, of whoever is.
+    /// Returns true while the state machine replays entries decided before the restart. A stalled or missing state
+    /// machine does not count: it waits for another replica, whose own replay counts instead.
     fn is_unreplayed(&self) -> bool {
         let moves = self.report.is_some() && self.stalled.is_none();
         moves && (self.applied < self.replays_through).or_bug(Bug::ForgottenUnreplayed, || false)
     }
 
-    /// Whether some machine here is on its way to where it may have been before the process started.
+    /// Returns true while any state machine on this node replays entries decided before the restart.
     pub(crate) fn awaits_replay(&self, cx: &Context<'_>) -> bool {
         self.is_unreplayed() || cx.beside.values().any(|other| other.state.is_unreplayed())
     }
 }
 
 impl Replica {
-    /// Whether this replica's machine may take over from `loser`, for the first time or again after a crash.
+    /// Returns true if this replica may still import data from the given source group, possibly again after a crash.
     fn may_be_made_of(&self, loser: GroupId, cx: &Context<'_>) -> bool {
         if let Some(merger) = self.merged_into().or_bug(Bug::MergedGainerNeedsNothing, || None) {
-            // It no longer tells what it was made of, and is made again until its heir is durable.
+            // A merged replica no longer reports its sources. It may need rebuilding until its merge target is flushed.
             return cx
                 .beside
                 .get(&merger.into)
@@ -82,7 +84,7 @@ impl Replica {
         let forgot = state.gained.len() >= MAX_GAINED && state.gained.first().is_some_and(is_in_memory);
         let took = state.gained.iter().any(|gain| gain.loser == loser && is_in_memory(gain));
         let takes = matches!(&state.pending, Some(Pending::Gains { loser: link, .. }) if link.group == loser);
-        // Two that are left over, each with a takeover of the other begun, would keep each other for ever.
+        // Two obsolete replicas, each with a pending transfer from the other, must not keep each other alive.
         let is_over = self.state.dismissed
             && (self.state.applied >= self.state.decided).or_bug(Bug::LeftoversKeepEachOther, || false);
         forgot || took || takes && !is_over

@@ -8,11 +8,11 @@ use crate::paxos::acceptor::Unsynced;
 use crate::planted::{Bug, OrBug};
 use crate::types::{ReplicaName, Slot, WriteId};
 
-/// Bytes of flushed entries that a replica keeps for those that lag while a disk runs short.
+/// Bytes of flushed entries that a replica retains for lagging members while disk space is low.
 const SHORT_RETAIN_BYTES: usize = 2 << 20;
 
 impl Replica {
-    /// Some promises wait for the disk; it has everything up to `write`.
+    /// Runs the actions that waited for the fsync of the batches up to `write`.
     pub(crate) fn on_synced(&mut self, write: WriteId, cx: &mut Context<'_>) {
         while let Some((first, _)) = self.state.unsynced.front() {
             if *first > write {
@@ -26,9 +26,9 @@ impl Replica {
 }
 
 impl ReplicaState {
-    /// A changed promise goes to disk at once; a changed decided mark rides along.
+    /// Persists a new promise at once. A new decided slot is usually piggybacked on other writes.
     pub(super) fn flush_hard(&mut self, cx: &mut Context<'_>) {
-        // The mark never goes back: a replica that is still to be born again has its log, and knows how much of it is decided.
+        // The persisted slot never decreases, even while a child waits for its parent to replay the split.
         let known = self.hard.decided.or_bug(Bug::DecidedMarkFalls, || Slot(0));
         let decided = self.decided.max(known);
         let state = HardState { promised: self.promised, decided, led_round: self.hard.led_round };
@@ -36,16 +36,16 @@ impl ReplicaState {
         let rides = !cx.effects.writes.is_empty() && state.decided > self.hard.decided;
         let lags = state.decided.0 > self.hard.decided.0 + 64;
         let awaited = cx.effects.writes.is_empty() && self.waits_for(cx.write);
-        // Others wait for news of a configuration that is decided here for good.
+        // Other members wait until the new configuration is persisted as decided.
         let configured = self.hard.decided < self.configuration_slot && self.configuration_slot <= state.decided;
-        // What was sealed, taken over or given to a child must be known to be, for this node to make it again after a crash:
-        // others may not be able to help.
+        // A seal, range transfer or split must be persisted as decided, so that this node can repeat it after a crash.
+        // Peers may no longer have the data.
         let seal = self.report.as_ref().and_then(|report| report.state.pending.as_ref()).and_then(Pending::seal);
         let reshaped = self.report.as_ref().map(|report| report.state.reshaped);
         let moved =
             |slot: Slot| self.hard.decided < slot && (slot <= state.decided).or_bug(Bug::AssembledInMemory, || false);
         let sealed = seal.into_iter().chain(reshaped).any(moved);
-        // After a restart only what the mark covers is known to be the decided entries.
+        // After a restart, only entries up to the persisted slot are known to be the decided ones.
         let flushed = self.hard.decided < self.flushed;
         let rests = std::mem::take(&mut self.rests) && self.hard.decided < state.decided;
         let needed = promised || awaited || configured || flushed || sealed || rests;
@@ -59,15 +59,15 @@ impl ReplicaState {
         }
     }
 
-    /// Whether the group has come to rest: then the decided mark goes to disk, too. Should all members die before that, one whose store was
-    /// ahead of the mark would have to cut from its log what the others may still need.
+    /// Schedules a write of the decided slot once the group is idle. Otherwise, after a crash of all members, a replica
+    /// whose store is ahead of that slot would have to truncate entries that its peers still need.
     pub(crate) fn note_rest(&mut self, cx: &Context<'_>) {
         let quiet = cx.now.instant.since(self.entered_at) >= cx.config.heartbeat;
         let all = self.decided == self.cursor.through && self.hard.decided < self.decided;
         self.rests |= quiet && all;
     }
 
-    /// Brings the decided mark on disk up to date, for a process about to end.
+    /// Persists the decided slot before the process exits.
     pub(crate) fn settle(&mut self, cx: &mut Context<'_>) {
         if self.hard.decided < self.decided && !self.gone {
             self.hard = HardState { decided: self.decided, ..self.hard };
@@ -76,8 +76,8 @@ impl ReplicaState {
         }
     }
 
-    /// Remembers on disk that a lease of this length was granted. True if it must not be told yet: another replica here may have
-    /// had it written a moment ago.
+    /// Persists the length of the longest lease ever granted. Returns true if the grant must wait for an fsync, which
+    /// another local replica may have started.
     pub(crate) fn remember_lease(nanos: u64, cx: &mut Context<'_>) -> bool {
         let longer = nanos > cx.record.longest_lease_nanos;
         if longer {
@@ -88,7 +88,7 @@ impl ReplicaState {
         (nanos > cx.lease_on_disk).or_bug(Bug::LeaseToldUnsynced, || longer)
     }
 
-    /// The machine is durable up to `slot`: the log below may go, but for a tail that helps others.
+    /// Records that the state machine is durable up to `slot`, and truncates the log.
     pub(crate) fn on_flushed(&mut self, slot: Slot, cx: &mut Context<'_>) {
         self.flushed = self.flushed.max(slot.min(self.applied));
         self.truncate(cx);
@@ -96,7 +96,7 @@ impl ReplicaState {
 
     pub(crate) fn truncate(&mut self, cx: &mut Context<'_>) {
         let few = Slot(self.decided.0.saturating_sub(cx.config.log_retain_slots));
-        // For want of room those that lag for long do without it. They take snapshots, if their disks have more.
+        // When disk space is low, members that lag far behind must use a snapshot instead.
         let most = if cx.short { SHORT_RETAIN_BYTES } else { usize::MAX };
         let kept = few.max(self.log.beyond(cx.config.log_retain_bytes.min(most)));
         let kept = kept.or_bug(Bug::ShortKeepsNothing, || if cx.short { self.flushed } else { kept });
@@ -109,8 +109,8 @@ impl ReplicaState {
         }
     }
 
-    /// Has old entries read back from the disk, for a member that lags. Only up to the decided mark on disk: above it the disk
-    /// may still hold what was accepted before.
+    /// Requests old entries from the disk for a lagging member. The read ends at the persisted decided slot, because
+    /// later slots on disk may still hold superseded entries.
     pub(crate) fn read_log(&self, to: ReplicaName, first: Slot, cx: &mut Context<'_>) {
         let last = self.decided.min(self.decided_on_disk).or_bug(Bug::LogReadPastMark, || self.decided);
         let (group, bytes) = (self.name.group, cx.config.message_bytes);

@@ -16,13 +16,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 impl Replica {
-    /// A replica with nothing but its name, waiting for its first snapshot or its machine.
+    /// Creates an empty replica, which waits for a snapshot or a split to supply its state machine.
     pub(crate) fn blank(name: ReplicaName, after: Slot, cx: &mut Context<'_>) -> Self {
         let state = ReplicaState {
             name,
             log: Log::new(after),
             promised: Ballot::ZERO,
-            // Ballot 1 belongs to the leader that a split names; elections begin behind it.
+            // Round 1 is reserved for the leader that a split appoints; elections use higher rounds.
             seen_round: 1,
             fruitless: 0,
             barren: 0,
@@ -74,7 +74,7 @@ impl Replica {
         Self { state, role: Role::Follower(Follower::waiting(cx)) }
     }
 
-    /// A replica as the disk remembers it. `report` is what its machine holds, if it has one.
+    /// Restores a replica from its log. `report` describes its state machine, if it has one.
     pub(crate) fn recover(recovered: RecoveredReplica, report: Option<MachineReport>, cx: &mut Context<'_>) -> Self {
         let mut replica = Self::blank(recovered.replica, recovered.truncated, cx);
         replica.state.inviter = recovered.inviter;
@@ -117,11 +117,12 @@ impl Replica {
 }
 
 impl ReplicaState {
-    /// The store may hold more than the log: entries decided elsewhere were applied and flushed, then the log lost its unsynced
-    /// end. What it lacks up to the applied slot is never written again, and what it has above its decided mark may be what
-    /// was accepted there before; so the log begins after the applied slot.
+    /// Truncates the log up to the applied slot if the store is ahead of the log.
+    ///
+    /// Entries that other members decided can be applied and flushed before the local fsync. After a crash, the log may
+    /// then lack them, or hold superseded entries in their slots.
     fn close_gap(&mut self, cx: &mut Context<'_>) {
-        // Only the end can be missing, so the last one speaks for all.
+        // Only the tail of the log can be missing, so checking the last applied slot is enough.
         let held = self.applied <= self.log.truncated() || self.log.get(self.applied).is_some();
         let unsure = (self.decided_on_disk < self.applied).or_bug(Bug::UnsureLogKept, || false);
         if !held || unsure {

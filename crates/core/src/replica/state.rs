@@ -25,115 +25,116 @@ use std::sync::Arc;
 pub(crate) struct ReplicaState {
     pub(crate) name: ReplicaName,
     pub(crate) log: Log,
-    /// No lower ballot is accepted or promised.
+    /// The highest promised ballot. The replica accepts and promises no lower one.
     pub(crate) promised: Ballot,
-    /// The highest round anybody was seen to have promised: the next ballot is above it.
+    /// The highest round that any member has reported. The next campaign uses a higher round.
     pub(crate) seen_round: u64,
-    /// How many promises in a row, its own or to others, brought no leader.
+    /// The number of consecutive promises that produced no leader.
     pub(crate) fruitless: u32,
-    /// How many ballots in a row, as far as is known here, ended before anything was decided.
+    /// The number of ballots promised since this replica last saw a slot decided.
     pub(crate) barren: u32,
-    /// What the disk was last told of `promised` and `decided`.
+    /// The values of `promised` and `decided` that were last written to the log.
     pub(crate) hard: HardState,
-    /// What the disk holds as decided: known again after a restart.
+    /// The decided slot as of the last fsync.
     pub(crate) decided_on_disk: Slot,
-    /// How far the log was known to be decided when the process started: what came of that before it does not show until
-    /// the machine has it again.
+    /// The decided slot at process start. The applied state may be older than before the restart until replay reaches
+    /// this slot.
     pub(super) replays_through: Slot,
-    /// Every slot up to here is decided and known.
+    /// Every slot up to this one is decided (Raft's commit index).
     pub(crate) decided: Slot,
-    /// The highest slot that a leader said is decided. What it lies ahead of `decided` is still on its way here.
+    /// The highest decided slot that a leader has announced. It exceeds `decided` while entries are missing.
     pub(crate) heard_decided: Slot,
-    /// When the newest entry came.
+    /// The time at which the newest entry arrived.
     pub(crate) entered_at: Instant,
-    /// Nothing is under way: the disk is to learn how much is decided.
+    /// True if the group has become idle, so that the next flush persists the decided slot.
     pub(crate) rests: bool,
-    /// What the machine was handed, applied, and holds durably.
+    /// The last slot passed to the state machine. `applied` and then `flushed` (durable in the store) follow it.
     pub(crate) handed: Slot,
     pub(crate) applied: Slot,
     pub(crate) flushed: Slot,
-    /// When the machine last got on, or was handed something while it had nothing to do.
+    /// The time at which the state machine last made progress, or received work while idle.
     pub(crate) moved_at: Instant,
-    /// When it last gave up leading for a member that had promised a higher ballot, and what was decided then.
+    /// The time at which a higher ballot last preempted this replica as leader, and the decided slot then.
     pub(crate) refused_at: Option<(Instant, Slot)>,
-    /// The configuration that it had when an asker first knew a later one, and when that was.
+    /// This replica's configuration version when a peer first mentioned a newer one, and the time of that message.
     pub(crate) outdated: Option<(crate::types::ConfigurationVersion, Instant)>,
     /// The newest decided configuration; `None` until a new replica has its first snapshot.
     pub(crate) configuration: Option<Configuration>,
-    /// The slot that decided it, or a later one if it came with a snapshot.
+    /// The slot of `configuration`, or the slot of the snapshot that contained it.
     pub(crate) configuration_slot: Slot,
-    /// The very slot of the last configuration that this process has seen decided in its log; zero if there was none.
+    /// The exact slot of the last configuration entry that this process saw decided; zero if there was none.
     pub(crate) configuration_entry: Slot,
-    /// The gapless stream accepted in the promised ballot.
+    /// The end of the contiguous entries accepted in the promised ballot.
     pub(crate) cursor: Cursor,
-    /// What waits for the disk.
+    /// The actions that wait for an fsync, in batch order.
     pub(crate) unsynced: VecDeque<(WriteId, Unsynced)>,
     /// The lease granted to the leader of a ballot.
     pub(crate) grant: Grant,
-    /// A restarted replica promises nothing before this: leases it granted and forgot.
+    /// The replica promises no ballot before this time, because leases granted before a restart may still be valid.
     pub(crate) no_promise_before: Instant,
-    /// An acknowledgement owed to the leader.
+    /// The next acknowledgement to send to the leader.
     pub(crate) owed: Option<Acknowledgement>,
 
-    /// It has let another member lead, and waits to hear that it does.
+    /// The leadership transfer for which this replica has stepped down, until a new leader is known.
     pub(crate) handed_over: Option<HandingOver>,
     pub(crate) fetch: Option<Fetch>,
-    /// The group here that must have taken over something before this one can be given a snapshot.
+    /// A local group that must import this replica's data before a snapshot may replace that data.
     pub(crate) awaits: Option<GroupId>,
-    /// It was told that the group goes on without it, by too few to be sure.
+    /// Reports that this replica was removed, while they come from less than a majority.
     pub(crate) removal: Option<Removal>,
-    /// The group's state is of a feature level that this program does not understand: it is not taken in.
+    /// True if the replica rejected a snapshot because this release does not support its feature level.
     pub(crate) too_new: bool,
-    /// Another member said that the group was merged away.
+    /// True if another member has reported that the group was merged.
     pub(crate) told_merged: bool,
-    /// No other node needs it any more: it stays only while a replica beside it does.
+    /// True if no other node needs this replica. It stays only while a local replica depends on it.
     pub(crate) dismissed: bool,
-    /// Truncation waits for these: each pulls a snapshot taken at the slot or later, until then.
+    /// For each member that fetches a snapshot: the slot after which the log is retained, and when that pin expires.
     pub(crate) pins: BTreeMap<ReplicaName, (Slot, Instant)>,
     pub(crate) report: Option<MachineReport>,
     pub(crate) word: Arc<ReadGate>,
     pub(crate) freshness: Freshness,
     pub(crate) member_reads: MemberReads,
-    /// How many reads members have reported in their asks while this replica led.
+    /// The number of member reads that followers have reported while this replica led.
     pub(crate) reported_reads: u64,
-    /// The log on disk knows of this replica, and that an earlier one of its group here is gone.
+    /// True once the replica's creation is fsynced. That record also ends any earlier local replica of the group.
     pub(crate) on_disk: bool,
-    /// Who spoke to it first, if it came to be by that.
+    /// The peer to ask for the first state: usually the sender of the message that created this replica.
     pub(crate) inviter: Option<ReplicaName>,
-    /// When a replica without a machine may ask for one again.
+    /// The earliest time at which a replica without a state machine requests one again.
     pub(crate) state_asked_at: Instant,
-    /// Before this no snapshot is asked for: the last one did not fit the disk.
+    /// The earliest time for the next snapshot request, after a snapshot did not fit on the disk.
     pub(crate) fetch_at: Instant,
-    /// When it asks whether it is still a member, unless it hears a leader before.
+    /// The time of the next membership query. Messages from a leader postpone it.
     pub(crate) ask_at: Instant,
-    /// Since when the machine stands still, and before which slot: what it takes over is not there.
+    /// The slot at which the state machine is stalled for lack of a source group's data, and the time to request a
+    /// snapshot instead.
     pub(crate) stalled: Option<(Slot, Instant)>,
-    /// The group is to go on with the survivors alone.
+    /// The unsafe recovery that this replica runs.
     pub(crate) recovery: Option<Recovery>,
-    /// Where the group went, once this replica is buried for that.
+    /// The merge target to record in this replica's tombstone.
     pub(crate) merger: Option<Merger>,
     /// Set when the replica is tombstoned: the node drops it.
     pub(crate) gone: bool,
 }
 
 impl ReplicaState {
-    /// The name of another member of this group, if `node` is one in the newest known configuration.
+    /// Returns the name of the replica on `node`, if the node is a member of the newest known configuration.
     pub(crate) fn member_name(&self, node: NodeId) -> Option<ReplicaName> {
         let member = self.configuration.as_ref()?.member(node)?;
         Some(ReplicaName { group: self.name.group, node, incarnation: member.incarnation })
     }
 
-    /// Whether this very replica votes in the newest known configuration.
+    /// Returns true if this replica, with its incarnation, is a voter in the newest known configuration.
     pub(crate) fn votes(&self) -> bool {
         self.configuration.as_ref().is_some_and(|configuration| configuration.is_voter(self.name))
     }
 
-    /// Whether it knows of a set of members that it is not in.
+    /// Returns true if this replica knows a configuration and is not in it.
     pub(crate) fn is_no_member(&self) -> bool {
         self.configuration.as_ref().is_some_and(|known| !known.has(self.name))
     }
 
-    /// The other members of the newest known configuration.
+    /// Returns the other members of the newest known configuration.
     pub(crate) fn others(&self) -> Vec<ReplicaName> {
         let Some(configuration) = &self.configuration else { return Vec::new() };
         let name = self.name;
@@ -145,7 +146,7 @@ impl ReplicaState {
             .collect()
     }
 
-    /// Those of them that a leader leads: in a recovery, not those that are lost.
+    /// Returns the members that a leader replicates to: all others, except the lost voters during a recovery.
     pub(crate) fn followers(&self) -> Vec<ReplicaName> {
         let mut others = self.others();
         if let (Some(recovery), Some(configuration)) = (&self.recovery, &self.configuration) {
@@ -162,7 +163,7 @@ impl ReplicaState {
         }
     }
 
-    /// Says something to another replica.
+    /// Sends a message to another replica of the group, at its address in the configuration.
     pub(crate) fn send(&self, to: ReplicaName, message: Message, cx: &mut Context<'_>) {
         let address = self
             .configuration
@@ -172,7 +173,7 @@ impl ReplicaState {
         self.send_to((to, address), message, cx);
     }
 
-    /// The same to one whose address is known otherwise.
+    /// Sends a message to another replica of the group, at the given address.
     pub(crate) fn send_to(&self, (to, address): (ReplicaName, Option<String>), message: Message, cx: &mut Context<'_>) {
         let bulk = match &message {
             Message::SnapshotChunk { .. } | Message::Decided { .. } => true,

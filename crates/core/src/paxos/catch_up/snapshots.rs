@@ -16,26 +16,26 @@ use bytes::Bytes;
 #[derive(Clone, Debug)]
 pub(crate) struct Fetch {
     from: ReplicaName,
-    /// The sender's number for it; zero until the first piece came.
+    /// The sender's id for the snapshot; zero until the first chunk arrives.
     snapshot: u64,
-    /// Where the piece asked for begins; `None` for the first.
+    /// The start of the requested chunk; `None` for the first chunk.
     cursor: Option<Bytes>,
-    /// The last piece has come.
+    /// True once the last chunk has arrived.
     whole: bool,
-    /// A piece is being stored.
+    /// True while the applier stores a chunk.
     storing: bool,
-    /// The piece after it has come as well.
+    /// The next chunk, if it arrived while the previous one was being stored.
     ready: Option<Bytes>,
-    /// When to ask again, and how often that was in vain.
+    /// The time at which the request is retried.
     pub(crate) deadline: Instant,
     attempts: u32,
 }
 
 impl Replica {
-    /// Somebody we asked, or the leader that streams to us, has forgotten what we lack.
+    /// Starts a snapshot transfer, because `from` has truncated entries that this replica lacks.
     pub(crate) fn on_truncated(&mut self, from: ReplicaName, through: Slot, cx: &mut Context<'_>) {
         let barred = self.needs_no_news();
-        // Whoever it asked for a snapshot and does not answer may be gone.
+        // A transfer switches to a new sender only after the current sender has timed out.
         let answers = |fetch: &Fetch| fetch.from == from || fetch.attempts == 0;
         if through <= self.state.decided || self.state.fetch.as_ref().is_some_and(answers) || barred {
             return;
@@ -43,7 +43,7 @@ impl Replica {
         self.state.begin_fetch(from, cx);
     }
 
-    /// A machine that stands still for long takes a snapshot of somebody who has assembled, one member after the other.
+    /// Requests a snapshot from the leader or a random member if the state machine has been stalled for too long.
     pub(crate) fn tick_stalled(&mut self, cx: &mut Context<'_>) {
         let Some((slot, until)) = self.state.stalled else { return };
         if cx.now.instant < until || self.state.fetch.is_some() {
@@ -71,15 +71,15 @@ impl Replica {
             && let Some(peer) = leading.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from)
         {
             if (FeatureLevel::FIRST..level).contains(&peer.level) {
-                // A release that does not understand the group would take it in and never start again: the change is given up.
+                // An older release would install the snapshot and then fail to start, so abandon the membership change.
                 leading.on_no_room(from.node);
                 return;
             }
             peer.progress.on_pull(snapshot, cursor.as_ref(), cx.now.instant);
         }
         if snapshot == 0 {
-            // The log from the snapshot's slot on is kept for a while, so that the fetcher can go on from there.
-            // The answer to an earlier pull may still reach it.
+            // Retain the log after the snapshot's slot, so that the receiver can continue from there. Keep an earlier
+            // pin, because the reply to an earlier request may still arrive.
             let slot =
                 self.state.pins.get(&from).map_or(self.state.applied, |(earlier, _)| self.state.applied.min(*earlier));
             self.state.pins.insert(from, (slot, cx.now.instant.after(cx.config.snapshot_patience)));
@@ -95,13 +95,13 @@ impl Replica {
         });
     }
 
-    /// The machine read a piece for somebody.
+    /// Sends a snapshot chunk that the applier has read.
     pub(crate) fn on_snapshot_read(&mut self, to: ReplicaName, piece: Piece, cx: &mut Context<'_>) {
         if piece.snapshot != 0 {
-            // Whatever was asked meanwhile, and answered otherwise.
+            // Restore the pin, which the reply to another request may have removed.
             self.state.pins.insert(to, (piece.slot, cx.now.instant.after(cx.config.snapshot_patience)));
         } else {
-            // There is none for now: the log need not be kept for it.
+            // No snapshot is available now, so the log need not be retained.
             self.state.pins.remove(&to);
             if let Role::Leader(leader) = &mut self.role
                 && let Some(peer) =
@@ -111,7 +111,7 @@ impl Replica {
             }
         }
         let state = self.state.report.as_ref().map(|report| report.state.clone());
-        // What came back is part of the snapshot.
+        // A child that was merged back is part of the snapshot.
         let away = |state: &GroupState, child: GroupId| state.absorbed.iter().all(|(group, _)| *group != child);
         let children =
             state.map(|state| state.children.iter().filter(|(child, _)| away(&state, *child)).copied().collect());
@@ -123,17 +123,17 @@ impl Replica {
         matches!(self.role, Role::Merged(_) | Role::Retired(_))
     }
 
-    /// A split gave this replica its machine. The store does not hold it durably yet; the parent's log does.
+    /// Installs the state machine that a split has created. Only the parent's log makes it durable so far.
     pub(crate) fn on_born(&mut self, report: MachineReport, cx: &mut Context<'_>) {
         self.install(report, false, cx);
     }
 
-    /// The machine came to be, or a snapshot was switched in. It is durable.
+    /// Installs a durable state machine, from a snapshot or from bootstrap.
     pub(crate) fn on_installed(&mut self, report: MachineReport, cx: &mut Context<'_>) {
         let from = self.state.fetch.as_ref().map(|fetch| fetch.from);
         self.install(report, true, cx);
         let leader = self.followed_leader();
-        // Whoever sent it has kept the log from there on. A leader that came meanwhile may not have.
+        // The snapshot's sender has retained the following entries. The current leader may have truncated them.
         if let Some(from) = from.filter(|from| leader.is_some_and(|leader| leader != *from)) {
             self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
         }
@@ -142,7 +142,7 @@ impl Replica {
     fn install(&mut self, report: MachineReport, durable: bool, cx: &mut Context<'_>) {
         self.state.fetch = None;
         self.state.awaits = None;
-        // What is decided may have come as far meanwhile; the machine has not, but by this.
+        // Compare with the applied slot: a stalled replica needs the snapshot even if its log has caught up.
         if self.state.report.is_some() && report.applied <= self.state.applied {
             return;
         }
@@ -152,11 +152,11 @@ impl Replica {
         let version = self.state.configuration.as_ref().map(|known| known.version).unwrap_or_default();
         let overtaken = (report.applied > self.state.decided).or_bug(Bug::OvertakenLeads, || false);
         if overtaken && self.is_leader() {
-            // Somebody else has decided more. What this one's followers hold of its ballot need not be that, and the leases that it has may
-            // be of former members.
+            // Another leader has decided more. This leader's undecided entries may conflict, and its leases may come
+            // from former members.
             self.step_down(None, cx);
         }
-        // Readers on their way must not mix the old data with the new.
+        // Reads in flight must not mix old and new data.
         self.state.word.withdraw();
         self.state.word.set_applied(report.applied);
         let through = report.applied;
@@ -182,14 +182,14 @@ impl Replica {
             crate::paxos::acceptor::Unsynced::Stream(self.state.cursor.ballot, self.state.cursor.through.min(through));
         self.state.unsynced.push_back((cx.write, stream));
         if waited {
-            // A replica that a split is to give its machine again after a restart: its log holds more.
+            // A child that is recreated after a restart already has later entries in its log.
             let decided = self.state.hard.decided;
             self.advance_decided(decided, cx);
             self.state.resume_stream(cx);
         }
-        // A leader's first entry may be part of the snapshot, and nothing be written after it.
+        // The snapshot may contain the leader's barrier, and no later entry may come to trigger this update.
         self.after_apply(cx);
-        // What a leader adopted may have been decided by a former one, and be part of the snapshot.
+        // The snapshot may contain the configuration that this leader adopted.
         self.after_structural(cx);
         self.restart_candidacy(version, cx);
         if self.state.is_removed() && !matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
@@ -200,7 +200,7 @@ impl Replica {
 
 impl ReplicaState {
     fn begin_fetch(&mut self, from: ReplicaName, cx: &mut Context<'_>) {
-        // A snapshot says that others have what was moved or born on its way. Those beside may yet need this replica for it.
+        // Wait for replay: a snapshot would discard data that a local child or target group may still need.
         if self.awaits_replay(cx).or_bug(Bug::FetchesBeforeReplay, || false) || cx.now.instant < self.fetch_at {
             return;
         }
@@ -217,7 +217,7 @@ impl ReplicaState {
         self.pull(cx);
     }
 
-    /// The machine stands still before `slot`.
+    /// Records that the state machine cannot apply `slot`.
     pub(crate) fn on_stalled(&mut self, slot: Slot, cx: &mut Context<'_>) {
         if self.stalled.is_none() && slot > self.applied {
             self.stalled = Some((slot, cx.now.instant.after(cx.config.snapshot_patience / 2)));
@@ -232,8 +232,8 @@ impl ReplicaState {
         self.send(from, Message::SnapshotPull { snapshot, cursor }, cx);
     }
 
-    /// A fetch that makes no progress asks again, and after some attempts gives up; the next sign of lagging starts anew,
-    /// perhaps elsewhere.
+    /// Retries a chunk request after a timeout, and abandons the transfer after several attempts. The next `Truncated`
+    /// message starts a new transfer.
     pub(crate) fn tick_fetch(&mut self, cx: &mut Context<'_>) {
         let Some(fetch) = &mut self.fetch else { return };
         if cx.now.instant < fetch.deadline {
@@ -251,8 +251,11 @@ impl ReplicaState {
         }
     }
 
-    /// A snapshot would take the place of data that belongs to a child now, and that this node may be one of few to hold: it has
-    /// not applied the split. It waits until the child's replica here has its state, or is gone.
+    /// Returns true if the snapshot must wait for child groups, and has the node create their replicas.
+    ///
+    /// The snapshot would skip a split that this replica has not applied, and so discard data that now belongs to a
+    /// child. This node may be one of few that hold the data. The snapshot therefore waits until the child's local
+    /// replica has its own state or a tombstone.
     pub(crate) fn awaits_children(
         &mut self,
         from: ReplicaName,
@@ -260,14 +263,14 @@ impl ReplicaState {
         children: &[(GroupId, Slot)],
         cx: &mut Context<'_>,
     ) -> bool {
-        // A newcomer has none of a child, and votes only once a majority has applied the split. A member from birth votes as soon
-        // as it has its state, and then counts as one that holds the children. One that waits to be given its machine again had all
-        // that its log holds as decided.
+        // A new learner holds no data of a child, and votes only after a majority has applied the split. An initial
+        // member votes as soon as it has a state, so it must hold the children too. A replica that lost its state
+        // machine in a crash is responsible for all splits that its log records as decided.
         let counts = (self.name.incarnation == Incarnation(1)).or_bug(Bug::BlankSkipsChild, || false);
         let had = |at: Slot| self.report.is_some() || self.log.truncated() < at && (counts || at <= self.hard.decided);
         let ahead = |at: Slot| self.applied < at && at <= slot && had(at);
         let missing = |child: GroupId| {
-            // A child that can have its state only after this group has taken back a part of it would wait for ever.
+            // Waiting for a child that in turn waits for this group would deadlock.
             let has = cx.beside.get(&child).is_some_and(|beside| {
                 let waits_for_us = beside.state.awaits == Some(self.name.group);
                 beside.state.report.is_some()
@@ -275,7 +278,7 @@ impl ReplicaState {
                     || waits_for_us
                     || beside.state.was_never_counted_on()
             });
-            // Or another group here has taken over all of it, however it came by that.
+            // The child may also have been merged into another local group.
             let absorbed = cx
                 .beside
                 .values()
@@ -285,7 +288,7 @@ impl ReplicaState {
         };
         let awaited: Vec<GroupId> =
             children.iter().filter(|(child, at)| ahead(*at) && missing(*child)).map(|(child, _)| *child).collect();
-        // Whoever sends the snapshot may have come after the split. Those who were members before it know of the child.
+        // The sender may have joined after the split, so also ask the earlier members, which know the child.
         let configuration = self.configuration.as_ref();
         let members = configuration.into_iter().flat_map(|known| &known.members).map(|member| member.node);
         let known: Vec<NodeId> = members.filter(|node| *node != self.name.node).chain([from.node]).collect();
@@ -300,25 +303,27 @@ impl ReplicaState {
         !awaited.is_empty()
     }
 
-    /// Whether others have ended the group, or gone on without this replica. A majority decided that and had all of the group; a replica that
-    /// never held any of its log was not part of one.
+    /// Returns true if this replica was removed or merged before it held any entry. The majority that decided so had
+    /// all of the group's data without this replica.
     fn was_never_counted_on(&self) -> bool {
         let never_held = self.log.last().is_none() && self.log.truncated().max(self.hard.decided) <= Slot(1);
         let is_removed = self.removal.is_some().or_bug(Bug::LostChildAwaited, || false);
         (self.told_merged || is_removed) && self.report.is_none() && never_held
     }
 
-    /// This replica is held up, perhaps for a gainer beside it that will never take over: the machines hear which those are.
+    /// Reports the obsolete local replicas to the applier. This replica may be waiting for one of them to import its
+    /// data, which will never happen.
     fn name_the_spent(&self, cx: &mut Context<'_>) {
-        // What is replayed may still take over: others have counted on that.
+        // A replaying replica must still repeat its imports, because peers rely on them.
         if !self.awaits_replay(cx) {
             let spent = cx.beside.values().filter(|gainer| gainer.state.is_spent());
             cx.effects.orders.extend(spent.map(|gainer| MachineOrder::Spent { replica: gainer.state.name }));
         }
     }
 
-    /// Whether nobody needs this replica to take over anything any more. A majority has assembled before a member is dismissed, and every voter
-    /// before a group is merged away. A recovery waits for neither, but each survivor holds its entry.
+    /// Returns true if no peer relies on this replica to import more data. A majority has imported it before a member
+    /// is dismissed, and every voter before a group is merged. A recovery waits for neither, so a replica that holds a
+    /// `Recover` entry is still needed.
     fn is_spent(&self) -> bool {
         let last = self.log.last().and_then(|slot| self.log.get(slot));
         let survives = last.is_some_and(|(_, entry)| entry.kind == EntryKind::Recover);
@@ -327,11 +332,11 @@ impl ReplicaState {
     }
 
     pub(crate) fn on_snapshot_chunk(&mut self, from: ReplicaName, piece: Piece, cx: &mut Context<'_>) {
-        // A machine that stands still needs a snapshot although the log is here.
+        // A stalled state machine needs a snapshot even though its log is complete.
         let held = self.stalled.map_or(self.decided, |(slot, _)| Slot(slot.0.saturating_sub(1)));
         if (!self.on_disk).or_bug(Bug::SnapshotBeforeCreated, || false) {
-            // In the store the snapshot takes the place of whatever an earlier replica here had; a log that brought that one
-            // back would not fit. It is asked for again.
+            // The snapshot replaces the data of an earlier local replica, which a crash could still bring back. Drop
+            // the chunk; the request is retried.
             return;
         }
         let Some(fetch) = &mut self.fetch else { return };
@@ -340,14 +345,14 @@ impl ReplicaState {
             return;
         }
         if piece.snapshot == 0 || piece.slot <= held {
-            // It is no more, or was overtaken by the log.
+            // The snapshot is no longer available, or the log has caught up with it.
             self.fetch = None;
             return;
         }
         let begins = self.report.is_none() && fetch.cursor.is_none();
         let level = if begins { Chunk::feature_level(&piece.chunk) } else { None };
         if level.is_some_and(|level| level > cx.config.feature_level).or_bug(Bug::TooNewTakenIn, || false) {
-            // Nobody relies on it yet. Its leader hears so with the next answer, and does without it.
+            // The group does not rely on this replica yet. The next reply makes the leader remove it.
             self.too_new = true;
             self.fetch = None;
             return;
@@ -360,7 +365,7 @@ impl ReplicaState {
         self.store_ready(cx);
     }
 
-    /// Hands the piece that has come to the machine, unless that still stores the one before it, and asks for the next one.
+    /// Passes the received chunk to the applier once the previous chunk is stored, and requests the next one.
     fn store_ready(&mut self, cx: &mut Context<'_>) {
         let replica = self.name;
         let Some(fetch) = self.fetch.as_mut().filter(|fetch| !fetch.storing) else { return };
@@ -375,7 +380,7 @@ impl ReplicaState {
         }
     }
 
-    /// The machine stored a piece.
+    /// Continues or ends the transfer after the applier has handled a chunk.
     pub(crate) fn on_snapshot_stored(
         &mut self,
         snapshot: u64,
@@ -394,7 +399,7 @@ impl ReplicaState {
         if cursor.is_none() {
             self.fetch = None;
             if cx.room < Room::Enough {
-                // It would only fill the disk up again.
+                // An immediate retry would only fill the disk again.
                 self.fetch_at = cx.now.instant.after(cx.config.snapshot_patience);
             }
             return;

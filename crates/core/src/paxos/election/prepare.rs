@@ -14,14 +14,14 @@ use crate::types::{Ballot, NodeId, ReplicaName, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The promises of one ballot.
+/// The promises collected for one ballot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Promises {
-    /// How far each knows the log to be decided.
+    /// The decided slot of each voter that has promised.
     from: BTreeMap<NodeId, Slot>,
     /// The highest ballot and its entry for each slot.
     accepted: BTreeMap<Slot, (Ballot, Entry)>,
-    /// The most anybody knows decided, and who.
+    /// The highest reported decided slot, and the voter that reported it.
     pub(super) decided: (Slot, Option<ReplicaName>),
 }
 
@@ -41,7 +41,7 @@ impl Promises {
 }
 
 impl Replica {
-    /// Promises to itself, durably; then asks the others.
+    /// Promises the candidate's own ballot. `Prepare` is sent after the fsync, so no ballot is ever used twice.
     pub(super) fn bind(&mut self, ballot: Ballot, ticket: Option<Ticket>, cx: &mut Context<'_>) {
         if self.state.promise_refusal(ballot, ticket, cx).is_some() {
             self.step_down(None, cx);
@@ -59,8 +59,8 @@ impl Replica {
         }
     }
 
-    /// A split gave birth to this replica and names it as the leader of the first ballot. It leads once the disk holds its
-    /// promise, and so never again: whoever finds the promise after a restart stands for a later one.
+    /// Leads round 1 of a new child group, as its split appointed. The promise is fsynced first, so that a restarted
+    /// replica cannot lead this round again.
     pub(crate) fn lead_first_ballot(&mut self, cx: &mut Context<'_>) {
         let ballot = Ballot { round: 1, node: self.state.name.node, incarnation: self.state.name.incarnation };
         if self.state.promise_refusal(ballot, None, cx).is_none() && self.state.votes() {
@@ -68,7 +68,7 @@ impl Replica {
         }
     }
 
-    /// The candidate's own promise is on disk: phase 1 begins.
+    /// Starts phase 1 once the candidate's own promise is fsynced.
     pub(crate) fn on_candidacy_durable(&mut self, ballot: Ballot, cx: &mut Context<'_>) {
         let Some(configuration) = &self.state.configuration else { return };
         let version = configuration.version;
@@ -81,11 +81,11 @@ impl Replica {
         let mut promises = Promises { decided: (decided, None), ..Promises::default() };
         promises.add(name.node, decided, own);
         if ballot.round == 1 {
-            // The first ballot of a child: nobody can have accepted anything below it, so there is nothing to ask.
+            // A child's first ballot skips phase 1, because no lower ballot exists.
             return self.lead(ballot, BTreeMap::new(), cx);
         }
         candidate.stage = Stage::Preparing(promises);
-        // The others' disks take their time, too.
+        // Restart the timeout, because the voters need an fsync too.
         candidate.deadline = cx.now.instant.after(candidate.patience);
         let ticket = candidate.ticket;
         for other in self.state.others() {
@@ -119,7 +119,7 @@ impl Replica {
         self.consider_promises(cx);
     }
 
-    /// Leads, once a majority has promised and nobody among them knows more decided.
+    /// Becomes leader once a quorum has promised whose decided slots are not ahead of this replica's.
     pub(crate) fn consider_promises(&mut self, cx: &mut Context<'_>) {
         let Some(configuration) = self.state.configuration.clone() else { return };
         let Role::Candidate(candidate) = &self.role else { return };
@@ -132,8 +132,8 @@ impl Replica {
         if !enough {
             return;
         }
-        // What somebody ahead knows decided, a majority has accepted: any other that has promised reports it. So those who are ahead are needed
-        // only where the others are too few.
+        // A majority has accepted every decided entry, so any quorum of voters that are not ahead reports it. The
+        // candidate must catch up first only if those voters are too few.
         let no_further = |node| promises.from.get(&node).is_some_and(|decided| *decided <= self.state.decided);
         let others = self.state.quorum(&configuration).is_met(no_further);
         let (known, who) = promises.decided;
@@ -148,7 +148,7 @@ impl Replica {
         self.lead(ballot, accepted, cx);
     }
 
-    /// Phase 1 is done: proposes anew what it found, then an entry of its own.
+    /// Becomes leader after phase 1: proposes the adopted entries again, followed by a barrier.
     fn lead(&mut self, ballot: Ballot, accepted: BTreeMap<Slot, (Ballot, Entry)>, cx: &mut Context<'_>) {
         let first = self.state.decided.next();
         let mut entries = Vec::new();
@@ -171,17 +171,17 @@ impl Replica {
         let entered_at =
             entered_at.or_bug(Bug::OutageNotCounted, || if entries.is_empty() { entered_at } else { cx.now.instant });
         if !entries.is_empty() {
-            // However much that is: else nobody might lead. Others here take the less.
+            // Adopted entries may exceed the reserve limit; otherwise the group might never get a leader.
             let adopted = entries.iter().filter(|entry| !cx.room.admits(entry)).map(Entry::weight);
             *cx.taken += adopted.sum::<usize>();
             self.state.append(ballot, first, entries, cx);
-            // Whoever leads next goes by it, too, if no entry has told of that time until then.
+            // Keep the time that no entry accounts for yet, so that the next entry adds it to log time.
             self.state.entered_at = entered_at;
         }
         self.state.fruitless = 0;
         self.state.conclude_hand_over(Some(self.state.name.node), cx);
         if self.state.stalled.is_none() {
-            // What it lacked has been found in the logs of others.
+            // The promises have supplied the missing entries, so the snapshot is unnecessary.
             self.state.fetch = None;
         }
         let leader = Leader::new(ballot, self.state.followers(), first, adopted, entered_at, cx);
@@ -192,9 +192,10 @@ impl Replica {
 }
 
 impl ReplicaState {
-    /// Whether an entry found in phase 1 may have been decided. A configuration that does not follow the one in force was
-    /// proposed behind a slot that took another value since; acknowledgements are cumulative, so had it been decided, that
-    /// slot would have kept its value.
+    /// Returns true if an entry found in phase 1 may have been decided.
+    ///
+    /// A configuration whose version does not follow the current one was proposed after an entry that has since been
+    /// replaced. Acknowledgements are cumulative, so such a configuration was never decided.
     fn may_adopt(&self, entry: &Entry) -> bool {
         if !self.may_recover_with(entry) {
             return false;
@@ -207,19 +208,21 @@ impl ReplicaState {
         proposed.is_ok_and(|proposed| current.is_some_and(|current| proposed.version == current.next()))
     }
 
-    /// Since when time counts that no entry tells of, once these stand behind what is decided. Time without a leader does: since the last entry
-    /// that this replica had all the while, but for what those tell that have just come from other logs.
+    /// Returns the instant up to which log time is accounted for once `entries` follow the decided slot.
+    ///
+    /// Time without a leader counts towards log time. It runs from the last entry that this replica received, less the
+    /// time that the new entries already account for.
     pub(crate) fn entered_with(&self, entries: &[Entry], cx: &Context<'_>) -> Instant {
         let own = self.log.above(self.decided).map(|(_, _, entry)| entry);
         let had = own.zip(entries).take_while(|(own, entry)| own == entry).count();
         let next = Slot(self.decided.0 + had as u64 + 1);
         if had < entries.len() && self.log.get(next).is_some() {
-            // It had something else there, and may have had that for less long.
+            // The replica held a different entry in that slot, so its arrival time says nothing about the new entry.
             return cx.now.instant;
         }
         let lacked = &entries[had..];
         if lacked.iter().any(Entry::may_set_deadline).or_bug(Bug::DroppedTimeCounted, || false) {
-            // It may be younger than entries tell: time is lost with a restart, and with a barrier that is replaced.
+            // A new TTL must not be charged for earlier time. Restarts and replaced barriers leave time unrecorded.
             return cx.now.instant;
         }
         let told = lacked.iter().fold(0_u64, |sum, entry| sum.saturating_add(entry.clock.advance_micros));

@@ -1,4 +1,4 @@
-//! Log time as the leader hands it out, and the expiry of keys by it.
+//! The leader's part of log time, the group's replicated clock, and of TTL expiry.
 
 use super::{COMMAND_OVERHEAD, Leader};
 use crate::effects::MachineOrder;
@@ -12,30 +12,30 @@ use crate::types::{Slot, Version};
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The last moment a stamp may name: the end of the year 9999. A clock beyond it is not believed.
+/// The upper limit for wall clock readings: the end of the year 9999, in microseconds.
 const LATEST_STAMP: u64 = 253_402_300_799_000_000;
 
 /// Log time is slewed toward the wall clock by at most one part in this many.
 const SLEW: u64 = 20;
 
-/// The same while keys have a time to live, which may be off by so much.
+/// The slew limit while keys have a TTL. It bounds the relative error of a TTL.
 const SLEW_WITH_DEADLINES: u64 = 2_000;
 
-/// The most time that an entry tells of while others before it are undecided. It may be left over behind another leader's entry that tells of the same
-/// time, which then counts twice.
+/// The most log time that an entry adds while earlier entries are undecided. Such an entry can end up after another
+/// leader's entry that covers the same interval, which then counts twice.
 const MOST_ADVANCE_BEHIND: Duration = Duration::from_secs(2);
 
-/// Microseconds for which a key outlives its deadline: of one that came from another group it may be told too early by as much.
+/// The time that a key outlives its deadline. A range transfer can move a deadline earlier by this much.
 const EXPIRY_GRACE_MICROS: u64 = crate::ops::transitions::TAKEOVER_MICROS.unsigned_abs();
 
-/// How often a quiet group makes an entry for the sake of log time, which else falls behind with each member that is started anew.
+/// The interval at which an idle group logs a no-op to advance log time, which otherwise loses time at restarts.
 const IDLE_CLOCK_ENTRY_EVERY: Duration = Duration::from_secs(3600);
 
-/// The same if it has deadlines.
+/// The interval of those no-op entries in a group whose keys have a TTL.
 const CLOCK_ENTRY_EVERY: Duration = Duration::from_secs(60);
 
 impl Leader {
-    /// Microseconds that the next entry adds to log time, and what log time will then be.
+    /// Returns the microseconds that the next entry adds to log time, and the resulting log time if known.
     fn advance(&self, cx: &Context<'_>) -> (u64, Option<LogTime>) {
         let Some(clocked_at) = self.clocked_at else { return (0, None) };
         let elapsed = crate::time::nanos(cx.now.instant.since(clocked_at)) / 1_000;
@@ -48,7 +48,7 @@ impl Leader {
         (advance, Some(LogTime(base.saturating_add(self.advanced_micros).saturating_add(advance))))
     }
 
-    /// Whether the next entry would tell of more than [`MOST_ADVANCE_BEHIND`].
+    /// Returns true if the next entry would add more than [`MOST_ADVANCE_BEHIND`].
     pub(super) fn owes_much_time(&self, cx: &Context<'_>) -> bool {
         self.clocked_at
             .is_some_and(|at| cx.now.instant.since(at) > MOST_ADVANCE_BEHIND)
@@ -58,7 +58,7 @@ impl Leader {
     pub(super) fn clock(&mut self, slot: Slot, behind_undecided: bool, cx: &Context<'_>) -> EntryClock {
         let mut advance_micros = 0;
         if behind_undecided && self.owes_much_time(cx) {
-            // A barrier cannot wait for what it adopts. The next entry does, and tells of the time.
+            // The barrier cannot wait until adopted entries are decided, so a later no-op adds the elapsed time.
             self.propose_own(EntryKind::Noop, Bytes::new());
         } else {
             (advance_micros, _) = self.advance(cx);
@@ -71,13 +71,12 @@ impl Leader {
 }
 
 impl Leading<'_> {
-    /// The log time that an entry made now would have, if this replica leads and knows it.
+    /// Returns the log time that an entry proposed now would have, if known.
     pub(crate) fn log_time_now(&self, cx: &Context<'_>) -> Option<LogTime> {
         self.leader.advance(cx).1
     }
 
-    /// Time that passes without an entry only the members remember, and lose when they are started anew. So a group makes an entry now and then that
-    /// tells of nothing else: often if it has deadlines.
+    /// Proposes a periodic no-op to record elapsed time, which otherwise exists only in the members' memory.
     pub(super) fn keep_time(&mut self, cx: &Context<'_>) {
         let expires = self.state.report.as_ref().is_some_and(|report| report.next_expiry.is_some());
         let every = if expires { CLOCK_ENTRY_EVERY } else { IDLE_CLOCK_ENTRY_EVERY };
@@ -89,7 +88,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Has the machine list what is due, unless something that was is still on its way.
+    /// Asks the state machine for expired keys, unless an expiry is already in progress.
     pub(super) fn order_expired(&mut self, cx: &mut Context<'_>) {
         let under_way = self.under_way(EntryKind::Expire);
         let under_way =
@@ -110,14 +109,14 @@ impl Leading<'_> {
         }
     }
 
-    /// The machine lists what has expired.
+    /// Proposes the deletion of the expired keys that the state machine has listed.
     pub(crate) fn on_expired(&mut self, body: Bytes, next_expiry: Option<LogTime>) {
         self.leader.expiry_asked = false;
         if let Some(report) = &mut self.state.report {
-            // What was found spares further orders, though nothing be applied.
+            // Remember the next deadline, so that an empty result does not trigger another request.
             report.next_expiry = next_expiry;
         }
-        // An encoded empty list is its length alone.
+        // An encoded empty list consists of its length alone.
         if body.len() > COMMAND_OVERHEAD {
             self.leader.propose_own(EntryKind::Expire, body);
         }

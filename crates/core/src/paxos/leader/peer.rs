@@ -1,4 +1,4 @@
-//! A member as its leader knows it.
+//! The leader's replication state for each other member (etcd's `Progress`).
 
 use super::read_index::PendingAsk;
 use crate::config::ReadMode;
@@ -12,55 +12,54 @@ use crate::types::{FeatureLevel, ReplicaName, Slot};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What the leader knows of another member.
+/// The leader's view of another member.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) name: ReplicaName,
     /// The next slot to send.
     pub(crate) next: Slot,
-    /// Acknowledged: on its disk.
+    /// The last slot that the member has acknowledged as fsynced (Raft's match index).
     pub(crate) through: Slot,
     pub(crate) applied: Slot,
-    /// The newest stamp it echoed, and until when (by the leader's clock) it promises nobody else.
+    /// The newest send time that the member has echoed.
     pub(crate) stamp: Instant,
     pub(crate) granted_until: Instant,
-    /// Until when beats say what the group's own heartbeat would ([`crate::heartbeats`]).
+    /// The time until which node heartbeats replace the group's own heartbeat ([`crate::heartbeats`]).
     pub(crate) spared_until: Instant,
     pub(crate) answered_at: Instant,
-    /// When it last told of a further entry of this leader's on its disk.
+    /// The time at which the member last acknowledged a new entry of this ballot.
     pub(in crate::paxos) wrote_at: Option<Instant>,
-    /// When it last told of having applied a further entry of this leader's.
+    /// The time at which the member last reported applying a new entry of this ballot.
     pub(in crate::paxos) applied_at: Option<Instant>,
     pub(crate) level: FeatureLevel,
-    /// How much room its disk has, as it said last.
+    /// The free disk space that the member last reported.
     pub(crate) room: Room,
-    /// The boot of its process, as its asks tell.
+    /// The member's boot counter, taken from its freshness request numbers.
     pub(super) process: u64,
-    /// What it asked, the last stamp before that, and which of its asks was answered last.
+    /// The number of the member's current freshness request.
     pub(crate) ask: u64,
     pub(crate) asked_at: Instant,
     pub(crate) vouched: u64,
-    /// Its asks for member reads that wait, oldest first, and the highest number heard.
+    /// The member's waiting ReadIndex requests, oldest first.
     pub(super) read_asks: VecDeque<PendingAsk>,
     pub(super) last_read_ask: u64,
-    /// Sent and not acknowledged: last slot and bytes of each message.
+    /// The last slot and the size of each unacknowledged message.
     in_flight: VecDeque<(Slot, usize)>,
     pub(super) in_flight_bytes: usize,
-    /// Gaps reported with an older stamp were mended by the last rewind.
+    /// The send time at the last rewind. That rewind has already handled gaps reported for earlier messages.
     pub(super) rewound: Instant,
-    /// Old entries are being read from disk for it.
+    /// True while old entries are being read from disk for the member.
     pub(super) reading: bool,
-    /// How often in a row they could not be.
+    /// The number of consecutive disk reads that returned no entries.
     pub(super) unread: u32,
-    /// Its disk had no room for what was read or pressed: not before then is either tried again.
+    /// The earliest time to resend entries that did not fit on the member's disk.
     pub(in crate::paxos) again_at: Instant,
-    /// The first slot that it was pressed to take and did not.
+    /// The first unacknowledged slot that the member was instructed to write into its disk reserve.
     pub(super) pressed: Slot,
-    /// The last that it refused so, and since when.
+    /// The last slot that did not fit into the member's reserve, and the time of its first rejection.
     pub(super) refused: (Slot, Instant),
-    /// How long it took for its newest answer.
+    /// The round-trip time of the member's newest reply.
     pub(crate) trip: Duration,
-    /// Whether it comes nearer.
     pub(in crate::paxos) progress: Progress,
 }
 
@@ -98,28 +97,28 @@ impl Peer {
         }
     }
 
-    /// Whether it has said anything to this leader yet.
+    /// Returns true if the member has replied to this leader at least once.
     pub(crate) fn has_answered(&self) -> bool {
         self.level > FeatureLevel(0)
     }
 
-    /// The boot of the process that gave out a number.
+    /// Extracts the boot counter from a number that the member has issued.
     pub(super) fn boot_of(&self, number: u64) -> u64 {
         number >> if self.level <= FeatureLevel::FIRST { FIRST_BOOT_BITS } else { BOOT_BITS }
     }
 
-    /// Whether the process that gave out a number is the one that told how far it is.
+    /// Returns true if `number` comes from the same process as the member's last progress report.
     pub(crate) fn gave(&self, number: u64) -> bool {
         (self.process == self.boot_of(number)).or_bug(Bug::FreshBeforeReplay, || true)
     }
 
-    /// Whether it has said anything a moment ago.
+    /// Returns true if the member has replied within the minimum election timeout.
     pub(in crate::paxos) fn has_answered_lately(&self, cx: &Context<'_>) -> bool {
         cx.now.instant.since(self.answered_at) <= cx.config.election_min
     }
 
-    /// It asks to be vouched for. Without a lease the ask that waits is answered first: until a round has shown that this leader still
-    /// leads, there may always be a newer one.
+    /// Records a freshness request. Without leases, a waiting request is kept; otherwise newer requests could keep
+    /// replacing it before a round confirms the leader.
     pub(super) fn asked(&mut self, ask: u64, last_stamp: Instant, cx: &Context<'_>) {
         let waits = self.ask != self.vouched && cx.config.read_mode == ReadMode::Quorum;
         if self.ask != ask && !waits {
@@ -127,12 +126,12 @@ impl Peer {
         }
     }
 
-    /// Whether its disk takes the entry at a slot, all up to `press` being taken out of the reserve.
+    /// Returns true if the member has disk space for the entry, or may write it into the reserve.
     pub(super) fn takes(&self, slot: Slot, entry: &Entry, press: Slot) -> bool {
         slot <= press || self.room.admits(entry)
     }
 
-    /// Since when it refuses what it is pressed to take, if it does.
+    /// Returns the time since which the member has rejected an entry for its reserve, if it still lacks that entry.
     pub(in crate::paxos) fn refuses_since(&self) -> Option<Instant> {
         let (slot, since) = self.refused;
         (slot > self.through).then_some(since)

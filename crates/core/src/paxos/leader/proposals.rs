@@ -10,20 +10,21 @@ use crate::replica::Context;
 use crate::types::{RequestId, Slot};
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// From how many commands in the last entry on the next ones wait for company: below it, waiting costs more than it saves.
+/// The leader waits for a larger batch only if the last entry had at least this many commands.
 const LINGER_FROM: usize = 8;
 
-/// From how many other replicas of the node on entries are expected to have company on their way.
+/// With this many other replicas on the node, small entries are cheap, because groups share messages and fsyncs.
 const SHARED_FROM: usize = 7;
 
-/// What an entry may hold beside a command.
+/// Bytes of an entry that are reserved for overhead.
 const ENTRY_MARGIN: usize = 64 << 10;
 
-/// Bytes of commands under way, but for a first entry: a promise carries them, and what another leader had left, in one frame.
+/// The limit on undecided bytes, except for a single entry. A promise must carry these entries, and those of an earlier
+/// leader, in one frame.
 const MOST_UNDECIDED_BYTES: usize = MAX_ENTRY_BYTES - ENTRY_MARGIN;
 
 impl Leading<'_> {
-    /// A client's command.
+    /// Queues a client's command, or rejects it if the disks or the queue are full.
     pub(crate) fn on_propose(&mut self, request: RequestId, command: Bytes, cx: &mut Context<'_>) {
         if self.leader.room < Room::Enough {
             self.look_for_room(cx);
@@ -33,7 +34,7 @@ impl Leading<'_> {
         }
         let bytes = self.leader.queue_bytes + command.len();
         let refused = if !self.leader.room.min(cx.room).admits_command(&command) {
-            // That others have room again is heard only from answers.
+            // Only a reply can show that followers have free space again.
             self.leader.rounds.wanted |= self.leader.room < cx.room;
             Some(Refused::DiskFull)
         } else if self.leader.queue.len() >= cx.config.queue_commands || bytes > cx.config.queue_bytes {
@@ -52,7 +53,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Turns what waits into entries, as far as the pipeline allows.
+    /// Proposes queued entries and commands, as far as the pipeline allows.
     pub(super) fn propose_waiting(&mut self, cx: &mut Context<'_>) {
         loop {
             let in_flight = self.state.cursor.through.0 - self.state.decided.0;
@@ -64,7 +65,7 @@ impl Leading<'_> {
             if closed || self.is_busy_with(&[Activity::LeaderTransfer]) || in_flight >= window {
                 return;
             }
-            // Whoever promises another leader tells of all that is undecided in one message, which must fit a frame.
+            // A promise carries all undecided entries in one message, which must fit into a frame.
             let undecided = self.state.log.bytes_above(self.state.decided);
             let next = match self.leader.own.front() {
                 Some((EntryKind::Expire | EntryKind::Decide, body)) => body.len(),
@@ -78,9 +79,8 @@ impl Leading<'_> {
                 self.propose_one(kind, body, cx);
                 continue;
             }
-            // While entries are under way, or right after the last, a further one is worth its messages and syncs only if it
-            // takes as many commands as the last: many small entries would cost more than they gain.
-            // Where many groups share a node, their entries share the messages and syncs: a small one costs little.
+            // While entries are in flight, wait for a batch as large as the last one, because each entry costs messages
+            // and an fsync. Small batches need not wait on a node with many groups, which share those costs.
             let alone = cx.beside.len() < SHARED_FROM || self.leader.last_batch >= LINGER_FROM;
             let small = alone
                 && self.leader.queue.len() < self.leader.last_batch
@@ -102,7 +102,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Proposes an entry of the group's own. One that moves positions turns readers back first.
+    /// Proposes an internal entry. The read gate closes first if the entry changes the key range.
     fn propose_one(&mut self, kind: EntryKind, body: Bytes, cx: &mut Context<'_>) {
         let withdraws = kind
             .is_structural()
@@ -120,7 +120,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Makes an entry at the next slot and accepts it itself.
+    /// Appends a new entry to the leader's own log, and returns its slot.
     pub(crate) fn propose(
         &mut self,
         kind: EntryKind,
@@ -143,7 +143,7 @@ impl Leading<'_> {
         slot
     }
 
-    /// Raises the group's feature level once every member understands the next, and every node that may become one.
+    /// Raises the group's feature level once all members, and all nodes that could become members, support it.
     pub(super) fn propose_level(&mut self, cx: &mut Context<'_>) {
         let Some(report) = &self.state.report else { return };
         let level = report.feature_level;
@@ -162,13 +162,13 @@ impl Leading<'_> {
 }
 
 impl Leader {
-    /// About how many bytes the next entry of commands takes.
+    /// Estimates the size of the next entry of commands.
     fn next_batch_bytes(&self, limit: usize) -> usize {
         let first = self.queue.front().map_or(0, |(_, command)| command.len());
         first.max(self.queue_bytes.min(limit))
     }
 
-    /// The commands that fit one entry: a count, then each behind its length.
+    /// Dequeues the commands that fit into one entry. The body is a count followed by length-prefixed commands.
     fn take_batch(&mut self, limit: usize) -> (Bytes, Vec<RequestId>) {
         let mut size = COMMAND_OVERHEAD;
         let mut count = 0;

@@ -1,8 +1,8 @@
-//! The leader's side of member reads ([`crate::paxos::member_reads`]): it vouches for a slot once a majority confirms
-//! it.
+//! The leader's side of member reads ([`crate::paxos::member_reads`]): answers ReadIndex requests from followers.
 //!
-//! An ask states that its sender had promised no higher ballot after the reads of that ask arrived. It therefore counts
-//! towards the majority for those reads, and for no others. With three voters the asker and the leader are a majority.
+//! A request proves that its sender had promised no higher ballot after the request's reads arrived. The sender
+//! therefore counts towards the quorum for those reads, and for no others. With three voters, the sender and the leader
+//! are already a majority.
 
 use super::{Leader, Peer};
 use crate::group::Configuration;
@@ -15,25 +15,25 @@ use crate::replica::Context;
 use crate::time::Instant;
 use crate::types::{Ballot, NodeId, ReplicaName, Slot};
 
-/// An ask that waits at the leader.
+/// A ReadIndex request that waits at the leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingAsk {
     number: u64,
-    /// Other voters confirm it by echoing a later stamp.
+    /// Other voters confirm the request by echoing a send time later than this one.
     after: Instant,
-    /// The decided slot when it arrived.
+    /// The decided slot when the request arrived.
     decided: Slot,
-    /// A round has been requested for it.
+    /// True once a ReadIndex round has been requested.
     has_round: bool,
 }
 
 impl Leader {
-    /// Whether an ask of any member waits.
+    /// Returns true if any member has a waiting ReadIndex request.
     pub(super) fn has_asks(&self) -> bool {
         self.peers.values().any(|peer| !peer.read_asks.is_empty())
     }
 
-    /// Whether the leader, the asker and the voters that echoed a stamp sent after the ask arrived are a majority.
+    /// Returns true if the leader, the sender and the voters that have confirmed the request form a majority.
     fn confirms(&self, configuration: &Configuration, asker: &Peer, ask: &PendingAsk) -> bool {
         let echoed = |node: NodeId| self.peers.get(&node).is_some_and(|peer| peer.stamp > ask.after);
         let counts = |node: NodeId| node == self.ballot.node || node == asker.name.node || echoed(node);
@@ -46,7 +46,7 @@ impl Leader {
 }
 
 impl Leading<'_> {
-    /// A member that has promised `ballot`, and no higher one, asks on behalf of `reads` client reads.
+    /// Queues a member's ReadIndex request, which stands for `reads` client reads.
     pub(crate) fn on_read_ask(&mut self, from: ReplicaName, ballot: Ballot, number: u64, reads: u32) {
         if self.leader.ballot != ballot {
             return;
@@ -56,7 +56,7 @@ impl Leading<'_> {
             self.leader.last_stamp = Instant(self.leader.last_stamp.0 + 1);
             peer.stamp = self.leader.last_stamp;
         }
-        // A repeated or overtaken ask needs no answer: the vouch for a later one serves its reads.
+        // A duplicate or reordered request needs no reply: the reply to a later request serves its reads.
         if (number <= peer.last_read_ask).or_bug(Bug::AskNumbersRepeat, || false) {
             return;
         }
@@ -69,13 +69,12 @@ impl Leading<'_> {
         self.state.reported_reads = self.state.reported_reads.saturating_add(u64::from(reads));
     }
 
-    /// Answers the newest confirmed ask of each member, and requests a round for the asks that remain.
+    /// Answers each member's newest confirmed request, and starts a round for the remaining requests.
     pub(super) fn release_asks(&mut self, cx: &mut Context<'_>) {
         if !self.leader.has_asks() {
             return;
         }
-        // Earlier leaders may have decided slots up to the barrier, and other members anything past an adopted
-        // configuration.
+        // Wait for the barrier: until it is decided, other leaders may have decided slots that this one lacks.
         let is_adopted = self.leader.awaits_adopted_configuration();
         let bug = if is_adopted { Bug::VouchUnderAdopted } else { Bug::VouchBeforeBarrier };
         let barrier = self.leader.barrier.or_bug(bug, || Slot(0));
@@ -93,7 +92,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Removes the newest confirmed ask of some member, together with that member's older asks.
+    /// Removes and returns some member's newest confirmed request. That member's older requests are dropped.
     fn take_confirmed_ask(&mut self, leased: bool) -> Option<(ReplicaName, PendingAsk)> {
         let configuration = self.state.configuration.as_ref()?;
         let (node, index) = self.leader.peers.iter().find_map(|(node, peer)| {

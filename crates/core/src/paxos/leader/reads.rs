@@ -1,4 +1,7 @@
-//! Linearizable reads that wait at the leader until a majority has confirmed it.
+//! Linearizable reads at the leader (ReadIndex).
+//!
+//! The leader may answer a read once a quorum or a lease has confirmed its leadership, and its state machine has
+//! applied the read index. [`crate::paxos::member_reads`] covers reads at followers.
 
 use crate::effects::{Refused, Reply};
 use crate::paxos::leader::Leading;
@@ -8,19 +11,19 @@ use crate::time::Instant;
 use crate::types::{RequestId, Slot};
 use std::collections::VecDeque;
 
-/// A linearizable read that waits for a heartbeat round, the barrier or the machine.
+/// A linearizable read that waits for a ReadIndex round or for the state machine.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingRead {
     pub(super) request: RequestId,
-    /// A majority must echo a stamp later than this, or the lease hold.
+    /// Without a lease, a majority must echo a send time later than this one.
     after: Instant,
-    /// And this slot be applied.
+    /// The read index: the slot that must be applied first.
     pub(super) index: Slot,
     confirmed: bool,
 }
 
 impl Leading<'_> {
-    /// A linearizable read that the read word did not let through.
+    /// Queues a linearizable read that could not be served under a lease.
     pub(crate) fn on_read(&mut self, request: RequestId, cx: &mut Context<'_>) {
         if self.state.recovery.is_some() {
             return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
@@ -41,7 +44,7 @@ impl Leading<'_> {
         self.leader.rounds.wanted_by_reads = true;
     }
 
-    /// Lets reads go that a majority has confirmed and the machine has reached, and answers the asks of members.
+    /// Releases the reads that are confirmed and whose index is applied, and answers members' ReadIndex requests.
     pub(crate) fn release_reads(&mut self, cx: &mut Context<'_>) {
         self.release_asks(cx);
         if self.leader.reads.is_empty() {
@@ -53,7 +56,7 @@ impl Leading<'_> {
         let barrier = self.leader.barrier;
         let mut kept = VecDeque::new();
         for mut read in std::mem::take(&mut self.leader.reads) {
-            // An adopted configuration postpones the barrier; the read waits for whatever it turns out to be.
+            // An adopted configuration postpones the barrier, so its slot was unknown when the read arrived.
             if read.index == Slot(u64::MAX) {
                 read.index = barrier;
             }

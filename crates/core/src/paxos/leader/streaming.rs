@@ -1,4 +1,4 @@
-//! Entries on their way to each member, and its answers.
+//! Log replication: streams entries to each member with flow control, and handles the acknowledgements.
 
 use crate::config::ReadMode;
 use crate::entry::{Entry, Room};
@@ -10,13 +10,13 @@ use crate::time::Instant;
 use crate::types::{Ballot, FeatureLevel, NodeId, ReplicaName, Slot};
 use std::time::Duration;
 
-/// How long what a member's disk had no room for is neither read from this one's nor sent again.
+/// The delay before the leader resends entries that did not fit on a member's disk.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
-/// How often entries that the disk should have are read in vain before a member is sent a snapshot instead.
+/// The number of failed log reads after which a lagging member must fetch a snapshot.
 const MOST_UNREAD: u32 = 5;
 
-/// Phase 2b, unpacked.
+/// The fields of [`Message::Accepted`] (phase 2b).
 pub(crate) struct Accepted {
     pub(crate) ballot: Ballot,
     pub(crate) stamp: Instant,
@@ -30,20 +30,20 @@ pub(crate) struct Accepted {
 }
 
 impl Replica {
-    /// Old entries came back from the disk for a member that lags.
+    /// Sends old entries that were read from the disk to a lagging member.
     pub(crate) fn on_log_read(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, cx: &mut Context<'_>) {
         if let Some(mut leading) = self.leading() {
             leading.stream_read_entries(to, first, entries, cx);
         } else if !entries.is_empty() {
-            // It was read to help a candidate or follower that asked to catch up.
+            // A replica that does not lead reads its log only to answer a catch-up request.
             self.state.send(to, Message::Decided { first, entries, decided: self.state.decided }, cx);
         }
     }
 }
 
 impl Leading<'_> {
-    /// Sends a member what it lacks, or a heartbeat if one is due: for a round that somebody waits for, or else unless a cover
-    /// spares it.
+    /// Sends a member its missing entries, or a heartbeat if one is due. Coalesced heartbeats replace a periodic
+    /// heartbeat, but not the heartbeat of a ReadIndex round.
     pub(super) fn stream_to(&mut self, node: NodeId, beat: bool, round: bool, cx: &mut Context<'_>) {
         let (last, truncated) = (self.state.cursor.through, self.state.log.truncated());
         let press = self.press_for(node, cx);
@@ -56,7 +56,7 @@ impl Leading<'_> {
             let (name, first) = (peer.name, peer.next);
             let mut entries = self.state.log.run(first, last, cx.config.message_bytes);
             if entries.is_empty() {
-                // What has no room would be read again and again.
+                // Without the delay, entries that do not fit on the member's disk would be read in a loop.
                 let reads = !peer.reading && (peer.room == Room::Enough || cx.now.instant >= peer.again_at);
                 if first <= truncated && beat {
                     self.state.send(name, Message::Truncated { through: truncated }, cx);
@@ -76,7 +76,7 @@ impl Leading<'_> {
             self.send_accept(name, first, entries, cx);
             sent = true;
         }
-        // Entries are answered once they are on disk, and readers need not wait for that.
+        // Reads get a separate heartbeat, because the reply to entries waits for an fsync.
         let read_for = round && self.leader.has_readers();
         if beat && !sent || read_for {
             let Some(peer) = self.leader.peers.get(&node) else { return };
@@ -93,7 +93,7 @@ impl Leading<'_> {
         self.send_pressing(to, first, entries, press, cx);
     }
 
-    /// The same, with the slot up to which a full disk is to take entries out of its reserve.
+    /// Sends an `Accept` with an explicit slot up to which a full member must use its disk reserve.
     fn send_pressing(&mut self, to: ReplicaName, first: Slot, entries: Vec<Entry>, press: Slot, cx: &mut Context<'_>) {
         let decided = self.state.decided;
         let vouches = self.vouch_for(to.node, cx);
@@ -116,7 +116,7 @@ impl Leading<'_> {
         let press = self.press_with(to.node, first, &entries, cx);
         let Some(peer) = self.leader.peers.get_mut(&to.node).filter(|peer| peer.name == to) else { return };
         peer.reading = false;
-        // What its own log cannot give a member has from a snapshot.
+        // If the leader cannot read its own log, the member must fetch a snapshot.
         let readable = first > self.state.decided_on_disk || !entries.is_empty();
         peer.unread = if readable { 0 } else { peer.unread + 1 };
         if peer.unread >= MOST_UNREAD {
@@ -145,12 +145,12 @@ impl Leading<'_> {
             return false;
         }
         let Some(peer) = self.leader.peers.get_mut(&from.node).filter(|peer| peer.name == from) else { return false };
-        // After a silence nobody can tell when it wrote what it tells of.
+        // After a long silence, the reported progress may be old, and does not prove that the disk still works.
         let was_heard = cx.now.instant.since(peer.answered_at) <= cx.lately();
         peer.level = accepted.level;
         peer.room = accepted.room;
         let process = peer.boot_of(accepted.ask);
-        // A process that started anew may have yet to apply what its former self had.
+        // A restarted member may have to apply entries again.
         let since = if peer.process == process { peer.applied } else { Slot(0) };
         let has_applied = was_heard && accepted.applied > since && accepted.applied >= self.leader.barrier;
         if has_applied.or_bug(Bug::IdleStoreCounts, || has_applied || accepted.applied >= decided.min(accepted.through))
@@ -171,7 +171,7 @@ impl Leading<'_> {
             && accepted.stamp > peer.rewound
         {
             if want == peer.pressed {
-                // Its node has taken as much as it may, perhaps of other groups.
+                // The member's reserve is used up, possibly by other groups.
                 peer.pressed = Slot(0);
                 peer.again_at = cx.now.instant.after(TRY_AGAIN);
                 if peer.refused.0 != want {

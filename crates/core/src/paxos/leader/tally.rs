@@ -1,4 +1,4 @@
-//! The count of acknowledgements, by which slots are decided.
+//! The commit rule: a slot is decided once a quorum has fsynced it.
 
 use crate::group::{Configuration, Member};
 use crate::paxos::leader::Leading;
@@ -8,7 +8,7 @@ use crate::replica::{Context, Replica, ReplicaState};
 use crate::types::{NodeId, Slot};
 
 impl Replica {
-    /// Counts acknowledgements.
+    /// Decides the slots that a quorum has fsynced, if this replica leads. A decided configuration can depose it.
     pub(crate) fn try_decide(&mut self, cx: &mut Context<'_>) {
         if let Some(decided) = self.leading().and_then(|leading| leading.decidable(cx)) {
             self.advance_decided(decided, cx);
@@ -18,7 +18,7 @@ impl Replica {
 }
 
 impl Leading<'_> {
-    /// Whether this leader knows that a majority has applied a slot, so that no crash takes it back.
+    /// Returns true if a majority has applied `slot` in a way that survives crashes.
     pub(crate) fn most_have_applied(&self, configuration: &Configuration, slot: Slot, cx: &Context<'_>) -> bool {
         Quorum::majority(configuration).is_met(|node: NodeId| match self.leader.peers.get(&node) {
             Some(peer) => peer.applied >= slot,
@@ -36,7 +36,7 @@ impl Leading<'_> {
                 let before = Slot(structural.slot.0 - 1);
                 let next = self.state.proposed_configuration(structural.slot);
                 let held = |next| self.assembled_tally(quorum.joint(Some(next)), cx) >= structural.slot;
-                // Only who has applied all before it knows of what the members must have assembled.
+                // The leader knows the last range change only after it has applied all earlier entries.
                 let knows = (self.state.applied >= before).or_bug(Bug::UnassembledCounts, || true);
                 let both = knows && next.as_ref().is_some_and(held);
                 if both { structural.slot } else { tally.min(before) }
@@ -47,7 +47,8 @@ impl Leading<'_> {
         (decided > self.state.decided).then_some(decided)
     }
 
-    /// Whether every majority that has to decide a slot has it on disk. For a set of members only those count that have assembled.
+    /// Returns true if the required quorum has fsynced `slot`. A configuration needs a joint quorum of members that
+    /// hold the group's whole key range.
     pub(in crate::paxos) fn is_accepted(&self, slot: Slot, cx: &Context<'_>) -> bool {
         let next = self.state.proposed_configuration(slot);
         let assembles = next.is_some().or_bug(Bug::UnassembledKeepsLeader, || false);
@@ -56,17 +57,17 @@ impl Leading<'_> {
         slot <= if assembles { self.assembled_tally(quorum, cx) } else { self.tally(quorum) }
     }
 
-    /// The last slot that a majority of `configuration` has on disk, with everything before it.
+    /// Returns the slot up to which `quorum` has fsynced the log.
     fn tally(&self, quorum: Quorum<'_>) -> Slot {
         self.tally_of(quorum, Slot(0), self.state.applied)
     }
 
-    /// The same, of those that hold all the positions the group has: what decides who may leave.
+    /// Like [`Self::tally`], but counts only members that hold the whole key range, so that a removal loses no data.
     fn assembled_tally(&self, quorum: Quorum<'_>, cx: &Context<'_>) -> Slot {
         self.tally_of(quorum, self.state.to_assemble(), self.state.assembled_through(cx))
     }
 
-    /// The last slot that a majority of `configuration` has on disk, of members that have applied `needed`.
+    /// Returns the slot up to which `quorum` has fsynced the log, counting only members that have applied `needed`.
     fn tally_of(&self, quorum: Quorum<'_>, needed: Slot, own_applied: Slot) -> Slot {
         let held_by = |member: &Member| {
             if member.node == self.state.name.node {
@@ -85,7 +86,7 @@ impl Leading<'_> {
 }
 
 impl ReplicaState {
-    /// The slot that a member must have applied to hold all the positions of the group.
+    /// Returns the slot of the last split or range transfer. A member that has applied it holds the whole key range.
     pub(in crate::paxos) fn to_assemble(&self) -> Slot {
         let reshaped = self.report.as_ref().map(|report| report.state.reshaped).unwrap_or_default();
         reshaped.or_bug(Bug::UnassembledCounts, || Slot(0))

@@ -18,12 +18,12 @@ fn given_up(why: String) -> Reply {
     Reply::Refused(Refused::GivenUp(why))
 }
 
-/// Why an order for members of one version is not carried out on another.
+/// Returns an error message if the request expects a different configuration version.
 fn other_version(own: ConfigurationVersion, wanted: ConfigurationVersion) -> Option<String> {
     (own != wanted).then(|| format!("the group's members have changed: their version is {own}, not {wanted}"))
 }
 
-/// Why an order makes no sense, if it does not.
+/// Returns an error message if the requested change is invalid.
 fn invalid_change(
     configuration: &Configuration,
     add: &[(NodeId, String)],
@@ -51,7 +51,7 @@ fn invalid_change(
     }
 }
 
-/// The set with newcomers as learners, or `None` if all of them are learners already.
+/// Returns the next configuration, with `add` as learners; `None` if all of them are already members.
 fn with_learners(configuration: &Configuration, add: &[(NodeId, String)]) -> Option<Configuration> {
     let mut next = configuration.clone();
     next.version = next.version.next();
@@ -66,7 +66,7 @@ fn with_learners(configuration: &Configuration, add: &[(NodeId, String)]) -> Opt
 }
 
 impl Leading<'_> {
-    /// An operator's order to change the members.
+    /// Validates and starts a membership change.
     pub(crate) fn on_change_members(
         &mut self,
         request: RequestId,
@@ -95,7 +95,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Has the group have these members, led by that node, at nobody's order: one step at a time, whenever it is called.
+    /// Takes the next step towards the given members and leader, in preparation for a range transfer.
     pub(crate) fn align(&mut self, members: &[(NodeId, String)], leader: NodeId, cx: &mut Context<'_>) {
         let Some(configuration) = self.state.configuration.clone() else { return };
         let votes = |node: NodeId| configuration.member(node).is_some_and(|member| member.role == MemberRole::Voter);
@@ -216,8 +216,9 @@ impl Leading<'_> {
         Some(why.to_owned())
     }
 
-    /// Returns true if the change removes a live member that has applied a range transfer whose source group does not know the outcome yet.
-    /// If this group lost its majority now, a recovery would need such a member to report the commit.
+    /// Returns true if the change removes a live member that has applied a range transfer whose source group does not
+    /// know the outcome yet. If this group lost its majority now, a recovery would need such a member to report the
+    /// commit.
     fn removes_witness(&self, change: &Change, cx: &Context<'_>) -> bool {
         let Some(at) = self.untold().or_bug(Bug::LeavesUntold, || None) else { return false };
         change.remove.iter().any(|node| match self.leader.peers.get(node) {
@@ -229,7 +230,7 @@ impl Leading<'_> {
         })
     }
 
-    /// The last takeover of a part of a neighbour that this one has yet to hear of.
+    /// Returns the slot of the last committed repartition that its source group has not acknowledged.
     fn untold(&self) -> Option<Slot> {
         let owed = self.state.report.as_ref()?.state.outbox.iter().filter_map(|owed| match owed {
             Obligation::Tell { operation, committed, .. } => {
@@ -240,7 +241,8 @@ impl Leading<'_> {
         owed.max()
     }
 
-    /// Returns true if both ring neighbours know a member of the final configuration. Also returns true after half the timeout, because a dead neighbour must not block the change.
+    /// Returns true if both ring neighbours know a member of the final configuration. Also returns true after half the
+    /// timeout, because a dead neighbour must not block the change.
     fn stays_reachable(&self, change: &Change, configuration: &Configuration, cx: &Context<'_>) -> bool {
         let is_late = change.deadline.since(cx.now.instant) < cx.config.change_patience / 2;
         is_late.or_bug(Bug::RemovalWaitsForEver, || false)
@@ -270,7 +272,7 @@ impl Leading<'_> {
         }
     }
 
-    /// A newcomer's node takes in no more replicas.
+    /// Records that a new learner's node has rejected the replica.
     pub(crate) fn on_no_room(&mut self, node: NodeId) {
         let change = self.leader.change.as_mut().filter(|change| change.stage == ChangeStage::Learning);
         if let Some(change) = change.filter(|change| change.add.iter().any(|(newcomer, _)| *newcomer == node)) {
@@ -278,7 +280,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Abandons the change because `node` has rejected its replica. The new learners are removed; otherwise the node would create an unwanted replica as soon as it has capacity.
+    /// Abandons the change because `node` has rejected its replica. The new learners are removed; otherwise the node
+    /// would create an unwanted replica as soon as it has capacity.
     fn roll_back_change(
         &mut self,
         change: &Change,

@@ -1,7 +1,8 @@
-//! Whether the present members can decide a set of members, behind which nothing is written until they have.
+//! Checks that the current members could decide a configuration entry, which blocks all writes while undecided.
 //!
-//! A write is decided by any majority, a set only by members that have applied the last split or takeover. While all have, a set needs
-//! nobody whom a write does not. Else the group may live on a member that counts for no set, and the others must show that they write.
+//! Any majority decides a write. A configuration needs a majority that has applied the last split or range transfer. If
+//! some voter has not applied it, successful writes prove nothing, and the other voters must show that their disks
+//! work.
 
 use crate::entry::Room;
 use crate::group::Configuration;
@@ -24,7 +25,7 @@ impl Leading<'_> {
         configuration.voters().all(|voter| self.is_assembled(voter.node, cx))
     }
 
-    /// Whether a majority of the present members answers, has assembled, and writes.
+    /// Returns true if a majority of the current voters replies, holds the whole key range, and can write.
     pub(super) fn can_decide_a_set(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
         let all = self.are_all_assembled(configuration, cx).or_bug(Bug::PresentSetUnasked, || true);
         let writes = |peer: &Peer| {
@@ -38,14 +39,15 @@ impl Leading<'_> {
         Quorum::majority(configuration).is_met(counts).or_bug(Bug::UnassembledSetDecides, || true)
     }
 
-    /// Voters that lag for want of room, and would count once they are pressed to take what they lack.
+    /// Returns the voters with full disks that could catch up by using their reserve.
     pub(super) fn full_laggards(&self, configuration: &Configuration) -> Vec<NodeId> {
         let lags = |peer: &Peer| peer.room < Room::Enough && may_take(peer, &self.state.log, self.state.decided);
         let voters = configuration.voters().map(|voter| voter.node);
         voters.filter(|node| self.leader.peers.get(node).is_some_and(lags)).collect()
     }
 
-    /// Whether a set has to wait for entries before it: they are undecided, or not on this leader's own disk though the set may need that.
+    /// Returns true if a configuration must wait: earlier entries are undecided, or the leader's own fsync is needed
+    /// and still outstanding.
     pub(super) fn is_unsettled(&self, configuration: &Configuration, cx: &Context<'_>) -> bool {
         let lags = (self.state.cursor.durable < Some(self.state.decided)).or_bug(Bug::PresentSetUnasked, || false);
         self.state.decided < self.state.cursor.through || lags && !self.are_all_assembled(configuration, cx)

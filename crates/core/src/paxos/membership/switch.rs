@@ -65,7 +65,8 @@ struct Readiness<'a> {
 }
 
 impl Readiness<'_> {
-    /// Returns true if majorities of both configurations reply. A leader that is cut off from the current one would leave an undecided entry, which a later leader might adopt after the new members are gone.
+    /// Returns true if majorities of both configurations reply. A leader that is cut off from the current one would
+    /// leave an undecided entry, which a later leader might adopt after the new members are gone.
     fn are_reachable(&self, current: &Configuration) -> bool {
         let replies =
             |node| node == self.state.name.node || self.peers.get(&node).is_some_and(|peer| self.replies(peer));
@@ -96,7 +97,8 @@ impl Readiness<'_> {
         })
     }
 
-    /// Returns true if enough healthy members have fsynced every decided entry. A full member must have acknowledged the entries too, because other groups of its node may have used up the reserve.
+    /// Returns true if enough healthy members have fsynced every decided entry. A full member must have acknowledged
+    /// the entries too, because other groups of its node may have used up the reserve.
     fn hold_log(&self) -> bool {
         let leader_holds = self.state.cursor.durable >= Some(self.state.decided);
         self.enough(leader_holds.or_bug(Bug::HungLeaderCounts, || true), |peer| {
@@ -131,7 +133,8 @@ impl Readiness<'_> {
         (applied >= self.state.to_assemble()).or_bug(Bug::SetNeedsUnassembled, || true)
     }
 
-    /// Returns true if the member has recently written and applied an entry. A member whose log or store hangs still replies to heartbeats.
+    /// Returns true if the member has recently written and applied an entry. A member whose log or store hangs still
+    /// replies to heartbeats.
     fn is_healthy(&self, peer: &Peer) -> bool {
         self.has_data(peer.applied) && self.writes(peer) && self.applies(peer.applied_at)
     }
