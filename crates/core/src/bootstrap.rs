@@ -1,19 +1,20 @@
-//! Birth: how founders become a cluster exactly once, and how everybody else finds the one that exists.
+//! Bootstrap: the initial members (`cluster.founders`) create a cluster exactly once, and other nodes join it.
 //!
 //! ```text
-//! A (smallest id)             B                         C
-//!   | who are you? --------->  | ---- who are you? ---->  |     every founder and seed must answer: no cluster
-//!   | [binds itself, sync]     |                          |
-//!   | Bind(x) ---------------> | [binds itself, sync]     |
-//!   | Bind(x) ------------------------------------------> |     [binds itself, sync]
-//!   | <------------- Bound(x)  |                          |
-//!   | <---------------------------------------- Bound(x)  |
-//!   | all founders are bound: slot 1 of the first group is decided; every bound founder learns it the same way
+//! A (lowest id)               B                         C
+//!   | handshake -------------> | ----------------------> |   every founder and seed must report "no cluster"
+//!   | [fsync binding x]        |                         |
+//!   | Bind(x) ---------------> | [fsync x]               |
+//!   | Bind(x) -----------------------------------------> |   [fsync x]
+//!   | <------------- Bound(x)  |                         |
+//!   | <--------------------------------------- Bound(x)  |
+//!   | all founders hold x, so slot 1 of the first group is decided
 //! ```
 //!
-//! A binding names exact node ids and is for life; the first one a founder makes wins. So two lists of founders, or a
-//! founder that lost its disk, can never make a second ring: some founder stays bound to the first, or answers that there is
-//! a cluster already. Slot 1 is a function of the binding ([`crate::group::GroupState::genesis`]).
+//! A binding is an agreement on the cluster id and the exact node ids. A founder keeps its first binding permanently.
+//! Conflicting lists or a wiped disk therefore cannot create a second cluster: some founder stays bound to the first
+//! one, or reports that it exists. The state at slot 1 is computed from the binding
+//! ([`crate::group::GroupState::genesis`]).
 
 use crate::durable::{Binding, Write};
 use crate::effects::{Effects, MachineOrder, Outgoing};
@@ -28,54 +29,54 @@ use crate::types::{ClusterId, ConfigurationVersion, GroupId, Incarnation, NodeId
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How often founders and seeds are asked again before birth.
+/// The interval between handshakes with founders and seeds during bootstrap.
 const PATIENCE: Duration = Duration::from_millis(200);
 
-/// For how long an answer counts before birth: whoever lives has answered again by then.
+/// The time for which a reply counts during bootstrap. A live node replies again before it expires.
 const FRESH: Duration = PATIENCE.saturating_mul(10);
 
-/// How often they are asked who lives there while a group misses its leader or a member: nodes may have moved to other
-/// addresses. Asking also tells them where this node is.
+/// The interval between handshakes while a local group lacks its leader or a member. The handshakes exchange current
+/// addresses, in case nodes have moved.
 const SEARCH: Duration = Duration::from_secs(1);
 
-/// What a node is told about the beginning of its cluster.
+/// The settings for bootstrapping or joining a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
-    /// The peer address under which others know this node.
+    /// This node's advertised peer address.
     pub address: String,
-    /// The founders' peer addresses, this node's own among them if it is one.
+    /// The peer addresses of all initial members.
     pub founders: Vec<String>,
     /// Peer addresses of nodes that may know the cluster.
     pub seeds: Vec<String>,
 }
 
-/// Who lives at an address of the founders or seeds, and belongs to no cluster.
+/// A handshake reply from a founder or seed that belongs to no cluster.
 #[derive(Clone, Copy, Debug)]
 struct Answer {
     node: NodeId,
-    /// When this node answered there first, and last.
+    /// The time of the node's first reply at this address.
     first: Instant,
     last: Instant,
 }
 
-/// The state of birth, until the node belongs to a cluster.
+/// The volatile state of bootstrap and peer discovery.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Birth {
     pub(crate) origin: Origin,
     answered: BTreeMap<String, Answer>,
-    /// When each founder said last that it is bound to the own binding.
+    /// The time at which each founder last confirmed this node's binding.
     bound: BTreeMap<NodeId, Instant>,
-    /// The own binding is on disk: others may be told.
+    /// True once this node's binding is fsynced, and may be sent.
     pub(crate) is_bound_on_disk: bool,
     dial_at: Instant,
-    /// One of the founders and seeds has answered since the start, and so knows where this node is, and this node whom to gossip
-    /// with: a node without replicas has nobody else to hear of it.
+    /// True once a node of the same cluster has replied since the start. A node without replicas needs this contact in
+    /// order to join gossip.
     announced: bool,
-    /// Somebody has answered since the start.
+    /// True once any node has replied since the start.
     heard: bool,
-    /// Why birth cannot go on, for a person.
+    /// A message that explains why bootstrap cannot proceed.
     problem: Option<String>,
-    /// The same, while another node answers in the place of a founder that the own binding names.
+    /// The message to show while a bound founder's address is served by a different node.
     replaced: Option<String>,
 }
 
@@ -89,7 +90,7 @@ impl Birth {
         all.filter(|address| **address != self.origin.address).cloned().collect()
     }
 
-    /// Why no cluster comes to be, for a person.
+    /// Returns a message that explains why bootstrap cannot proceed, if it cannot.
     pub(crate) fn problem(&self) -> Option<&str> {
         self.problem.as_deref().or(self.replaced.as_deref())
     }
@@ -102,13 +103,13 @@ impl Birth {
         answer.last = now;
     }
 
-    /// Who answers at an address, unless that is too long ago.
+    /// Returns the reply from `address`, unless it has expired.
     fn living(&self, address: &str, now: Instant) -> Option<Answer> {
         self.answered.get(address).copied().filter(|answer| now.since(answer.last) < FRESH)
     }
 
-    /// Who answers at each address of the others, if everybody does. Whoever answered a round of questions before the last of them was
-    /// found, and not since, may be gone: nothing could come of a binding with it.
+    /// Returns the nodes at all other addresses, if all have replied since the last of them was found. A node with only
+    /// an older reply may be dead, and a binding that includes it could never complete.
     fn all_living(&self, now: Instant) -> Option<Vec<(NodeId, String)>> {
         let others = self.others().into_iter();
         let all = others.map(|address| Some((self.living(&address, now)?, address))).collect::<Option<Vec<_>>>()?;
@@ -121,7 +122,7 @@ impl Birth {
 }
 
 impl Node {
-    /// Founders and seeds that a founder waits for, before it binds itself and until the cluster is born: nobody answers there.
+    /// Returns the addresses of the unreachable founders and seeds that this founder waits for.
     #[must_use]
     pub fn birth_awaits(&self) -> Vec<String> {
         let origin = &self.birth.origin;
@@ -132,13 +133,13 @@ impl Node {
         self.birth.others().into_iter().filter(|address| self.birth.living(address, now).is_none()).collect()
     }
 
-    /// Says where others reach this node, if that was found out after its disk was read. To be called before the first step.
+    /// Sets the advertised address, if it was resolved after recovery. Call this before the first step.
     pub fn is_reached_at(&mut self, address: String) {
         self.birth.origin.address = address;
     }
 
-    /// Whether this node was given founders of which it is none, and belongs to no cluster: it founds nothing, and if it should
-    /// have, nobody does.
+    /// Returns true if this node has no cluster and is missing from its own list of founders. If it was meant to be on
+    /// the list, bootstrap never completes.
     #[must_use]
     pub fn is_left_out(&self) -> bool {
         let (origin, record) = (&self.birth.origin, &self.record);
@@ -146,8 +147,8 @@ impl Node {
         !is_named && record.cluster.is_none() && record.binding.is_none()
     }
 
-    /// The seeds of which a node that founds nothing needs one: nobody answered at any of them yet. Without one it belongs to no
-    /// cluster, or, started again without replicas, finds nobody of its cluster.
+    /// Returns the seed addresses while none has replied and this node needs one. A node needs a seed to join a
+    /// cluster, and to find its cluster after a restart without replicas.
     #[must_use]
     pub fn seeds_awaited(&self) -> Vec<String> {
         let founds = self.birth.origin.founders.contains(&self.birth.origin.address);
@@ -159,12 +160,11 @@ impl Node {
     }
 }
 
-/// Where a binding's founders live.
 fn addresses(binding: &Binding) -> BTreeSet<&String> {
     binding.founders.iter().map(|(_, address)| address).collect()
 }
 
-/// What is told, and advised, where another node lives than a binding names.
+/// Returns the advice for a founder address that is served by an unexpected node.
 fn replaced(address: &str) -> String {
     format!(
         "the founder at {address} has lost its disk, or another node lives there now, so the cluster that founders are bound to \
@@ -174,19 +174,18 @@ fn replaced(address: &str) -> String {
 }
 
 impl Node {
-    /// When founders and seeds are asked next; `None` while there is nothing to ask.
+    /// Returns the time of the next handshake with founders and seeds, if one is needed.
     pub(crate) fn birth_deadline(&self) -> Option<Instant> {
         (self.record.cluster.is_none() || self.misses_somebody()).then_some(self.birth.dial_at)
     }
 
-    /// Whether nobody has heard of this boot yet, a group here has no leader, one led here a member that is silent, or a
-    /// newcomer here, who hears its leader and nobody else's address, waits for its first snapshot. A removed replica that has
-    /// waited for long may know nobody any more who lives.
+    /// Returns true if this node has not reached its cluster since the start, or a replica has lost contact with peers.
     fn misses_somebody(&self) -> bool {
         !self.birth.announced || !self.index.lonely.is_empty()
     }
 
-    /// Whether a replica misses somebody, as of its last step.
+    /// Returns true if a replica needs peer discovery: it lacks a leader, a member, a first snapshot or a confirmation
+    /// of its removal.
     pub(crate) fn is_lonely(&self, replica: &Replica) -> bool {
         let silent = |since: Instant| self.now.instant.since(since) > SEARCH;
         match &replica.role {
@@ -208,7 +207,7 @@ impl Node {
         self.birth.dial_at = now.instant.after(if born { SEARCH } else { PATIENCE });
         effects.dials.extend(others);
         if born {
-            // Those at the addresses may all have gone, or never have been near the groups here.
+            // The founders and seeds may all be gone or unrelated to the local groups, so try other nodes too.
             effects.seeks = true.or_bug(Bug::SeedsAskedAlone, || false);
             return;
         }
@@ -220,7 +219,7 @@ impl Node {
         self.consider_birth(effects);
     }
 
-    /// Somebody lives at an address of the founders or seeds.
+    /// Handles a handshake reply from a founder, a seed or a discovered node.
     pub(crate) fn on_answered(
         &mut self,
         address: String,
@@ -242,7 +241,7 @@ impl Node {
         }
         if let Some(cluster) = cluster {
             match &self.record.binding {
-                // Some founder saw all of them bound, so all of them are.
+                // The cluster exists, so some founder has already seen all founders bound.
                 Some(binding) if binding.cluster == cluster => self.be_born(effects),
                 Some(binding) => {
                     let ours = addresses(binding);
@@ -266,7 +265,7 @@ impl Node {
         self.consider_binding(now, effects);
     }
 
-    /// Where another node answers than the own binding names.
+    /// Returns a founder address whose node id differs from the one in this node's binding.
     fn replaced_founder(&self) -> Option<&str> {
         let mut founders = self.record.binding.as_ref()?.founders.iter();
         let is_other = |(node, address): &&(NodeId, String)| {
@@ -275,14 +274,14 @@ impl Node {
         founders.find(is_other).map(|(_, address)| address.as_str())
     }
 
-    /// Replicas that have nothing yet, hear nothing of a leader or were removed ask somebody who was found as well: whom they know may be
-    /// lost, and this one may be a member that they do not know, or know that their group is gone.
+    /// Sends membership queries from isolated replicas to a discovered node. Their known peers may be dead, and this
+    /// node may be a new member or know that their group has ended.
     fn ask_about_groups(&mut self, node: NodeId, now: Now, effects: &mut Effects) {
         let seeks = |replica: &Replica| match &replica.role {
             Role::Candidate(_) | Role::Retired(_) => true,
-            // A learner never stands, and one that was removed would wait for ever.
+            // A removed learner never campaigns, so it would never learn of its removal.
             Role::Follower(_) => replica.state.configuration.is_none() || !replica.state.votes(),
-            // Those whom a set needs that it found may be gone, after others took their places.
+            // The members of the adopted configuration may have been replaced since.
             Role::Leader(leader) => leader.awaits_adopted_configuration().or_bug(Bug::AdoptedAsksNobody, || false),
             Role::Merged(_) => replica.state.configuration.is_none(),
         };
@@ -296,7 +295,7 @@ impl Node {
         }
     }
 
-    /// The founder with the smallest id proposes, while everybody answers that there is no cluster.
+    /// Proposes a binding if this founder has the lowest id, and no founder or seed belongs to a cluster.
     fn consider_binding(&mut self, now: Now, effects: &mut Effects) {
         let origin = &self.birth.origin;
         if self.record.binding.is_some() || !origin.founders.contains(&origin.address) {
@@ -324,7 +323,7 @@ impl Node {
         self.write_record(effects);
     }
 
-    /// Asks every other founder to bind itself too. The own binding is on disk.
+    /// Sends this node's fsynced binding to the other founders.
     pub(crate) fn send_bind(&mut self, effects: &mut Effects) {
         let Some(binding) = self.record.binding.clone() else { return };
         self.birth.bound.insert(self.record.node, self.now.instant);
@@ -356,7 +355,7 @@ impl Node {
             self.bind_to(binding.clone(), effects);
         }
         if self.record.binding == Some(binding) {
-            // Nobody asks before its own disk holds the binding.
+            // `Bind` is sent only after an fsync, so it also confirms the sender's binding.
             self.birth.bound.insert(from, self.now.instant);
         }
         self.after_sync.push_back((self.next_write, AfterSync::Bound(from)));
@@ -372,7 +371,7 @@ impl Node {
     pub(crate) fn on_bound(&mut self, from: NodeId, binding: &Binding, effects: &mut Effects) {
         let Some(own) = &self.record.binding else { return };
         if own != binding {
-            // That a cluster was born elsewhere says more, and stays.
+            // Keep an earlier message about an existing cluster, which is more useful.
             let theirs = addresses(binding);
             let other = own.founders.iter().find(|founder| !binding.founders.contains(founder));
             self.birth.problem.get_or_insert_with(|| match other {
@@ -387,8 +386,8 @@ impl Node {
         self.consider_birth(effects);
     }
 
-    /// Slot 1 may be decided once all founders are bound. Most of them must still live: without a majority the cluster would be of no use from its
-    /// first day, and keep them from founding another.
+    /// Creates the cluster once all founders are bound and a majority is alive. Without a live majority, the cluster
+    /// would be unusable and would block a new bootstrap.
     fn consider_birth(&mut self, effects: &mut Effects) {
         let Some(binding) = &self.record.binding else { return };
         let (now, founders) = (self.now.instant, binding.founders.len());
@@ -411,7 +410,7 @@ impl Node {
         self.create_genesis(replica, effects);
     }
 
-    /// Makes the first group's replica and its machine, if they are not there.
+    /// Creates the first group's replica and state machine, unless they exist.
     pub(crate) fn create_genesis(&mut self, name: ReplicaName, effects: &mut Effects) {
         let Some(binding) = &self.record.binding else { return };
         let members = binding

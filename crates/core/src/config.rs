@@ -1,87 +1,86 @@
-//! What may be set about the protocol. Shared by all replicas of a node.
+//! The protocol settings, shared by all replicas of a node.
 
 use crate::types::FeatureLevel;
 use std::time::Duration;
 
-/// How a leader makes sure that it still leads before it answers a read.
+/// The way in which a leader confirms its leadership before it answers a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadMode {
-    /// A lease: no message per read, safe while clock *rates* drift less than [`Config::drift_ppm`] and nobody holds a machine with
-    /// its clock, as hypervisors do.
+    /// A lease, which needs no message per read. It is safe only while clock rates drift less than
+    /// [`Config::drift_ppm`], and no hypervisor pauses a host together with its clock.
     Lease,
-    /// A heartbeat round for all reads that came in during the one before: safe whatever clocks do.
+    /// A ReadIndex round that concurrent reads share. This default does not depend on clocks.
     Quorum,
 }
 
 /// The protocol's settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// How long a follower promises no other ballot after it answered the leader.
+    /// The lease length: a follower promises no other ballot for this long after a grant.
     pub lease: Duration,
-    /// The longest lease this node grants to anybody, whatever the leader asks for.
+    /// The longest lease that this node grants.
     pub lease_limit: Duration,
-    /// How far the rate of one clock may be off, in millionths. The leader's view of its lease is cut by it twice.
+    /// The bound on clock rate drift, in parts per million. See [`Config::cut`].
     pub drift_ppm: u64,
     /// Lease or quorum reads.
     pub read_mode: ReadMode,
-    /// How often a leader speaks when it has nothing to say.
+    /// The heartbeat interval.
     pub heartbeat: Duration,
-    /// Whether nodes speak for groups that have nothing to say themselves ([`crate::heartbeats`]).
+    /// True if the heartbeats of idle groups are coalesced ([`crate::heartbeats`]).
     pub covers: bool,
-    /// The least time without a leader before a replica stands for election. Drawn anew for every wait.
+    /// The lower bound of the randomized election timeout.
     pub election_min: Duration,
-    /// The most time without a leader before a replica stands for election.
+    /// The upper bound of the randomized election timeout.
     pub election_max: Duration,
-    /// How long a candidate waits for answers before it starts over.
+    /// The time that a candidate waits for replies before it restarts its campaign.
     pub candidate_patience: Duration,
-    /// A leader whose own disk has not finished a write for this long stops renewing its lease and goes silent.
+    /// A leader stops sending heartbeats if its own fsync takes longer than this.
     pub disk_stall: Duration,
-    /// How long after an entry of many commands fewer of them wait to become as many. Zero for not at all.
+    /// The time that a small batch waits to grow after a large one; zero disables the wait.
     pub linger: Duration,
-    /// Entries proposed and not yet decided at once.
+    /// The limit on a leader's undecided entries.
     pub pipeline_entries: u64,
-    /// Bytes of commands in one entry.
+    /// The limit on command bytes in one entry.
     pub entry_bytes: usize,
-    /// Commands waiting at a leader for a place in an entry.
+    /// The limit on commands queued at a leader.
     pub queue_commands: usize,
-    /// Bytes of commands waiting at a leader.
+    /// The limit on command bytes queued at a leader.
     pub queue_bytes: usize,
-    /// Bytes of entries in one message.
+    /// The limit on entry bytes in one message.
     pub message_bytes: usize,
-    /// Bytes sent to one member and not yet acknowledged.
+    /// The limit on unacknowledged bytes per member.
     pub peer_window_bytes: usize,
-    /// Reads waiting at a leader for a heartbeat round.
+    /// The limit on reads that wait at one replica.
     pub queue_reads: usize,
-    /// Bytes of applied entries kept in memory for members that lag, by all replicas of the node together.
+    /// The size of the node's cache of applied entries, which serves lagging members.
     pub log_memory_bytes: usize,
-    /// Decided slots kept on disk for members that lag, beyond what recovery needs.
+    /// The number of decided slots that a log retains on disk for lagging members.
     pub log_retain_slots: u64,
-    /// Bytes of a group's log that are kept on disk for the same, however few slots they are.
+    /// The limit on the bytes that a log retains on disk for lagging members.
     pub log_retain_bytes: usize,
-    /// Bytes of one snapshot chunk.
+    /// The size of a snapshot chunk.
     pub snapshot_chunk_bytes: usize,
-    /// How long without progress before a snapshot is asked for elsewhere, and how long one pins the log.
+    /// The time without progress after which a snapshot transfer is abandoned and stops pinning the log.
     pub snapshot_patience: Duration,
-    /// How long without a leader before a replica asks whether it is still a member.
+    /// The time without a leader after which a replica asks whether it is still a member.
     pub membership_patience: Duration,
-    /// How long a change of members may go on without a newcomer that comes further before it is given up.
+    /// The time without progress of the new learners after which a membership change is abandoned.
     pub change_patience: Duration,
-    /// How long it may go on at all: the group does nothing else meanwhile, and a newcomer that does not hold pace never catches up.
+    /// The longest duration of a membership change. A slow learner must not block other operations indefinitely.
     pub change_limit: Duration,
-    /// How often an unanswered message to another group is repeated.
+    /// The retransmission interval for messages to other groups.
     pub group_resend: Duration,
-    /// How often a leader asks its ring successor how busy it is, and a group further ahead for the way on.
+    /// The interval between neighbour probes.
     pub look_around: Duration,
-    /// How long a takeover may wait for the loser's vote before it is aborted: the longest that positions stay sealed.
+    /// The time that a range transfer waits for the source's vote before it aborts.
     pub seal_patience: Duration,
-    /// How long an order of a group operation is tried before it is given up.
+    /// The time for which an admin operation is retried.
     pub order_patience: Duration,
-    /// The newest feature level this program understands.
+    /// The highest feature level that this release supports.
     pub feature_level: FeatureLevel,
-    /// The most replicas this node takes on. What is born here comes on top: it may have its data nowhere else.
+    /// The limit on replicas of this node. Children of splits are exempt, because their data may exist only here.
     pub max_replicas: usize,
-    /// The most replicas that this node takes in at once by changes of members, each until it has its first state. What is
-    /// born here is never refused.
+    /// The limit on new replicas that wait for their first snapshot. Children of splits are exempt.
     pub max_incoming: usize,
 }
 
@@ -126,7 +125,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// What of a lease term the leader itself may count on: its clock may be slow and the follower's fast.
+    /// Returns the part of a lease that the leader may rely on, if its clock is slow and the follower's is fast.
     #[must_use]
     pub fn cut(&self, term: Duration) -> Duration {
         let nanos = crate::time::nanos(term);

@@ -1,8 +1,8 @@
-//! What the consensus part keeps on disk: the records, and what is found after a restart.
+//! The records of the write-ahead log, and the state that is recovered from them.
 //!
-//! The core hands out [`Write`]s in batches, each under a [`crate::types::WriteId`]; the shell appends them to its log in that order and
-//! answers `Synced(id)` once everything up to `id` is on disk. A failed sync ends the process: after it nobody knows what
-//! the disk holds.
+//! The core emits [`Write`]s in batches, each with a [`crate::types::WriteId`]. The I/O layer appends the batches in
+//! order, and reports `Synced(id)` after the fsync. A failed fsync ends the process, because the disk's contents are
+//! then unknown.
 
 use crate::entry::Entry;
 use crate::group::Configuration;
@@ -12,153 +12,150 @@ use crate::types::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ReplicaName,
 use crate::{codec_enum, codec_struct};
 use std::collections::{BTreeMap, VecDeque};
 
-/// What a node knows of another node's past: enough to tell a rolled-back or cloned disk.
+/// The last known boot of a peer, used to detect a rolled-back or cloned disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerRecord {
-    /// The other node.
+    /// The peer's id.
     pub node: NodeId,
-    /// The highest boot counter it has shown.
+    /// The highest boot counter that the peer has presented.
     pub boot: u64,
-    /// The nonce it showed with it.
+    /// The nonce of that boot.
     pub nonce: u64,
-    /// A group went on without it, by an unsafe recovery: nobody listens to it again.
+    /// True if an unsafe recovery has permanently fenced the peer.
     pub condemned: bool,
 }
 
 codec_struct!(PeerRecord { node, boot, nonce, condemned });
 
-/// The founders' agreement about what cluster they found. The first binding a founder makes is its last.
+/// The initial members' agreement on the new cluster. A node never changes its binding.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Binding {
-    /// The cluster's id, minted by the founder that proposed the binding.
+    /// The cluster id, chosen by the founder that proposed the binding.
     pub cluster: ClusterId,
     /// The first group's id.
     pub group: GroupId,
     /// All founders: exact node ids with their peer addresses, sorted by id.
     pub founders: Vec<(NodeId, String)>,
-    /// Where the first group's clock starts.
+    /// The initial log time of the first group.
     pub log_time: LogTime,
 }
 
 codec_struct!(Binding { cluster, group, founders, log_time });
 
-/// How many boots back a node can show its nonces.
+/// The number of recent boots whose nonces a node keeps.
 pub const MAX_NONCES: usize = 64;
 
-/// What a node keeps about itself.
+/// A node's durable record about itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeRecord {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// How often this data directory was opened; rises before the first message of each boot.
+    /// The boot counter. It is incremented and fsynced before the first message of each start.
     pub boot: u64,
     /// The nonces of this boot and of those before it, newest first, at most [`MAX_NONCES`].
     pub nonces: Vec<u64>,
-    /// The cluster it belongs to, once it does.
+    /// The cluster id, once the node has bootstrapped or joined a cluster.
     pub cluster: Option<ClusterId>,
-    /// As a founder, what it is bound to.
+    /// The bootstrap binding, if the node is an initial member.
     pub binding: Option<Binding>,
-    /// The longest lease it ever granted to anybody, in nanoseconds: how long a restart waits.
+    /// The longest lease ever granted, in nanoseconds. After a restart, the node promises nothing for this long.
     pub longest_lease_nanos: u64,
-    /// Set when a peer refused it as rolled back, cloned or condemned: it never speaks under this id again.
+    /// True if a peer has rejected the node as rolled back, cloned or fenced. The id is never used again.
     pub given_up: bool,
 }
 
 codec_struct!(NodeRecord { node, boot, nonces, cluster, binding, longest_lease_nanos, given_up });
 
-/// How many bits a process has for the numbers that it gives away; those above are its boot.
+/// The width of the per-process part of a unique number. The higher bits hold the boot counter.
 pub(crate) const BOOT_BITS: u32 = 44;
 
-/// The same in releases that know the first feature level alone.
+/// The width of the per-process part in releases that support only feature level 1.
 pub(crate) const FIRST_BOOT_BITS: u32 = 32;
 
 impl NodeRecord {
-    /// The numbers that this process gives away begin behind this one: higher than those of earlier boots, and not used up in the
-    /// life of a process.
+    /// Returns the base for this process's unique numbers, which is above all numbers of earlier boots.
     #[must_use]
     pub const fn numbers_after(&self) -> u64 {
         self.boot << BOOT_BITS
     }
 }
 
-/// What a replica's acceptor has promised, beside its accepted entries.
+/// The durable state of an acceptor, apart from its entries.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct HardState {
-    /// No lower ballot is accepted.
+    /// The highest promised ballot.
     pub promised: Ballot,
-    /// Every slot up to here is decided and its entry in this log (or below the truncation) is the decided one.
+    /// Every slot up to this one is decided, and the log holds its decided entry unless truncated.
     pub decided: Slot,
-    /// Part of the format, and read by nobody: `promised` tells after a restart that ballot 1 was led before.
+    /// Unused; kept for compatibility of the format.
     pub led_round: u64,
 }
 
 codec_struct!(HardState { promised, decided, led_round });
 
-/// One durable change. Applied in order; a later record overrides an earlier one on the same thing.
+/// A record of the write-ahead log. Records are replayed in order, and later ones override earlier ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Write {
     /// Replaces the node's own record.
     Node {
-        /// The record.
+        /// The new record.
         record: NodeRecord,
     },
-    /// Remembers another node's boot counter.
+    /// Stores a peer's boot counter and fencing status.
     Peer {
-        /// The record.
+        /// The new record.
         record: PeerRecord,
     },
-    /// A replica comes to be: its log starts empty above `after`.
+    /// Creates a replica with an empty log.
     Create {
-        /// Its name.
+        /// The replica's name.
         replica: ReplicaName,
-        /// The last slot it does not keep.
+        /// The slot after which the log starts.
         after: Slot,
-        /// Who spoke to it first, if it came to be by that.
+        /// The peer to ask for the replica's first state.
         inviter: Option<ReplicaName>,
     },
-    /// Replaces a replica's promises.
+    /// Replaces a replica's hard state.
     Hard {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// The promises.
+        /// The new hard state.
         state: HardState,
     },
-    /// Accepts `entries` at consecutive slots from `first`, all in `ballot`, over whatever stood there. Slots above the
-    /// last are untouched.
+    /// Stores `entries` in consecutive slots, replacing earlier entries in those slots. Later slots are unchanged.
     Accept {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// The ballot.
+        /// The ballot in which the entries were accepted.
         ballot: Ballot,
         /// The slot of the first entry.
         first: Slot,
-        /// The entries.
+        /// The accepted entries.
         entries: Vec<Entry>,
     },
-    /// Forgets every slot up to and including `through`. Only issued below what the data store has flushed.
+    /// Discards the entries up to `through`, which the data store has flushed.
     Truncate {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// The last slot forgotten.
+        /// The last discarded slot.
         through: Slot,
     },
-    /// The replica is gone for good: its log is dropped, and no replica of this group of this or an earlier incarnation
-    /// lives on this node again.
+    /// Deletes a replica's log, and permanently forbids this and earlier incarnations on the node.
     Tombstone {
-        /// The name that never answers again.
+        /// The deleted replica.
         replica: ReplicaName,
-        /// The configuration that does without it.
+        /// The highest forbidden incarnation, derived from the configuration that removed the replica.
         removed_by: Incarnation,
-        /// Where its group went, if it was merged.
+        /// The merge that ended the group, if any.
         merged: Option<Merger>,
-        /// The newest configuration it knew: whom another removed replica may ask.
+        /// The replica's newest configuration, for answering other removed replicas.
         configuration: Option<Configuration>,
     },
 }
 
 impl Write {
-    /// Whether it has a right to the log's reserve by what it is. Clients' commands have none, nor has a decided mark, which goes with
-    /// them; both may be given one ([`crate::effects::Effects::presses`]).
+    /// Returns true if this kind of record may always use the disk reserve. Client commands and hard states need
+    /// explicit permission ([`crate::effects::Effects::presses`]).
     #[must_use]
     pub fn uses_reserve(&self) -> bool {
         match self {
@@ -172,7 +169,7 @@ impl Write {
         }
     }
 
-    /// Bytes that it takes in memory and on disk, near enough for limits.
+    /// Returns the approximate size in bytes.
     #[must_use]
     pub fn weight(&self) -> usize {
         match self {
@@ -197,45 +194,45 @@ codec_enum!(Write {
     7 => Tombstone { replica, removed_by, merged, configuration },
 });
 
-/// Where a merged group went.
+/// The destination of a merged group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Merger {
-    /// The group that took over.
+    /// The merge target.
     pub into: GroupId,
-    /// The slot at which it did.
+    /// The slot of the merge in the target's log.
     pub at: Slot,
 }
 
 codec_struct!(Merger { into, at });
 
-/// The durable note that a replica is gone for good.
+/// The durable record of a deleted replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tombstone {
-    /// Its name.
+    /// The deleted replica.
     pub replica: ReplicaName,
-    /// The incarnation that did without it.
+    /// The highest forbidden incarnation, derived from the configuration that removed the replica.
     pub removed_by: Incarnation,
-    /// Where its group went, if it was merged.
+    /// The merge that ended the group, if any.
     pub merged: Option<Merger>,
-    /// The newest configuration it knew.
+    /// The replica's newest configuration.
     pub configuration: Option<Configuration>,
 }
 
 codec_struct!(Tombstone { replica, removed_by, merged, configuration });
 
-/// The most replicas that are gone of which the last members are remembered, for those that ask. Of the others the name is left.
+/// The number of recent tombstones that keep their configuration. Older tombstones drop it.
 const MOST_TOLD: usize = 8192;
 
-/// Replicas that are gone, the last one of each group.
+/// The latest tombstone of each group.
 #[derive(Clone, Default, Debug)]
 pub struct Tombstones {
     by_group: BTreeMap<GroupId, Tombstone>,
-    /// Those that have a configuration, the oldest first as far as this process knows.
+    /// The groups whose tombstone has a configuration, in insertion order.
     told: VecDeque<GroupId>,
 }
 
 impl Tombstones {
-    /// Adds one, unless a later one of its group is there.
+    /// Adds a tombstone, unless the group has one for a later incarnation.
     pub fn insert(&mut self, gone: Tombstone) {
         let group = gone.replica.group;
         if self.by_group.get(&group).is_some_and(|known| known.replica.incarnation > gone.replica.incarnation) {
@@ -247,7 +244,7 @@ impl Tombstones {
         self.by_group.insert(group, gone);
         while self.told.len() > MOST_TOLD {
             let oldest = self.told.pop_front();
-            // Whoever was buried again since has its place farther behind.
+            // A group with a newer tombstone appears again later in the queue.
             let oldest = oldest.filter(|group| !self.told.contains(group));
             if let Some(gone) = oldest.and_then(|group| self.by_group.get_mut(&group)) {
                 gone.configuration = None;
@@ -255,13 +252,13 @@ impl Tombstones {
         }
     }
 
-    /// The last one of a group.
+    /// Returns a group's latest tombstone.
     #[must_use]
     pub fn get(&self, group: GroupId) -> Option<&Tombstone> {
         self.by_group.get(&group)
     }
 
-    /// All of them, by group.
+    /// Returns all tombstones, ordered by group.
     pub fn iter(&self) -> impl Iterator<Item = &Tombstone> {
         self.by_group.values()
     }
@@ -275,39 +272,37 @@ impl FromIterator<Tombstone> for Tombstones {
     }
 }
 
-/// A live replica as the log remembers it.
+/// A replica as recovered from the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecoveredReplica {
-    /// Its name.
+    /// The replica's name.
     pub replica: ReplicaName,
-    /// Who spoke to it first, if it came to be by that.
+    /// The peer to ask for the replica's first state.
     pub inviter: Option<ReplicaName>,
-    /// Its promises.
+    /// The last persisted hard state.
     pub hard: HardState,
-    /// The last slot forgotten.
+    /// The last truncated slot.
     pub truncated: Slot,
-    /// The accepted entries above it, rising; each slot once, with the ballot it was last accepted in. Those that the replica's
-    /// machine has applied may be left out but for the last of them, which tells that the log holds all the others: they are read
-    /// back for whoever lags.
+    /// The accepted entries in slot order, each with its latest ballot. Applied entries may be omitted, except the last
+    /// one, whose presence shows that the log on disk holds all the others.
     pub entries: Vec<(Slot, Ballot, Entry)>,
 }
 
-/// Everything the log remembers.
+/// The state recovered from the log.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Recovered {
     /// The node's own record; `None` on an empty disk.
     pub node: Option<NodeRecord>,
-    /// What is known of other nodes, by id.
+    /// The peer records, ordered by id.
     pub peers: Vec<PeerRecord>,
     /// Live replicas, by group.
     pub replicas: Vec<RecoveredReplica>,
-    /// Replicas that are gone for good.
+    /// The tombstones of deleted replicas.
     pub tombstones: Vec<Tombstone>,
 }
 
 impl Recovered {
-    /// Leaves out what a log need not read back at a start: what the replica's machine has applied, or that of another group that took it
-    /// over, but for the last entry. For disks that are kept in memory: one with files does not read it.
+    /// Drops the applied entries except the last, as the real log does at start. In-memory test disks call this.
     pub fn leave_out_applied(&mut self, machines: &Machines) {
         for replica in &mut self.replicas {
             let is_merged = machines.merged.iter().any(|(name, _)| *name == replica.replica);
@@ -315,7 +310,7 @@ impl Recovered {
             let applied = live.map_or(Slot(0), |(_, report)| report.applied);
             let applied = if is_merged { replica.hard.decided } else { applied };
             let held = replica.entries.iter().filter(|(slot, _, _)| *slot <= applied).count() as u64;
-            // Only of a log that has all of them the last one is read.
+            // Keep the last applied entry only if the log holds all applied entries.
             let has_all = held >= applied.0.saturating_sub(replica.truncated.0);
             let first = if has_all { applied } else { applied.next() };
             replica.entries.retain(|(slot, _, _)| *slot >= first);

@@ -1,8 +1,8 @@
-//! Everything a node wants done.
+//! The actions that the core asks the I/O layer to perform.
 //!
-//! The order of durability is kept inside the core: a message that tells of a promise is not in here until the disk has
-//! reported it. So the shell may carry the parts out in any order and side by side, with one rule: `writes` of one
-//! [`Effects`] go to the log as one batch, and batches in the order they came.
+//! The core enforces "persist before replying" itself: it emits a promise or an acknowledgement only after the fsync.
+//! The I/O layer may therefore perform the actions concurrently. Its one duty is to append the `writes` of each
+//! [`Effects`] as one batch, in order.
 
 use crate::durable::Write;
 use crate::entry::Entry;
@@ -12,136 +12,136 @@ use crate::time::LogTime;
 use crate::types::{FeatureLevel, GroupId, NodeId, ReplicaName, RequestId, Slot, WriteId};
 use bytes::Bytes;
 
-/// A message on its way out.
+/// A message to send.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outgoing {
-    /// To whom.
+    /// The recipient.
     pub to: NodeId,
-    /// Where that node is thought to listen.
+    /// The recipient's last known peer address.
     pub address: Option<String>,
-    /// Large and patient: must not stand before heartbeats.
+    /// True for a large message that must not delay heartbeats.
     pub bulk: bool,
-    /// What.
+    /// The payload.
     pub message: PeerMessage,
 }
 
-/// Why a request was not taken.
+/// The reason why a request was rejected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refused {
-    /// No replica of the group lives here.
+    /// This node has no replica of the group.
     NoReplica,
-    /// Another replica leads, or none does.
+    /// This replica cannot serve as leader.
     NotLeader {
-        /// Who, if known, with its peer address.
+        /// The leader and its peer address, if known.
         leader: Option<(NodeId, String)>,
     },
-    /// Too much is waiting.
+    /// The request queue is full.
     Overloaded,
-    /// The log's disk has no room.
+    /// The leader or a quorum is out of disk space.
     DiskFull,
-    /// The order makes no sense for the group as it is.
+    /// The admin operation is invalid in the group's current state.
     Invalid(String),
-    /// The order was given up half-way; what was decided stays. Given again it would most likely end so again.
+    /// The admin operation was abandoned; its decided steps remain. A retry would probably fail too.
     GivenUp(String),
-    /// Something else comes first: the same order may be given again at once.
+    /// The admin operation has a temporary obstacle, and may be retried at once.
     Later(String),
 }
 
-/// Answers that do not come from the state machine.
+/// A reply that does not come from the state machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// Not taken; nothing was or will be applied.
+    /// The request was rejected. A rejected write is never applied.
     Refused(Refused),
-    /// Taken, but leadership was lost before it was decided: it may or may not be applied.
+    /// The outcome is unknown, usually because leadership was lost after the proposal.
     Lost,
-    /// An operator's order is done.
+    /// An admin operation has succeeded.
     Done,
-    /// A split or a recovery is done.
+    /// A split or a recovery has created a new group.
     Born {
-        /// The group that has the upper part, or all.
+        /// The new group.
         child: GroupId,
     },
-    /// The read may go on: everything decided before it arrived is applied.
+    /// The read may proceed: every entry decided before it arrived is applied.
     ReadNow {
         /// The group to read from.
         group: GroupId,
     },
 }
 
-/// Decided entries for a group's machine.
+/// Decided entries for a group's state machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Apply {
-    /// The group.
+    /// The group's id.
     pub group: GroupId,
-    /// In slot order, following those handed out before.
+    /// The next entries, in slot order.
     pub entries: Vec<(Slot, Entry)>,
-    /// Who waits for the outcomes: for a slot, one request per command in order.
+    /// The requests that wait for outcomes: for each slot, one request per command.
     pub waiting: Vec<(Slot, Vec<RequestId>)>,
 }
 
-/// An order for a group's machine, carried out in order with its [`Apply`]s.
+/// A task for a group's state machine, which runs in order with the group's [`Apply`] batches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MachineOrder {
-    /// Create the machine in this state, unless it exists; answer `Installed`.
+    /// Creates the state machine unless it exists. The reply is `Installed`.
     Create {
-        /// The replica.
+        /// The replica's name.
         replica: ReplicaName,
-        /// The state.
+        /// The initial state.
         state: Box<GroupState>,
     },
-    /// List what is due at this log time; answer `Expired`.
+    /// Lists the keys that have expired at the given log time. The reply is `Expired`.
     Expired {
-        /// The group.
+        /// The group's id.
         group: GroupId,
         /// The leader's estimate of log time.
         due: LogTime,
     },
-    /// Count a slice of what the group holds; answer `Counted`.
+    /// Counts one slice of the group's data. The reply is `Counted`.
     Count {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// What is being counted; zero to pin the state as it is and begin.
+        /// The id of the running count; zero starts a new one.
         count: u64,
     },
-    /// Read a piece of a snapshot; answer `SnapshotRead`.
+    /// Reads a snapshot chunk. The reply is `SnapshotRead`.
     ReadSnapshot {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// Who asked.
+        /// The replica that requested the chunk.
         to: ReplicaName,
-        /// The snapshot's number; zero to pin a new one.
+        /// The snapshot's id; zero starts a new snapshot.
         snapshot: u64,
-        /// Where the last piece ended.
+        /// The end of the previous chunk.
         cursor: Option<Bytes>,
-        /// The size wanted.
+        /// The desired chunk size.
         bytes: usize,
     },
-    /// Store a piece of a snapshot in a fresh tablet; answer `SnapshotStored`, or after the last piece, once the snapshot
-    /// is switched in and flushed, `Installed`; either may take until the store has loaded what came before.
+    /// Stores a snapshot chunk in a new tablet. The reply is `SnapshotStored`, or `Installed` once the last chunk is
+    /// active and flushed. A reply may wait until the store has loaded earlier chunks.
     StoreSnapshot {
-        /// The replica to fill.
+        /// The receiving replica.
         replica: ReplicaName,
-        /// The snapshot's number at its sender.
+        /// The sender's id for the snapshot.
         snapshot: u64,
-        /// The sender, to tell snapshots of different senders apart.
+        /// The sender. Snapshot ids are unique only per sender.
         from: ReplicaName,
-        /// The piece.
+        /// The encoded chunk.
         chunk: Bytes,
     },
-    /// Nobody needs the replica's machine to take over anything any more: nothing is to wait for that.
+    /// Reports that a replica will import no more data, so that other replicas stop waiting for it.
     Spent {
-        /// The replica.
+        /// The replica's name.
         replica: ReplicaName,
     },
-    /// The replica is tombstoned: drop its data.
+    /// Deletes the data of a tombstoned replica.
     Destroy {
-        /// The replica.
+        /// The replica's name.
         replica: ReplicaName,
     },
 }
 
 impl MachineOrder {
-    /// The group whose machine it is for.
+    /// Returns the group that the task belongs to.
     #[must_use]
     pub fn group(&self) -> GroupId {
         match self {
@@ -157,49 +157,49 @@ impl MachineOrder {
 /// Old entries to read back from the log on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogRead {
-    /// The group.
+    /// The group's id.
     pub group: GroupId,
-    /// Who lags.
+    /// The lagging replica that needs the entries.
     pub to: ReplicaName,
-    /// The first slot.
+    /// The first slot to read.
     pub first: Slot,
-    /// The last slot of interest.
+    /// The last slot to read.
     pub last: Slot,
-    /// About how many bytes.
+    /// The approximate size limit.
     pub bytes: usize,
 }
 
-/// What must be done now.
+/// The actions that result from one batch of inputs.
 #[derive(Default, Debug)]
 pub struct Effects {
-    /// One atomic batch for the log, to be answered with `Synced` of [`Effects::write`].
+    /// One atomic batch for the log. After the fsync, the I/O layer reports `Synced` with [`Effects::write`].
     pub writes: Vec<Write>,
     /// The batch's id; `None` if there are no writes.
     pub write: Option<WriteId>,
-    /// The batch has a right to the log's reserve, whatever its writes are ([`Write::uses_reserve`]).
+    /// True if the batch may use the disk reserve regardless of [`Write::uses_reserve`].
     pub presses: bool,
-    /// Messages that may leave at once.
+    /// Messages that may be sent at once.
     pub messages: Vec<Outgoing>,
-    /// Answers to requests.
+    /// Replies to requests.
     pub replies: Vec<(RequestId, Reply)>,
-    /// Decided entries for the machines.
+    /// Decided entries for the state machines.
     pub applies: Vec<Apply>,
-    /// Orders for the machines.
+    /// Other tasks for the state machines.
     pub orders: Vec<MachineOrder>,
     /// Reads of the log on disk.
     pub log_reads: Vec<LogRead>,
-    /// Addresses to be asked who lives there; answered with `Answered`.
+    /// Addresses to contact with a handshake. Each reply becomes an input.
     pub dials: Vec<String>,
-    /// Somebody is missed: any other node that is known to live should be asked as well, one at a time, in the same way.
+    /// True if a replica is isolated, so that the I/O layer should also contact other live nodes, one at a time.
     pub seeks: bool,
-    /// The node has given up its id and must end.
+    /// True if the node has abandoned its id and must exit.
     pub give_up: bool,
-    /// A group has come to use features that this program does not know: it must end, its data stays good.
+    /// A group whose feature level this release does not support. The process must exit; its data stays valid.
     pub too_new: Option<(GroupId, FeatureLevel)>,
 }
 
 impl Effects {
-    /// Whether there is nothing to do.
+    /// Returns true if there is nothing to do.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()

@@ -1,4 +1,4 @@
-//! Log entries: what Paxos decides, one for each slot.
+//! Log entries: the values that Paxos decides, one for each slot.
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::command::Command;
@@ -6,39 +6,39 @@ use crate::types::Version;
 use crate::{codec_enum, codec_struct};
 use bytes::{Bytes, BytesMut};
 
-/// The most bytes of one entry's body.
+/// The maximum size of an entry's body.
 pub const MAX_ENTRY_BYTES: usize = 16 << 20;
 
-/// What an entry's body holds. The number is the format's tag.
+/// The type of an entry's body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EntryKind {
-    /// Nothing: a new leader's barrier, or a tick of log time.
+    /// An empty entry, such as a new leader's barrier or an update of log time.
     Noop,
     /// Client commands, each a byte string ([`crate::command::Command`]), applied in order.
     Commands,
-    /// A [`crate::group::Configuration`]: who the members are from the next slot on.
+    /// A [`crate::group::Configuration`], which takes effect from the next slot.
     Configuration,
-    /// Keys and idempotency records whose time has come ([`crate::group::Expiry`] list).
+    /// Deletes expired keys and idempotency records (a list of [`crate::group::Expiry`]).
     Expire,
-    /// A [`crate::types::FeatureLevel`] that every member understands.
+    /// Raises the group's [`crate::types::FeatureLevel`].
     FeatureLevel,
-    /// News of ring neighbours ([`crate::group::Link`] list).
+    /// Updates the links to ring neighbours (a list of [`crate::group::Link`]).
     Links,
     /// The upper part of the range goes to a new group ([`crate::ops::Split`]).
     Split,
-    /// The coordinator begins a takeover ([`crate::ops::Begin`]).
+    /// The target group starts a range transfer ([`crate::ops::Begin`]).
     Begin,
-    /// The participant votes ([`crate::ops::Prepare`]).
+    /// The source group seals the range and votes ([`crate::ops::Prepare`]).
     Prepare,
-    /// The coordinator decides ([`crate::ops::Decide`]).
+    /// The target group commits or aborts the transfer ([`crate::ops::Decide`]).
     Decide,
-    /// The participant learns the outcome ([`crate::ops::Resolve`]).
+    /// The source group applies the outcome ([`crate::ops::Resolve`]).
     Resolve,
-    /// What the group owed for an operation is done ([`crate::ops::OperationId`]).
+    /// Removes a finished operation from the outbox ([`crate::ops::OperationId`]).
     Settle,
-    /// Counters that were estimates come right ([`crate::group::Correction`]).
+    /// Corrects estimated counters ([`crate::group::Correction`]).
     Correct,
-    /// The group has lost its majority: its survivors go on as another group ([`crate::ops::Recover`]).
+    /// Replaces a group that has lost its majority with a new group ([`crate::ops::Recover`]).
     Recover,
 }
 
@@ -60,20 +60,20 @@ codec_enum!(EntryKind {
 });
 
 impl EntryKind {
-    /// Whether the entry changes the members, and so is decided only by majorities of the old and of the new set.
+    /// Returns true if the entry changes the members, and so needs a joint quorum.
     #[must_use]
     pub const fn changes_members(self) -> bool {
         matches!(self, Self::Configuration | Self::Recover)
     }
 
-    /// Whether the entry changes who holds or answers for positions. It withdraws the read word before it is proposed, and
-    /// nothing is proposed past it until it is decided.
+    /// Returns true if the entry changes the members or the served range. The leader closes the read gate before such
+    /// an entry, and proposes nothing further until it is decided.
     #[must_use]
     pub const fn is_structural(self) -> bool {
         self.changes_members() || self.moves_positions()
     }
 
-    /// Whether the entry changes which positions a machine of this node answers for, perhaps together with another one.
+    /// Returns true if the entry can change the range that a state machine serves.
     #[must_use]
     pub const fn moves_positions(self) -> bool {
         match self {
@@ -90,21 +90,21 @@ impl EntryKind {
         }
     }
 
-    /// Whether the entry has space reserved on a full disk: without it nothing could be mended.
+    /// Returns true if the entry may use the disk reserve. Internal entries may, so that a full group can be repaired.
     #[must_use]
     pub const fn uses_reserve(self) -> bool {
         !matches!(self, Self::Commands)
     }
 }
 
-/// How much room a node's disk has, the least first.
+/// The free space of a node's disk, in ascending order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub enum Room {
-    /// Only what has space reserved for it ([`EntryKind::uses_reserve`]).
+    /// The disk accepts only internal entries ([`EntryKind::uses_reserve`]).
     Reserve,
-    /// Also commands that only remove keys: with them users make room.
+    /// The disk also accepts deletes, so that users can free space.
     Removals,
-    /// For everything.
+    /// The disk accepts all entries.
     #[default]
     Enough,
 }
@@ -112,7 +112,7 @@ pub enum Room {
 codec_enum!(Room { 0 => Reserve, 1 => Removals, 2 => Enough });
 
 impl Room {
-    /// Whether a client's encoded [`Command`] has room.
+    /// Returns true if the disk accepts this encoded [`Command`].
     #[must_use]
     pub fn admits_command(self, command: &Bytes) -> bool {
         match self {
@@ -122,7 +122,7 @@ impl Room {
         }
     }
 
-    /// Whether an entry has room.
+    /// Returns true if the disk accepts this entry.
     #[must_use]
     pub fn admits(self, entry: &Entry) -> bool {
         let admits_all = |commands: Vec<Bytes>| commands.iter().all(|command| self.admits_command(command));
@@ -130,10 +130,10 @@ impl Room {
     }
 }
 
-/// The leader's clocks at the moment it made an entry.
+/// The leader's clock readings when it proposed an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EntryClock {
-    /// The leader's wall clock in microseconds: what versions are pushed up to.
+    /// The leader's wall clock in microseconds: a lower bound for the versions that the entry assigns.
     pub stamp: Version,
     /// Microseconds by which log time advances with this entry.
     pub advance_micros: u64,
@@ -141,31 +141,31 @@ pub struct EntryClock {
 
 codec_struct!(EntryClock { stamp, advance_micros });
 
-/// One log entry. Paxos looks at `kind` alone; the body stays bytes until it is applied.
+/// One log entry. Client commands in the body stay encoded until they are applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// What the body holds.
+    /// The type of the body.
     pub kind: EntryKind,
-    /// The leader's clocks.
+    /// The leader's clock readings.
     pub clock: EntryClock,
-    /// The body.
+    /// The encoded body.
     pub body: Bytes,
 }
 
 impl Entry {
-    /// An entry without a body.
+    /// Returns an entry without a body.
     #[must_use]
     pub const fn noop(clock: EntryClock) -> Self {
         Self { kind: EntryKind::Noop, clock, body: Bytes::new() }
     }
 
-    /// Bytes the entry takes in memory, on disk and on the wire, near enough for limits.
+    /// Returns the approximate size in bytes.
     #[must_use]
     pub fn weight(&self) -> usize {
         self.body.len() + 32
     }
 
-    /// Whether something may be due by log time once it is applied, that was not before.
+    /// Returns true if applying the entry can add a key or record with a TTL.
     #[must_use]
     pub fn may_set_deadline(&self) -> bool {
         let sets = |command: Bytes| Command::from_all(command).is_ok_and(|command| command.sets_deadline());

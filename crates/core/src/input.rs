@@ -1,4 +1,4 @@
-//! Everything that can happen to a node.
+//! The events that the I/O layer passes to the core.
 
 use crate::entry::Room;
 use crate::group::{GroupState, Link};
@@ -13,10 +13,10 @@ use crate::types::{
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// What the state machine reports after it applied entries, or came to be.
+/// A state machine's status after it was created or has applied entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MachineReport {
-    /// Of which incarnation's machine: a report may come after its replica has gone and another has come.
+    /// The replica's incarnation. A report can arrive after its replica has been replaced.
     pub incarnation: Incarnation,
     /// The last slot applied.
     pub applied: Slot,
@@ -24,258 +24,254 @@ pub struct MachineReport {
     pub stamp: Version,
     /// The replicated clock.
     pub log_time: LogTime,
-    /// When the next time-to-live ends.
+    /// The earliest TTL deadline.
     pub next_expiry: Option<LogTime>,
-    /// What formats the group may use.
+    /// The group's feature level.
     pub feature_level: FeatureLevel,
-    /// The group state as of its last structural change: configuration, range, links, lock, obligations. Its numbers that move with every
-    /// entry are outdated.
+    /// The group state as of the last change of its configuration, range, links, pending operation or outbox. Counters
+    /// that change with every entry are stale here.
     pub state: Arc<GroupState>,
-    /// Whether its counters are exact.
+    /// True if the counters of keys and bytes are exact.
     pub counted: bool,
 }
 
-/// One thing that happened. None of them is trusted: stale, repeated and hostile ones are ignored or refused.
+/// One event. The core ignores or rejects stale, duplicate and malformed inputs.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Time has passed: a deadline may have come.
+    /// A timer may have expired.
     Tick,
-    /// A message came over a connection whose hello was accepted.
+    /// A message arrived from a peer whose handshake was accepted.
     Message {
-        /// The node at the other end.
+        /// The sender.
         from: NodeId,
-        /// What it said.
+        /// The payload.
         message: PeerMessage,
     },
-    /// Everything up to this batch of writes is on disk.
+    /// The log has fsynced all batches up to `write`.
     Synced {
-        /// The batch.
+        /// The last durable batch.
         write: WriteId,
     },
-    /// A disk runs short, or does no more. Meanwhile the logs keep little for those that lag.
+    /// Free disk space became low, or is back to normal. While it is low, logs retain few entries for lagging members.
     Short {
-        /// Whether it does.
+        /// True if disk space is low.
         short: bool,
     },
-    /// Much waits in memory for machines that stand still, or does no more. Meanwhile their replicas take no more values. Other replicas do: what they
-    /// lack may be what those machines wait for.
+    /// The backlog of entries for stalled state machines went over its limit, or fell back. While it is over the limit,
+    /// stalled replicas accept no new values. Other replicas still do, because their progress can end a stall.
     Congested {
-        /// Whether it does.
+        /// True if the backlog is over its limit.
         congested: bool,
     },
-    /// The disk has more or less room than before.
+    /// The disk's level of free space has changed.
     Room {
-        /// How much.
+        /// The new level.
         room: Room,
     },
-    /// A client wants a command decided.
+    /// A client submits a write.
     Propose {
-        /// Names the answer.
+        /// The id for the reply.
         request: RequestId,
-        /// The group it is for.
+        /// The addressed group.
         group: GroupId,
         /// The encoded command.
         command: Bytes,
     },
-    /// A client wants to read, linearizably, and the read word did not allow it.
+    /// A client requests a linearizable read that no lease covers.
     Read {
-        /// Names the answer.
+        /// The id for the reply.
         request: RequestId,
-        /// The group it is for.
+        /// The addressed group.
         group: GroupId,
     },
-    /// Clients want to read linearizably at this replica, whether or not it leads.
+    /// Clients request linearizable reads at this replica, which need not lead.
     ///
-    /// - The leader treats it exactly like [`Input::Read`].
-    /// - A voting follower includes it in its next ask to the leader. It replies
-    ///   [`Reply::ReadNow`](crate::effects::Reply::ReadNow) once it has applied the slot that the leader vouched for.
-    /// - The reply is [`Refused::NotLeader`](crate::effects::Refused::NotLeader) at once at a learner, without a known
-    ///   leader, during a snapshot or an unsafe recovery, and while the group's feature level is below
-    ///   [`FeatureLevel::MEMBER_READS`]. A waiting read gets the same reply when one of these begins, and at the latest
-    ///   after `election_min`. The reply is `NoReplica` if the replica is deleted, and `Overloaded` if `queue_reads`
-    ///   inputs wait.
+    /// - A leader treats the input exactly like [`Input::Read`].
+    /// - A voting follower includes it in its next ReadIndex request. It replies
+    ///   [`Reply::ReadNow`](crate::effects::Reply::ReadNow) once it has applied the read index.
+    /// - The reply is [`Refused::NotLeader`](crate::effects::Refused::NotLeader) at a learner, without a known leader,
+    ///   during a snapshot or an unsafe recovery, and below [`FeatureLevel::MEMBER_READS`]. A waiting read gets that
+    ///   reply as soon as one of these conditions holds, and at the latest after `election_min`.
+    /// - The reply is `NoReplica` if the replica is deleted, and `Overloaded` if `queue_reads` inputs are waiting.
     ///
-    /// Every client read that the input stands for must have arrived before the input is stepped. After `ReadNow` the
-    /// shell has the same duties as after a leader's: it reads from *this group* only, checks that the group still
-    /// serves the key, and checks the generation of the read word. A key that has moved, even to a child on this node,
-    /// needs a new input. The shell must not delay applying while
-    /// [`Node::awaits_apply_for_read`](crate::node::Node::awaits_apply_for_read) holds.
+    /// All client reads of the input must have arrived before it is stepped. After `ReadNow`, the I/O layer reads from
+    /// this group only. It checks that the group still serves the key, and that the read gate's generation is
+    /// unchanged. A key that has moved, even to a local child, needs a new input. Entries must be applied without delay
+    /// while [`Node::awaits_apply_for_read`](crate::node::Node::awaits_apply_for_read) is true.
     MemberRead {
-        /// Names the answer.
+        /// The id for the reply.
         request: RequestId,
-        /// The group it is for.
+        /// The addressed group.
         group: GroupId,
-        /// How many client reads it stands for. A follower reports them to the leader
-        /// ([`Node::member_reads`](crate::node::Node::member_reads)); the leader ignores the number.
+        /// The number of client reads. A follower reports it to the leader for load statistics
+        /// ([`Node::member_reads`](crate::node::Node::member_reads)).
         reads: u32,
     },
-    /// The machine applied what it was handed.
+    /// A state machine has applied entries.
     Applied {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// Its state.
+        /// The state machine's new status.
         report: MachineReport,
     },
-    /// A machine was created, or a snapshot was switched in; either is durable.
+    /// A state machine was durably created, by bootstrap or from a snapshot.
     Installed {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// Its state.
+        /// The state machine's new status.
         report: MachineReport,
     },
-    /// The machine stands still before this slot: what it takes over from the replica beside it is not there yet.
+    /// A state machine is stalled: it must import a range that the local source replica has not sealed yet.
     Stalled {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// The slot that it cannot apply.
+        /// The slot that cannot be applied.
         slot: Slot,
     },
-    /// A split gave birth to a machine here.
+    /// A split or recovery has created the state machine of a child group.
     Born {
         /// The child's replica.
         child: ReplicaName,
-        /// Who leads the child in ballot 1.
+        /// The node that leads the child's first ballot.
         leader: NodeId,
         /// The child's state.
         report: MachineReport,
     },
-    /// A machine here ended: its group was merged into another.
+    /// A local state machine was merged into another group's.
     Merged {
-        /// The replica that has no machine any more.
+        /// The source replica, which no longer has a state machine.
         loser: ReplicaName,
-        /// The group that took over.
+        /// The merge target.
         into: GroupId,
-        /// The slot at which it did.
+        /// The slot of the merge in the target's log.
         at: Slot,
     },
     /// The data store is durable up to this slot.
     Flushed {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// The slot.
+        /// The last durable slot.
         slot: Slot,
     },
-    /// The machine's answer to an order to look for what has expired.
+    /// A state machine has listed its expired keys.
     Expired {
-        /// The group.
+        /// The group's id.
         group: GroupId,
         /// An encoded list of [`crate::group::Expiry`]; empty if nothing is due.
         body: Bytes,
-        /// When the next time-to-live ends, at the earliest.
+        /// A lower bound for the next TTL deadline.
         next_expiry: Option<LogTime>,
     },
-    /// The machine's answer to an order to count: a slice is done.
+    /// A state machine has counted one slice of its data.
     Counted {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// Names what is being counted, for the next order; zero if it is no more, and counting begins anew.
+        /// The id with which to continue the count; zero if the count was cancelled.
         count: u64,
         /// After the last slice: an encoded [`crate::group::Correction`].
         correction: Option<Bytes>,
     },
-    /// The machine's answer to an order to read a piece of a snapshot.
+    /// A state machine has read a snapshot chunk.
     SnapshotRead {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// Who asked.
+        /// The replica that requested the chunk.
         to: ReplicaName,
-        /// It.
+        /// The chunk and its position in the snapshot.
         piece: Piece,
     },
-    /// The machine's answer to an order to store a piece of a snapshot.
+    /// The applier has stored or rejected a snapshot chunk.
     SnapshotStored {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// The snapshot's number at its sender.
+        /// The sender's id for the snapshot.
         snapshot: u64,
-        /// Where the next piece begins; `None` if the piece was refused as damaged or stale and the fetch starts over.
+        /// The start of the next chunk; `None` if the chunk was rejected and the transfer must restart.
         cursor: Option<Bytes>,
-        /// It was refused because it leaves out what this group here is still to take over.
+        /// The local group that caused the rejection, because it still needs data that the snapshot would discard.
         awaits: Option<GroupId>,
     },
     /// Entries read back from the log on disk.
     LogRead {
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// Who lags.
+        /// The lagging replica that needs the entries.
         to: ReplicaName,
-        /// The first slot asked for.
+        /// The first requested slot.
         first: Slot,
-        /// The entries found there, consecutive from `first`; empty if they are gone.
+        /// Consecutive entries from `first`; empty if they could not be read.
         entries: Vec<crate::entry::Entry>,
     },
-    /// An operator orders a change of members.
+    /// An operator or a policy requests a membership change.
     ChangeMembers {
-        /// Names the answer.
+        /// The id for the reply.
         request: RequestId,
-        /// The group.
+        /// The group's id.
         group: GroupId,
         /// Nodes to add as voters, with their peer addresses.
         add: Vec<(NodeId, String)>,
         /// Nodes to remove.
         remove: Vec<NodeId>,
-        /// The version that the group's configuration must have, so that of two who saw the same members only one is heard; `None`
-        /// for whatever it is.
+        /// The expected configuration version, which makes the request a compare-and-swap; `None` accepts any.
         version: Option<ConfigurationVersion>,
     },
-    /// An operator orders the leader to let another member lead.
+    /// An operator or a policy requests a leadership transfer.
     HandOver {
-        /// Names the answer.
+        /// The id for the reply.
         request: RequestId,
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// The member that shall lead.
+        /// The new leader.
         to: NodeId,
     },
-    /// An operator or a policy orders a group operation.
+    /// An operator or a policy requests a split, merge or repartition.
     Reshape {
-        /// Names the answer.
+        /// The id for the reply.
         request: RequestId,
-        /// The group that is to act: the one to split, or the one to gain.
+        /// The group to split, or the target of the range transfer.
         group: GroupId,
-        /// What it is to do.
+        /// The requested operation.
         order: Order,
-        /// Only while its range has this version: who ordered it saw no other.
+        /// The range version that the group must have, if given.
         range_version: Option<RangeVersion>,
-        /// Only if it is this neighbour that loses, while its range has this version.
+        /// The expected source group and its range version, if given.
         loser: Option<(GroupId, RangeVersion)>,
     },
-    /// An operator orders that a group go on with these members alone, for it has lost its majority for good. Unsafe:
-    /// [`crate::ops::recovery`].
+    /// An operator requests the unsafe recovery of a group that has lost its majority ([`crate::ops::recovery`]).
     Recover {
-        /// Names the answer.
+        /// The id for the reply.
         request: RequestId,
-        /// The group.
+        /// The group's id.
         group: GroupId,
-        /// With whom, and what is known beside.
+        /// The survivors, and the operator's view of the ring.
         order: RecoveryOrder,
     },
-    /// An operator tells that groups go on without these nodes: nobody is to listen to them again.
+    /// An operator permanently fences nodes before a recovery.
     Condemn {
-        /// Names the answer, which comes once the disk knows.
+        /// The id for the reply, which is sent after the fsync.
         request: RequestId,
-        /// The nodes.
+        /// The nodes to fence.
         nodes: Vec<NodeId>,
     },
-    /// Groups were heard of that may lie next to, or know a loser of, one which [`Node::seeking_neighbours`](crate::node::Node::seeking_neighbours) named: hints.
+    /// Routing hints for a group that [`Node::seeking_neighbours`](crate::node::Node::seeking_neighbours) returned.
     Found {
-        /// The group that is led here.
+        /// The group that this node leads.
         group: GroupId,
-        /// What was heard.
+        /// Groups that may be its neighbours, or may know its silent source group.
         links: Vec<Link>,
     },
-    /// A node answered at an address of the founders or seeds.
+    /// A node has replied to a handshake that the core requested.
     Answered {
-        /// The address asked.
+        /// The contacted address.
         address: String,
-        /// Who lives there.
+        /// The node at that address.
         node: NodeId,
-        /// The cluster it belongs to, if any.
+        /// The node's cluster, if it has one.
         cluster: Option<ClusterId>,
     },
-    /// A peer refused this node's hello because its disk was rolled back or cloned, or a group went on without it.
+    /// A peer has rejected this node's handshake, because this node is rolled back, cloned or fenced.
     RolledBack {
-        /// Who said so.
+        /// The rejecting peer.
         by: NodeId,
     },
 }

@@ -1,7 +1,7 @@
-//! What nodes say to each other.
+//! The messages between nodes. `docs/internals/messages.md` lists them with their senders and handlers.
 //!
-//! A message may be lost, repeated, delayed and reordered; nothing here relies on the transport for more than keeping the
-//! bytes of one message together. Every message between replicas carries both full names.
+//! Messages may be lost, duplicated, delayed and reordered. Every message between replicas names the group, node and
+//! incarnation of both ends.
 
 use crate::durable::{Binding, PeerRecord};
 use crate::entry::{Entry, Room};
@@ -16,27 +16,27 @@ use bytes::Bytes;
 /// The version of every message format below; both ends of a connection agree on one.
 pub const WIRE_VERSION: u16 = 1;
 
-/// What lets a candidate pass over leases that its predecessor has released.
+/// Proof that a former leader has released its leases, so that voters need not wait for them to expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {
     /// The ballot whose leases are released.
     pub ballot: Ballot,
-    /// The last send stamp its leader let out: grants up to it are released, later ones are not.
+    /// The leader's last send time. Only grants for messages up to this time are released.
     pub stamp: Instant,
 }
 
 codec_struct!(Ticket { ballot, stamp });
 
-/// Why a ballot was not promised or accepted.
+/// The reason why a ballot was not promised or accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
     /// A higher ballot was promised.
     Promised,
-    /// A lease granted to another ballot, or a restart wait, has not ended.
+    /// Another ballot may still hold a lease, or its leader is still active.
     Lease,
-    /// The asked replica knows a later configuration; the asker should catch up.
+    /// The voter knows a newer configuration, so the candidate must catch up.
     Configuration,
-    /// There is no such replica, and its node takes in no more for the moment.
+    /// The node has no capacity for a new replica, or does not support the group's feature level.
     NoRoom,
 }
 
@@ -45,204 +45,203 @@ codec_enum!(Refusal { 1 => Promised, 2 => Lease, 3 => Configuration, 4 => NoRoom
 /// One accepted entry as a promise reports it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AcceptedEntry {
-    /// Where.
+    /// The entry's slot.
     pub slot: Slot,
-    /// In which ballot.
+    /// The ballot in which the entry was accepted.
     pub ballot: Ballot,
-    /// What.
+    /// The accepted entry.
     pub entry: Entry,
 }
 
 codec_struct!(AcceptedEntry { slot, ballot, entry });
 
-/// A piece of a snapshot on its way.
+/// A snapshot chunk with its position in the snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
-    /// Which snapshot, by the sender's number; zero if the one asked for is no more.
+    /// The sender's id for the snapshot; zero if the requested snapshot is unavailable.
     pub snapshot: u64,
-    /// The slot it is of.
+    /// The last slot that the snapshot includes.
     pub slot: Slot,
-    /// The cursor it was asked for with; `None` for the first piece.
+    /// The cursor of the request; `None` for the first chunk.
     pub cursor: Option<Bytes>,
-    /// The cursor to ask for the next piece with; `None` after the last.
+    /// The cursor for the next request; `None` after the last chunk.
     pub after: Option<Bytes>,
-    /// What it holds ([`crate::group`] defines it), checksummed.
+    /// The encoded, checksummed data; see [`crate::group`].
     pub chunk: Bytes,
 }
 
 codec_struct!(Piece { snapshot, slot, cursor, after, chunk });
 
-/// From one replica of a group to another.
+/// A message between two replicas of one group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message {
-    /// Would you promise this ballot? Binds nobody.
+    /// Asks whether the voter would promise a ballot. It changes no state.
     PreVote {
-        /// The ballot the asker would use.
+        /// The ballot that the candidate would use.
         ballot: Ballot,
-        /// The asker's configuration.
+        /// The candidate's configuration version.
         configuration: ConfigurationVersion,
-        /// What the asker knows decided.
+        /// The candidate's decided slot.
         decided: Slot,
-        /// What lets it pass over leases, after a hand-over.
+        /// The previous leader's release of its leases, if any.
         ticket: Option<Ticket>,
     },
-    /// Answer to a pre-vote.
+    /// The reply to a pre-vote.
     PreVoted {
-        /// The ballot asked about.
+        /// The ballot of the pre-vote.
         ballot: Ballot,
-        /// `None` for yes.
+        /// The reason for a rejection; `None` grants the pre-vote.
         refusal: Option<Refusal>,
-        /// The highest ballot the answerer has promised.
+        /// The voter's promised ballot.
         promised: Ballot,
-        /// What the answerer knows decided.
+        /// The voter's decided slot.
         decided: Slot,
     },
-    /// Phase 1a.
+    /// Phase 1a: requests a promise.
     Prepare {
         /// The new ballot.
         ballot: Ballot,
-        /// The configuration whose majority is asked.
+        /// The candidate's configuration version.
         configuration: ConfigurationVersion,
-        /// What the candidate knows decided: lower slots need no report.
+        /// The candidate's decided slot. The field is sent but not read.
         decided: Slot,
-        /// What lets it pass over leases, after a hand-over.
+        /// The previous leader's release of its leases, if any.
         ticket: Option<Ticket>,
     },
-    /// Phase 1b, sent once the promise is on disk.
+    /// Phase 1b: a promise, sent after its fsync.
     Promise {
         /// The promised ballot.
         ballot: Ballot,
-        /// What the acceptor knows decided; it reports nothing up to here, and a candidate below catches up first.
+        /// The voter's decided slot. Entries up to it are not reported.
         decided: Slot,
-        /// The last slot the acceptor has forgotten.
+        /// The last slot that the voter has truncated.
         truncated: Slot,
-        /// Every slot above `decided` it has accepted, rising.
+        /// The voter's accepted entries above `decided`, in slot order.
         accepted: Vec<AcceptedEntry>,
     },
-    /// A prepare or accept was not followed.
+    /// Rejects a `Prepare` or an `Accept`.
     Refuse {
-        /// The ballot refused.
+        /// The rejected ballot.
         ballot: Ballot,
-        /// Why.
+        /// The reason for the rejection.
         refusal: Refusal,
         /// The highest ballot promised.
         promised: Ballot,
-        /// What the refuser knows decided.
+        /// The sender's decided slot.
         decided: Slot,
     },
-    /// Phase 2a: the leader's stream; without entries, its heartbeat.
+    /// Phase 2a: replicates entries (Raft's AppendEntries). Without entries, it is a heartbeat.
     Accept {
         /// The leader's ballot.
         ballot: Ballot,
-        /// The leader's boot clock when it sent this; rises with every message.
+        /// The send time on the leader's monotonic clock. It increases with every message.
         stamp: Instant,
-        /// The lease asked for, in nanoseconds; zero for none.
+        /// The requested lease, in nanoseconds; zero for none.
         lease_nanos: u64,
-        /// The slot of the first entry, or, without entries, of the next that will come.
+        /// The slot of the first entry; in a heartbeat, the next slot that the leader will send.
         first: Slot,
         /// Entries at consecutive slots.
         entries: Vec<Entry>,
         /// Every slot up to here is decided.
         decided: Slot,
-        /// The receiver's ask that this answers: when it was heard, everything acknowledged lay at or below `decided`. Zero
-        /// for none.
+        /// The freshness request that this message answers; zero for none. `decided` covers every write acknowledged
+        /// before that request.
         vouches: u64,
-        /// Up to here the receiver's disk is to take entries out of its reserve, if it has no room for them: a majority has none
-        /// either, and something stands behind them that has a right to it. Zero for none.
+        /// The slot up to which a follower with a full disk must use its reserve; zero for none.
         press: Slot,
     },
-    /// Phase 2b, cumulative: everything up to `through` is on disk here, accepted in this ballot or decided.
+    /// Phase 2b: a cumulative acknowledgement. Every entry up to `through` is fsynced, and is either decided or
+    /// accepted in this ballot.
     Accepted {
         /// The leader's ballot.
         ballot: Ballot,
-        /// The newest stamp heard from it: what a lease is counted from.
+        /// The send time of the last `Accept`. It confirms ReadIndex rounds, and is the start of a lease.
         stamp: Instant,
-        /// How long a lease was granted from when that stamp was heard, in nanoseconds; zero for none.
+        /// The granted lease, in nanoseconds; zero for none.
         lease_nanos: u64,
-        /// The last slot of the gapless stream that is on disk.
+        /// The slot up to which the follower's log is contiguous and fsynced.
         through: Slot,
-        /// The stream has a gap: the leader goes back to this slot.
+        /// The slot from which the leader must resend, if the follower has found a gap.
         want: Option<Slot>,
-        /// The last slot applied here.
+        /// The last applied slot that the follower could restore after a crash.
         applied: Slot,
-        /// The newest feature level this node understands.
+        /// The highest feature level that the follower supports.
         level: FeatureLevel,
-        /// Asks the leader to vouch for what it knows decided; a number that the sender uses once.
+        /// The number of the follower's current freshness request, for bounded-staleness reads.
         ask: u64,
-        /// How much room the sender's disk has.
+        /// The free space of the follower's disk.
         room: Room,
     },
     /// Asks for decided entries.
     CatchUp {
-        /// The first slot wanted.
+        /// The first requested slot.
         first: Slot,
     },
-    /// Decided entries, as many as fit.
+    /// The reply to `CatchUp`, with as many decided entries as fit into a message.
     Decided {
         /// The slot of the first entry.
         first: Slot,
         /// Decided entries at consecutive slots.
         entries: Vec<Entry>,
-        /// What the sender knows decided.
+        /// The sender's decided slot.
         decided: Slot,
     },
-    /// The entries asked for are forgotten; only a snapshot helps.
+    /// The needed entries are truncated, so the receiver must fetch a snapshot.
     Truncated {
-        /// The last slot forgotten.
+        /// The last truncated slot.
         through: Slot,
     },
-    /// Asks for a piece of a snapshot.
+    /// Requests a snapshot chunk.
     SnapshotPull {
-        /// Which snapshot, by the sender's number; zero to begin a new one.
+        /// The snapshot's id; zero starts a new snapshot.
         snapshot: u64,
-        /// Where the last piece ended; `None` for the first piece.
+        /// The end of the previous chunk; `None` for the first chunk.
         cursor: Option<Bytes>,
     },
-    /// A piece of a snapshot.
+    /// The reply to `SnapshotPull`.
     SnapshotChunk {
-        /// It.
+        /// The chunk and its position in the snapshot.
         piece: Piece,
-        /// Groups that were split off, each with the slot: what one who has not applied that slot holds of them he must not
-        /// give up for this snapshot before he has them otherwise.
+        /// The group's children, each with the slot of its split. A receiver that has not applied a split must obtain
+        /// the child's data before it installs the snapshot.
         children: Vec<(GroupId, Slot)>,
     },
-    /// The leader has let go: stand for election at once.
+    /// Instructs the target of a leadership transfer to campaign at once (Raft's TimeoutNow).
     HandOver {
-        /// What lets the target pass over the leases.
+        /// The leader's release of its leases.
         ticket: Ticket,
     },
-    /// Am I still a member?
+    /// Asks whether the sender is still a member.
     AskMembership {
-        /// The asker's configuration.
+        /// The sender's configuration version.
         configuration: ConfigurationVersion,
     },
-    /// The newest configuration the teller has applied.
+    /// The reply to a membership query, or to any message from a removed replica.
     Membership {
-        /// It.
+        /// The newest configuration that the sender has applied.
         configuration: Configuration,
     },
-    /// The teller's group was merged into another here: it votes no more, but keeps its log up to the seal.
+    /// Reports that the group was merged. The sender no longer votes, but serves its log up to the seal.
     Merged {
-        /// What the teller knows decided.
+        /// The sender's decided slot.
         decided: Slot,
     },
-    /// A voter asks its leader which slot it must apply before it serves the reads that wait. Sent only in groups at
-    /// [`FeatureLevel::MEMBER_READS`] or above.
+    /// Requests the read index for the reads that wait at a follower. Requires [`FeatureLevel::MEMBER_READS`].
     ReadAsk {
         /// The leader's ballot; the sender has promised no higher one.
         ballot: Ballot,
-        /// A number that rises, and that no process of the sender uses twice.
+        /// The request number, which increases across restarts.
         ask: u64,
-        /// How many client reads arrived since the previous ask.
+        /// The number of client reads since the previous request.
         reads: u32,
     },
-    /// The answer to an ask, and to all earlier asks of the same process.
+    /// The reply to a ReadIndex request, and to all earlier requests of the same process.
     ReadVouch {
         /// The leader's ballot.
         ballot: Ballot,
-        /// The number of the ask.
+        /// The request number.
         ask: u64,
-        /// A decided slot. Every write acknowledged before the ask was sent is at or below it.
+        /// The read index: a decided slot that covers every write acknowledged before the request was sent.
         slot: Slot,
     },
 }
@@ -268,100 +267,100 @@ codec_enum!(Message {
     18 => ReadVouch { ballot, ask, slot },
 });
 
-/// A message with both full names.
+/// A message with its sender and recipient.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Envelope {
-    /// Who says it.
+    /// The sender.
     pub from: ReplicaName,
-    /// To whom. A replica ignores what is meant for another incarnation.
+    /// The recipient. A replica ignores messages for other incarnations.
     pub to: ReplicaName,
-    /// What.
+    /// The payload.
     pub message: Message,
 }
 
 codec_struct!(Envelope { from, to, message });
 
-/// Anything one node says to another once the connection stands.
+/// Any message between two nodes after the handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerMessage {
-    /// Between replicas.
+    /// A message between two replicas of one group.
     Replica {
         /// The message.
         envelope: Envelope,
     },
-    /// From a founder: bind yourself to this.
+    /// Asks an initial member to adopt a bootstrap binding.
     Bind {
-        /// What the sender is bound to.
+        /// The sender's fsynced binding.
         binding: Binding,
     },
-    /// From a founder: this is what I am durably bound to.
+    /// The reply to `Bind`.
     Bound {
-        /// It.
+        /// The sender's fsynced binding, which may differ from the proposed one.
         binding: Binding,
     },
-    /// Between groups.
+    /// A message between two groups.
     Group {
         /// The message.
         envelope: GroupEnvelope,
     },
-    /// To a replica that speaks to one that was merged away: its group is no more.
+    /// Notifies a replica that its group's merge is complete.
     Gone {
-        /// To whom.
+        /// The recipient.
         to: ReplicaName,
-        /// The group that took over.
+        /// The merge target.
         into: GroupId,
-        /// The slot at which it did.
+        /// The slot of the merge in the target's log.
         at: Slot,
     },
-    /// Asks to speak for groups that the sender leads and the receiver follows in ([`crate::heartbeats`]).
+    /// Proposes a set of groups whose heartbeats are coalesced ([`crate::heartbeats`]).
     Cover {
-        /// A number that no process of the sender uses twice; rises.
+        /// The proposal number, which increases across restarts.
         proposal: u64,
-        /// The groups.
+        /// Groups that the sender leads and the receiver follows.
         groups: Vec<Covered>,
     },
-    /// The sender goes by a cover.
+    /// Accepts a heartbeat set.
     Covered {
-        /// Which proposal it answers.
+        /// The number of the accepted proposal.
         proposal: u64,
-        /// What it calls the set of groups that it goes by: no process of the sender uses a number for two sets.
+        /// The id that the sender assigns to the set. It is unique across restarts.
         generation: u64,
-        /// Without these.
+        /// The proposed groups that the sender excludes.
         without: Vec<GroupId>,
     },
-    /// To every group of a generation: an Accept without entries.
+    /// A coalesced heartbeat: an empty `Accept` for every group in a set.
     Beat {
-        /// Which.
+        /// The id of the heartbeat set.
         generation: u64,
-        /// As in an Accept.
+        /// The send time on the leader's monotonic clock.
         stamp: Instant,
-        /// As in an Accept.
+        /// The requested lease, in nanoseconds; zero for none.
         lease_nanos: u64,
-        /// The receiver's ask that this answers, for every group but those below: when it was heard, the receiver had applied
-        /// everything acknowledged. Zero for none.
+        /// The freshness request that this message answers; zero for none. The receiver has applied every write
+        /// acknowledged before that request.
         vouches: u64,
-        /// For whom this does not vouch.
+        /// The groups for which the freshness reply does not hold.
         except: Vec<GroupId>,
     },
-    /// From every group of a generation: a lease granted.
+    /// Acknowledges a coalesced heartbeat for every group in the set.
     Beaten {
-        /// Which.
+        /// The id of the heartbeat set.
         generation: u64,
-        /// As in an Accepted.
+        /// The heartbeat's send time.
         stamp: Instant,
-        /// As in an Accepted.
+        /// The granted lease, in nanoseconds; zero for none.
         lease_nanos: u64,
-        /// As in an Accepted.
+        /// The number of the sender's current freshness request.
         ask: u64,
     },
-    /// The sender does not go by this generation any more.
+    /// Reports that the sender has dropped a heartbeat set.
     Uncovered {
-        /// Which.
+        /// The id of the heartbeat set.
         generation: u64,
     },
-    /// Hints for the shell, of which the core knows nothing.
+    /// A gossip message, which the I/O layer handles and the core ignores.
     Gossip {
-        /// As the gossip's own format has it.
+        /// The payload, in the gossip crate's format.
         datagram: Bytes,
     },
 }
@@ -381,8 +380,8 @@ codec_enum!(PeerMessage {
 });
 
 impl PeerMessage {
-    /// Takes out what is large and ends the encoding, if there is such a thing: a piece of a snapshot, which need not be copied to
-    /// be sent. What is left encodes with an empty byte string in its place.
+    /// Removes and returns the data of a snapshot chunk, so that it can be sent without a copy. The remaining message
+    /// encodes with an empty byte string at its end.
     #[must_use]
     pub fn take_tail(&mut self) -> Option<Bytes> {
         match self {
@@ -394,28 +393,27 @@ impl PeerMessage {
     }
 }
 
-/// How a node introduces itself on a connection.
+/// A node's handshake message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// The cluster it belongs to, if any yet.
+    /// The sender's cluster, if it has one.
     pub cluster: Option<ClusterId>,
-    /// Who it is.
+    /// The sender's id.
     pub from: NodeId,
-    /// Whom it believes to speak to, if it knows: a reused address must not reach the wrong node.
+    /// The expected recipient, if known. This detects an address that another node has reused.
     pub to: Option<NodeId>,
-    /// How often its data directory was opened.
+    /// The sender's boot counter.
     pub boot: u64,
-    /// A number drawn at this boot.
+    /// A random number chosen at this boot.
     pub nonce: u64,
-    /// Those of the boots before, newest first: a disk that was put back cannot show the ones it has missed, however often
-    /// it was started since.
+    /// The nonces of earlier boots, newest first. A restored disk lacks the nonces of the boots that it missed.
     pub earlier: Vec<u64>,
 }
 
 codec_struct!(Hello { cluster, from, to, boot, nonce, earlier });
 
 impl Hello {
-    /// Whether the sender had the boot that `seen` tells of: `None` if it is too long ago to show.
+    /// Returns whether the sender's history includes the boot `seen`; `None` if that boot is too old to check.
     #[must_use]
     pub fn remembers(&self, seen: &PeerRecord) -> Option<bool> {
         match self.boot.checked_sub(seen.boot) {
@@ -429,25 +427,25 @@ impl Hello {
     }
 }
 
-/// Why a connection is refused.
+/// The reason why a handshake is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HelloError {
-    /// The two belong to different clusters.
+    /// The two nodes belong to different clusters.
     #[error("the node belongs to another cluster")]
     OtherCluster,
-    /// The caller wanted somebody else.
+    /// The sender expected a different node at this address.
     #[error("another node lives at this address")]
     OtherNode,
-    /// The caller's disk was rolled back or cloned: a later boot of the same node was seen. It gives up its id.
+    /// A later boot of the sender is known, so its disk was rolled back or cloned. The sender abandons its id.
     #[error("a later boot of this node was seen: its disk was rolled back or cloned")]
     RolledBack,
-    /// The answering node has given up its own id.
+    /// The receiver has abandoned its own id.
     #[error("this node has given up its id")]
     GivenUp,
-    /// A group of the caller's has lost its majority and goes on without the caller. It gives up its id.
+    /// An unsafe recovery has fenced the sender. The sender abandons its id.
     #[error("a group has been recovered without this node: it is not listened to any more")]
     Condemned,
-    /// The number of the answering node's start is not on disk yet: nobody may be shown it, since the next start may bear it as well.
+    /// The receiver's boot counter is not fsynced yet. After a crash, the next start could reuse it.
     #[error("this node has yet to record its start")]
     Unrecorded,
 }

@@ -196,7 +196,7 @@ impl Replica {
             .map(|(slot, _, entry)| (slot, entry.clone()))
             .collect();
         let Some((last, _)) = entries.last() else { return };
-        assert_eq!(entries.len() as u64, last.0 - self.state.handed.0, "decided entries are handed out without a gap");
+        assert_eq!(entries.len() as u64, last.0 - self.state.handed.0, "decided entries are applied without a gap");
         if self.state.applied >= self.state.handed {
             self.state.moved_at = cx.now.instant;
         }

@@ -1,4 +1,4 @@
-//! A node comes up: its record, its replicas, and what the store holds of them.
+//! Node start: reconciles the recovered log with the state machines in the data store.
 
 use super::index::Index;
 use super::lifecycle::another_member;
@@ -17,8 +17,8 @@ use crate::types::{FeatureLevel, Incarnation, ReplicaName, Slot, WriteId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 impl Node {
-    /// A node as its disk remembers it, or a new one. `machines` is what the store holds.
-    /// The effects hold the record of this boot; until it is synced the node neither speaks nor listens.
+    /// Restores a node from its log and data store, or creates a new one. The returned effects write the boot counter.
+    /// The node handles no messages until that write is fsynced.
     pub fn recover(
         config: Config,
         boot: Boot,
@@ -77,7 +77,7 @@ impl Node {
             node.recover_replica(replica, &machines, &mut effects)?;
         }
         node.settle_merged(now, None, &mut effects);
-        // A lease of today's length may be granted from now on, to others and to itself.
+        // Persist the configured lease length now, so that grants need no further fsync.
         let lease = crate::time::nanos(node.config.lease);
         node.record.longest_lease_nanos = node.record.longest_lease_nanos.max(lease);
         node.write_record(&mut effects);
@@ -85,8 +85,8 @@ impl Node {
         Ok((node, effects))
     }
 
-    /// Machines without a replica in the log: born by a split whose replica the log had not heard of yet, or left over by a
-    /// process that died between the tombstone and the end of the data.
+    /// Handles state machines that have no replica in the log. A crash leaves one between a split and its `Create`
+    /// record, or between a tombstone and the deletion of the data.
     fn recover_orphans(
         &mut self,
         replicas: &[RecoveredReplica],
@@ -95,7 +95,7 @@ impl Node {
     ) -> Result<(), RecoverError> {
         let lives = |name: &ReplicaName| replicas.iter().any(|replica| replica.replica.group == name.group);
         for (name, report) in machines.live.iter().filter(|(name, _)| !lives(name)) {
-            // A founder that does not know yet that its cluster is born makes the first group anew once it does.
+            // A founder that has not persisted its cluster id recreates the first group when bootstrap completes.
             if name.incarnation == Incarnation(1) && self.may_host(*name) {
                 let inviter = another_member(*name, None, &report.state.configuration);
                 effects.writes.push(Write::Create { replica: *name, after: Slot(1), inviter });
@@ -106,7 +106,7 @@ impl Node {
                 effects.orders.push(MachineOrder::Destroy { replica: *name });
             }
         }
-        // The end of a former self's data was lost with the store, and the one that lives may never have data of its own.
+        // Delete the data of earlier incarnations, in case the crash lost the first deletion.
         let another = |name: &ReplicaName| {
             replicas.iter().any(|replica| replica.replica.group == name.group && replica.replica != *name)
         };

@@ -1,8 +1,8 @@
-//! What groups say to each other.
+//! The messages between groups.
 //!
-//! A message goes to every member of the other group that is known, or to the one that spoke for it last, and is taken by the
-//! one that leads it. Each may be lost, repeated and late: it carries all it needs, and whoever takes it looks at what is
-//! applied.
+//! A message goes to all known members of the other group, or to the node that last replied. Only the leader handles
+//! it. Messages may be lost, duplicated and delayed, so each is self-contained and is checked against the applied
+//! state.
 
 use super::{OperationId, Prepare, Surrender};
 use crate::group::{Configuration, Descriptor, Link};
@@ -10,149 +10,149 @@ use crate::policy::GroupLoad;
 use crate::types::{GroupId, NodeId, OperationCounter, RangeVersion, Slot};
 use crate::{codec_enum, codec_struct};
 
-/// A message with the groups it passes between.
+/// A message with its sending and receiving groups.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupEnvelope {
-    /// Whose leader says it.
+    /// The sending group.
     pub from: GroupId,
-    /// To whose leader.
+    /// The receiving group.
     pub to: GroupId,
-    /// What.
+    /// The payload.
     pub message: GroupMessage,
 }
 
 codec_struct!(GroupEnvelope { from, to, message });
 
-/// How a group votes.
+/// The source group's vote on a range transfer.
 #[expect(clippy::large_enum_variant, reason = "there are few of them at any time")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Vote {
-    /// Locked and sealed; this is what it gives up.
+    /// The source has sealed the range.
     Yes {
-        /// It.
+        /// The metadata of the sealed range.
         surrender: Surrender,
     },
-    /// Not at these versions, or not now.
+    /// The source is busy, or its versions have changed.
     No {
-        /// Why, for a person.
+        /// A human-readable reason.
         reason: String,
     },
 }
 
 codec_enum!(Vote { 1 => Yes { surrender }, 2 => No { reason } });
 
-/// What a coordinator's leader says of one of its operations.
+/// The status of a range transfer at its coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It is not decided.
+    /// The outcome is not available yet.
     Undecided,
-    /// It was committed at this slot of the coordinator.
+    /// The transfer was committed.
     Committed {
-        /// The slot.
+        /// The slot of the commit in the coordinator's log.
         at: Slot,
     },
-    /// It was aborted.
+    /// The transfer was aborted.
     Aborted,
 }
 
 codec_enum!(Standing { 1 => Undecided, 2 => Committed { at }, 3 => Aborted });
 
-/// From the leader of one group to that of another.
+/// A message between the leaders of two groups.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GroupMessage {
-    /// What are you?
+    /// Requests the group's current state before a range transfer.
     Inspect,
-    /// What the group is, as its leader has applied it.
+    /// The reply to `Inspect`, from the leader's applied state.
     Inspected {
         /// Range and members, with their versions.
         link: Link,
-        /// How many operations it has heard of.
+        /// The group's operation counter.
         operations: OperationCounter,
-        /// Who leads it.
+        /// The group's leader.
         leader: NodeId,
-        /// Whether an operation or a change of members is under way.
+        /// True if a group operation or a membership change is in progress.
         busy: bool,
     },
-    /// Take these nodes as your members, and let this one lead.
+    /// Asks the group to adopt the sender's members and leader.
     Align {
         /// The nodes, with their peer addresses.
         members: Vec<(NodeId, String)>,
-        /// Who is to lead.
+        /// The node that must lead.
         leader: NodeId,
     },
-    /// Phase 1.
+    /// Phase 1 of the two-phase commit: requests the source's vote.
     Prepare {
-        /// What is asked.
+        /// The proposed transfer.
         prepare: Prepare,
     },
-    /// The answer to it.
+    /// The reply to `Prepare`.
     Voted {
-        /// Of which operation.
+        /// The operation's id.
         operation: OperationId,
         /// The vote.
         vote: Vote,
     },
-    /// Phase 2.
+    /// Phase 2 of the two-phase commit: delivers the outcome.
     Resolve {
-        /// Of which operation.
+        /// The operation's id.
         operation: OperationId,
-        /// The coordinator's slot that committed it; `None` if it was aborted.
+        /// The slot of the commit in the coordinator's log; `None` for an abort.
         committed: Option<Slot>,
     },
-    /// The outcome is applied.
+    /// Acknowledges that the outcome is applied.
     Resolved {
-        /// Of which operation.
+        /// The operation's id.
         operation: OperationId,
     },
-    /// What became of it?
+    /// Asks the coordinator for the outcome of an operation.
     Ask {
-        /// Of which operation.
+        /// The operation's id.
         operation: OperationId,
     },
-    /// To the one who asked.
+    /// The coordinator's reply to an outcome query.
     Answer {
-        /// Of which operation.
+        /// The operation's id.
         operation: OperationId,
-        /// How it stands.
+        /// The operation's status.
         standing: Standing,
     },
-    /// This is what your neighbour is.
+    /// Sends a link update to a ring neighbour.
     Neighbour {
-        /// The teller.
+        /// The sender's current link.
         link: Link,
     },
-    /// From a node that hosts the group no more: these were its members when it last knew.
+    /// Redirects the sender of a request, because this node does not lead the group.
     Moved {
-        /// They.
+        /// The group's last known configuration.
         configuration: Configuration,
     },
-    /// What the hearer of a [`GroupMessage::Neighbour`] made of it.
+    /// The reply to [`GroupMessage::Neighbour`].
     Heard {
-        /// What was told: the same link.
+        /// The link that was received.
         of: Link,
-        /// It is applied, or what is known is as new. Else it is to be told again.
+        /// True if that link or a newer one is applied; false if the sender must retry.
         known: bool,
-        /// The hearer.
+        /// The replying group's own link.
         link: Link,
     },
-    /// Who is your far link at this level, and how busy are you ([`super::surroundings`])?
+    /// Requests a group's load and one of its far links ([`super::neighbour_probes`]).
     Look {
-        /// The level.
+        /// The level of the requested far link.
         level: u8,
-        /// The asker's range, to which its load belongs.
+        /// The sender's range version, to which its load refers.
         range_version: RangeVersion,
-        /// How busy the asker is, if its node has told it.
+        /// The sender's load, if known.
         load: Option<GroupLoad>,
     },
-    /// The answer to it. All of it is hints.
+    /// The reply to a probe. All its fields are hints.
     Seen {
-        /// Which level was asked for.
+        /// The requested level.
         level: u8,
-        /// Who answers.
+        /// The replying group.
         own: Descriptor,
-        /// Its link at that level, if it has one.
+        /// The group's far link at that level, if it has one.
         link: Option<Descriptor>,
-        /// How busy it is, if its node has told it.
+        /// The group's load, if known.
         load: Option<GroupLoad>,
     },
 }
@@ -175,8 +175,8 @@ codec_enum!(GroupMessage {
 });
 
 impl GroupMessage {
-    /// Whether whoever says it waits for the group it is meant for, so that a node where that group is not, or is not led, tells
-    /// where it is. Nothing else is answered so: two nodes that know no more of each other's group would go on for ever.
+    /// Returns true for a request that a non-leader answers with `Moved`. Replies are never redirected, because two
+    /// nodes could then redirect each other endlessly.
     #[must_use]
     pub fn asks(&self) -> bool {
         match self {
@@ -192,7 +192,7 @@ impl GroupMessage {
             | Self::Answer { .. }
             | Self::Heard { .. }
             | Self::Moved { .. }
-            // Who does not find the leader asks all members, and gives up a far link that nobody answers for.
+            // A probe has its own retry, which goes to all members.
             | Self::Look { .. }
             | Self::Seen { .. } => false,
         }

@@ -1,19 +1,21 @@
-//! Operations of groups on the ring: split, and the takeover of positions by a neighbour (merge, repartition).
+//! Group operations: split, range transfer (merge and repartition), and unsafe recovery.
+//!
+//! A split is one log entry. A range transfer is a two-phase commit between two neighbours:
 //!
 //! ```text
-//! gainer G                                  loser S
-//!   Begin  [locked]
-//!     | ------------- Prepare ----------------> Prepare [locked, sealed]
-//!     | <------------ Voted yes, what moves --- |
-//!   Decide [takes over]
-//!     | ------------- Resolve ----------------> Resolve [narrows, unlocks]; of a merge nothing is left to log
+//! target group (coordinator)                 source group (participant)
+//!   [TransferBegin]
+//!     | ------------- Prepare ----------------> [TransferPrepare: seals the range]
+//!     | <------------ Voted yes --------------- |
+//!   [TransferDecide: imports the range]
+//!     | ------------- Resolve ----------------> [TransferResolve: drops the range; a merge needs no entry]
 //! ```
 //!
-//! Every arrow may be lost or repeated; every word in brackets is an entry of the group's own log, checked when it is
-//! applied. `docs/internals/merge-and-repartition.md` tells why this is safe. Here: the bodies of the entries and what a group
-//! keeps of them; [`transitions`]: what they do to a group's state; [`messages`]: what groups say to each other;
-//! [`coordinator`], [`participant`], [`links`], [`order`], [`recovery`]: what a leader does about it; [`claims`]: what a recovery leaves to others; [`surroundings`]: what it
-//! hears of other groups beside that.
+//! Brackets mark log entries, which are validated when they are applied. Messages may be lost or duplicated.
+//! `docs/internals/merge-and-repartition.md` gives the safety argument.
+//!
+//! This file defines the entry bodies and the replicated records. [`transitions`] applies the entries. [`admin`],
+//! [`coordinator`], [`participant`], [`links`], [`neighbour_probes`] and [`recovery`] run at the leader.
 
 pub mod admin;
 pub mod claims;
@@ -38,24 +40,24 @@ use bytes::{Bytes, BytesMut};
 use claims::Kept;
 use std::fmt;
 
-/// How many of the groups that were split off from it a group remembers.
+/// The number of recent children that a group remembers.
 pub const MAX_CHILDREN: usize = 16;
 
-/// How many of its last takeovers a group remembers.
+/// The number of recent incoming range transfers that a group remembers.
 pub const MAX_GAINED: usize = 16;
 
-/// How many of the groups that were merged into it a group remembers.
+/// The number of groups merged into it that a group remembers.
 pub const MAX_ABSORBED: usize = 64;
 
-/// How many groups that it was recovered from a group remembers.
+/// The number of recoveries that a group remembers.
 pub const MAX_RECOVERED: usize = 8;
 
-/// Names an operation: nobody can speak of it before the entry that began it is decided, and no other has its name.
+/// The id of a range transfer. It is unique, because it is used only after its first entry is decided.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct OperationId {
-    /// The group that coordinates it.
+    /// The coordinating group.
     pub coordinator: GroupId,
-    /// The slot of its Begin entry.
+    /// The slot of the `TransferBegin` entry.
     pub slot: Slot,
 }
 
@@ -72,14 +74,14 @@ impl fmt::Display for OperationId {
 pub struct Split {
     /// The first position of the child.
     pub at: Position,
-    /// The child's id, fresh.
+    /// The child's newly generated id.
     pub child: GroupId,
-    /// Who leads the child in ballot 1.
+    /// The node that leads the child's first ballot.
     pub leader: NodeId,
-    /// The parent's range as the proposer knew it.
+    /// The range version that the parent must have.
     pub range_version: RangeVersion,
-    /// Parts of a lost group are told from each other, which are recovered one by one. What others own goes by the version that its survivors know,
-    /// so both keep it. Earlier releases know nothing of this.
+    /// True if a recovery splits a lost group into parts. Both parts keep the range version, so that other groups'
+    /// claims still count as newer. Older releases do not support this field.
     pub keeps_version: bool,
 }
 
@@ -110,18 +112,18 @@ impl Decode for Split {
 /// Body of a `Recover` entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recover {
-    /// The id of the group that the survivors go on as, fresh.
+    /// The newly generated id of the recovered group.
     pub child: GroupId,
-    /// Who leads it in ballot 1.
+    /// The node that leads the new group's first ballot.
     pub leader: NodeId,
-    /// Its members.
+    /// The members of the new group.
     pub survivors: Vec<NodeId>,
-    /// The lost group's range as the proposer knew it.
+    /// The range version that the lost group must have.
     pub range_version: RangeVersion,
-    /// The part of it that they go on with; `None` for all of it, under the next version. Earlier releases know no other: a part may stand here only
-    /// where all survivors understand it.
+    /// The part of the range to keep; `None` keeps all of it under the next version. Older releases support only
+    /// `None`.
     pub kept: Option<Kept>,
-    /// Voters that are neither: the group went on without them before it was lost. Only beside a part that is kept.
+    /// Voters that were removed before the loss, and are therefore not fenced. Requires `kept`.
     pub spared: Vec<NodeId>,
 }
 
@@ -151,104 +153,104 @@ impl Decode for Recover {
     }
 }
 
-/// At the end of an entry there are some or none, and then nothing that says so.
+/// Decodes the optional last field of a `Recover` entry, which is omitted if empty.
 fn spared(from: &mut Bytes) -> Result<Vec<NodeId>, DecodeError> {
     let spared = Vec::decode(from)?;
     if spared.is_empty() { Err(DecodeError::Invalid("a list that is left out if it is empty")) } else { Ok(spared) }
 }
 
-/// What a group keeps of the one it was recovered from: the record of the deed, and what others may still ask of it.
+/// The record of a recovery, kept for auditing and for outcome queries about the lost group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
     /// The group that lost its majority.
     pub group: GroupId,
-    /// The last slot that it came to.
+    /// The lost group's last slot.
     pub at: Slot,
-    /// Its clock then.
+    /// The log time of the recovery.
     pub log_time: LogTime,
-    /// The members that went on.
+    /// The surviving members.
     pub survivors: Vec<NodeId>,
-    /// The voters that did not: nobody listens to these nodes again.
+    /// The lost voters, which are permanently fenced.
     pub condemned: Vec<NodeId>,
-    /// The last takeovers that it had committed, each with its slot.
+    /// The lost group's recent committed transfers, each with its commit slot.
     pub gained: Vec<(OperationId, Slot)>,
-    /// Of the operations that it began up to this slot it no longer knew how they ended.
+    /// The outcomes of operations that began up to this slot are no longer known.
     pub forgotten_gains: Slot,
 }
 
 codec_struct!(Recovered { group, at, log_time, survivors, condemned, gained, forgotten_gains });
 
-/// Which positions go from whom to whom, and under which versions of the loser.
+/// A range transfer, with the versions that the source group must have.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Takeover {
-    /// The group that loses them.
+    /// The source group.
     pub loser: GroupId,
-    /// What moves.
+    /// The range that moves.
     pub moving: KeyRange,
-    /// Whether that is all the loser has, so that it ends.
+    /// True if the whole range of the source moves, which ends that group.
     pub merge: bool,
-    /// The loser's versions when it was asked.
+    /// The source's range version at its inspection.
     pub range_version: RangeVersion,
-    /// See `range_version`.
+    /// The source's configuration version at its inspection.
     pub configuration_version: ConfigurationVersion,
-    /// How many operations it had heard of then.
+    /// The source's operation counter at its inspection. It invalidates delayed vote requests.
     pub operations: OperationCounter,
 }
 
 codec_struct!(Takeover { loser, moving, merge, range_version, configuration_version, operations });
 
-/// Body of a `Begin` entry.
+/// Body of a `TransferBegin` entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Begin {
-    /// The coordinator's own range and members as the proposer knew them.
+    /// The range version that the coordinator must have.
     pub range_version: RangeVersion,
-    /// See `range_version`.
+    /// The configuration version that the coordinator must have.
     pub configuration_version: ConfigurationVersion,
-    /// What is to happen.
+    /// The description of the transfer.
     pub takeover: Takeover,
-    /// Where the loser is asked.
+    /// The source's link, for addressing messages.
     pub loser: Link,
 }
 
 codec_struct!(Begin { range_version, configuration_version, takeover, loser });
 
-/// Body of a `Prepare` entry.
+/// Body of a `TransferPrepare` entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Prepare {
-    /// Which operation.
+    /// The operation's id.
     pub operation: OperationId,
-    /// What is to happen.
+    /// The description of the transfer.
     pub takeover: Takeover,
-    /// The gainer as it is while it is locked.
+    /// The target's link, which cannot change while the operation is pending.
     pub gainer: Link,
 }
 
 codec_struct!(Prepare { operation, takeover, gainer });
 
-/// A yes-vote: what the loser gives up, as of its seal.
+/// The content of a yes vote: the metadata of the moving range at its seal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Surrender {
-    /// The slot that sealed.
+    /// The slot of the seal.
     pub seal: Slot,
-    /// The version of the loser's last operation.
+    /// The source's revision: the version of its last write.
     pub stamp: Version,
-    /// The highest stamp any lane it has forgotten could have used.
+    /// The highest revision that an evicted lane of the source could have used.
     pub forgotten: Version,
-    /// Its clock.
+    /// The source's log time.
     pub log_time: LogTime,
-    /// What formats it may use.
+    /// The source's feature level.
     pub feature_level: FeatureLevel,
-    /// Keys that move, perhaps an estimate.
+    /// The number of moving keys, possibly estimated.
     pub keys: u64,
-    /// Bytes of those keys and their values, perhaps an estimate.
+    /// The size of the moving keys and values, possibly estimated.
     pub bytes: u64,
-    /// Idempotency records that move, perhaps an estimate.
+    /// The number of moving idempotency records, possibly estimated.
     pub idempotency_records: u64,
-    /// Of a merge: the loser's neighbour on its far side.
+    /// For a merge, the source's other neighbour.
     pub outer: Option<Link>,
-    /// Of a merge: the groups that were merged into the loser.
+    /// For a merge, the groups that were earlier merged into the source.
     pub absorbed: Vec<GroupId>,
-    /// The loser's lanes, one after the other; of a merge empty, since each member has them.
+    /// The source's encoded lanes. Empty for a merge, where each member copies them locally.
     pub lanes: Bytes,
 }
 
@@ -266,50 +268,50 @@ codec_struct!(Surrender {
     lanes,
 });
 
-/// Body of a `Decide` entry, at the coordinator.
+/// Body of a `TransferDecide` entry, at the coordinator.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Decide {
-    /// Which operation.
+    /// The operation's id.
     pub operation: OperationId,
-    /// What is taken over; `None` aborts.
+    /// The source's yes vote for a commit; `None` for an abort.
     pub commit: Option<Surrender>,
 }
 
 codec_struct!(Decide { operation, commit });
 
-/// Body of a `Resolve` entry, at the participant.
+/// Body of a `TransferResolve` entry, at the participant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Resolve {
-    /// Which operation.
+    /// The operation's id.
     pub operation: OperationId,
-    /// The coordinator's slot that committed it; `None` if it was aborted.
+    /// The slot of the commit in the coordinator's log; `None` for an abort.
     pub committed: Option<Slot>,
 }
 
 codec_struct!(Resolve { operation, committed });
 
-/// The operation that holds a group's lock.
+/// A group's pending range transfer. It excludes other group operations and membership changes.
 #[expect(clippy::large_enum_variant, reason = "there are few of them at any time")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Pending {
-    /// The group coordinates: it will gain.
+    /// The group is the target, and coordinates the transfer.
     Gains {
-        /// Which operation.
+        /// The operation's id.
         operation: OperationId,
-        /// What is to happen.
+        /// The description of the transfer.
         takeover: Takeover,
-        /// Where the loser is asked.
+        /// The source's link, for addressing messages.
         loser: Link,
     },
-    /// The group has voted yes: what is to move is sealed.
+    /// The group is the source. It has sealed the range and voted yes.
     Loses {
-        /// Which operation.
+        /// The operation's id.
         operation: OperationId,
-        /// What is to happen.
+        /// The description of the transfer.
         takeover: Takeover,
-        /// The gainer.
+        /// The target's link.
         gainer: Link,
-        /// What it was told.
+        /// The content of the yes vote.
         surrender: Surrender,
     },
 }
@@ -320,7 +322,7 @@ codec_enum!(Pending {
 });
 
 impl Pending {
-    /// Which operation.
+    /// Returns the operation's id.
     #[must_use]
     pub fn operation(&self) -> OperationId {
         match self {
@@ -328,7 +330,7 @@ impl Pending {
         }
     }
 
-    /// What is to happen.
+    /// Returns the description of the transfer.
     #[must_use]
     pub fn takeover(&self) -> &Takeover {
         match self {
@@ -336,7 +338,7 @@ impl Pending {
         }
     }
 
-    /// The slot that sealed, if something is sealed.
+    /// Returns the slot of the seal, if this group is the source.
     #[must_use]
     pub fn seal(&self) -> Option<Slot> {
         match self {
@@ -345,7 +347,7 @@ impl Pending {
         }
     }
 
-    /// The positions that nobody may answer for until the operation is decided.
+    /// Returns the range that this group must not serve until it learns the outcome.
     #[must_use]
     pub fn sealed(&self) -> Option<&KeyRange> {
         match self {
@@ -355,41 +357,41 @@ impl Pending {
     }
 }
 
-/// A takeover that a group has applied. Until a node's store holds it durably, the node could come back without it, and would
-/// have to assemble it again from the loser's replica beside it.
+/// An applied incoming transfer. Until the store is flushed, a crash makes the node repeat the import from its local
+/// source replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Gain {
-    /// In which operation.
+    /// The operation's id.
     pub operation: OperationId,
-    /// The slot that took over.
+    /// The slot of the commit.
     pub at: Slot,
-    /// From whom.
+    /// The source group.
     pub loser: GroupId,
-    /// The loser's slot that sealed what moved.
+    /// The slot of the seal in the source's log.
     pub seal: Slot,
 }
 
 codec_struct!(Gain { operation, at, loser, seal });
 
-/// What a group still owes after a decision, until it is settled.
+/// An item in the outbox: work that remains after a decision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Obligation {
-    /// The loser must hear the outcome.
+    /// The outcome must be delivered to the source group.
     Tell {
-        /// Of which operation.
+        /// The operation's id.
         operation: OperationId,
-        /// The loser, whose members cannot change before it has heard.
+        /// The source's link. Its members cannot change before it learns the outcome.
         loser: Link,
-        /// The slot that committed it; `None` if it was aborted.
+        /// The slot of the commit; `None` for an abort.
         committed: Option<Slot>,
     },
-    /// Every member must assemble what the merged loser had, before its log may go.
+    /// The merged source must be tombstoned once every voter has imported its data.
     Bury {
-        /// Of which operation.
+        /// The operation's id.
         operation: OperationId,
         /// The group that was merged.
         loser: GroupId,
-        /// The slot that merged it.
+        /// The slot of the merge.
         at: Slot,
     },
 }
@@ -400,7 +402,7 @@ codec_enum!(Obligation {
 });
 
 impl Obligation {
-    /// Of which operation.
+    /// Returns the operation's id.
     #[must_use]
     pub fn operation(&self) -> OperationId {
         match self {
@@ -408,8 +410,8 @@ impl Obligation {
         }
     }
 
-    /// Whether a group that was recovered from the one that owes this owes it in its place. All its members have from its first
-    /// slot on what the other had taken over.
+    /// Returns true if a recovered group inherits this item. It need not wait for imports, because its members have all
+    /// data from their first slot.
     #[must_use]
     pub const fn is_inherited(&self) -> bool {
         match self {

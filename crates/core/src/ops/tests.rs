@@ -1,4 +1,4 @@
-//! What entries of group operations do to states, case by case. `tests/toy_ring.rs` has them in any order.
+//! Unit tests for the entries of group operations. `tests/toy_ring.rs` applies them in random order.
 
 use super::messages::{GroupEnvelope, GroupMessage, Standing};
 use super::transitions::{Reshaped, is_newer, joined, remainder, same_voters};
@@ -26,7 +26,7 @@ fn members(nodes: &[u64]) -> Vec<Member> {
     nodes.iter().map(member).collect()
 }
 
-/// A group with its arc, all of whose numbers are its own; it does not know its neighbours yet.
+/// Returns a group without neighbours, whose versions and counters are derived from its id.
 fn group(id: u64, start: u8, end: u8) -> GroupState {
     let configuration = Configuration { version: ConfigurationVersion(id), members: members(&[1, 2, 3]) };
     let mut state = GroupState::genesis(ClusterId(1), GroupId(id), configuration, LogTime(1_000 * id));
@@ -53,7 +53,7 @@ fn ring(boundaries: &[u8]) -> Vec<GroupState> {
     groups
 }
 
-/// The takeover of `moving` from `loser`, as its leader is asked for it.
+/// Returns the transfer of `moving` at the source's current versions.
 fn takeover(loser: &GroupState, moving: KeyRange) -> Takeover {
     Takeover {
         loser: loser.group,
@@ -79,7 +79,7 @@ fn prepare_of(gainer: &GroupState) -> Prepare {
     Prepare { operation: *operation, takeover: takeover.clone(), gainer: gainer.link() }
 }
 
-/// Locks both sides: the gainer at its slot 5, the loser at its slot 7.
+/// Begins a transfer at the target's slot 5, and seals the source at its slot 7.
 fn lock(gainer: &mut GroupState, loser: &mut GroupState, moving: KeyRange) -> (OperationId, Surrender) {
     let begin = begin_of(gainer, loser, moving);
     assert_eq!(gainer.begin_refusal(&begin), None);
@@ -87,11 +87,11 @@ fn lock(gainer: &mut GroupState, loser: &mut GroupState, moving: KeyRange) -> (O
     let prepare = prepare_of(gainer);
     assert_eq!(loser.prepare_refusal(&prepare), None);
     assert!(loser.prepare(&prepare, Slot(7), 6, || Bytes::from_static(b"lanes")));
-    let Some(Pending::Loses { surrender, .. }) = &loser.pending else { panic!("the loser is not locked") };
+    let Some(Pending::Loses { surrender, .. }) = &loser.pending else { panic!("the source is not sealed") };
     (prepare.operation, surrender.clone())
 }
 
-/// The whole of an operation that commits: at the gainer's slot 6 and, unless the loser ends, at the loser's slot 8.
+/// Runs a whole transfer. The target commits at slot 6, and the source of a repartition resolves at slot 8.
 fn take(gainer: &mut GroupState, loser: &mut GroupState, moving: KeyRange) -> Reshaped {
     let merge = moving == loser.range;
     let (operation, surrender) = lock(gainer, loser, moving.clone());
@@ -108,13 +108,13 @@ fn named(link: &Link) -> (u64, KeyRange, RangeVersion) {
 }
 
 #[test]
-fn parts_are_joined_and_what_is_left_is_found() {
+fn joined_and_remainder_handle_edge_cases() {
     assert_eq!(joined(&range(1, 5), &range(5, 9)), Some(range(1, 9)));
     assert_eq!(joined(&range(5, 9), &range(1, 5)), Some(range(1, 9)));
-    // Past the last position.
+    // Ranges can wrap around the end of the ring.
     assert_eq!(joined(&range(200, 0), &range(0, 5)), Some(range(200, 5)));
     assert_eq!(joined(&range(250, 3), &range(200, 250)), Some(range(200, 3)));
-    // The two halves of the ring: cut where the first begins.
+    // The union of two halves of the ring starts where the first half starts.
     assert_eq!(joined(&range(5, 1), &range(1, 5)), Some(range(5, 5)));
     assert_eq!(joined(&range(1, 5), &range(6, 9)), None);
     assert_eq!(joined(&range(1, 6), &range(5, 9)), None);
@@ -133,9 +133,9 @@ fn parts_are_joined_and_what_is_left_is_found() {
 }
 
 proptest! {
-    /// Of any two arcs that can be joined, either is what the other leaves of the whole; and no arc is made up.
+    /// `joined` and `remainder` are inverses, and neither adds a position.
     #[test]
-    fn joining_and_leaving_agree(a in 0u8..12, b in 0u8..12, c in 0u8..12, d in 0u8..12) {
+    fn joined_and_remainder_are_inverses(a in 0u8..12, b in 0u8..12, c in 0u8..12, d in 0u8..12) {
         let (one, other) = (range(a, b), range(c, d));
         let shared = |at: u8| one.contains(&position(at)) && other.contains(&position(at));
         if let Some(whole) = joined(&one, &other) {
@@ -176,17 +176,17 @@ fn the_only_group_splits() {
         range_version: before.range_version,
         keeps_version: false,
     };
-    let child = parent.split(&split, Slot(6)).expect("it fits");
+    let child = parent.split(&split, Slot(6)).expect("a valid entry");
 
     let version = before.range_version.next();
     assert_eq!((&parent.range, parent.range_version, parent.reshaped), (&range(0, 9), version, Slot(6)));
     assert_eq!((&child.range, child.range_version, child.reshaped), (&range(9, 0), version, Slot(1)));
-    // Each is the other's neighbour twice, as it is now.
+    // Parent and child are each other's predecessor and successor.
     for (state, other) in [(&parent, &child), (&child, &parent)] {
         assert_eq!(named(&state.links.predecessor), named(&other.link()));
         assert_eq!(named(&state.links.successor), named(&other.link()));
     }
-    // The child begins like a first group, on the same nodes, with the parent's clocks, in which its lanes are.
+    // The child starts at slot 1 on the same nodes, with the parent's revision and log time.
     assert_eq!(
         (child.group, child.applied, child.configuration.version),
         (GroupId(2), Slot(1), ConfigurationVersion(1))
@@ -199,14 +199,14 @@ fn the_only_group_splits() {
         (before.feature_level, OperationCounter(0), 0)
     );
     assert_eq!((parent.operations, &parent.absorbed), (before.operations, &before.absorbed));
-    // What each has is a guess, but nothing is counted twice.
+    // The counters become estimates, but their sum is unchanged.
     assert!(!parent.counted && !child.counted);
     assert_eq!((parent.keys + child.keys, parent.bytes + child.bytes), (before.keys, before.bytes));
     assert_eq!(parent.configuration, before.configuration);
 }
 
 #[test]
-fn one_of_many_splits_and_keeps_its_lower_part() {
+fn parent_keeps_the_lower_part() {
     let [first, mut parent, third] = ring(&[10, 20, 200]).try_into().unwrap();
     let split = |parent: &GroupState, at, child| Split {
         at: position(at),
@@ -220,7 +220,7 @@ fn one_of_many_splits_and_keeps_its_lower_part() {
     assert_eq!(named(&parent.links.successor), named(&child.link()));
     assert_eq!(named(&child.links.predecessor), named(&parent.link()));
     assert_eq!(named(&child.links.successor), named(&third.link()));
-    // An arc that goes past the last position, cut on either side of it.
+    // A wrapping range can be split before or after the end of the ring.
     for at in [250, 5] {
         let mut wrapping = third.clone();
         let child = wrapping.split(&split(&wrapping, at, 9), Slot(2)).unwrap();
@@ -229,7 +229,7 @@ fn one_of_many_splits_and_keeps_its_lower_part() {
 }
 
 #[test]
-fn a_split_that_does_not_fit_does_nothing() {
+fn invalid_split_has_no_effect() {
     let [mut parent, mut other] = ring(&[10, 200]).try_into().unwrap();
     let fits = Split {
         at: position(20),
@@ -257,7 +257,7 @@ fn a_split_that_does_not_fit_does_nothing() {
 }
 
 #[test]
-fn a_begin_that_does_not_fit_does_nothing() {
+fn invalid_begin_has_no_effect() {
     let [mut gainer, mut loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
     let fits = begin_of(&gainer, &loser, loser.range.clone());
     let refused = |gainer: &mut GroupState, begin: &Begin| {
@@ -278,7 +278,7 @@ fn a_begin_that_does_not_fit_does_nothing() {
     refused(&mut gainer, &with(&|begin| begin.loser.members = members(&[1, 2, 4])));
     refused(&mut gainer, &with(&|begin| begin.loser.members = members(&[1, 2])));
     refused(&mut gainer, &with(&|begin| begin.loser.members[2].role = Role::Learner));
-    // All of the neighbour is a merge, a part of it is none, and a part that touches no end of it is nothing.
+    // The merge flag must match the moving range, which must touch an end of the source's range.
     refused(&mut gainer, &with(&|begin| begin.takeover.merge = false));
     refused(&mut gainer, &with(&|begin| begin.takeover.moving = range(20, 30)));
     for moving in [range(30, 200), range(21, 30), range(20, 201), range(20, 20)] {
@@ -287,7 +287,7 @@ fn a_begin_that_does_not_fit_does_nothing() {
         refused(&mut gainer, &begin);
     }
     let merge = |gainer: &GroupState, loser: &GroupState| begin_of(gainer, loser, loser.range.clone());
-    // What lies on the far side of the neighbour.
+    // A group that is not adjacent cannot be the source.
     let mut far = ring(&[10, 20, 100, 200]);
     let begin = merge(&far[0], &far[2]);
     refused(&mut far[0], &begin);
@@ -302,7 +302,7 @@ fn a_begin_that_does_not_fit_does_nothing() {
 }
 
 #[test]
-fn a_prepare_that_does_not_fit_locks_nobody() {
+fn invalid_prepare_does_not_seal() {
     let [mut gainer, loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
     let begin = begin_of(&gainer, &loser, range(20, 30));
     assert!(gainer.begin(&begin, Slot(5)));
@@ -324,7 +324,7 @@ fn a_prepare_that_does_not_fit_locks_nobody() {
     refused(&loser, &|prepare| prepare.takeover.moving = range(20, 200));
     refused(&loser, &|prepare| prepare.gainer.members = members(&[1, 2, 4]));
     refused(&third, &|_| {});
-    // One that coordinates is locked too.
+    // A group that coordinates its own transfer votes no.
     let mut coordinates = loser.clone();
     assert!(coordinates.begin(&begin_of(&loser, &third, third.range.clone()), Slot(5)));
     refused(&coordinates, &|_| {});
@@ -335,7 +335,7 @@ fn a_prepare_that_does_not_fit_locks_nobody() {
 }
 
 #[test]
-fn only_who_owes_nothing_is_merged_away() {
+fn merge_needs_an_empty_source_outbox() {
     let [mut gainer, loser] = ring(&[10, 200]).try_into().unwrap();
     let begin = begin_of(&gainer, &loser, loser.range.clone());
     assert!(gainer.begin(&begin, Slot(5)));
@@ -346,7 +346,7 @@ fn only_who_owes_nothing_is_merged_away() {
     assert!(owes.prepare_refusal(&merge).is_some());
     assert!(owes.settle(operation));
     assert_eq!(owes.prepare_refusal(&merge), None);
-    // A part may go all the same.
+    // A repartition does not need an empty outbox.
     owes.outbox = vec![Obligation::Tell { operation, loser: gainer.link(), committed: None }];
     let moving = range(200, 220);
     let part = Prepare { takeover: takeover(&owes, moving), ..merge };
@@ -354,7 +354,7 @@ fn only_who_owes_nothing_is_merged_away() {
 }
 
 #[test]
-fn a_yes_tells_what_moves() {
+fn yes_vote_describes_the_moving_range() {
     let [mut gainer, mut loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
     loser.absorbed = vec![(GroupId(30), Slot(2)), (GroupId(31), Slot(3))];
     let (of_part, of_all) = (range(20, 30), loser.range.clone());
@@ -367,14 +367,14 @@ fn a_yes_tells_what_moves() {
     }
     assert_eq!((part.keys, part.bytes, part.idempotency_records), (8, 80, 3));
     assert_eq!((part.outer, part.absorbed.len(), &part.lanes[..]), (None, 0, &b"lanes"[..]));
-    // Each member has the lanes of a group that ends.
+    // The vote for a merge carries no lanes, because each member has them locally.
     assert_eq!((all.keys, all.bytes, all.idempotency_records), (16, 160, 6));
     assert_eq!(
         (all.outer, all.absorbed, &all.lanes[..]),
         (Some(third.link()), vec![GroupId(30), GroupId(31)], &b""[..])
     );
     assert_eq!((loser.operations, other_loser.operations), (OperationCounter(1), OperationCounter(1)));
-    // What is sealed is not served, the rest is.
+    // The source serves only the unsealed part of its range.
     assert_eq!((loser.served(), other_loser.served()), (Some(range(30, 200)), None));
     assert_eq!(gainer.served(), Some(gainer.range.clone()));
 }
@@ -391,7 +391,7 @@ fn a_successor_is_merged() {
     };
     assert_eq!(operation, OperationId { coordinator: GroupId(1), slot: Slot(5) });
     assert_eq!((takeover.loser, takeover.merge, surrender.seal), (GroupId(2), true, Slot(7)));
-    assert_eq!(offset_micros, 0, "the gainer's clock is no more than a moment behind");
+    assert_eq!(offset_micros, 0, "a small offset is rounded to zero");
     assert_eq!((&gainer.range, gainer.range_version, gainer.reshaped), (&range(10, 200), RangeVersion(21), Slot(6)));
     assert_eq!((gainer.stamp, gainer.forgotten, gainer.feature_level), (Version(200), Version(20), FeatureLevel(2)));
     assert_eq!((gainer.log_time, gainer.operations), (before.0.log_time, before.0.operations));
@@ -418,7 +418,7 @@ fn a_predecessor_is_merged() {
 }
 
 #[test]
-fn of_two_groups_one_is_left_and_is_its_own_neighbour() {
+fn last_group_links_to_itself() {
     for gains in [0, 1] {
         let mut both = ring(&[10, 200]);
         let mut loser = both.remove(1 - gains);
@@ -432,17 +432,17 @@ fn of_two_groups_one_is_left_and_is_its_own_neighbour() {
 }
 
 #[test]
-fn of_three_groups_two_are_left_and_are_neighbours_twice() {
+fn last_two_groups_link_to_each_other() {
     let [mut gainer, mut loser, third] = ring(&[10, 20, 200]).try_into().unwrap();
     let moving = loser.range.clone();
     take(&mut gainer, &mut loser, moving);
     assert_eq!(named(&gainer.links.predecessor), named(&third.link()));
     assert_eq!(named(&gainer.links.successor), named(&third.link()));
-    // The third is told, and believes it of both sides.
+    // The third group accepts the target's link on both sides.
     assert!(third.is_news(&gainer.link(), false) && third.is_news(&gainer.link(), true));
 }
 
-/// Moves the boundary between the first two of these groups; who gains, what moves, and the ranges that come of it.
+/// Moves the boundary between the first two groups, and checks that they end up with `ranges`.
 fn shift(boundaries: &[u8], first_gains: bool, moving: KeyRange, ranges: [KeyRange; 2]) {
     let mut groups = ring(boundaries);
     let others: Vec<GroupState> = groups.split_off(2);
@@ -457,7 +457,7 @@ fn shift(boundaries: &[u8], first_gains: bool, moving: KeyRange, ranges: [KeyRan
     assert_eq!([first.range.clone(), second.range.clone()], ranges);
     assert_eq!((first.range_version, second.range_version), (version, version));
     assert_eq!((first.pending.as_ref(), second.pending.as_ref()), (None, None));
-    // They know each other as they are; on a ring of two, on both sides. What lies beyond is as it was.
+    // The two groups have current links to each other. Links to other groups are unchanged.
     assert_eq!(named(&first.links.successor), named(&second.link()));
     assert_eq!(named(&second.links.predecessor), named(&first.link()));
     let (before, behind) = match (others.first(), others.last()) {
@@ -466,14 +466,14 @@ fn shift(boundaries: &[u8], first_gains: bool, moving: KeyRange, ranges: [KeyRan
     };
     assert_eq!(named(&first.links.predecessor), named(&before));
     assert_eq!(named(&second.links.successor), named(&behind));
-    // Half of what the loser has is thought to move; nothing is counted twice.
+    // The counters become estimates, but their sum is unchanged.
     assert_eq!((first.keys + second.keys, first.bytes + second.bytes), (24, 240));
     assert!(!first.counted && !second.counted);
     let (gainer, loser) = if first_gains { (&first, &second) } else { (&second, &first) };
     assert_eq!((gainer.reshaped, loser.reshaped), (Slot(6), Slot(8)));
     assert!(matches!(&gainer.outbox[..], [Obligation::Tell { committed: Some(Slot(6)), .. }]));
     assert_eq!((loser.outbox.len(), loser.absorbed.len(), gainer.absorbed.len()), (0, 0, 0));
-    // The loser heard a vote and an outcome; it goes on under its own clocks.
+    // The source has counted the vote and the outcome, and keeps its own revision.
     assert_eq!((loser.operations, gainer.operations), (OperationCounter(2), OperationCounter(0)));
     assert_eq!((gainer.stamp, gainer.feature_level), (Version(200), FeatureLevel(2)));
     assert_eq!(loser.stamp, Version(100 * loser.group.0));
@@ -487,7 +487,7 @@ fn a_boundary_moves_either_way() {
         shift(&boundaries, true, range(100, 150), [range(10, 150), range(150, end)]);
         shift(&boundaries, false, range(50, 100), [range(10, 50), range(50, end)]);
     }
-    // Past the last position, with a boundary on either side of it.
+    // The boundary can also move across the end of the ring.
     shift(&[150, 200, 20], true, range(200, 5), [range(150, 5), range(5, 20)]);
     shift(&[150, 200, 20], true, range(200, 250), [range(150, 250), range(250, 20)]);
     shift(&[200, 20, 100], false, range(250, 20), [range(200, 250), range(250, 100)]);
@@ -496,7 +496,7 @@ fn a_boundary_moves_either_way() {
 }
 
 #[test]
-fn an_abort_leaves_all_but_the_counters() {
+fn abort_changes_only_the_operation_counter() {
     for moving in [range(20, 200), range(20, 100)] {
         let [mut gainer, mut loser, _] = ring(&[10, 20, 200]).try_into().unwrap();
         let before = (gainer.clone(), loser.clone());
@@ -526,10 +526,10 @@ fn a_decision_on_another_operation_does_nothing() {
         assert_eq!(gainer.decide(&Decide { operation: other, commit }, Slot(6)), None);
         assert_eq!(gainer, before.0);
     }
-    // The loser counts what it hears, and stays locked.
+    // The source increments its counter, and stays sealed.
     assert_eq!(loser.resolve(&Resolve { operation: other, committed: None }, Slot(8)), None);
     assert_eq!((loser.operations, &loser.pending), (OperationCounter(2), &before.1.pending));
-    // A loser decides nothing.
+    // A decision entry has no effect at the source.
     assert_eq!(loser.decide(&Decide { operation, commit: None }, Slot(9)), None);
     assert_eq!(loser.pending, before.1.pending);
     // A group that was merged does not end itself.
@@ -538,24 +538,24 @@ fn a_decision_on_another_operation_does_nothing() {
 }
 
 #[test]
-fn a_prepare_that_comes_after_its_abort_locks_nobody() {
+fn prepare_after_abort_does_not_seal() {
     let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
     let begin = begin_of(&gainer, &loser, loser.range.clone());
     assert!(gainer.begin(&begin, Slot(5)));
     let late = prepare_of(&gainer);
     gainer.decide(&Decide { operation: late.operation, commit: None }, Slot(6));
-    // The loser hears of the operation for the first time by its end.
+    // The abort reaches the source before the vote request does.
     assert_eq!(loser.resolve(&Resolve { operation: late.operation, committed: None }, Slot(7)), None);
     assert!(gainer.settle(late.operation));
     assert!(loser.prepare_refusal(&late).is_some());
     assert!(!loser.prepare(&late, Slot(8), 0, Bytes::new));
     assert_eq!(loser.pending, None);
-    // The next operation asks anew and is not held up.
+    // A new transfer still succeeds.
     take(&mut gainer, &mut loser, range(200, 250));
 }
 
 #[test]
-fn a_repeated_outcome_narrows_once() {
+fn duplicate_resolve_has_no_effect() {
     let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
     take(&mut gainer, &mut loser, range(200, 250));
     let operation = gainer.outbox[0].operation();
@@ -564,10 +564,10 @@ fn a_repeated_outcome_narrows_once() {
     assert_eq!(GroupState { operations: before.operations, ..loser }, before);
 }
 
-/// Of four groups in a row the second still takes the fourth for its predecessor, which it was before the first came to be.
-/// The fourth is what lies behind the third, but not what lies before the second.
+/// The second of four groups has an outdated predecessor link to the fourth. A merge that makes the fourth its
+/// successor must not refresh that outdated link.
 #[test]
-fn who_was_the_neighbour_on_the_other_side_is_that_no_more() {
+fn transfer_does_not_refresh_the_opposite_link() {
     for merge in [true, false] {
         let [first, mut second, mut third, fourth] = ring(&[10, 20, 100, 200]).try_into().unwrap();
         let old = Link { range: range(200, 20), range_version: RangeVersion(9), ..fourth.link() };
@@ -577,9 +577,9 @@ fn who_was_the_neighbour_on_the_other_side_is_that_no_more() {
             take(&mut second, &mut third, moving);
             assert_eq!(named(&second.links.successor), named(&fourth.link()));
             assert_eq!(second.links.predecessor, old);
-            assert!(second.is_news(&first.link(), false), "whoever has come in between is heard");
+            assert!(second.is_news(&first.link(), false), "the real predecessor is accepted");
         } else {
-            // The same of one that loses: the third is the gainer, and was before the second once.
+            // The same rule applies to a source whose outdated predecessor link names the target.
             second.links.predecessor.group = third.group;
             take(&mut third, &mut second, range(50, 100));
             assert_eq!(second.links.predecessor, Link { group: third.group, ..old });
@@ -588,12 +588,12 @@ fn who_was_the_neighbour_on_the_other_side_is_that_no_more() {
     }
 }
 
-/// What a merged group takes for its outer neighbour may be the gainer as it was, or, if it has just been through the same,
-/// the merged group itself. Such a link has no say in what comes later.
+/// A merge can inherit an outdated link that names the target or the source itself. The version of such a link must not
+/// block later updates.
 #[test]
-fn a_link_that_was_wrong_when_it_was_handed_on_is_replaced_by_any_that_fits() {
+fn adjacent_link_replaces_a_wrong_inherited_link() {
     let [first, mut second, mut third, mut fourth] = ring(&[10, 20, 100, 200]).try_into().unwrap();
-    // The third has the second for a neighbour on both sides, for before there was a first it was.
+    // The second group still names the third as its predecessor, as it was before the first group existed.
     second.links.predecessor = Link { range: range(20, 10), range_version: RangeVersion(5), ..third.link() };
     let moving = second.range.clone();
     take(&mut third, &mut second, moving);
@@ -603,7 +603,7 @@ fn a_link_that_was_wrong_when_it_was_handed_on_is_replaced_by_any_that_fits() {
     let moving = third.range.clone();
     take(&mut fourth, &mut third, moving);
     assert!(fourth.links.predecessor.range_version > first.range_version);
-    assert!(fourth.relink(&[first.link()]), "an older range, but it lies there");
+    assert!(fourth.relink(&[first.link()]), "an adjacent link wins despite its older version");
     assert_eq!(fourth.links.predecessor, first.link());
 }
 
@@ -620,7 +620,7 @@ fn only_the_last_of_many_merged_groups_are_remembered() {
 }
 
 #[test]
-fn news_of_neighbours_is_what_is_later_and_lies_next_to_the_arc() {
+fn link_update_must_be_newer_and_adjacent() {
     let [first, second, third] = ring(&[10, 20, 200]).try_into().unwrap();
     let news = |state: &GroupState, link: &Link| (state.is_news(link, false), state.is_news(link, true));
     assert_eq!(news(&second, &first.link()), (false, false), "it is known");
@@ -629,7 +629,7 @@ fn news_of_neighbours_is_what_is_later_and_lies_next_to_the_arc() {
     assert_eq!(news(&second, &link), (true, false));
     link.range_version.0 -= 1;
     assert_eq!(news(&second, &link), (false, false), "the range is an older one");
-    // Another group must have a higher version of the range; that of its members says nothing.
+    // A different group needs a higher range version; its configuration version is irrelevant.
     let other = |range_version: u64, end: u8| Link {
         group: GroupId(77),
         range_version: RangeVersion(range_version),
@@ -650,7 +650,7 @@ fn news_of_neighbours_is_what_is_later_and_lies_next_to_the_arc() {
     assert!(state.relink(&[other(15, 20), later.clone(), other(12, 20)]));
     assert_eq!((&state.links.predecessor, &state.links.successor), (&other(15, 20), &later));
     assert_eq!(state.links.version, second.links.version.next());
-    // The only group believes that it is its own neighbour until it hears of another.
+    // A group that links to itself accepts any adjacent group.
     let mut alone = group(1, 0, 9);
     assert!(alone.is_news(&Link { range: range(9, 0), ..other(0, 0) }, true));
     assert!(alone.relink(&[Link { range: range(9, 0), ..other(0, 0) }]));
@@ -659,7 +659,7 @@ fn news_of_neighbours_is_what_is_later_and_lies_next_to_the_arc() {
 }
 
 #[test]
-fn pending_and_owed_read_back() {
+fn pending_operation_round_trips() {
     let [mut gainer, mut loser] = ring(&[10, 200]).try_into().unwrap();
     let moving = loser.range.clone();
     let (operation, _) = lock(&mut gainer, &mut loser, moving);
@@ -686,13 +686,13 @@ fn recover_of(state: &GroupState, survivors: &[u64]) -> Recover {
 }
 
 #[test]
-fn the_survivors_of_a_group_go_on_with_all_that_it_had() {
+fn recovered_group_inherits_the_state() {
     let mut ring = ring(&[0, 100, 200]);
     let mut parent = ring.remove(1);
     parent.absorbed = vec![(GroupId(7), Slot(30))];
     parent.operations = OperationCounter(4);
     let before = parent.clone();
-    let child = parent.recover(&recover_of(&before, &[2, 3]), Slot(50)).expect("it fits");
+    let child = parent.recover(&recover_of(&before, &[2, 3]), Slot(50)).expect("a valid entry");
     assert_eq!((child.group, child.applied, child.reshaped), (GroupId(99), Slot(1), Slot(1)));
     assert_eq!((&child.range, child.range_version), (&before.range, before.range_version.next()));
     assert_eq!(
@@ -713,13 +713,13 @@ fn the_survivors_of_a_group_go_on_with_all_that_it_had() {
 }
 
 #[test]
-fn what_was_owed_to_another_group_is_owed_by_the_survivors() {
+fn recovered_group_inherits_undelivered_outcomes() {
     let mut ring = ring(&[0, 100]);
     let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
     take(&mut gainer, &mut loser, range(100, 150));
     let told = gainer.outbox[0].clone();
     let Obligation::Tell { operation, committed: Some(Slot(6)), .. } = told else { panic!("{told:?}") };
-    let child = gainer.recover(&recover_of(&gainer.clone(), &[1]), Slot(9)).expect("it fits");
+    let child = gainer.recover(&recover_of(&gainer.clone(), &[1]), Slot(9)).expect("a valid entry");
     assert_eq!(child.outbox[0], told);
     assert_eq!(child.gained[0], Gain { operation, at: Slot(1), loser: loser.group, seal: Slot(7) });
     assert_eq!(child.recovered[0].gained, [(operation, Slot(6))]);
@@ -728,13 +728,13 @@ fn what_was_owed_to_another_group_is_owed_by_the_survivors() {
 #[test]
 fn a_whole_ring_recovered_is_its_own_neighbour() {
     let mut only = group(1, 0, 0);
-    let child = only.recover(&recover_of(&only.clone(), &[3]), Slot(2)).expect("it fits");
+    let child = only.recover(&recover_of(&only.clone(), &[3]), Slot(2)).expect("a valid entry");
     assert_eq!(named(&child.links.successor), named(&child.link()));
     assert_eq!(named(&child.links.predecessor), named(&child.link()));
 }
 
 #[test]
-fn a_recovery_that_does_not_fit_does_nothing() {
+fn invalid_recovery_has_no_effect() {
     let mut ring = ring(&[0, 100]);
     let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
     let good = recover_of(&gainer, &[1, 2]);
@@ -751,16 +751,16 @@ fn a_recovery_that_does_not_fit_does_nothing() {
         assert_eq!(gainer.recover(&recover, Slot(4)), None, "{recover:?}");
         assert_eq!(gainer, before);
     }
-    // Nor while anything is open, on either side.
+    // Neither side of a pending transfer can be recovered.
     let moving = loser.range.clone();
     lock(&mut gainer, &mut loser, moving);
     assert_eq!(gainer.recover(&good, Slot(8)), None);
     assert_eq!(loser.recover(&recover_of(&loser.clone(), &[1]), Slot(8)), None);
 }
 
-/// The slots of operations that the recovered group began are of another log: taken for its own they would cover all that it does.
+/// Operations from before a recovery have slots in the old log. They must not mark new operations as forgotten.
 #[test]
-fn what_a_recovered_group_has_forgotten_is_told_in_its_own_slots() {
+fn recovered_group_ignores_slots_of_the_old_log() {
     let mut ring = ring(&[0, 100]);
     let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
     gainer.feature_level = FeatureLevel::CORRECTED;
@@ -772,13 +772,13 @@ fn what_a_recovered_group_has_forgotten_is_told_in_its_own_slots() {
         seal: Slot(3),
     };
     gainer.gained = (0..MAX_GAINED as u64).map(old).collect();
-    let mut child = gainer.recover(&recover_of(&gainer.clone(), &[1, 2, 3]), Slot(2_000_000)).expect("it fits");
+    let mut child = gainer.recover(&recover_of(&gainer.clone(), &[1, 2, 3]), Slot(2_000_000)).expect("a valid entry");
     take(&mut child, &mut loser, range(100, 150));
     assert!(child.forgotten_gains < Slot(5));
 }
 
 #[test]
-fn what_moves_keeps_its_times_where_the_clocks_are_far_apart() {
+fn only_small_clock_offsets_are_rounded() {
     let moved = |level: FeatureLevel, ahead: u64| {
         let mut ring = ring(&[10, 20, 200]);
         let (mut loser, mut gainer) = (ring.remove(1), ring.remove(0));
@@ -790,7 +790,7 @@ fn what_moves_keeps_its_times_where_the_clocks_are_far_apart() {
     };
     assert_eq!(moved(FeatureLevel::CORRECTED, 2_000_000), 2_000_000);
     assert_eq!(moved(FeatureLevel::CORRECTED, 2_000), 0);
-    assert_eq!(moved(FeatureLevel::CORRECTED, 900_000), 1_000_000, "no key goes early");
+    assert_eq!(moved(FeatureLevel::CORRECTED, 900_000), 1_000_000, "no key expires early");
     assert_eq!(moved(FeatureLevel::FIRST, 2_000), 2_000);
 }
 

@@ -1,7 +1,7 @@
-//! What the entries of group operations do to a group's state. Pure, and equal on every replica.
+//! The deterministic effects of group operation entries on a group's replicated state.
 //!
-//! Each entry is checked here against the state it meets: whoever proposed it may have known an older one. An entry that
-//! does not fit does nothing.
+//! Each entry is validated when it is applied, because its proposer may have seen an older state. An invalid entry has
+//! no effect.
 
 use super::claims::Kept;
 use super::{
@@ -15,14 +15,16 @@ use crate::ring::KeyRange;
 use crate::types::{ConfigurationVersion, FeatureLevel, Incarnation, LinksVersion, NodeId, OperationCounter, Slot};
 use bytes::Bytes;
 
-/// Microseconds of which the distance between the clocks of two groups is told in whole numbers only.
+/// Offsets between the log times of two groups are rounded if they are smaller than this.
 const CLOCK_STEP_MICROS: i64 = 1_000_000;
 
-/// Microseconds by which a gainer's clock may be ahead for no other reason than that a takeover takes time.
+/// The largest offset that is attributed to the duration of a transfer, and so rounded down to zero.
 pub(crate) const TAKEOVER_MICROS: i64 = 250_000;
 
-/// By how much deadlines move that come from a group whose clock is so much behind the gainer's. What lies between the clocks is mostly the time since the
-/// seal, and pieces that differ in it could never become one again; so less than a step counts as none or as a whole one, and no key goes early.
+/// Rounds the offset that is added to imported TTL deadlines.
+///
+/// A small offset is mostly the time since the seal. Tablet pieces with different offsets can never be joined, so it
+/// becomes zero or one full step. The expiry grace period keeps keys from expiring early.
 fn coarse(offset_micros: i64) -> i64 {
     match offset_micros {
         offset if offset.abs() >= CLOCK_STEP_MICROS => offset,
@@ -31,41 +33,40 @@ fn coarse(offset_micros: i64) -> i64 {
     }
 }
 
-/// What an entry did that concerns more than the group's own record.
+/// A range change that the applier must also carry out in the data store.
 #[expect(clippy::large_enum_variant, reason = "there are few of them at any time")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reshaped {
-    /// The upper part went to a new group, which begins with this state.
+    /// A split has created a child group with this initial state.
     Born(Box<GroupState>),
-    /// Everything went to a new group, which begins with this state. This one has ended.
+    /// A recovery has replaced the group with a new one that has this initial state.
     Recovered(Box<GroupState>),
-    /// The group takes over what the loser beside it holds of these positions.
+    /// The group must import a range from the local source replica.
     Gained {
-        /// In which operation.
+        /// The operation's id.
         operation: OperationId,
-        /// From whom, and what.
+        /// The source group and the range.
         takeover: Takeover,
-        /// As of the loser's seal.
+        /// The range's metadata at the seal.
         surrender: Surrender,
-        /// What the gainer's clock is ahead of the loser's.
+        /// The target's log time minus the source's.
         offset_micros: i64,
     },
-    /// The group gave up these positions.
+    /// The group has given up a range.
     Lost {
-        /// In which operation.
+        /// The operation's id.
         operation: OperationId,
-        /// What.
+        /// The range that has moved.
         moving: KeyRange,
-        /// The gainer's slot that took them over.
+        /// The slot of the commit in the target's log.
         committed: Slot,
     },
 }
 
-/// The outermost arc of which `inner` and `outer` are the two parts, if they lie side by side and do not overlap: `inner`'s
-/// end may be `outer`'s start, or the other way round. On a ring of two both are true, and the first is meant.
+/// Returns the union of two adjacent, disjoint ranges. If together they cover the ring, the result starts at `inner`.
 #[must_use]
 pub fn joined(inner: &KeyRange, outer: &KeyRange) -> Option<KeyRange> {
-    // Where the second of them ends it must not have come back into the first.
+    // The second range must not wrap around into the first.
     let follow = |first: &KeyRange, second: &KeyRange| {
         first.end == second.start && (second.end == first.start || !first.contains(&second.end))
     };
@@ -80,7 +81,7 @@ pub fn joined(inner: &KeyRange, outer: &KeyRange) -> Option<KeyRange> {
     }
 }
 
-/// What is left of `range` once `moving`, which touches exactly one of its ends, is gone.
+/// Returns `range` without `moving`; `None` unless `moving` is a proper prefix or suffix of it.
 #[must_use]
 pub fn remainder(range: &KeyRange, moving: &KeyRange) -> Option<KeyRange> {
     let inside = range.contains(&moving.start) && !moving.is_whole();
@@ -96,13 +97,13 @@ pub fn remainder(range: &KeyRange, moving: &KeyRange) -> Option<KeyRange> {
 }
 
 impl GroupState {
-    /// How this group describes itself to its neighbours.
+    /// Returns the link that neighbours should have for this group.
     #[must_use]
     pub fn link(&self) -> Link {
         Link::of(self.group, &self.configuration, self.range_version, &self.range)
     }
 
-    /// The positions that it answers for: its range but for what is sealed. `None` if that is nothing.
+    /// Returns the range that the group serves, which excludes a sealed part; `None` if all of it is sealed.
     #[must_use]
     pub fn served(&self) -> Option<KeyRange> {
         match self.pending.as_ref().and_then(Pending::sealed) {
@@ -111,7 +112,7 @@ impl GroupState {
         }
     }
 
-    /// Why this group cannot be split so, if it cannot.
+    /// Returns the reason why the split is invalid, if it is.
     #[must_use]
     pub fn split_refusal(&self, split: &Split) -> Option<&'static str> {
         if self.pending.is_some() {
@@ -125,8 +126,8 @@ impl GroupState {
         }
     }
 
-    /// Applies a Split entry at `slot`: this group keeps the lower part. The state the child begins with, unless the entry
-    /// does not fit.
+    /// Applies a `Split` entry, and returns the child's initial state; `None` if the entry is invalid. This group keeps
+    /// the lower part of the range.
     pub fn split(&mut self, split: &Split, slot: Slot) -> Option<GroupState> {
         if self.split_refusal(split).is_some() {
             return None;
@@ -185,7 +186,7 @@ impl GroupState {
         Some(child)
     }
 
-    /// Why this group cannot be recovered so, if it cannot.
+    /// Returns the reason why the `Recover` entry is invalid, if it is.
     #[must_use]
     pub fn recover_refusal(&self, recover: &Recover) -> Option<&'static str> {
         let survives = |node: &NodeId| self.configuration.member(*node).is_some();
@@ -206,11 +207,8 @@ impl GroupState {
         }
     }
 
-    /// Applies a Recover entry at `slot`: the survivors go on as another group, which begins with the returned state; this one
-    /// has ended. `None` if the entry does not fit.
-    ///
-    /// What the group owes others goes with it, but for what its own members owe each other: whoever becomes a member of the new
-    /// group has all that this one had taken over.
+    /// Applies a `Recover` entry, which ends this group. Returns the new group's initial state; `None` if the entry is
+    /// invalid. The new group inherits the undelivered outcomes.
     pub fn recover(&mut self, recover: &Recover, slot: Slot) -> Option<GroupState> {
         if self.recover_refusal(recover).is_some() {
             return None;
@@ -229,7 +227,7 @@ impl GroupState {
         let mut child = Self {
             group: recover.child,
             applied: first,
-            // Whoever still has the old members' names must find these later.
+            // The version increases, so that peers prefer the new members to the old ones.
             configuration: Configuration { version: self.configuration.version.next(), members },
             range_version,
             counted: self.counted && range == self.range,
@@ -272,7 +270,7 @@ impl GroupState {
         Some(child)
     }
 
-    /// Why this group cannot begin so, if it cannot.
+    /// Returns the reason why the transfer cannot begin, if it cannot.
     #[must_use]
     pub fn begin_refusal(&self, begin: &Begin) -> Option<&'static str> {
         let Begin { takeover, loser, .. } = begin;
@@ -295,7 +293,7 @@ impl GroupState {
         }
     }
 
-    /// Applies a Begin entry at `slot`.
+    /// Applies a `TransferBegin` entry. Returns false if it is invalid.
     pub fn begin(&mut self, begin: &Begin, slot: Slot) -> bool {
         if self.begin_refusal(begin).is_some() {
             return false;
@@ -306,7 +304,7 @@ impl GroupState {
         true
     }
 
-    /// Why this group votes no, if it does.
+    /// Returns the reason to vote no, if there is one.
     #[must_use]
     pub fn prepare_refusal(&self, prepare: &Prepare) -> Option<&'static str> {
         let Prepare { takeover, gainer, .. } = prepare;
@@ -336,7 +334,8 @@ impl GroupState {
         }
     }
 
-    /// Applies a Prepare entry at `slot`: yes locks and seals. `lanes` are the group's own, for what is not merged.
+    /// Applies a `TransferPrepare` entry, and returns true if it seals the range. `lanes` encodes the group's lanes for
+    /// a repartition.
     pub fn prepare(
         &mut self,
         prepare: &Prepare,
@@ -374,7 +373,7 @@ impl GroupState {
         true
     }
 
-    /// Applies a Decide entry at `slot`. The first for an operation wins. What is gained, if anything.
+    /// Applies a `TransferDecide` entry, and returns the range to import after a commit. The first decision wins.
     pub fn decide(&mut self, decide: &Decide, slot: Slot) -> Option<Reshaped> {
         let Some(Pending::Gains { operation, takeover, loser }) = &self.pending else {
             return None;
@@ -406,7 +405,7 @@ impl GroupState {
         let too_many = self.gained.len().saturating_sub(MAX_GAINED);
         let corrected = self.is_corrected();
         for gain in self.gained.drain(..too_many) {
-            // Those of a group that this one was recovered from have slots of another log.
+            // Operations from before a recovery have slots in the lost group's log.
             if gain.operation.coordinator == self.group || (!corrected).or_bug(Bug::ForgetsInOldSlots, || true) {
                 self.forgotten_gains = self.forgotten_gains.max(gain.operation.slot);
             }
@@ -428,7 +427,8 @@ impl GroupState {
         Some(Reshaped::Gained { operation, takeover, surrender: surrender.clone(), offset_micros })
     }
 
-    /// The links after positions came from a neighbour: of a merge its far neighbour is next, else what is left of it.
+    /// Updates the links after a commit. The new neighbour is the shrunken source, or after a merge the group beyond
+    /// it.
     fn relink_after_gain(&mut self, takeover: &Takeover, loser: &Link, surrender: &Surrender, after: bool) {
         self.links.version = self.links.version.next();
         let next = match &surrender.outer {
@@ -449,8 +449,8 @@ impl GroupState {
         self.take_neighbour(&next, after);
     }
 
-    /// Sets the link of one side. On a ring of two the other group is the neighbour on both; but one that only was that, and has
-    /// other positions now, is not.
+    /// Sets the link on one side. On a ring of two groups it also sets the other side, if the group is still adjacent
+    /// there.
     fn take_neighbour(&mut self, link: &Link, successor: bool) {
         let before = link.range.end == self.range.start;
         let behind = link.range.start == self.range.end;
@@ -462,7 +462,7 @@ impl GroupState {
         }
     }
 
-    /// Applies a Resolve entry. What is given up, if anything.
+    /// Applies a `TransferResolve` entry, and returns the range to drop after a commit.
     pub fn resolve(&mut self, resolve: &Resolve, slot: Slot) -> Option<Reshaped> {
         self.operations = self.operations.next();
         let Some(Pending::Loses { operation, takeover, gainer, .. }) = &self.pending else {
@@ -477,7 +477,7 @@ impl GroupState {
             return None;
         };
         if takeover.merge {
-            // A merged group is ended by its members' gainer, never by itself.
+            // The target's replicas end a merged group; the group never ends itself.
             return None;
         }
         let range = remainder(&self.range, &takeover.moving)?;
@@ -499,33 +499,33 @@ impl GroupState {
         Some(Reshaped::Lost { operation, moving: takeover.moving, committed })
     }
 
-    /// Whether entries come to what they do since [`FeatureLevel::CORRECTED`].
+    /// Returns true if entries are applied with the fixes of [`FeatureLevel::CORRECTED`].
     #[must_use]
     pub fn is_corrected(&self) -> bool {
         (self.feature_level >= FeatureLevel::CORRECTED).or_bug(Bug::AppliedAsBefore, || false)
     }
 
-    /// Applies a Settle entry: an obligation is met.
+    /// Applies a `Settle` entry. Returns true if the operation was in the outbox.
     pub fn settle(&mut self, operation: OperationId) -> bool {
         let before = self.outbox.len();
         self.outbox.retain(|obligation| obligation.operation() != operation);
         self.outbox.len() < before
     }
 
-    /// Whether a link tells more of a side than what is known: it must lie next to this group's arc.
+    /// Returns true if `link` is adjacent on the given side, and supersedes the link stored for that side.
     #[must_use]
     pub fn is_news(&self, link: &Link, successor: bool) -> bool {
         let known = if successor { &self.links.successor } else { &self.links.predecessor };
         let adjacent = |link: &Link| {
             if successor { link.range.start == self.range.end } else { link.range.end == self.range.start }
         };
-        // What does not lie there, or passes for this group's own link beside a part of the ring that it does not have, was
-        // handed on by somebody who was behind: its version says nothing of this side.
+        // A stored link that is not adjacent, or names this group itself, was inherited from an outdated group. Its
+        // version is meaningless for this side.
         let right = adjacent(known) && known.group != self.group;
         adjacent(link) && link.group != self.group && (!right || is_newer(link, known))
     }
 
-    /// Applies a Links entry: news of neighbours. True if anything changed.
+    /// Applies a `Links` entry. Returns true if a link has changed.
     pub fn relink(&mut self, links: &[Link]) -> bool {
         let mut changed = false;
         for link in links {
@@ -544,8 +544,8 @@ impl GroupState {
     }
 }
 
-/// Whether `link` was told later than `known`, of the same side of a group: for each position the range versions of its
-/// owners rise.
+/// Returns true if `link` is newer than `known` on the same side. Versions of different groups are comparable, because
+/// the range version of a position's owner only increases.
 #[must_use]
 pub fn is_newer(link: &Link, known: &Link) -> bool {
     if link.group == known.group {
@@ -555,7 +555,7 @@ pub fn is_newer(link: &Link, known: &Link) -> bool {
     }
 }
 
-/// Whether two groups have the same voters and no learners.
+/// Returns true if two groups have the same voters and no learners.
 #[must_use]
 pub fn same_voters(ours: &[Member], theirs: &[Member]) -> bool {
     let voters = |members: &[Member]| members.iter().all(|member| member.role == Role::Voter);

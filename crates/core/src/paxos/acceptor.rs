@@ -249,7 +249,7 @@ impl ReplicaState {
 
     /// Promises `ballot`: lower ballots are rejected from now on.
     pub(crate) fn promise(&mut self, ballot: Ballot, cx: &mut Context<'_>) {
-        assert!(ballot > self.promised, "a promise never falls (invariant I3)");
+        assert!(ballot > self.promised, "the promised ballot never decreases (invariant I3)");
         self.promised = ballot;
         cx.covers.on_promise();
         // A pending acknowledgement of the old ballot must not be sent under the new one.

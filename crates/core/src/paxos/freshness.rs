@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_from_when_it_was_asked_for_and_once_all_is_applied() {
+    fn freshness_dates_from_the_request_once_applied() {
         let mut freshness = asked(&[(7, 100), (8, 200)]);
         freshness.vouched(7, Slot(40), Instant(900));
         assert_eq!(freshness.settle(Slot(39)), None);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_another_process_or_heard_before_counts_for_nothing() {
+    fn unknown_and_old_replies_are_ignored() {
         let mut freshness = asked(&[(7, 100), (8, 200)]);
         freshness.vouched(3, Slot(40), Instant(900));
         freshness.vouched(8, Slot(50), Instant(950));

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn it_knows_where_its_newest_bytes_begin_though_they_are_on_disk_only() {
+    fn tracks_the_size_of_evicted_entries() {
         let mut log = log(11..=110);
         log.trim(Slot(110), 0);
         assert_eq!((log.last(), log.beyond(200 * ENTRY_BYTES)), (None, Slot(0)));
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_accepted_again_counts_once() {
+    fn replaced_entries_count_once() {
         let mut log = log(1..=20);
         for _ in 0..50 {
             (15..=20).for_each(|slot| accept(&mut log, slot));

@@ -68,7 +68,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn who_comes_nearer_has_moved_and_who_keeps_its_distance_or_begins_again_has_not() {
+    fn only_less_lag_or_a_new_chunk_is_progress() {
         let mut progress = Progress::new(Instant(1));
         progress.on_gap(40, Instant(2));
         progress.on_gap(41, Instant(3));

@@ -13,7 +13,7 @@ fn state(id: u64, start: u8, end: u8) -> GroupState {
     state
 }
 
-/// Groups 1, 2, 3, .. with an arc of 10 each, the last one's neighbour the first.
+/// Returns a ring of groups with ids 1, 2, 3, … and boundaries at multiples of 10.
 fn ring(groups: u8) -> Vec<GroupState> {
     let start = |index: u8| index % groups * 10;
     let mut ring: Vec<GroupState> =
@@ -31,21 +31,21 @@ fn own(state: &GroupState) -> Descriptor {
     state.descriptor(Some(NodeId(state.group.0)), Ballot::ZERO)
 }
 
-/// A leader's surroundings in `ring[0]`, which look far.
+/// Returns the probe state of `ring[0]`, with far links enabled.
 fn looking(ring: &[GroupState]) -> (Surroundings, Looking) {
     let mut surroundings = Surroundings::default();
     surroundings.set_successor(&ring[0]);
     (surroundings, Looking { far: true, ..Looking::default() })
 }
 
-/// Whom the first group asks in this turn: group, level, and whether all members.
+/// Runs one probe interval. Returns each probe's group, level, and whether it goes to all members.
 fn turn(surroundings: &mut Surroundings, looking: &mut Looking, ring: &[GroupState]) -> Vec<(u64, usize, bool)> {
     surroundings.set_successor(&ring[0]);
     let questions = surroundings.questions(looking).into_iter();
     questions.map(|(question, to_all)| (question.ask.group.0, question.level, to_all)).collect()
 }
 
-/// The answer of a group that knows this one at the level asked for.
+/// Delivers a probe reply from `ring[by]` that names `ring[link]` as its far link.
 fn answer(surroundings: &mut Surroundings, ring: &[GroupState], (by, level): (usize, usize), link: usize) {
     let link = Arc::new(own(&ring[link % ring.len()]));
     assert!(surroundings.is_answered(ring[by].group, level));
@@ -54,7 +54,7 @@ fn answer(surroundings: &mut Surroundings, ring: &[GroupState], (by, level): (us
 }
 
 #[test]
-fn the_successor_is_asked_in_each_turn_and_the_levels_in_turn() {
+fn probes_successor_always_and_levels_round_robin() {
     let ring = ring(6);
     let (mut surroundings, mut looking) = looking(&ring);
     assert_eq!(turn(&mut surroundings, &mut looking, &ring), [(2, 0, false)]);
@@ -64,14 +64,14 @@ fn the_successor_is_asked_in_each_turn_and_the_levels_in_turn() {
     answer(&mut surroundings, &ring, (2, 1), 4);
     assert_eq!(turn(&mut surroundings, &mut looking, &ring), [(2, 0, false), (5, 2, false)]);
     answer(&mut surroundings, &ring, (1, 0), 2);
-    // What lies four ahead of the fifth of six groups has gone round.
+    // Four steps after the fifth of six groups, the link has wrapped around the ring.
     answer(&mut surroundings, &ring, (4, 2), 8);
     assert_eq!(surroundings.links.links().map(|link| link.group.0).collect::<Vec<_>>(), [2, 3, 5]);
     assert_eq!(looking.looked, Looked { asked: 5, unanswered: 0 });
 }
 
 #[test]
-fn who_is_silent_is_asked_at_all_members_and_then_given_up_unless_it_is_the_successor() {
+fn silent_far_link_is_retried_then_dropped() {
     let ring = ring(6);
     let (mut surroundings, mut looking) = looking(&ring);
     turn(&mut surroundings, &mut looking, &ring);
@@ -82,14 +82,14 @@ fn who_is_silent_is_asked_at_all_members_and_then_given_up_unless_it_is_the_succ
     assert_eq!(surroundings.links.links().map(|link| link.group.0).collect::<Vec<_>>(), [2]);
     assert!(!surroundings.is_answered(GroupId(3), 1), "that is too late");
     assert_eq!(looking.looked, Looked { asked: 6, unanswered: 4 });
-    // A new successor is another one.
+    // The first probe of a new successor is not a retry.
     let mut changed = ring.clone();
     changed[0].links.successor = ring[2].link();
     assert_eq!(turn(&mut surroundings, &mut looking, &changed), [(3, 0, false)]);
 }
 
 #[test]
-fn nothing_far_is_kept_while_it_is_not_wanted() {
+fn disabling_far_links_drops_them() {
     let ring = ring(6);
     let (mut surroundings, mut looking) = looking(&ring);
     for (by, level, link) in [(1, 0, 2), (2, 1, 4)] {
@@ -103,7 +103,7 @@ fn nothing_far_is_kept_while_it_is_not_wanted() {
 }
 
 #[test]
-fn only_the_neighbours_loads_are_taken_and_on_a_ring_of_two_they_are_one() {
+fn only_loads_of_neighbours_are_recorded() {
     let load = |bytes| Some(GroupLoad { keys: 1, bytes, operations_per_second: 0 });
     let heard = |surroundings: &Surroundings| surroundings.heard.map(|heard| heard.map(|heard| heard.load.bytes));
     let ring_of_six = ring(6);
@@ -113,7 +113,7 @@ fn only_the_neighbours_loads_are_taken_and_on_a_ring_of_two_they_are_one() {
     }
     assert_eq!(heard(&surroundings), [Some(6), Some(2)]);
     surroundings.hear(&ring_of_six[0], (GroupId(2), RangeVersion(2)), None, Instant(5));
-    assert_eq!(heard(&surroundings), [Some(6), Some(2)], "who does not know its load takes nothing back");
+    assert_eq!(heard(&surroundings), [Some(6), Some(2)], "a probe without a load keeps the old report");
     let ring_of_two = ring(2);
     let (mut surroundings, _) = looking(&ring_of_two);
     surroundings.hear(&ring_of_two[0], (GroupId(2), RangeVersion(2)), load(7), Instant(5));
@@ -121,7 +121,7 @@ fn only_the_neighbours_loads_are_taken_and_on_a_ring_of_two_they_are_one() {
 }
 
 #[test]
-fn a_load_counts_for_its_range_and_for_some_turns() {
+fn load_report_expires_with_age_or_range() {
     let load = GroupLoad { keys: 1, bytes: 2, operations_per_second: 3 };
     let turn = Duration::from_secs(10);
     let (link, at) = (ring(6)[1].link(), Instant(5));
@@ -129,13 +129,13 @@ fn a_load_counts_for_its_range_and_for_some_turns() {
     assert_eq!(heard.current(&link, at.after(turn * 4), turn), Some(load));
     assert_eq!(heard.current(&link, at.after(turn * 5), turn), None, "it is too old");
     let reshaped = Link { range_version: RangeVersion(99), ..link.clone() };
-    assert_eq!(heard.current(&reshaped, at, turn), None, "that was of another range");
+    assert_eq!(heard.current(&reshaped, at, turn), None, "the report is for another range");
     let another = Link { group: GroupId(99), ..link };
-    assert_eq!(heard.current(&another, at, turn), None, "another group lies there");
+    assert_eq!(heard.current(&another, at, turn), None, "the neighbour has changed");
 }
 
 #[test]
-fn each_group_has_a_turn_in_each_span_and_not_all_have_the_same() {
+fn probes_are_spread_over_the_interval() {
     let span = Duration::from_secs(10);
     let now = Instant(123_456_789_012);
     let turns = |now| (1..100).map(move |group| next_turn(now, GroupId(group), span));
@@ -146,10 +146,10 @@ fn each_group_has_a_turn_in_each_span_and_not_all_have_the_same() {
     for (group, at) in (1..100).zip(first) {
         assert_eq!(next_turn(at, GroupId(group), span), at.after(span));
         let late = at.after(span / 20);
-        assert_eq!(next_turn(late, GroupId(group), span), at.after(span), "a late turn does not put off the next");
+        assert_eq!(next_turn(late, GroupId(group), span), at.after(span), "a late probe does not delay the next one");
     }
     assert!(
         next_turn(Instant(u64::MAX), GroupId(1), Duration::ZERO) <= Instant(u64::MAX),
-        "no span is too short or long"
+        "extreme intervals do not overflow"
     );
 }
