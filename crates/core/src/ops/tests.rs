@@ -4,8 +4,14 @@ use super::messages::{GroupEnvelope, GroupMessage, Standing};
 use super::transitions::{Reshaped, is_newer, joined, remainder, same_voters};
 use super::*;
 use crate::codec::{Decode, Encode};
-use crate::group::{Configuration, GroupState, Member, Role};
-use crate::types::{ClusterId, Incarnation};
+use crate::group::{Configuration, GroupState, Link, Member, Role};
+use crate::ring::{KeyRange, Position};
+use crate::time::LogTime;
+use crate::types::{
+    ClusterId, ConfigurationVersion, FeatureLevel, GroupId, Incarnation, NodeId, OperationCounter, RangeVersion, Slot,
+    Version,
+};
+use bytes::Bytes;
 use proptest::prelude::*;
 
 fn position(byte: u8) -> Position {

@@ -1,0 +1,394 @@
+//! The bodies of group operation entries, and the records that they leave in a group's replicated state.
+
+use super::claims::{self, Kept};
+use crate::codec::{Decode, DecodeError, Encode};
+use crate::group::Link;
+use crate::ring::{KeyRange, Position};
+use crate::time::LogTime;
+use crate::types::{
+    ConfigurationVersion, FeatureLevel, GroupId, NodeId, OperationCounter, RangeVersion, Slot, Version,
+};
+use crate::{codec_enum, codec_struct};
+use bytes::{Bytes, BytesMut};
+use std::fmt;
+
+/// The number of recent children that a group remembers.
+pub const MAX_CHILDREN: usize = 16;
+
+/// The number of recent incoming range transfers that a group remembers.
+pub const MAX_GAINED: usize = 16;
+
+/// The number of groups merged into it that a group remembers.
+pub const MAX_ABSORBED: usize = 64;
+
+/// The number of recoveries that a group remembers.
+pub const MAX_RECOVERED: usize = 8;
+
+/// The id of a range transfer. It is unique, because it is used only after its first entry is decided.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct OperationId {
+    /// The coordinating group.
+    pub coordinator: GroupId,
+    /// The slot of the `TransferBegin` entry.
+    pub slot: Slot,
+}
+
+codec_struct!(OperationId { coordinator, slot });
+
+impl fmt::Display for OperationId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.coordinator, self.slot)
+    }
+}
+
+/// Body of a `Split` entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Split {
+    /// The first position of the child.
+    pub at: Position,
+    /// The child's newly generated id.
+    pub child: GroupId,
+    /// The node that leads the child's first ballot.
+    pub leader: NodeId,
+    /// The range version that the parent must have.
+    pub range_version: RangeVersion,
+    /// True if a recovery splits a lost group into parts. Both parts keep the range version, so that other groups'
+    /// claims still count as newer. Older releases do not support this field.
+    pub keeps_version: bool,
+}
+
+impl Encode for Split {
+    fn encode(&self, out: &mut BytesMut) {
+        self.at.encode(out);
+        self.child.encode(out);
+        self.leader.encode(out);
+        self.range_version.encode(out);
+        if self.keeps_version {
+            self.keeps_version.encode(out);
+        }
+    }
+}
+
+impl Decode for Split {
+    fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(Self {
+            at: Decode::decode(from)?,
+            child: Decode::decode(from)?,
+            leader: Decode::decode(from)?,
+            range_version: Decode::decode(from)?,
+            keeps_version: from.first() == Some(&1) && bool::decode(from)?,
+        })
+    }
+}
+
+/// Body of a `Recover` entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Recover {
+    /// The newly generated id of the recovered group.
+    pub child: GroupId,
+    /// The node that leads the new group's first ballot.
+    pub leader: NodeId,
+    /// The members of the new group.
+    pub survivors: Vec<NodeId>,
+    /// The range version that the lost group must have.
+    pub range_version: RangeVersion,
+    /// The part of the range to keep; `None` keeps all of it under the next version. Older releases support only
+    /// `None`.
+    pub kept: Option<Kept>,
+    /// Voters that were removed before the loss, and are therefore not fenced. Requires `kept`.
+    pub spared: Vec<NodeId>,
+}
+
+impl Encode for Recover {
+    fn encode(&self, out: &mut BytesMut) {
+        self.child.encode(out);
+        self.leader.encode(out);
+        self.survivors.encode(out);
+        self.range_version.encode(out);
+        claims::encode_kept(self.kept.as_ref(), out);
+        if !self.spared.is_empty() {
+            self.spared.encode(out);
+        }
+    }
+}
+
+impl Decode for Recover {
+    fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
+        Ok(Self {
+            child: Decode::decode(from)?,
+            leader: Decode::decode(from)?,
+            survivors: Decode::decode(from)?,
+            range_version: Decode::decode(from)?,
+            kept: claims::decode_kept(from)?,
+            spared: if from.is_empty() { Vec::new() } else { spared(from)? },
+        })
+    }
+}
+
+/// Decodes the optional last field of a `Recover` entry, which is omitted if empty.
+fn spared(from: &mut Bytes) -> Result<Vec<NodeId>, DecodeError> {
+    let spared = Vec::decode(from)?;
+    if spared.is_empty() { Err(DecodeError::Invalid("an empty list that must be omitted")) } else { Ok(spared) }
+}
+
+/// The record of a recovery, kept for auditing and for outcome queries about the lost group.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Recovered {
+    /// The group that lost its majority.
+    pub group: GroupId,
+    /// The lost group's last slot.
+    pub at: Slot,
+    /// The log time of the recovery.
+    pub log_time: LogTime,
+    /// The surviving members.
+    pub survivors: Vec<NodeId>,
+    /// The lost voters, which are permanently fenced.
+    pub condemned: Vec<NodeId>,
+    /// The lost group's recent committed transfers, each with its commit slot.
+    pub gained: Vec<(OperationId, Slot)>,
+    /// The outcomes of operations that began up to this slot are no longer known.
+    pub forgotten_gains: Slot,
+}
+
+codec_struct!(Recovered { group, at, log_time, survivors, condemned, gained, forgotten_gains });
+
+/// A range transfer, with the versions that the source group must have.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Takeover {
+    /// The source group.
+    pub loser: GroupId,
+    /// The range that moves.
+    pub moving: KeyRange,
+    /// True if the whole range of the source moves, which ends that group.
+    pub merge: bool,
+    /// The source's range version at its inspection.
+    pub range_version: RangeVersion,
+    /// The source's configuration version at its inspection.
+    pub configuration_version: ConfigurationVersion,
+    /// The source's operation counter at its inspection. It invalidates delayed vote requests.
+    pub operations: OperationCounter,
+}
+
+codec_struct!(Takeover { loser, moving, merge, range_version, configuration_version, operations });
+
+/// Body of a `TransferBegin` entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Begin {
+    /// The range version that the coordinator must have.
+    pub range_version: RangeVersion,
+    /// The configuration version that the coordinator must have.
+    pub configuration_version: ConfigurationVersion,
+    /// The description of the transfer.
+    pub takeover: Takeover,
+    /// The source's link, for addressing messages.
+    pub loser: Link,
+}
+
+codec_struct!(Begin { range_version, configuration_version, takeover, loser });
+
+/// Body of a `TransferPrepare` entry.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Prepare {
+    /// The operation's id.
+    pub operation: OperationId,
+    /// The description of the transfer.
+    pub takeover: Takeover,
+    /// The target's link, which cannot change while the operation is pending.
+    pub gainer: Link,
+}
+
+codec_struct!(Prepare { operation, takeover, gainer });
+
+/// The content of a yes vote: the metadata of the moving range at its seal.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Surrender {
+    /// The slot of the seal.
+    pub seal: Slot,
+    /// The source's revision: the version of its last write.
+    pub stamp: Version,
+    /// The highest revision that an evicted lane of the source could have used.
+    pub forgotten: Version,
+    /// The source's log time.
+    pub log_time: LogTime,
+    /// The source's feature level.
+    pub feature_level: FeatureLevel,
+    /// The number of moving keys, possibly estimated.
+    pub keys: u64,
+    /// The size of the moving keys and values, possibly estimated.
+    pub bytes: u64,
+    /// The number of moving idempotency records, possibly estimated.
+    pub idempotency_records: u64,
+    /// For a merge, the source's other neighbour.
+    pub outer: Option<Link>,
+    /// For a merge, the groups that were earlier merged into the source.
+    pub absorbed: Vec<GroupId>,
+    /// The source's encoded lanes. Empty for a merge, where each member copies them locally.
+    pub lanes: Bytes,
+}
+
+codec_struct!(Surrender {
+    seal,
+    stamp,
+    forgotten,
+    log_time,
+    feature_level,
+    keys,
+    bytes,
+    idempotency_records,
+    outer,
+    absorbed,
+    lanes,
+});
+
+/// Body of a `TransferDecide` entry, at the coordinator.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Decide {
+    /// The operation's id.
+    pub operation: OperationId,
+    /// The source's yes vote for a commit; `None` for an abort.
+    pub commit: Option<Surrender>,
+}
+
+codec_struct!(Decide { operation, commit });
+
+/// Body of a `TransferResolve` entry, at the participant.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Resolve {
+    /// The operation's id.
+    pub operation: OperationId,
+    /// The slot of the commit in the coordinator's log; `None` for an abort.
+    pub committed: Option<Slot>,
+}
+
+codec_struct!(Resolve { operation, committed });
+
+/// A group's pending range transfer. It excludes other group operations and membership changes.
+#[expect(clippy::large_enum_variant, reason = "there are few of them at any time")]
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Pending {
+    /// The group is the target, and coordinates the transfer.
+    Gains {
+        /// The operation's id.
+        operation: OperationId,
+        /// The description of the transfer.
+        takeover: Takeover,
+        /// The source's link, for addressing messages.
+        loser: Link,
+    },
+    /// The group is the source. It has sealed the range and voted yes.
+    Loses {
+        /// The operation's id.
+        operation: OperationId,
+        /// The description of the transfer.
+        takeover: Takeover,
+        /// The target's link.
+        gainer: Link,
+        /// The content of the yes vote.
+        surrender: Surrender,
+    },
+}
+
+codec_enum!(Pending {
+    1 => Gains { operation, takeover, loser },
+    2 => Loses { operation, takeover, gainer, surrender },
+});
+
+impl Pending {
+    /// Returns the operation's id.
+    #[must_use]
+    pub fn operation(&self) -> OperationId {
+        match self {
+            Self::Gains { operation, .. } | Self::Loses { operation, .. } => *operation,
+        }
+    }
+
+    /// Returns the description of the transfer.
+    #[must_use]
+    pub fn takeover(&self) -> &Takeover {
+        match self {
+            Self::Gains { takeover, .. } | Self::Loses { takeover, .. } => takeover,
+        }
+    }
+
+    /// Returns the slot of the seal, if this group is the source.
+    #[must_use]
+    pub fn seal(&self) -> Option<Slot> {
+        match self {
+            Self::Gains { .. } => None,
+            Self::Loses { surrender, .. } => Some(surrender.seal),
+        }
+    }
+
+    /// Returns the range that this group must not serve until it learns the outcome.
+    #[must_use]
+    pub fn sealed(&self) -> Option<&KeyRange> {
+        match self {
+            Self::Gains { .. } => None,
+            Self::Loses { takeover, .. } => Some(&takeover.moving),
+        }
+    }
+}
+
+/// An applied incoming transfer. Until the store is flushed, a crash makes the node repeat the import from its local
+/// source replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Gain {
+    /// The operation's id.
+    pub operation: OperationId,
+    /// The slot of the commit.
+    pub at: Slot,
+    /// The source group.
+    pub loser: GroupId,
+    /// The slot of the seal in the source's log.
+    pub seal: Slot,
+}
+
+codec_struct!(Gain { operation, at, loser, seal });
+
+/// An item in the outbox: work that remains after a decision.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Obligation {
+    /// The outcome must be delivered to the source group.
+    Tell {
+        /// The operation's id.
+        operation: OperationId,
+        /// The source's link. Its members cannot change before it learns the outcome.
+        loser: Link,
+        /// The slot of the commit; `None` for an abort.
+        committed: Option<Slot>,
+    },
+    /// The merged source must be tombstoned once every voter has imported its data.
+    Bury {
+        /// The operation's id.
+        operation: OperationId,
+        /// The group that was merged.
+        loser: GroupId,
+        /// The slot of the merge.
+        at: Slot,
+    },
+}
+
+codec_enum!(Obligation {
+    1 => Tell { operation, loser, committed },
+    2 => Bury { operation, loser, at },
+});
+
+impl Obligation {
+    /// Returns the operation's id.
+    #[must_use]
+    pub fn operation(&self) -> OperationId {
+        match self {
+            Self::Tell { operation, .. } | Self::Bury { operation, .. } => *operation,
+        }
+    }
+
+    /// Returns true if a recovered group inherits this item. It need not wait for imports, because its members have all
+    /// data from their first slot.
+    #[must_use]
+    pub const fn is_inherited(&self) -> bool {
+        match self {
+            Self::Tell { .. } => true,
+            Self::Bury { .. } => false,
+        }
+    }
+}
