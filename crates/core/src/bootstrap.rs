@@ -167,9 +167,9 @@ fn addresses(binding: &Binding) -> BTreeSet<&String> {
 /// Returns the advice for a founder address that is served by an unexpected node.
 fn replaced(address: &str) -> String {
     format!(
-        "the founder at {address} has lost its disk, or another node lives there now, so the cluster that founders are bound to \
-         cannot be born; unless one of them belongs to a cluster, nothing was stored yet: stop all founders, remove their data \
-         directories and start them again"
+        "the founder at {address} has lost its disk or was replaced, so bootstrap cannot complete; if no founder \
+         belongs to a cluster, nothing was stored yet: stop all founders, remove their data directories and start \
+         them again"
     )
 }
 
@@ -246,8 +246,8 @@ impl Node {
                 Some(binding) => {
                     let ours = addresses(binding);
                     self.birth.problem = Some(format!(
-                        "this founder is bound to found a cluster with {ours:?}, which is not born, and {address} belongs \
-                         to another; to join that one, start this node on an empty data directory"
+                        "this founder has an unfinished bootstrap with {ours:?}, but {address} belongs to another \
+                         cluster; to join that cluster, start this node on an empty data directory"
                     ));
                 }
                 None => {
@@ -376,9 +376,7 @@ impl Node {
             let other = own.founders.iter().find(|founder| !binding.founders.contains(founder));
             self.birth.problem.get_or_insert_with(|| match other {
                 Some((_, address)) if theirs == addresses(own) => replaced(address),
-                _ => format!(
-                    "founder {from} has bound itself with {theirs:?} instead; at most one of the two can be born"
-                ),
+                _ => format!("founder {from} is bootstrapping with {theirs:?} instead; at most one list can succeed"),
             });
             return;
         }

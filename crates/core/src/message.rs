@@ -434,7 +434,7 @@ pub enum HelloError {
     #[error("the node belongs to another cluster")]
     OtherCluster,
     /// The sender expected a different node at this address.
-    #[error("another node lives at this address")]
+    #[error("a different node listens at this address")]
     OtherNode,
     /// A later boot of the sender is known, so its disk was rolled back or cloned. The sender abandons its id.
     #[error("a later boot of this node was seen: its disk was rolled back or cloned")]
@@ -443,7 +443,7 @@ pub enum HelloError {
     #[error("this node has given up its id")]
     GivenUp,
     /// An unsafe recovery has fenced the sender. The sender abandons its id.
-    #[error("a group has been recovered without this node: it is not listened to any more")]
+    #[error("this node is fenced: a group has been recovered without it")]
     Condemned,
     /// The receiver's boot counter is not fsynced yet. After a crash, the next start could reuse it.
     #[error("this node has yet to record its start")]

@@ -37,8 +37,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub enum RecoverError {
     /// The node has abandoned its id, because peers rejected it as rolled back, cloned or fenced.
     #[error(
-        "this node gave up its id {0}: its disk was rolled back or cloned, or a group was recovered without it; start it on an \
-         empty directory"
+        "this node gave up its id {0}: its disk was rolled back or cloned, or a group was recovered without it; \
+         start it on an empty directory"
     )]
     GivenUp(NodeId),
     /// A newer release has raised a group's feature level.

@@ -99,9 +99,9 @@ impl UnderWay {
     pub(crate) fn left_by_leader(self) -> (RequestId, Reply) {
         let reply = match self.stage {
             // A redirected retry might find a different neighbour.
-            Stage::Preparing if self.neighbour.is_some() => {
-                Reply::Refused(Refused::Invalid("the leader changed before it had begun: order it again".to_owned()))
-            }
+            Stage::Preparing if self.neighbour.is_some() => Reply::Refused(Refused::Invalid(
+                "the leader changed before the operation began: request it again".to_owned(),
+            )),
             Stage::Preparing => Reply::Refused(Refused::NotLeader { leader: None }),
             Stage::Splitting(_) | Stage::Beginning | Stage::Running(_) => Reply::Lost,
         };
@@ -130,7 +130,7 @@ impl Leading<'_> {
                 Some(Refused::Later("the leader has just been elected".to_owned()))
             }
             Some(report) if seen.is_some_and(|seen| seen != report.state.range_version) => {
-                Some(Refused::Invalid("the group's range has changed since the order was given".to_owned()))
+                Some(Refused::Invalid("the group's range has changed since the request was made".to_owned()))
             }
             Some(report) => {
                 let busy = self.is_busy_with(Activity::EXCLUSIVE) || self.is_busy_with(&[Activity::AdminOperation]);
@@ -183,7 +183,7 @@ impl Leading<'_> {
             }
             Order::TakeOver { .. } if state.range.is_whole() => Some("the group has no neighbour"),
             Order::TakeOver { boundary: Some(at), .. } if state.range.contains(at) => {
-                Some("the boundary lies inside the group's own range: order it of the neighbour that is to gain")
+                Some("the boundary is inside the group's own range: send the request to the neighbour instead")
             }
             Order::TakeOver { .. } => {
                 let learners = state.configuration.members.iter().any(|member| member.role == MemberRole::Learner);
@@ -208,7 +208,7 @@ impl Leading<'_> {
         let at = gained.max(forgotten)?;
         let why = match forgotten == Some(at) {
             true => "most members have yet to apply the group's earlier splits",
-            false => "most members have yet to assemble what the group took over",
+            false => "most members have yet to apply the group's last range transfer",
         };
         (!self.most_have_applied(&state.configuration, at, cx)).then(|| Refused::Later(why.to_owned()))
     }
@@ -315,7 +315,7 @@ impl Leading<'_> {
         };
         let meant = order.neighbour.unwrap_or(neighbour.group);
         if meant != neighbour.group {
-            let why = "another group lies next to this one by now".to_owned();
+            let why = "another group has become the neighbour".to_owned();
             // The error must not be retryable: the requester has to look at the ring again.
             return self.end_order(Reply::Refused(Refused::Invalid(why)), cx);
         }
@@ -335,7 +335,7 @@ impl Leading<'_> {
         }
         let seen = order.neighbour_version.or_bug(Bug::NeighbourSeenIgnored, || None);
         if seen.is_some_and(|seen| seen != inspected.link.range_version) {
-            let why = "the neighbour's range has changed since the order was given".to_owned();
+            let why = "the neighbour's range has changed since the request was made".to_owned();
             return self.end_order(Reply::Refused(Refused::Invalid(why)), cx);
         }
         let begin = match begin_of(state, *from, boundary.as_ref(), inspected) {
@@ -365,7 +365,7 @@ impl Leading<'_> {
             let members = state.configuration.members.iter().map(|member| (member.node, member.address.clone()));
             let align = GroupMessage::Align { members: members.collect(), leader: self.state.name.node };
             let link = inspected.link.clone();
-            self.forget_inspected("the neighbour's members or leader are not those of this group yet");
+            self.forget_inspected("the neighbour does not have this group's members and leader yet");
             self.tell_group(&link, &align, cx);
             return;
         }
@@ -396,12 +396,12 @@ fn begin_of(
         Side::Successor => range.start == state.range.end,
     };
     if !adjacent {
-        return Err("the other group is no neighbour any more");
+        return Err("the other group is no longer a neighbour");
     }
     let moving = match (boundary, from) {
         (None, _) => range.clone(),
         (Some(at), _) if !range.contains(at) || *at == range.start => {
-            return Err("the boundary lies outside the neighbour's range or on its end");
+            return Err("the boundary is not strictly inside the neighbour's range");
         }
         (Some(at), Side::Successor) => KeyRange { start: range.start.clone(), end: at.clone() },
         (Some(at), Side::Predecessor) => KeyRange { start: at.clone(), end: range.end.clone() },

@@ -124,7 +124,7 @@ pub(super) fn left_beside(
         ([part], ..) => Ok(part.range.clone()),
         (_, Some(last), _) => return Ok(Left::Parts(last.clone())),
         (_, None, Some(taker)) => {
-            Err(format!("all that the survivors know of belongs to other groups by now, group {taker} among them"))
+            Err(format!("the survivors' whole range now belongs to other groups, including group {taker}"))
         }
     }
     .map(|range| Left::Part(Kept { range, range_version: RangeVersion(newest.0.saturating_add(LEAP)) }))
@@ -157,11 +157,7 @@ mod tests {
         assert_eq!(kept(0, 100, &[claim(2, 6, 50, 100)]), Ok((range(0, 50), 6)));
         assert_eq!(kept(0, 0, &[claim(2, 6, 50, 100)]), Ok((range(100, 50), 6)), "the group owned the whole ring");
         assert_eq!(kept(0, 100, &[claim(2, 6, 90, 10), claim(3, 9, 50, 90)]), Ok((range(10, 50), 9)));
-        assert_eq!(
-            kept(0, 100, &[claim(2, 5, 50, 100)]),
-            Ok((range(0, 50), 5)),
-            "a claim with an equal version wins"
-        );
+        assert_eq!(kept(0, 100, &[claim(2, 5, 50, 100)]), Ok((range(0, 50), 5)), "a claim with an equal version wins");
         assert_eq!(kept(0, 100, &[claim(2, 4, 50, 100)]), Ok((range(0, 100), 5)), "an older claim");
         assert_eq!(kept(0, 100, &[claim(2, 8, 100, 200)]), Ok((range(0, 100), 5)), "other positions");
         let lost = Claim { lives: false, ..claim(2, 6, 50, 100) };

@@ -82,7 +82,7 @@ impl Leading<'_> {
     /// neighbour's query about the lost group, so it must stay adjacent.
     pub(crate) fn awaited_by_neighbour(&self, state: &GroupState) -> Option<&'static str> {
         let awaited = !state.recovered.is_empty() && !self.is_known_around(state);
-        awaited.then_some("the group was recovered, and a neighbour has yet to hear of it")
+        awaited.then_some("the group was recovered, and a neighbour has not confirmed yet")
     }
 
     /// Returns true if each neighbour knows at least one member of `next`, and so could still reach the group.

@@ -70,7 +70,7 @@ impl Leading<'_> {
         if self.is_busy_for(by) || self.is_locked() || members.is_empty() {
             return;
         }
-        self.give_way("a neighbour that is to take over from this group comes first", cx);
+        self.give_way("a neighbour's range transfer takes precedence", cx);
         self.align(members, leader, cx);
     }
 

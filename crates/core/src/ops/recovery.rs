@@ -126,7 +126,7 @@ impl Recovery {
         if whole || self.understand(state) {
             return Ok(left);
         }
-        let why = "the group, or its range, had changed before it was lost, and survivors of an earlier release would not understand that: update them first";
+        let why = "the group changed before it was lost, which older releases cannot recover: upgrade the survivors";
         Err(why.to_owned())
     }
 
@@ -155,7 +155,8 @@ impl Replica {
         let is_spared = |node: &NodeId| (!order.voters.contains(node)).or_bug(Bug::SparedForgotten, || false);
         let spared: Vec<NodeId> = left.filter(is_spared).collect();
         let claims = order.claims;
-        let too_many = || format!("an order names at most {MAX_CLAIMS} claims of other groups, not {}", claims.len());
+        let too_many =
+            || format!("a request may name at most {MAX_CLAIMS} claims of other groups, not {}", claims.len());
         let refusal = (claims.len() > MAX_CLAIMS).then(too_many);
         if let Some(why) = refusal.or_else(|| self.recovery_refusal(&order.survivors, &spared, &condemned, cx)) {
             cx.reply(request, Reply::Refused(Refused::Invalid(why)));
@@ -164,7 +165,7 @@ impl Replica {
         {
             // Fetch decided entries that only a learner has, so that the survivors do not adopt superseded ones.
             self.state.send(from, Message::CatchUp { first: self.state.decided.next() }, cx);
-            let why = format!("node {} knows more of what was decided: that is fetched first", from.node);
+            let why = format!("node {} has more decided entries, which are being fetched first", from.node);
             cx.reply(request, Reply::Refused(Refused::Later(why)));
         } else if order.asks_for.is_some().or_bug(Bug::AskedIsOrdered, || false) {
             cx.reply(request, Reply::Done);
@@ -185,7 +186,7 @@ impl Replica {
     ) {
         let lost = self.state.configuration.as_ref().map(|lost| lost.version).unwrap_or_default();
         let child = GroupId(cx.rng.next());
-        let reason = "not all survivors have promised to follow this one".to_owned();
+        let reason = "some survivors have not voted for this replica".to_owned();
         self.state.recovery =
             Some(Recovery { request, survivors, spared, condemned, claims, lost, child, deadline, reason });
         self.step_down(None, cx);
@@ -221,20 +222,20 @@ impl Replica {
     ) -> Option<String> {
         let configuration = self.state.configuration.as_ref();
         let Some(configuration) = configuration.filter(|_| self.state.report.is_some() && self.state.votes()) else {
-            return Some("the replica here does not vote in the group, as far as it knows".to_owned());
+            return Some("the local replica is not a voter in its newest configuration".to_owned());
         };
         let heard = |member: &&Member| {
             let known = [survivors, spared].concat().contains(&member.node) || condemned.contains(&member.node);
             (!known).or_bug(Bug::RecoversUncondemned, || false)
         };
         if matches!(self.role, Role::Retired(_) | Role::Merged(_)) {
-            Some("the replica here has left the group".to_owned())
+            Some("the local replica has left the group".to_owned())
         } else if self.state.recovery.is_some() {
             Some("the group is being recovered already".to_owned())
         } else if let Some(stranger) = survivors.iter().find(|node| !votes_in(configuration, **node)) {
             Some(format!("node {stranger} does not vote in the group"))
         } else if !survivors.contains(&self.state.name.node) {
-            Some("the node that is asked is not among the survivors".to_owned())
+            Some("the contacted node is not among the survivors".to_owned())
         } else if survivors.len() >= configuration.majority() {
             Some("the survivors are a majority: the group needs no recovery".to_owned())
         } else if self.leader_lives(None, cx) {
@@ -242,7 +243,7 @@ impl Replica {
         } else {
             // The request may be based on old members. The entry would then fence nodes that are alive.
             let member = configuration.voters().find(heard)?;
-            Some(format!("node {} is neither among the survivors nor condemned: condemn the lost first", member.node))
+            Some(format!("node {} is neither a survivor nor fenced: fence (condemn) the lost nodes first", member.node))
         }
     }
 
@@ -276,7 +277,7 @@ impl Leading<'_> {
         if is_busy {
             if let (Some(_), Some(Pending::Gains { takeover, .. })) = (self.state.stalled, &report.state.pending) {
                 recovery.reason = format!(
-                    "the replica of group {} here lacks a part of what this group has taken over from it",
+                    "the local replica of group {} lacks data that it has transferred to this group",
                     takeover.loser
                 );
             }
@@ -291,12 +292,12 @@ impl Leading<'_> {
                     return None;
                 }
                 recovery.reason = format!(
-                    "group {gainer} has yet to take over from this one here: if it is lost too, recover it first"
+                    "group {gainer} has yet to import a range from this group: if it is lost too, recover it first"
                 );
                 return None;
             }
             Some(Awaited::Begin(gainer)) => {
-                recovery.reason = format!("group {gainer} may have taken over from this one: recover it first");
+                recovery.reason = format!("group {gainer} may have acquired a range of this group: recover it first");
                 return None;
             }
             None if recovery.request.is_none() => {
@@ -344,7 +345,7 @@ impl Leading<'_> {
     fn seal_again(&mut self, prepare: &Prepare, seal: Slot) {
         let refusal = self.state.report.as_ref().and_then(|report| report.state.prepare_refusal(prepare));
         if let (Some(why), Some(recovery)) = (refusal, &mut self.state.recovery) {
-            recovery.reason = format!("group {} has taken over from this one, but {why}", prepare.gainer.group);
+            recovery.reason = format!("group {} has acquired a range of this group, but {why}", prepare.gainer.group);
         } else if !self.under_way(EntryKind::Prepare) {
             let before = seal.0.saturating_sub(self.state.cursor.through.next().0);
             (0..before).for_each(|_| self.leader.propose_own(EntryKind::Noop, Bytes::new()));
@@ -414,7 +415,7 @@ impl ReplicaState {
             self.configuration.as_ref().is_some_and(|configuration| !recovery.stands_for(configuration))
         };
         if let Some(recovery) = self.recovery.take_if(changed) {
-            let why = "a change of members that was under way has been carried out: look who is a member now";
+            let why = "a pending membership change has been decided: check the group's new members";
             cx.reply_to(recovery.request, Reply::Refused(Refused::GivenUp(why.to_owned())));
         }
     }
@@ -472,10 +473,10 @@ fn votes_in(configuration: &Configuration, node: NodeId) -> bool {
 fn open_operation(pending: &Pending) -> String {
     match pending {
         Pending::Gains { operation, loser, .. } => {
-            format!("operation {operation} is open, and group {} has not answered", loser.group)
+            format!("operation {operation} waits for the vote of group {}", loser.group)
         }
         Pending::Loses { operation, gainer, .. } => format!(
-            "operation {operation} is open, and group {} has not told how it ended: if it is lost too, recover it first",
+            "operation {operation} waits for the decision of group {}: if that group is lost too, recover it first",
             gainer.group
         ),
     }

@@ -116,11 +116,11 @@ impl GroupState {
     #[must_use]
     pub fn split_refusal(&self, split: &Split) -> Option<&'static str> {
         if self.pending.is_some() {
-            Some("another operation holds the group")
+            Some("the group has a pending operation")
         } else if split.range_version != self.range_version {
             Some("the group's range has changed")
         } else if split.child == self.group || split.at == self.range.start || !self.range.contains(&split.at) {
-            Some("the boundary lies outside the group's range or on its end")
+            Some("the boundary is not strictly inside the group's range")
         } else {
             None
         }
@@ -193,15 +193,15 @@ impl GroupState {
         let sorted = recover.survivors.windows(2).all(|pair| pair[0] < pair[1]);
         let holds = |kept: &Kept| self.range.encloses(&kept.range) && kept.range_version >= self.range_version;
         if self.pending.is_some() {
-            Some("another operation holds the group")
+            Some("the group has a pending operation")
         } else if recover.range_version != self.range_version {
             Some("the group's range has changed")
         } else if recover.child == self.group || !recover.survivors.contains(&recover.leader) || !sorted {
             Some("the entry names no new group")
         } else if !recover.survivors.iter().all(survives) {
-            Some("not all of them are members")
+            Some("a survivor is not a member")
         } else if !recover.kept.as_ref().is_none_or(holds) {
-            Some("the entry keeps what the group does not have")
+            Some("the kept range is not part of the group's range")
         } else {
             None
         }
@@ -278,14 +278,14 @@ impl GroupState {
         let whole = loser.range == takeover.moving;
         let same = same_voters(&self.configuration.members, &loser.members);
         if self.pending.is_some().or_bug(Bug::TwoPendingOperations, || false) {
-            Some("another operation holds the group")
+            Some("the group has a pending operation")
         } else if begin.range_version != self.range_version || begin.configuration_version != self.configuration.version
         {
             Some("the group has changed")
         } else if takeover.loser == self.group || loser.group != takeover.loser || range.is_none() {
             Some("the other group is not a neighbour")
         } else if takeover.merge != whole || !takeover.merge && remainder(&loser.range, &takeover.moving).is_none() {
-            Some("the boundary lies outside the neighbour's range")
+            Some("the boundary is outside the neighbour's range")
         } else if (!same).or_bug(Bug::UnalignedTakeover, || false) {
             Some("the members differ")
         } else {
@@ -319,13 +319,13 @@ impl GroupState {
             || (takeover.operations != self.operations).or_bug(Bug::LatePrepareLocks, || false);
         let busy = self.pending.is_some().or_bug(Bug::TwoPendingOperations, || false);
         if takeover.loser != self.group {
-            Some("another group is meant")
+            Some("the source id is wrong")
         } else if busy {
-            Some("another operation holds the group")
+            Some("the group has a pending operation")
         } else if changed {
             Some("the group has changed")
         } else if takeover.merge && !self.outbox.is_empty() {
-            Some("the group still owes others what it decided")
+            Some("the group has not settled an older transfer")
         } else if (!same_voters(&self.configuration.members, &gainer.members)).or_bug(Bug::UnalignedTakeover, || false)
         {
             Some("the members differ")

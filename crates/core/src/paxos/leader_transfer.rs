@@ -54,7 +54,8 @@ impl Leading<'_> {
             cx.reply(request, Reply::Done);
         } else if !votes || self.is_busy_with(Activity::EXCLUSIVE) {
             // An admin operation is no obstacle: a stopping node cannot wait for it, and the next leader finishes it.
-            let why = if votes { "the group is busy with another change" } else { "the node is no voter of the group" };
+            let why =
+                if votes { "the group is busy with another change" } else { "the node is not a voter of the group" };
             cx.reply(request, Reply::Refused(Refused::Invalid(why.to_owned())));
         } else {
             let deadline = cx.now.instant.after(cx.config.election_max * 4);

@@ -36,18 +36,18 @@ fn invalid_change(
     if busy {
         Some("the group is busy with another change of members".to_owned())
     } else if nodes.is_empty() {
-        Some("the order names no node".to_owned())
+        Some("the request names no node".to_owned())
     } else if nodes.windows(2).any(|pair| pair[0] == pair[1]) {
-        Some("the order names a node twice".to_owned())
+        Some("the request names a node twice".to_owned())
     } else if let Some((node, _)) = add.iter().find(|(node, _)| voter(*node)) {
-        Some(format!("node {node} is a voter already"))
+        Some(format!("node {node} is already a voter"))
     } else if let Some(node) = remove.iter().find(|node| configuration.member(**node).is_none()) {
-        Some(format!("node {node} is no member"))
+        Some(format!("node {node} is not a member"))
     } else if configuration.members.len() + add.len() > crate::group::state::MAX_MEMBERS {
         Some(format!("a group has at most {} members", crate::group::state::MAX_MEMBERS))
     } else {
         let left = configuration.voters().filter(|member| !remove.contains(&member.node)).count() + add.len();
-        (left == 0).then(|| "the order leaves no voter".to_owned())
+        (left == 0).then(|| "the change would leave no voter".to_owned())
     }
 }
 
@@ -78,7 +78,7 @@ impl Leading<'_> {
         if let Some(why) = self.state.configuration.as_ref().and_then(|own| other_version(own.version, version?)) {
             return cx.reply(request, Reply::Refused(Refused::Invalid(why)));
         }
-        self.give_way("the group's members are changed instead", cx);
+        self.give_way("a membership change takes precedence", cx);
         let Some(configuration) = &self.state.configuration else {
             return cx.reply(request, Reply::Refused(Refused::NotLeader { leader: None }));
         };
