@@ -1,8 +1,8 @@
 apiVersion: v2
 name: scatter
-description: A distributed key-value store that splits, merges and repairs its groups by itself
+description: A sharded, linearizable key-value store that splits, merges and repairs its replica groups automatically
 type: application
-# Both are the version of the workspace (Cargo.toml).
+# Both versions must equal the workspace version in Cargo.toml.
 version: 0.1.0
 appVersion: 0.1.0
 kubeVersion: ">=1.27.0-0"

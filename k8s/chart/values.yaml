@@ -1,6 +1,6 @@
-# Every key is optional. README.md has the same as a table.
+# Every key is optional. README.md lists the same values as a table.
 
-# Begins the names of all objects, instead of the release's name. Another one later makes another, empty cluster.
+# Prefix of all object names, in place of the release name. Changing it later creates a new, empty cluster.
 fullnameOverride: ""
 # Labels for every object; pods have `podLabels`.
 labels: {}
@@ -8,105 +8,105 @@ labels: {}
 annotations: {}
 
 image:
-  # Where the images are, such as registry.example.com/team; without it the hosts must have them already.
+  # Image registry, such as registry.example.com/team. If empty, the images must already be on the hosts.
   registry: ""
-  # Which of them; without it the chart's own version.
+  # Image tag. Defaults to the chart's appVersion.
   tag: ""
   # IfNotPresent, Always or Never.
   pullPolicy: IfNotPresent
-  # Names of secrets for the registry.
+  # Names of image pull secrets.
   pullSecrets: []
 
-# The nodes keep the data.
+# Nodes store the data.
 node:
-  # How many there are. To take some away, do no more than lower this: they are emptied first, or the upgrade is refused.
+  # Number of nodes. Lowering it drains the surplus nodes first. The upgrade fails if they cannot be drained.
   replicas: 3
-  # The first so many nodes found the cluster when it is installed. With one, only for a cluster of one node: once there are
-  # three, set three.
+  # Number of initial members, which bootstrap the cluster. Use 1 only for a one-node cluster, and set 3 once that
+  # cluster has three nodes.
   founders: 3
   image:
     # The image's name in the registry.
     name: scatter-node
-    # Such as sha256:…; then the tag says nothing.
+    # Image digest, such as sha256:…. Overrides the tag.
     digest: ""
-  # Settings of scatter-node, as in its sample file: `policy: {split: false}`. A change restarts the nodes, one after the other.
-  # The chart sets those of addresses, data and zone, an `http.linger_ms` of 5000, and a quarter of the memory as cache.
+  # Settings of scatter-node, such as `policy: {split: false}`. A change causes a rolling restart. The chart sets the
+  # addresses, the data directory, the zone, `http.linger_ms` (5000) and the cache size (a quarter of the memory).
   config: {}
   storage:
-    # Of each node's volume. Larger later: see docs/how-to/kubernetes.md.
+    # Size of each node's volume. To expand volumes later, see docs/how-to/kubernetes.md.
     size: 10Gi
-    # The storage class; without it the cluster's default.
+    # Storage class. If empty, the cluster's default class is used.
     class: ""
-  # Processor and memory. A limit of the processor would hold up consensus.
+  # CPU and memory. Avoid a CPU limit, because throttling stalls consensus.
   resources:
     requests: {cpu: 250m, memory: 1Gi}
     limits: {memory: 1Gi}
-  # Emptying nodes before an upgrade takes them away.
+  # A job drains nodes before an upgrade removes them.
   drain:
-    # Whether that is done.
+    # Runs the drain job.
     enabled: true
-    # How long it may take. Helm itself waits for no longer than its own --timeout, which is 5m without one.
+    # Time limit of the drain. Helm's own --timeout (default 5m) also applies.
     timeout: 4m30s
-  # Whether a node waits for room rather than run where there is one already, as long as another host has none.
+  # Requires an even spread over hosts: a pod stays pending rather than share a host while another host has no node.
   spreadHosts: true
   # Labels for the pods.
   podLabels: {}
   # Annotations for the pods.
   podAnnotations: {}
-  # Which hosts may run the pods.
+  # Node selector for the pods.
   nodeSelector: {}
-  # Which taints of hosts the pods bear.
+  # Tolerations for the pods.
   tolerations: []
-  # Kubernetes' affinity.
+  # Affinity rules for the pods.
   affinity: {}
-  # Who gives way to whom when room is short.
+  # Priority class of the pods.
   priorityClassName: ""
-  # Whatever else an object should have, by its kind: StatefulSet, Service, PodDisruptionBudget, NetworkPolicy, ServiceMonitor, as in
-  # `StatefulSet: {spec: {…}}`. Lists of named things are merged by name, others are replaced.
+  # Patches for the generated objects, by kind, such as `StatefulSet: {spec: {…}}`. The kinds are StatefulSet, Service,
+  # PodDisruptionBudget, NetworkPolicy and ServiceMonitor. Lists of named items merge by name; other lists are replaced.
   merge: {}
 
 # Gateways serve the data to clients.
 gateway:
-  # Whether there are any.
+  # Deploys gateways.
   enabled: true
-  # How many, unless the autoscaler says.
+  # Number of gateways. Ignored if autoscaling is enabled.
   replicas: 2
   image:
     # The image's name in the registry.
     name: scatter-gateway
-    # Such as sha256:…; then the tag says nothing.
+    # Image digest, such as sha256:…. Overrides the tag.
     digest: ""
   # Settings of scatter-gateway, as in its sample file.
   config: {}
-  # Processor and memory.
+  # CPU and memory.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 512Mi}
   service:
-    # ClusterIP, NodePort or LoadBalancer. Further names and addresses belong into `security.certificates.hosts`.
+    # ClusterIP, NodePort or LoadBalancer. Add external names and addresses to `security.certificates.hosts`.
     type: ClusterIP
     # The port of the service.
     port: 8080
     # Annotations for the service.
     annotations: {}
   autoscaling:
-    # Whether the number follows the load.
+    # Scales the gateways by CPU usage.
     enabled: false
-    # The fewest.
+    # Minimum number of gateways.
     minReplicas: 2
-    # The most.
+    # Maximum number of gateways.
     maxReplicas: 10
-    # Percent of the requested processor time that are aimed at.
+    # Target CPU usage, as a percentage of the request.
     cpu: 70
-  # A way in from outside, for /v1/kv alone.
+  # An Ingress that exposes only /v1/kv.
   ingress:
-    # Whether there is one. Give it TLS of its own by `merge`, since tokens pass through it.
+    # Creates the Ingress. Tokens pass through it, so configure its TLS with `merge`.
     enabled: false
-    # Which controller serves it.
+    # Ingress class.
     className: ""
-    # Names under which it is served; without any, all.
+    # Host names to serve. If empty, all names are served.
     hosts: []
-    # Annotations. These keep nginx from repeating writes, and from refusing values before the gateway does.
+    # Annotations for the Ingress. The defaults stop nginx from retrying writes and from limiting the body size.
     annotations:
       nginx.ingress.kubernetes.io/proxy-next-upstream: "off"
       nginx.ingress.kubernetes.io/proxy-body-size: "0"
@@ -114,29 +114,30 @@ gateway:
   podLabels: {}
   # Annotations for the pods.
   podAnnotations: {}
-  # Which hosts may run the pods.
+  # Node selector for the pods.
   nodeSelector: {}
-  # Which taints of hosts the pods bear.
+  # Tolerations for the pods.
   tolerations: []
-  # Kubernetes' affinity.
+  # Affinity rules for the pods.
   affinity: {}
-  # Who gives way to whom when room is short.
+  # Priority class of the pods.
   priorityClassName: ""
-  # As of `node.merge`: Deployment, Service, PodDisruptionBudget, HorizontalPodAutoscaler, Ingress, NetworkPolicy, ServiceMonitor.
+  # Like `node.merge`, for Deployment, Service, PodDisruptionBudget, HorizontalPodAutoscaler, Ingress, NetworkPolicy and
+  # ServiceMonitor.
   merge: {}
 
-# The admin program shows the ring, and takes orders. It has no way in from outside: `kubectl port-forward` leads there.
+# The admin server shows the ring and runs admin operations. It is not exposed: use `kubectl port-forward`.
 admin:
-  # Whether there is one. Without it nodes are not emptied before an upgrade takes them away.
+  # Deploys the admin server. Without it, nodes are not drained before an upgrade removes them.
   enabled: true
   image:
     # The image's name in the registry.
     name: scatter-admin
-    # Such as sha256:…; then the tag says nothing.
+    # Image digest, such as sha256:…. Overrides the tag.
     digest: ""
   # Settings of scatter-admin, as in its sample file.
   config: {}
-  # Processor and memory.
+  # CPU and memory.
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 256Mi}
@@ -144,25 +145,25 @@ admin:
   podLabels: {}
   # Annotations for the pods.
   podAnnotations: {}
-  # Which hosts may run the pods.
+  # Node selector for the pods.
   nodeSelector: {}
-  # Which taints of hosts the pods bear.
+  # Tolerations for the pods.
   tolerations: []
-  # Kubernetes' affinity.
+  # Affinity rules for the pods.
   affinity: {}
-  # Who gives way to whom when room is short.
+  # Priority class of the pods.
   priorityClassName: ""
-  # As of `node.merge`: Deployment, Service, NetworkPolicy, ServiceMonitor.
+  # Like `node.merge`, for Deployment, Service, NetworkPolicy, ServiceMonitor.
   merge: {}
 
-# scatterctl empties nodes before an upgrade, and runs `helm test`.
+# scatterctl drains nodes before an upgrade, and runs `helm test`.
 ctl:
   image:
     # The image's name in the registry.
     name: scatterctl
-    # Such as sha256:…; then the tag says nothing.
+    # Image digest, such as sha256:…. Overrides the tag.
     digest: ""
-  # Processor and memory.
+  # CPU and memory.
   resources:
     requests: {cpu: 50m, memory: 32Mi}
     limits: {memory: 128Mi}
@@ -170,97 +171,97 @@ ctl:
   podLabels: {}
   # Annotations for the pods.
   podAnnotations: {}
-  # Which hosts may run the pods.
+  # Node selector for the pods.
   nodeSelector: {}
-  # Which taints of hosts the pods bear.
+  # Tolerations for the pods.
   tolerations: []
-  # Kubernetes' affinity.
+  # Affinity rules for the pods.
   affinity: {}
-  # Who gives way to whom when room is short.
+  # Priority class of the pods.
   priorityClassName: ""
-  # As of `node.merge`: ConfigMap, Job, Pod.
+  # Like `node.merge`, for ConfigMap, Job, Pod.
   merge: {}
 
-# TLS and callers. A mode that is empty is the strictest in a new installation, and stays as it is in an upgrade.
+# TLS and authentication. An empty mode means the strictest mode on installation, and the current mode on upgrade.
 security:
-  # TLS between the programs: off, allow or require. A running release gets from one end to the other by way of allow.
+  # TLS between the programs: off, allow or require. A running release must pass through allow in either direction.
   peers: ""
   # TLS for HTTP clients: off, allow or require.
   http: ""
-  # Whether callers are judged: off, observe or on.
+  # Authentication and authorization: off, observe or on.
   auth: ""
-  # The chart makes a root and certificates for a year, unless cert-manager or secrets of yours bring them.
+  # The chart generates a CA and one-year certificates, unless cert-manager or your own secrets provide them.
   certificates:
-    # Further names and addresses by which clients reach gateways and the admin program. Those of services and ingress are there.
+    # Extra names and addresses for the gateway and admin certificates. Service and Ingress names are always included.
     hosts: []
     certManager:
-      # Whether cert-manager makes and renews them.
+      # Uses cert-manager to issue and renew the certificates.
       enabled: false
-      # Its issuer, such as `{kind: ClusterIssuer, name: inner}`; without one it makes a root for this release.
+      # Issuer, such as `{kind: ClusterIssuer, name: inner}`. If empty, cert-manager creates a CA for this release.
       issuerRef: {}
-    # Names of existing secrets, each with tls.crt and tls.key, the nodes' with ca.crt too. All three or none.
+    # Names of existing secrets with tls.crt and tls.key. The node secret also needs ca.crt. Set all three or none.
     secrets:
-      # With the DNS name node.CLUSTER.scatter.internal.
+      # Secret with a certificate for node.CLUSTER.scatter.internal.
       node: ""
-      # With gateway.CLUSTER.scatter.internal, and the name of its service.
+      # Secret with a certificate for gateway.CLUSTER.scatter.internal and the gateway's Service name.
       gateway: ""
-      # With admin.CLUSTER.scatter.internal, and the name of its service.
+      # Secret with a certificate for admin.CLUSTER.scatter.internal and the admin server's Service name.
       admin: ""
-    # The roots to trust as PEM, instead of ca.crt: the old and the new one, while one replaces the other.
+    # Trusted CA certificates as PEM, in place of ca.crt. List both the old and the new CA during a rotation.
     authority: ""
-    # Revocation lists as PEM, for an authority of your own.
+    # Certificate revocation lists as PEM, if you use your own CA.
     revoked: ""
-  # The auth file has the roles `data`, `operator` and `scrape`, and the callers `operator`, `app` and `prometheus`.
+  # The auth file has the roles `data`, `operator` and `scrape`, and the users `operator`, `app` and `prometheus`.
   callers:
-    # TOML that is added to it: further roles, callers and issuers. A change restarts nobody.
+    # TOML to append to the auth file: more roles, users and issuers. A change restarts no pods.
     file: ""
-    # The name of an existing ConfigMap whose auth.toml is the whole file instead. It needs `tokenSecret`.
+    # Name of an existing ConfigMap whose auth.toml replaces the whole auth file. Requires `tokenSecret`.
     configMap: ""
-    # The name of an existing secret with operator.token and prometheus.token, for hooks and monitors. Then the chart makes no
-    # tokens and no callers: yours go into `file` or `configMap`.
+    # Name of an existing secret with operator.token and prometheus.token, for hooks and monitors. If set, the chart
+    # generates no tokens or users. Define your users in `file` or `configMap`.
     tokenSecret: ""
-    # The chart's tokens are good for so many days from each installation or upgrade.
+    # Days for which the generated tokens are valid, counted from the latest installation or upgrade.
     tokenDays: 365
-    # Kubernetes as the issuer `cluster`, so that pods call with tokens of their service accounts.
+    # Adds Kubernetes as the JWT issuer `cluster`, so that pods can authenticate with service account tokens.
     kubernetes:
-      # Whether it is one. The programs get a projected token, with which they fetch its keys.
-      # Leave it off on Amazon EKS, and put the issuer into `file`: see docs/how-to/kubernetes.md.
+      # Enables the issuer. The programs get a projected token to fetch its keys. On Amazon EKS, leave this off and
+      # define the issuer in `file`: see docs/how-to/kubernetes.md.
       enabled: false
-      # The audience of callers' tokens.
+      # Required audience of the clients' tokens.
       audience: scatter
-      # The API server's addresses, such as 192.0.2.1/32, where a namespace denies the way out. The programs' network policies
-      # then let them reach these, name servers and nodes, and nothing else. That blocks fetching another issuer's keys.
+      # The API server's addresses, such as 192.0.2.1/32, for namespaces that deny egress. The programs can then reach
+      # only these addresses, DNS and the nodes. That blocks fetching another issuer's keys.
       apiServer: []
-  # As of `node.merge`: Secret, ConfigMap, Issuer, Certificate.
+  # Like `node.merge`, for Secret, ConfigMap, Issuer, Certificate.
   merge: {}
 
 networkPolicy:
-  # Whether nodes and the admin program answer only to those of this release. Gateways answer to everybody in the cluster.
+  # Restricts access to nodes and the admin server to this release's pods. Gateways accept all connections.
   enabled: true
 
 monitoring:
-  # The namespace that Prometheus runs in: the network policies let it in.
+  # The namespace of Prometheus. The network policies admit connections from it.
   namespace: ""
   # For the Prometheus operator: a ServiceMonitor for each program.
   serviceMonitors:
-    # Whether they are made.
+    # Creates the ServiceMonitors.
     enabled: false
-    # Labels by which Prometheus finds them.
+    # Labels by which Prometheus selects the ServiceMonitors.
     labels: {}
-    # How often metrics are fetched.
+    # Scrape interval.
     interval: 15s
   # Alerts, as a PrometheusRule.
   rules:
-    # Whether it is made.
+    # Creates the PrometheusRule.
     enabled: false
-    # Labels by which Prometheus finds it.
+    # Labels by which Prometheus selects the PrometheusRule.
     labels: {}
   # Dashboards for Grafana, each as a ConfigMap.
   dashboards:
-    # Whether they are made.
+    # Creates the dashboard ConfigMaps.
     enabled: false
-    # Labels by which Grafana finds them.
+    # Labels by which Grafana finds the ConfigMaps.
     labels:
       grafana_dashboard: "1"
-  # As of `node.merge`: PrometheusRule, ConfigMap.
+  # Like `node.merge`, for PrometheusRule, ConfigMap.
   merge: {}

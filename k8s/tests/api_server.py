@@ -1,4 +1,4 @@
-"""A real Kubernetes API server with its controllers. There are no hosts: pods are made and wait for one."""
+"""Runs a real Kubernetes API server and its controllers. There are no kubelets, so pods stay pending."""
 
 import contextlib
 import http.client
@@ -13,36 +13,36 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-# Seconds that anything may take, on a machine that has much else to do.
+# Seconds to wait for any one step, enough for a busy host.
 PATIENCE = 60
-# etcd listens on sockets in its folder.
+# etcd listens on Unix sockets in its working directory.
 STORE, PEERS = "unix://store:0", "unix://peers:0"
 
 CERTIFICATE = "certificates/apiserver.crt"
 
 
 class FailedError(Exception):
-    """A command failed, or the server had something to object; their words."""
+    """A command failed, or the server returned an error or warning. The message includes the output."""
 
 
 def until(what: str, found: Callable[[], Any]) -> Any:
-    """Waits for a result that is something."""
+    """Polls until `found` returns a truthy value, and returns that value."""
     end = time.monotonic() + PATIENCE
     while not (result := found()):
         if time.monotonic() > end:
-            raise FailedError(f"after {PATIENCE} s there is still no {what}")
+            raise FailedError(f"timed out after {PATIENCE} s waiting for: {what}")
         time.sleep(0.1)
     return result
 
 
 class ApiServer:
-    """How one asks the server. `folder` is the home of all who ask, so that nothing of the user's own is read."""
+    """A client of the API server. Tools run with `folder` as HOME, so they never read the user's configuration."""
 
     def __init__(self, folder: Path, port: int) -> None:
         self.folder, self.port, self.token = folder, port, secrets.token_hex()
 
     def ask(self, program: str, *arguments: str, given: str | None = None) -> str:
-        """What kubectl or Helm prints. A warning is a failure too."""
+        """Runs kubectl or Helm and returns its output. A warning counts as a failure."""
         done = subprocess.run(
             [os.environ[program], "--kubeconfig", self.folder / "kubeconfig", *arguments],
             input=given,
@@ -56,7 +56,7 @@ class ApiServer:
         return done.stdout
 
     def request(self, method: str, path: str, body: dict | None = None) -> bytes:
-        """What the server itself answers. A warning is a failure here too, and a PATCH is merged."""
+        """Sends a request and returns the response body. A warning counts as a failure. PATCH is a merge patch."""
         context = ssl.create_default_context(cafile=self.folder / CERTIFICATE)
         connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=context, timeout=PATIENCE)
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
@@ -73,7 +73,7 @@ class ApiServer:
         return json.loads(self.request("GET", path))["items"]
 
     def is_ready(self) -> bool:
-        # There is no certificate at first, then nobody who listens.
+        # During startup the certificate may be missing, or the port may still be closed.
         with contextlib.suppress(OSError, FailedError):
             return self.request("GET", "/readyz") == b"ok"
         return False
@@ -81,7 +81,7 @@ class ApiServer:
 
 @contextlib.contextmanager
 def running(program: str, folder: Path, *arguments: str) -> Iterator[subprocess.Popen]:
-    """A program that ends with the block, and with whoever started it. Its log is in the folder."""
+    """Runs a program, logging to `folder`. The program is killed when the block ends or its parent dies."""
     command = ["setpriv", "--pdeathsig", "KILL", os.environ[program], *arguments]
     with (folder / f"{program.lower()}.log").open("w") as log:
         process = subprocess.Popen(command, cwd=folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -94,7 +94,7 @@ def running(program: str, folder: Path, *arguments: str) -> Iterator[subprocess.
 
 @contextlib.contextmanager
 def own_port() -> Iterator[int]:
-    """A free port of 127.0.0.1. It stays taken, so that only who shares it can listen there."""
+    """Reserves a free port on 127.0.0.1. Only a process that sets SO_REUSEPORT can listen on it."""
     with socket.socket() as taken:
         taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         taken.bind(("127.0.0.1", 0))
@@ -102,7 +102,7 @@ def own_port() -> Iterator[int]:
 
 
 def write_credentials(server: ApiServer) -> None:
-    """A key for the tokens of service accounts, and the only user, who may do everything."""
+    """Writes the service account signing key, and the credentials of a single admin user."""
     folder = server.folder
     subprocess.run(["openssl", "genrsa", "-out", folder / "key.pem"], capture_output=True, check=True)
     (folder / "tokens.csv").write_text(f"{server.token},user,user,system:masters\n")
@@ -120,7 +120,7 @@ def write_credentials(server: ApiServer) -> None:
 
 @contextlib.contextmanager
 def api_server(folder: Path) -> Iterator[ApiServer]:
-    """Starts the server, and ends it with the block."""
+    """Runs the API server for the duration of the block."""
     with contextlib.ExitStack() as stack:
         server = ApiServer(folder, stack.enter_context(own_port()))
         write_credentials(server)
@@ -134,7 +134,7 @@ def api_server(folder: Path) -> Iterator[ApiServer]:
             "endpoint-reconciler-type": "none",
             "secure-port": server.port,
             "permit-port-sharing": "true",
-            # It makes a certificate there.
+            # The server generates its certificate in this directory.
             "cert-dir": Path(CERTIFICATE).parent,
             "anonymous-auth": "false",
             "token-auth-file": "tokens.csv",
@@ -149,7 +149,7 @@ def api_server(folder: Path) -> Iterator[ApiServer]:
         until("API server", lambda: api.poll() is not None or server.is_ready())
         if api.poll() is not None:
             raise FailedError((folder / "kube_apiserver.log").read_text()[-2000:])
-        # No host reports, and none is missed. What they look for now and then they look for each second.
+        # Disable the node lifecycle controller, since there are no kubelets. Run periodic syncs every second.
         controllers = ["--kubeconfig=kubeconfig", "--controllers=*,-node-lifecycle-controller"]
         controllers += ["--secure-port=0", "--leader-elect=false"]
         controllers += ["--horizontal-pod-autoscaler-sync-period=1s", "--pvclaimbinder-sync-period=1s"]

@@ -1,4 +1,4 @@
-"""The chart as Helm renders it, and the sets of values that the tests are for."""
+"""Renders the chart with Helm, and defines the sets of values to test."""
 
 import functools
 import json
@@ -14,21 +14,21 @@ import yaml
 TOP = Path(__file__).resolve().parents[2]
 CHART = TOP / "k8s/chart"
 MANIFESTS = TOP / "k8s/manifests"
-# Compiled where it can be: the same result, ten times as fast.
+# The C loader is ten times as fast, if it is available.
 LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 NAMESPACE = "data"
-# Where scripts/chart.sh says that each Helm is.
+# The environment variables in which scripts/chart.sh passes the path of each Helm version.
 HELMS = {"4": "HELM", "3": "HELM3"}
 
 
 @dataclass(frozen=True)
 class Values:
-    """One installation: values, and what else it is made from."""
+    """The inputs of one installation."""
 
     values: dict = field(default_factory=dict)
     release: str = "scatter"
-    # What else the cluster's API has.
+    # Extra API versions that the cluster supports.
     apis: tuple[str, ...] = ()
 
     def __hash__(self) -> int:
@@ -39,7 +39,7 @@ class Values:
 
 
 LONG = "r" * 53
-# The annotation in which a release keeps its modes.
+# The annotation that records a release's security modes.
 RECORD = "scatter.internal/security"
 
 
@@ -190,11 +190,11 @@ SETS = {
 
 
 class RefusedError(Exception):
-    """Helm does not render these values; its words."""
+    """Helm rejected the values. The message is Helm's output."""
 
 
 def helm(version: str, *arguments: str, values: dict | None = None) -> str:
-    """What Helm prints. It reads the values from its standard input."""
+    """Runs Helm with the values on standard input, and returns its output."""
     done = subprocess.run(
         [os.environ[HELMS[version]], *arguments, *(["-f", "-"] if values else [])],
         input=json.dumps(values) if values else None,
@@ -209,19 +209,19 @@ def helm(version: str, *arguments: str, values: dict | None = None) -> str:
 
 @functools.cache
 def rendered(values: Values, version: str = "4", *further: str) -> str:
-    """The objects as text, hooks too."""
+    """Returns the rendered YAML, including hooks."""
     apis = [argument for api in values.apis for argument in ("--api-versions", api)]
     arguments = ["template", values.release, str(CHART), "--namespace", NAMESPACE, *apis, *further]
     return helm(version, *arguments, values=values.values)
 
 
 def objects(values: Values, version: str = "4", *further: str) -> list[dict]:
-    """The objects, hooks too."""
+    """Returns the rendered objects, including hooks."""
     return [found for found in yaml.load_all(rendered(values, version, *further), LOADER) if found]
 
 
 def objects_after(before: list[dict], values: Values, folder: Path) -> list[dict]:
-    """The objects in a cluster that has those from before. A copy of the chart finds them in a file."""
+    """Renders an upgrade of a cluster that holds `before`. A copy of the chart replaces `lookup` with a file."""
     shutil.copytree(CHART, folder, dirs_exist_ok=True)
     (folder / "found.json").write_text(json.dumps({f"{one['kind']}/{one['metadata']['name']}": one for one in before}))
     found = 'get ((index . 0).Files.Get "found.json" | fromJson) (join "/" (rest .)) | default dict | toJson'
@@ -231,7 +231,7 @@ def objects_after(before: list[dict], values: Values, folder: Path) -> list[dict
 
 
 def steady(found: list[dict]) -> list[dict]:
-    """Objects without the parts that depend on randomness, the date or Helm's version."""
+    """Returns the objects without the parts that depend on randomness, the date or Helm's version."""
     found = json.loads(json.dumps(found).replace(",hook-succeeded", ""))
     found = [{**item, "data": sorted(item["data"])} if item["kind"] == "Secret" else item for item in found]
     return json.loads(re.sub(r'\d{4}-\d\d-\d\d( sha256:\w+)?|(?<=made-of": ")\w+', "", json.dumps(found)))
@@ -242,7 +242,7 @@ def of_kind(found: list[dict], kind: str) -> list[dict]:
 
 
 def pod_template(item: dict) -> dict | None:
-    """What an object's pods are made from, if it has any."""
+    """Returns the object's pod template, if it has one."""
     if item["kind"] == "Pod":
         return item
     return item.get("spec", {}).get("template") if item["kind"] in ("StatefulSet", "Deployment", "Job") else None

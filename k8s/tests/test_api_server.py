@@ -27,7 +27,7 @@ from chart import (
 )
 from test_chart import OPERATORS
 
-# One server, and so one worker, for all.
+# All tests share one API server, so they must run on the same xdist worker.
 pytestmark = pytest.mark.xdist_group("api-server")
 APPS = "apis/apps/v1"
 RESTRICTED = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
@@ -35,15 +35,15 @@ numbers = itertools.count()
 
 
 def comes(look: Callable[[], object], wanted: object) -> None:
-    """Waits until something is as it should be."""
+    """Waits until `look` returns `wanted`."""
     with contextlib.suppress(FailedError):
-        until("such thing", lambda: look() == wanted)
+        until("expected value", lambda: look() == wanted)
     assert look() == wanted
 
 
 @contextlib.contextmanager
 def further_kinds(server: ApiServer, api: str, *kinds: str) -> Iterator[None]:
-    """Has the API know kinds of a further group, with whatever fields."""
+    """Registers custom resource definitions that accept any fields, for the duration of the block."""
     group, version = api.split("/")
     path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
@@ -75,7 +75,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
 
 
 class Namespace:
-    """A namespace of its own for a test, and what its user does there."""
+    """A private namespace for one test, with helpers that run Helm and kubectl in it."""
 
     def __init__(self, server: ApiServer, helm: str = "HELM") -> None:
         self.server, self.program, self.name = server, helm, f"test-{next(numbers)}"
@@ -89,11 +89,11 @@ class Namespace:
     def helm(self, *arguments: str) -> str:
         return self.server.ask(self.program, "--namespace", self.name, *arguments)
 
-    def bring(self, order: str, values: dict, *further: str, release: str = "scatter", chart: Path = CHART) -> None:
-        """Installs or upgrades. Nobody runs the hooks' pods."""
-        arguments = [order, release, str(chart), "--no-hooks", "-f", "-", *further]
-        # Without any values Helm would take those of the last time.
-        arguments += ["--reset-values"] if order == "upgrade" else []
+    def bring(self, verb: str, values: dict, *further: str, release: str = "scatter", chart: Path = CHART) -> None:
+        """Installs or upgrades the chart. Hooks are skipped, because no kubelet would run their pods."""
+        arguments = [verb, release, str(chart), "--no-hooks", "-f", "-", *further]
+        # With empty values, Helm would otherwise reuse those of the previous revision.
+        arguments += ["--reset-values"] if verb == "upgrade" else []
         self.server.ask(self.program, "--namespace", self.name, *arguments, given=json.dumps(values))
 
     def get(self, kind: str, api: str = "api/v1") -> list[dict]:
@@ -103,16 +103,16 @@ class Namespace:
         return {item["metadata"]["name"] for item in self.get(kind, api)}
 
     def pods(self) -> dict[str, str]:
-        """The pods' names, and what tells each from another of the same name."""
+        """Returns the UID of each pod, by name."""
         return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in self.get("pods")}
 
     def sizes(self) -> dict[str, int]:
-        """How many pods there are of each component."""
+        """Returns the number of pods of each component."""
         return Counter(pod["metadata"]["labels"]["app.kubernetes.io/component"] for pod in self.get("pods"))
 
 
 @pytest.mark.parametrize("name", SETS)
-def test_an_installation(name: str, server: ApiServer) -> None:
+def test_install_creates_pods_claims_and_budgets(name: str, server: ApiServer) -> None:
     values, there = SETS[name], Namespace(server)
     with contextlib.ExitStack() as apis:
         for api in values.apis:
@@ -148,8 +148,8 @@ def test_an_installation(name: str, server: ApiServer) -> None:
     )
 
 
-def test_the_server_tells_what_it_does_not_like(server: ApiServer) -> None:
-    """Or else the others would prove nothing."""
+def test_server_rejects_invalid_objects(server: ApiServer) -> None:
+    """The other tests rely on the server's validation being active."""
     pod = {"hostNetwork": True}
     for spec, words in (({"typo": 1}, "not declared"), ({"template": {"spec": pod}}, "would violate PodSecurity")):
         with pytest.raises(FailedError, match=words):
@@ -160,7 +160,7 @@ def test_the_server_tells_what_it_does_not_like(server: ApiServer) -> None:
 
 
 def released_chart(folder: Path, release: str, for_life: dict) -> Path:
-    """A chart of what is known of a released one: a StatefulSet with the fields nobody can change, and its service."""
+    """Writes a minimal copy of a released chart: a StatefulSet with its immutable fields, and the Service."""
     (nodes,) = of_kind(objects(Values(OPEN)), "StatefulSet")
     peers = next(item for item in of_kind(objects(Values(OPEN)), "Service") if item["spec"].get("clusterIP"))
     del peers["metadata"]["namespace"], peers["metadata"]["annotations"]
@@ -207,7 +207,7 @@ def test_keys_installed_into_a_new_namespace_can_be_renewed(helm: str, server: A
 
 
 @pytest.mark.parametrize("helm", ["HELM3", "HELM"])
-def test_a_release_from_before_security_stays_open_until_told(helm: str, server: ApiServer, tmp_path: Path) -> None:
+def test_upgrade_keeps_security_off_until_enabled(helm: str, server: ApiServer, tmp_path: Path) -> None:
     there = Namespace(server, helm)
 
     def peers() -> str:
@@ -236,7 +236,7 @@ def test_a_release_from_before_security_stays_open_until_told(helm: str, server:
     assert (peers(), secrets()) == ("allow", made)
 
 
-def test_helm_takes_numbers_back_by_force(server: ApiServer) -> None:
+def test_force_conflicts_overrides_manual_scaling(server: ApiServer) -> None:
     there = Namespace(server)
     there.bring("install", {"gateway": {"replicas": 3}})
     there.kubectl("scale", "deployment", "scatter-gateway", "--replicas=5")
@@ -247,7 +247,7 @@ def test_helm_takes_numbers_back_by_force(server: ApiServer) -> None:
 
 
 def test_volumes_grow(server: ApiServer) -> None:
-    """As docs/how-to/kubernetes.md says."""
+    """Follows the volume expansion steps in docs/how-to/kubernetes.md."""
     there, sizes = Namespace(server), ("10Gi", "50Gi")
     before, after = ({"node": {"storage": {"size": size, "class": there.name}}} for size in sizes)
     about = {"metadata": {"name": there.name}, "provisioner": "kubernetes.io/no-provisioner"}

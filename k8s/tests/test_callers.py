@@ -1,4 +1,4 @@
-"""Certificates, tokens and modes: what the chart makes of them, and keeps from one upgrade to the next."""
+"""Tests how the chart generates certificates, tokens and security modes, and preserves them across upgrades."""
 
 import base64
 import copy
@@ -24,7 +24,7 @@ def auth_file(found: list[dict]) -> str:
     return the(found, "ConfigMap", "security")["data"]["auth.toml"]
 
 
-def test_a_new_installation_has_all_on() -> None:
+def test_new_installation_is_secure() -> None:
     found = objects(Values())
     for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):
         settings = environment_of(found, kind, component)
@@ -41,20 +41,20 @@ def test_a_bare_off_in_yaml_is_off() -> None:
 
 
 @pytest.mark.parametrize("name", ["default", "everything-on"])
-def test_the_programs_take_the_auth_file(name: str, programs: Path, tmp_path: Path) -> None:
+def test_auth_file_is_valid(name: str, programs: Path, tmp_path: Path) -> None:
     (tmp_path / "auth.toml").write_text(auth_file(objects(SETS[name])))
     subprocess.run([programs / "scatterctl", "auth", "check", tmp_path / "auth.toml"], check=True)
 
 
 @every_set
-def test_files_are_replaced_in_place_and_closed_to_others(name: str) -> None:
+def test_security_files_are_updatable_and_private(name: str) -> None:
     for pod in (template["spec"] for item in objects(SETS[name]) if (template := pod_template(item))):
         assert "subPath" not in str(pod)
-        assert "-authority'" not in str(pod), "a pod has the root's key"
+        assert "-authority'" not in str(pod), "a pod mounts the CA key"
         assert all(one["projected"]["defaultMode"] == 0o440 for one in pod.get("volumes", []) if "projected" in one)
 
 
-def test_an_upgrade_replaces_only_what_is_due(tmp_path: Path) -> None:
+def test_upgrade_renews_only_outdated_certificates(tmp_path: Path) -> None:
     first = objects(Values())
 
     def replaced(before: list[dict], values: dict) -> set[str]:
@@ -70,7 +70,7 @@ def test_an_upgrade_replaces_only_what_is_due(tmp_path: Path) -> None:
     assert replaced(aged, {}) == {"scatter-node-tls"}
 
 
-def test_hooks_and_proxies_speak_what_the_pods_take(tmp_path: Path) -> None:
+def test_hooks_and_proxies_use_a_scheme_that_pods_accept(tmp_path: Path) -> None:
     takes = {"off": {"http"}, "allow": {"http", "https"}, "require": {"https"}}
     found = objects(Values(OPEN))
     for steps in itertools.pairwise((OPEN, BETWEEN, CLOSED, BETWEEN, OPEN)):
@@ -95,7 +95,7 @@ def test_hooks_and_proxies_speak_what_the_pods_take(tmp_path: Path) -> None:
         assert ("authorization" in endpoint) == ("https" in new)
 
 
-def test_cert_manager_keeps_the_roots_key() -> None:
+def test_cert_manager_keeps_the_ca_key() -> None:
     root, *programs = sorted(
         of_kind(objects(SETS["everything-on"]), "Certificate"), key=lambda one: "usages" in str(one)
     )
@@ -105,8 +105,8 @@ def test_cert_manager_keeps_the_roots_key() -> None:
     assert all({"server auth", "client auth"} <= set(one["spec"]["usages"]) for one in programs)
 
 
-def test_nothing_is_made_where_all_is_given() -> None:
-    """So it can be rendered without a cluster, again and again."""
+def test_provided_secrets_disable_generation() -> None:
+    """Rendering without a cluster is then reproducible."""
     assert objects(SETS["own-secrets"], "3", "--no-hooks") == objects(SETS["own-secrets"], "4", "--no-hooks")
     assert not secrets(objects(SETS["own-secrets"]))
 
@@ -120,7 +120,7 @@ def test_only_keys_generated_without_a_cluster_are_immutable() -> None:
     assert not immutable(SETS["own-secrets"])
 
 
-def test_kubernetes_as_an_issuer_can_be_asked() -> None:
+def test_kubernetes_issuer_gets_token_and_egress() -> None:
     found = objects(SETS["everything-on"])
     assert tomllib.loads(auth_file(found))["issuer"] == {"cluster": {"kubernetes": True, "audience": "scatter"}}
     for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):

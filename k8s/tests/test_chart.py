@@ -1,4 +1,4 @@
-"""What Helm makes of the chart, for many sets of values."""
+"""Tests the objects that Helm renders for many sets of values."""
 
 import copy
 import json
@@ -33,7 +33,7 @@ from chart import (
 from write import is_free
 
 every_set = pytest.mark.parametrize("name", SETS)
-# The oldest, the one in the middle and the newest that are tried.
+# The oldest, a middle and the newest supported version.
 KUBERNETES = ("1.31", "1.34", "1.37")
 OPERATORS = {
     "monitoring.coreos.com/v1": ("ServiceMonitor", "PrometheusRule"),
@@ -43,7 +43,7 @@ LABEL_LETTERS = 63
 
 
 def the(found: list[dict], kind: str, component: str) -> dict:
-    """The one object of a kind that a component has."""
+    """Returns the component's only object of this kind."""
     label = "app.kubernetes.io/component"
     (item,) = (item for item in of_kind(found, kind) if item["metadata"]["labels"][label] == component)
     return item
@@ -55,15 +55,15 @@ def selects(selector: dict, labels: dict) -> bool:
 
 @every_set
 @pytest.mark.parametrize("version", ["3", "4"])
-def test_helm_has_nothing_to_say(name: str, version: str) -> None:
+def test_helm_lint_passes(name: str, version: str) -> None:
     values = SETS[name]
     said = helm(version, "lint", "--strict", "--namespace", NAMESPACE, str(CHART), values=values.values)
     assert "0 chart(s) failed" in said
-    assert steady(objects(values, version)) == steady(objects(values)), "Helm 3 and 4 make different objects of it"
+    assert steady(objects(values, version)) == steady(objects(values)), "Helm 3 and 4 render different objects"
 
 
 @every_set
-def test_kubernetes_knows_every_field(name: str) -> None:
+def test_objects_match_kubernetes_schemas(name: str) -> None:
     found = objects(SETS[name])
     assert found
     for item in found:
@@ -77,19 +77,19 @@ def test_names_and_labels_fit(name: str) -> None:
     for item in objects(SETS[name]):
         names = [item["metadata"]["name"]]
         if item["kind"] == "StatefulSet":
-            # Its pods have a label of its name and a hash, and names that end with their number.
+            # A pod's revision label appends a hash to the StatefulSet's name, and the pod's name appends its ordinal.
             names = [names[0] + "-" + "h" * 10, names[0] + "-999", item["spec"]["serviceName"]]
         labels = [*item["metadata"]["labels"].values(), *(pod_template(item) or item)["metadata"]["labels"].values()]
         assert all(len(text) <= LABEL_LETTERS for text in names + labels), names
 
 
-def test_two_long_releases_have_names_of_their_own() -> None:
+def test_truncated_release_names_stay_unique() -> None:
     one, other = (objects(Values(release="r" * 52 + end)) for end in "ab")
     assert not {item["metadata"]["name"] for item in one} & {item["metadata"]["name"] for item in other}
 
 
 @every_set
-def test_selectors_mean_one_kind_of_pods(name: str) -> None:
+def test_selectors_match_one_component(name: str) -> None:
     found = objects(SETS[name])
     pods = {
         item["metadata"]["labels"]["app.kubernetes.io/component"]: pod_template(item)["metadata"]["labels"]
@@ -114,7 +114,7 @@ def test_selectors_mean_one_kind_of_pods(name: str) -> None:
 
 
 @every_set
-def test_services_lead_to_ports_that_there_are(name: str) -> None:
+def test_services_target_existing_ports(name: str) -> None:
     found = objects(SETS[name])
     for service in of_kind(found, "Service"):
         pods = [item for item in found if item["kind"] in ("StatefulSet", "Deployment")]
@@ -146,7 +146,7 @@ def test_each_monitor_finds_one_service(name: str) -> None:
 
 
 def for_life(found: list[dict]) -> dict:
-    """What Kubernetes lets nobody change of a StatefulSet, but for its claims' size and class (docs/how-to/kubernetes.md)."""
+    """Returns the StatefulSet's immutable fields, except for the size and class of its volume claims."""
     spec = copy.deepcopy(of_kind(found, "StatefulSet")[0]["spec"])
     free = ("replicas", "template", "updateStrategy", "persistentVolumeClaimRetentionPolicy")
     for field in (*free, "minReadySeconds", "revisionHistoryLimit", "ordinals"):
@@ -158,8 +158,8 @@ def for_life(found: list[dict]) -> dict:
 
 
 @every_set
-def test_every_set_can_follow_every_other(name: str) -> None:
-    # `released.json` is what installations of released charts have, so it only grows by further releases.
+def test_immutable_fields_match_released_charts(name: str) -> None:
+    # `released.json` records the immutable fields of released charts. Add new releases, but never edit an entry.
     released = json.loads((Path(__file__).parent / "released.json").read_text())
     found = objects(Values(SETS[name].values, apis=SETS[name].apis))
     assert released
@@ -172,7 +172,7 @@ def test_every_set_can_follow_every_other(name: str) -> None:
         assert deployment["spec"]["selector"]["matchLabels"] == wanted
 
 
-def test_another_size_changes_the_claims_alone() -> None:
+def test_storage_size_changes_only_the_claims() -> None:
     one, other = (
         of_kind(objects(Values({"node": {"storage": {"size": size}}})), "StatefulSet")[0]["spec"]
         for size in ("10Gi", "20Gi")
@@ -183,22 +183,22 @@ def test_another_size_changes_the_claims_alone() -> None:
 
 
 def templates(values: dict) -> dict[str, dict]:
-    """The pod templates of what runs all the time."""
+    """Returns the pod templates of the long-running components."""
     found = [item for item in objects(Values(values)) if item["kind"] in ("StatefulSet", "Deployment")]
     return {item["metadata"]["labels"]["app.kubernetes.io/component"]: pod_template(item) for item in found}
 
 
-def test_scaling_restarts_nobody() -> None:
+def test_scaling_restarts_no_pods() -> None:
     assert templates({"node": {"replicas": 3}}) == templates({"node": {"replicas": 50}, "gateway": {"replicas": 9}})
 
 
 @pytest.mark.parametrize("component", ["node", "gateway", "admin"])
-def test_a_setting_restarts_its_own_program_alone(component: str) -> None:
+def test_setting_restarts_only_its_component(component: str) -> None:
     before, after = templates({}), templates({component: {"config": {"log": {"level": "debug"}}}})
     assert [name for name in before if before[name] != after[name]] == [component]
 
 
-def test_another_version_of_the_chart_alone_restarts_nobody(tmp_path: Path) -> None:
+def test_chart_version_change_restarts_no_pods(tmp_path: Path) -> None:
     chart = tmp_path / "chart"
     shutil.copytree(CHART, chart)
     about = yaml.safe_load((chart / "Chart.yaml").read_text())
@@ -210,7 +210,7 @@ def test_another_version_of_the_chart_alone_restarts_nobody(tmp_path: Path) -> N
 
 
 def keys(values: dict, path: tuple[str, ...] = ()) -> Iterator[tuple[str, object]]:
-    """Each value with its default; nothing from inside of a map that is the user's."""
+    """Yields each value's path and default, without descending into free-form maps."""
     for key, value in values.items():
         here = (*path, key)
         yield ".".join(here), value
@@ -222,8 +222,8 @@ DEFAULTS = dict(keys(yaml.safe_load((CHART / "values.yaml").read_text())))
 
 
 @pytest.mark.parametrize("key", DEFAULTS)
-def test_values_of_an_older_chart_will_do(key: str) -> None:
-    """`--reuse-values` brings those of the chart before, which lack whatever is new."""
+def test_missing_values_get_defaults(key: str) -> None:
+    """`--reuse-values` supplies the previous chart's values, which lack newer keys."""
     values = copy.deepcopy(EVERYTHING_ON)
     part = values
     *above, last = key.split(".")
@@ -242,7 +242,7 @@ def test_values_of_an_older_chart_will_do(key: str) -> None:
 
 
 def environment(container: dict, pod: dict[str, str]) -> dict[str, str]:
-    """A container's environment as the kubelet makes it. A label that the pod lacks is empty."""
+    """Expands a container's environment as the kubelet does. A missing pod label becomes an empty string."""
     out: dict[str, str] = {}
     for variable in container["env"]:
         if "valueFrom" in variable:
@@ -251,7 +251,7 @@ def environment(container: dict, pod: dict[str, str]) -> dict[str, str]:
             value = variable["value"]
             for name, known in out.items():
                 value = value.replace(f"$({name})", known)
-            assert "$(" not in value, "a variable stands below the one that refers to it"
+            assert "$(" not in value, "a variable is used before it is defined"
             out[variable["name"]] = value
     return out
 
@@ -263,7 +263,7 @@ def environment_of(found: list[dict], kind: str, component: str, number: int = 0
 
 
 @every_set
-def test_founders_are_the_first_pods_by_their_own_names(name: str) -> None:
+def test_initial_members_are_the_first_pods(name: str) -> None:
     found = objects(SETS[name])
     nodes = the(found, "StatefulSet", "node")
     founders = SETS[name].values.get("node", {}).get("founders", 3)
@@ -283,7 +283,7 @@ def test_founders_are_the_first_pods_by_their_own_names(name: str) -> None:
             assert seeds.split(",") == [*names[:founders], f"{peers}.{NAMESPACE}.svc:{port}"]
 
 
-def test_the_zone_is_the_hosts_or_the_one_that_is_set() -> None:
+def test_zone_comes_from_host_unless_configured() -> None:
     (zone,) = (
         variable
         for variable in pod_template(the(objects(Values()), "StatefulSet", "node"))["spec"]["containers"][0]["env"]
@@ -295,12 +295,12 @@ def test_the_zone_is_the_hosts_or_the_one_that_is_set() -> None:
     assert environment_of(found, "StatefulSet", "node")["SCATTER_NODE__ZONE"] == "a"
 
 
-def test_a_program_has_time_to_end() -> None:
+def test_grace_period_covers_shutdown() -> None:
     def grace(http: dict) -> int:
         found = objects(Values({"node": {"config": {"http": http}}}))
         return pod_template(the(found, "StatefulSet", "node"))["spec"]["terminationGracePeriodSeconds"]
 
-    # It lingers and drains, and ends 4 s later at the latest.
+    # A program lingers for 5 s, drains for 5 s, and exits at most 4 s later.
     assert 5 + 5 + 4 < grace({}) < 30
     assert grace({"linger_ms": 0, "drain_ms": 60_000}) == grace({}) + 50
 
@@ -329,7 +329,7 @@ def test_nodes_are_spread_and_keep_their_data() -> None:
     }
     assert pod["securityContext"]["fsGroupChangePolicy"] == "OnRootMismatch"
     assert pod["enableServiceLinks"] is False
-    # A restart is never a leave.
+    # No hook may remove a node from the cluster when its pod restarts.
     assert "initContainers" not in pod
     assert all("lifecycle" not in container for container in pod["containers"])
     for replicas in (1, 3, 50):
@@ -389,17 +389,17 @@ def test_nodes_are_drained_before_they_are_removed(tmp_path: Path) -> None:
     assert container["env"][0] == {"name": "SCATTER_ADMIN", "value": address}
 
 
-# Ways in.
+# Network access.
 
 
-def test_nothing_is_exposed_unless_it_is_said() -> None:
+def test_nothing_is_exposed_by_default() -> None:
     for name in ("default", "production"):
         found = objects(SETS[name])
         assert not of_kind(found, "Ingress")
         assert {item["spec"].get("type", "ClusterIP") for item in of_kind(found, "Service")} == {"ClusterIP"}
 
 
-def test_the_ingress_leads_to_the_data_alone() -> None:
+def test_ingress_exposes_only_the_data_api() -> None:
     found = objects(SETS["everything-on"])
     (ingress,) = of_kind(found, "Ingress")
     rules = ingress["spec"]["rules"]
@@ -411,7 +411,7 @@ def test_the_ingress_leads_to_the_data_alone() -> None:
     assert environment_of(found, "Deployment", "gateway")["SCATTER_HTTP__HOSTS"] == "kv.example.com,kv.example.org"
 
 
-def test_orders_come_from_the_own_release_and_from_who_watches() -> None:
+def test_admin_admits_only_hooks_and_prometheus() -> None:
     found = objects(SETS["everything-on"])
     ctl = [pod_template(item)["metadata"]["labels"] for item in found if item["kind"] in ("Job", "Pod")]
     others = [
@@ -428,10 +428,10 @@ def test_orders_come_from_the_own_release_and_from_who_watches() -> None:
     assert all(selects(own["from"][0]["podSelector"]["matchLabels"], labels) for labels in others)
 
 
-# What is merged, and what comes as files.
+# Merged values and embedded files.
 
 
-def test_what_is_merged_finds_things_by_their_names() -> None:
+def test_merge_matches_list_items_by_name() -> None:
     found = objects(SETS["merged"])
     plain = pod_template(the(objects(SETS["default"]), "StatefulSet", "node"))["spec"]
     pod = pod_template(the(found, "StatefulSet", "node"))["spec"]
@@ -463,7 +463,7 @@ def test_every_object_can_be_merged_into() -> None:
         assert [(one["kind"], one["metadata"]["name"]) for one in changed] == [(kind, name) for name in names]
 
 
-def test_dashboards_and_alerts_are_taken_as_they_are(tmp_path: Path) -> None:
+def test_dashboards_and_alerts_are_embedded_unchanged(tmp_path: Path) -> None:
     chart = tmp_path / "chart"
     shutil.copytree(CHART, chart)
     for folder in ("dashboards", "alerts"):
@@ -492,7 +492,7 @@ def test_dashboards_and_alerts_are_taken_as_they_are(tmp_path: Path) -> None:
     assert not printed({})
 
 
-# What is refused, and what is said.
+# Validation errors and release notes.
 
 
 @pytest.mark.parametrize(
@@ -519,14 +519,14 @@ def test_dashboards_and_alerts_are_taken_as_they_are(tmp_path: Path) -> None:
     ],
 )
 @pytest.mark.parametrize("version", ["3", "4"])
-def test_mistakes_are_refused_by_name(values: dict, names: str, version: str) -> None:
+def test_errors_name_the_invalid_value(values: dict, names: str, version: str) -> None:
     with pytest.raises(RefusedError, match=r"(?s).") as refused:
         rendered(Values(values), version)
     assert names in str(refused.value)
 
 
 def notes(values: dict, folder: Path) -> str:
-    """What Helm says after an installation. It prints that only where there is a cluster, so an object carries it."""
+    """Renders NOTES.txt. Helm only prints the notes if it has a cluster, so they are wrapped in a dummy object."""
     chart = folder / "chart"
     shutil.copytree(CHART, chart)
     text = (chart / "templates/NOTES.txt").read_text()
@@ -537,7 +537,7 @@ def notes(values: dict, folder: Path) -> str:
     return next(item["notes"] for item in found if item and item["kind"] == "Notes")
 
 
-def test_the_notes_lead_to_what_there_is(tmp_path: Path) -> None:
+def test_notes_refer_to_existing_objects(tmp_path: Path) -> None:
     said = notes({}, tmp_path)
     names = {(item["kind"], item["metadata"]["name"]) for item in objects(Values())}
     for kind, name in (("StatefulSet", "scatter-node"), ("Service", "scatter-admin"), ("Service", "scatter-gateway")):
@@ -547,7 +547,7 @@ def test_the_notes_lead_to_what_there_is(tmp_path: Path) -> None:
     assert f"kubectl -n {NAMESPACE} port-forward svc/scatter-admin 8081" in said
 
 
-def test_the_notes_say_that_a_release_is_open(tmp_path: Path) -> None:
+def test_notes_warn_about_unprotected_release(tmp_path: Path) -> None:
     assert "NOT PROTECTED" in notes(OPEN, tmp_path / "open")
     said = notes({}, tmp_path / "closed")
     assert "NOT PROTECTED" not in said
@@ -569,7 +569,7 @@ def test_the_chart_has_the_version_of_the_programs() -> None:
 
 
 @every_set
-def test_the_programs_take_their_settings(name: str, programs: Path) -> None:
+def test_programs_accept_their_settings(name: str, programs: Path) -> None:
     found = objects(SETS[name])
     for item in found:
         if item["kind"] in ("StatefulSet", "Deployment"):
@@ -593,11 +593,11 @@ def test_the_programs_take_their_settings(name: str, programs: Path) -> None:
 
 
 @every_set
-def test_scatterctl_takes_what_the_jobs_ask(name: str, programs: Path) -> None:
+def test_scatterctl_accepts_hook_arguments(name: str, programs: Path) -> None:
     jobs = [item for item in objects(SETS[name]) if item["kind"] in ("Job", "Pod")]
     for spec in (pod_template(job)["spec"] for job in jobs):
         for container in [*spec.get("initContainers", []), *spec["containers"]]:
-            # What stands before `--help` must be right all the same, and nobody is asked.
+            # With `--help` last, scatterctl validates the other arguments but sends no request.
             command = [programs / "scatterctl", *container["args"], "--help"]
             done = subprocess.run(command, capture_output=True, text=True, check=False)
             assert done.returncode == 0, done.stderr

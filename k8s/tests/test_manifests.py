@@ -1,4 +1,4 @@
-"""The manifests for kubectl, as they are written and as kustomize builds them."""
+"""Tests the generated manifests and their kustomize overlays."""
 
 import os
 import subprocess
@@ -23,13 +23,13 @@ def built(overlay: str) -> list[dict]:
     return list(yaml.load_all(done.stdout, LOADER))
 
 
-def test_what_is_made_from_the_chart_is_up_to_date() -> None:
+def test_generated_files_are_up_to_date() -> None:
     for path, wanted in files().items():
         assert path.read_text() == wanted, f"{path.relative_to(TOP)} differs from the chart; run `make manifests`"
 
 
 @overlays
-def test_kubernetes_knows_every_field(overlay: str) -> None:
+def test_objects_match_kubernetes_schemas(overlay: str) -> None:
     for item in built(overlay):
         if item["apiVersion"] not in OPERATORS:
             for version in KUBERNETES:
@@ -37,13 +37,13 @@ def test_kubernetes_knows_every_field(overlay: str) -> None:
 
 
 @overlays
-def test_nothing_of_helms_is_left(overlay: str) -> None:
+def test_manifests_have_no_helm_metadata(overlay: str) -> None:
     for item in built(overlay):
         assert "namespace" not in item["metadata"]
         assert "helm" not in str(item["metadata"]).lower()
 
 
-def test_overlays_change_what_they_say() -> None:
+def test_overlays_apply_their_patches() -> None:
     for overlay, nodes, size, memory in (("small", 3, "1Gi", "512Mi"), ("production", 5, "500Gi", "8Gi")):
         (item,) = of_kind(built(overlay), "StatefulSet")
         (container,) = pod_template(item)["spec"]["containers"]
@@ -55,7 +55,7 @@ def test_overlays_change_what_they_say() -> None:
     assert len(of_kind(built("production"), "ServiceMonitor")) == 3
 
 
-def test_production_has_all_on_and_no_secret() -> None:
+def test_production_is_secure_and_contains_no_secret() -> None:
     found = built("production")
     assert not of_kind(found, "Secret")
     issued = {item["spec"]["secretName"] for item in of_kind(found, "Certificate")}

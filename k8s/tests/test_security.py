@@ -1,4 +1,4 @@
-"""What checkov finds in the objects that the chart makes."""
+"""Scans the chart's objects with checkov."""
 
 import logging
 from fnmatch import fnmatch
@@ -9,34 +9,28 @@ from checkov.runner_filter import RunnerFilter
 
 from chart import SETS, rendered
 
-# Here users took out what checkov asks for, or put something in.
+# These sets deliberately remove fields that checkov requires, or add their own containers.
 OF_USERS = ("everything-off", "merged")
 
-# By check, and by set of values and object, why it is as it is.
+# The reason for each accepted finding, keyed by check ID and a "set/object" pattern.
 EXCEPTIONS = {
-    (
-        "CKV_K8S_11",
-        "*",
-    ): "a limit of the processor stops a program for up to 100 ms at a time: leaders would lose their groups",
-    (
-        "CKV_K8S_15",
-        "*",
-    ): "tags are versions, which never change; whoever builds images of his own sets image.pullPolicy",
-    ("CKV_K8S_43", "*"): "digests are known to whoever has pushed the images; image.digest takes them",
-    ("CKV_K8S_40", "openshift/*"): "OpenShift gives each namespace users of its own, with high numbers",
-    ("CKV_K8S_8", "*/Pod.*-test*"): "the test ends by itself",
-    ("CKV_K8S_9", "*/Pod.*-test*"): "the test serves nobody",
-    ("CKV2_K8S_6", "*/Pod.*-test*"): "the test listens nowhere",
-    ("CKV2_K8S_6", "*/Pod.*-drain*"): "scatterctl listens nowhere",
+    ("CKV_K8S_11", "*"): "a CPU limit pauses a program for up to 100 ms at a time, which causes leader changes",
+    ("CKV_K8S_15", "*"): "tags are immutable versions; users who build their own images set image.pullPolicy",
+    ("CKV_K8S_43", "*"): "digests are only known after a push; users can set image.digest",
+    ("CKV_K8S_40", "openshift/*"): "OpenShift assigns high user IDs to each namespace",
+    ("CKV_K8S_8", "*/Pod.*-test*"): "the test pod runs to completion",
+    ("CKV_K8S_9", "*/Pod.*-test*"): "the test pod serves no requests",
+    ("CKV2_K8S_6", "*/Pod.*-test*"): "the test pod opens no port",
+    ("CKV2_K8S_6", "*/Pod.*-drain*"): "scatterctl opens no port",
 }
 
 
-def test_checkov_finds_nothing_but_what_is_explained(tmp_path: Path) -> None:
+def test_checkov_reports_only_accepted_findings(tmp_path: Path) -> None:
     for name, values in SETS.items():
         if name not in OF_USERS:
             (tmp_path / f"{name}.yaml").write_text(rendered(values))
     logging.disable()
-    # The command line would ask its maker's servers; the runner asks nobody.
+    # Use the runner directly, because checkov's command line contacts its vendor's servers.
     report = Runner().run(root_folder=str(tmp_path), runner_filter=RunnerFilter(framework=["kubernetes"]))
     logging.disable(logging.NOTSET)
     assert report.passed_checks
@@ -47,4 +41,4 @@ def test_checkov_finds_nothing_but_what_is_explained(tmp_path: Path) -> None:
         known = [each for each in EXCEPTIONS if each[0] == check.check_id and fnmatch(where, each[1])]
         assert known, f"{check.check_id}, {check.check_name}: {where}"
         used.update(known)
-    assert used == EXCEPTIONS.keys(), "an exception is needed no longer"
+    assert used == EXCEPTIONS.keys(), "an exception is no longer needed"

@@ -1,4 +1,4 @@
-# Each alert: a case in which it fires, and one in which it must not. `promtool test rules k8s/alerts/tests/*.yaml` runs them.
+# Firing and non-firing cases for each alert. Run them with `promtool test rules k8s/alerts/tests/*.yaml`.
 rule_files: [../../chart/alerts/scatter.yaml]
 evaluation_interval: 15s
 tests:
@@ -13,7 +13,7 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: critical}
             exp_annotations:
               summary: "a: 2 groups have lost their majority"
-              description: Keys of these groups can be neither written nor read, except with consistency=any. Bring their nodes back.
+              description: Their keys are unavailable, except to reads with consistency=any. Restart the failed nodes.
               runbook_url: "docs/runbooks.md#no-majority"
   - name: "ScatterNoMajority does not fire: one group for half a minute"
     interval: 15s
@@ -23,7 +23,7 @@ tests:
       - eval_time: 1m
         alertname: ScatterNoMajority
         exp_alerts: []
-  - name: "ScatterNoLeader: two of three nodes see none"
+  - name: "ScatterNoLeader: two of three nodes see no leader"
     interval: 15s
     input_series:
       - {series: 'scatter_has_leader{scatter_cluster="a", instance="node-1"}', values: '0x20'}
@@ -36,7 +36,7 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: critical}
             exp_annotations:
               summary: "a: a group has had no leader for a minute"
-              description: Its keys cannot be written. An election takes less than a second, so nodes are down or it does not come to an end.
+              description: The group's keys cannot be written. Either nodes are down or elections keep failing.
               runbook_url: "docs/runbooks.md#no-leader"
   - name: "ScatterNoLeader: all nodes are down"
     interval: 15s
@@ -49,9 +49,9 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: critical}
             exp_annotations:
               summary: "a: a group has had no leader for a minute"
-              description: Its keys cannot be written. An election takes less than a second, so nodes are down or it does not come to an end.
+              description: The group's keys cannot be written. Either nodes are down or elections keep failing.
               runbook_url: "docs/runbooks.md#no-leader"
-  - name: "ScatterNoLeader: all nodes are gone, and with them what told of them"
+  - name: "ScatterNoLeader: all nodes and their scrape targets are gone"
     interval: 15s
     input_series:
       - {series: 'scatter_problems{scatter_cluster="a", kind="no_ring"}', values: '1x20'}
@@ -62,7 +62,7 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: critical}
             exp_annotations:
               summary: "a: a group has had no leader for a minute"
-              description: Its keys cannot be written. An election takes less than a second, so nodes are down or it does not come to an end.
+              description: The group's keys cannot be written. Either nodes are down or elections keep failing.
               runbook_url: "docs/runbooks.md#no-leader"
   - name: "ScatterNoLeader does not fire: only Prometheus reaches no node"
     interval: 15s
@@ -73,7 +73,7 @@ tests:
       - eval_time: 2m
         alertname: ScatterNoLeader
         exp_alerts: []
-  - name: "ScatterNoLeader does not fire: only the admin program reaches no node"
+  - name: "ScatterNoLeader does not fire: only the admin server reaches no node"
     interval: 15s
     input_series:
       - {series: 'up{scatter_cluster="a", job="scatter-node", instance="node-1"}', values: '1x20'}
@@ -103,10 +103,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, severity: critical}
             exp_annotations:
-              summary: "a: the ring is torn"
-              description: Some positions belong to no group that is known, or to more than one. Their keys may not be served.
+              summary: "a: the ring has a gap or overlap"
+              description: A key range has no known owner, or more than one. Its keys may be unavailable.
               runbook_url: "docs/runbooks.md#ring-gap"
-  - name: "ScatterRingGap does not fire: a node that starts has not heard of its neighbours"
+  - name: "ScatterRingGap does not fire: a starting node has not found its neighbours yet"
     interval: 15s
     input_series:
       - {series: 'scatter_ring_gaps{scatter_cluster="a", instance="node-1"}', values: '1x4 0x20'}
@@ -114,7 +114,7 @@ tests:
       - eval_time: 2m
         alertname: ScatterRingGap
         exp_alerts: []
-  - name: "ScatterUnderReplicated: nobody takes the place of a dead node"
+  - name: "ScatterUnderReplicated: a dead node is not replaced"
     interval: 15s
     input_series:
       - {series: 'scatter_problems{scatter_cluster="a", kind="under_replicated"}', values: '3x80'}
@@ -126,9 +126,9 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
               summary: "a: 3 groups lack a voter"
-              description: The next loss may stop them. Dead members are replaced after five minutes, if there are nodes to take their place.
+              description: Another failure may stop these groups. Spare nodes replace dead members after five minutes.
               runbook_url: "docs/runbooks.md#under-replicated"
-  - name: "ScatterUnderReplicated does not fire: another node takes its place after six minutes"
+  - name: "ScatterUnderReplicated does not fire: a dead node is replaced after six minutes"
     interval: 15s
     input_series:
       - {series: 'scatter_problems{scatter_cluster="a", kind="under_replicated"}', values: '3x24 0x50'}
@@ -137,7 +137,7 @@ tests:
       - eval_time: 11m
         alertname: ScatterUnderReplicated
         exp_alerts: []
-  - name: "ScatterStuckOperation: an operation waits"
+  - name: "ScatterStuckOperation: an operation stays pending"
     interval: 15s
     input_series:
       - {series: 'scatter_group_operation_oldest_pending_seconds{scatter_cluster="a", instance="node-1"}', values: '0+15x20'}
@@ -147,10 +147,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
-              summary: "a: an operation has held a group for 4m 0s"
-              description: A merge or a moving boundary waits for the other group. Keys that are about to move answer 503 until it goes on.
+              summary: "a: an operation has blocked a group for 4m 0s"
+              description: A merge or repartition is waiting for the other group. Requests for the moving keys get 503.
               runbook_url: "docs/runbooks.md#stuck-operation"
-  - name: "ScatterStuckOperation does not fire: one after the other takes a minute"
+  - name: "ScatterStuckOperation does not fire: consecutive operations take a minute each"
     interval: 15s
     input_series:
       - {series: 'scatter_group_operation_oldest_pending_seconds{scatter_cluster="a", instance="node-1"}', values: '0+15x4 0+15x4 0+15x4'}
@@ -158,7 +158,7 @@ tests:
       - eval_time: 4m
         alertname: ScatterStuckOperation
         exp_alerts: []
-  - name: "ScatterNodeDown: a node is away for six minutes"
+  - name: "ScatterNodeDown: a node is down for six minutes"
     interval: 15s
     input_series:
       - {series: 'up{scatter_cluster="a", job="scatter-node", instance="node-1"}', values: '1x40 0x30'}
@@ -170,9 +170,9 @@ tests:
           - exp_labels: {scatter_cluster: a, job: scatter-node, instance: node-1, severity: warning}
             exp_annotations:
               summary: "a: a node is down: node-1"
-              description: It has not answered for most of the last minutes, or ends again and again. Its groups have a member less to lose.
+              description: The node is unreachable or keeps crashing. Its groups tolerate one failure fewer.
               runbook_url: "docs/runbooks.md#node-down"
-  - name: "ScatterNodeDown: a node is gone, and with it what told of it"
+  - name: "ScatterNodeDown: a node and its scrape target are gone"
     interval: 15s
     input_series:
       - {series: 'up{scatter_cluster="a", job="scatter-node", instance="node-1"}', values: '1x20 _x60'}
@@ -186,9 +186,9 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
               summary: "a: a node is down"
-              description: It has not answered for most of the last minutes, or ends again and again. Its groups have a member less to lose.
+              description: The node is unreachable or keeps crashing. Its groups tolerate one failure fewer.
               runbook_url: "docs/runbooks.md#node-down"
-  - name: "ScatterNodeDown does not fire: a node starts again within a minute"
+  - name: "ScatterNodeDown does not fire: a node restarts within a minute"
     interval: 15s
     input_series:
       - {series: 'up{scatter_cluster="a", job="scatter-node", instance="node-1"}', values: '1x20 0x3 1x60'}
@@ -199,7 +199,7 @@ tests:
       - eval_time: 8m
         alertname: ScatterNodeDown
         exp_alerts: []
-  - name: "ScatterSlowSync: two in a hundred take over 0.1 s"
+  - name: "ScatterSlowSync: 2 % of fsyncs take over 0.1 s"
     interval: 15s
     input_series:
       - {series: 'scatter_log_sync_seconds_bucket{scatter_cluster="a", instance="node-1", le="0.0512"}', values: '0+90x80'}
@@ -212,10 +212,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, instance: node-1, severity: warning}
             exp_annotations:
-              summary: "a: syncs of the log take 153.6ms on node-1"
-              description: One sync in a hundred takes that long. Writes wait for it, and at 0.3 s leaders begin to change.
+              summary: "a: log fsyncs take 153.6ms on node-1"
+              description: This is the 99th percentile. Writes wait for the fsync, and leaders start to change at 0.3 s.
               runbook_url: "docs/runbooks.md#slow-sync"
-  - name: "ScatterSlowSync does not fire: all take less"
+  - name: "ScatterSlowSync does not fire: all fsyncs are fast"
     interval: 15s
     input_series:
       - {series: 'scatter_log_sync_seconds_bucket{scatter_cluster="a", instance="node-1", le="0.0512"}', values: '0+95x80'}
@@ -226,7 +226,7 @@ tests:
       - eval_time: 16m
         alertname: ScatterSlowSync
         exp_alerts: []
-  - name: "ScatterSlowPeers: a peer is far away for a quarter of an hour"
+  - name: "ScatterSlowPeers: a peer is slow for 15 minutes"
     interval: 15s
     input_series:
       - {series: 'scatter_peer_round_trip_seconds{scatter_cluster="a", instance="node-1", peer="1"}', values: '0.15x80'}
@@ -240,7 +240,7 @@ tests:
               summary: "a: node-1 waits 150ms for a peer"
               description: Each write waits for a round trip between nodes, and at 0.3 s leaders begin to change.
               runbook_url: "docs/runbooks.md#slow-peers"
-  - name: "ScatterSlowPeers does not fire: for five minutes"
+  - name: "ScatterSlowPeers does not fire: a peer is slow for five minutes"
     interval: 15s
     input_series:
       - {series: 'scatter_peer_round_trip_seconds{scatter_cluster="a", instance="node-1", peer="1"}', values: '0.15x20 0.01x60'}
@@ -248,7 +248,7 @@ tests:
       - eval_time: 12m
         alertname: ScatterSlowPeers
         exp_alerts: []
-  - name: "ScatterErrors: four in a hundred fail"
+  - name: "ScatterErrors: 4 % of requests fail"
     interval: 15s
     input_series:
       - {series: 'scatter_requests_total{scatter_cluster="a", instance="gateway-1", operation="get", status="200"}', values: '0+1440x80'}
@@ -260,9 +260,9 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: critical}
             exp_annotations:
               summary: "a: 4% of all requests fail"
-              description: More than 1.44 % of the requests failed with 500, 503 or 504, over the last hour and over the last five minutes.
+              description: Over 1.44 % of requests got 500, 503 or 504, both in the last hour and the last five minutes.
               runbook_url: "docs/runbooks.md#errors"
-  - name: "ScatterErrors does not fire: they did until six minutes ago"
+  - name: "ScatterErrors does not fire: the errors stopped six minutes ago"
     interval: 15s
     input_series:
       - {series: 'scatter_requests_total{scatter_cluster="a", instance="gateway-1", operation="get", status="200"}', values: '0+1440x80'}
@@ -271,7 +271,7 @@ tests:
       - eval_time: 16m
         alertname: ScatterErrors
         exp_alerts: []
-  - name: "ScatterErrors does not fire: five requests of a hundred failed, and there are no others"
+  - name: "ScatterErrors does not fire: only five requests failed, out of a hundred"
     interval: 15s
     input_series:
       - {series: 'scatter_requests_total{scatter_cluster="a", instance="gateway-1", operation="get", status="200"}', values: '0+2x60'}
@@ -280,7 +280,7 @@ tests:
       - eval_time: 10m
         alertname: ScatterErrors
         exp_alerts: []
-  - name: "ScatterShedding: two in a hundred are refused"
+  - name: "ScatterShedding: 2 % of requests are shed"
     interval: 15s
     input_series:
       - {series: 'scatter_requests_total{scatter_cluster="a", instance="gateway-1", operation="put", status="200"}', values: '0+1500x80'}
@@ -291,10 +291,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
-              summary: "a: 2% of all requests are refused for too much load"
-              description: There is more work than gateways or nodes take on at once. Refused requests did nothing and may be sent again.
+              summary: "a: 2% of all requests are shed"
+              description: Gateways or nodes are overloaded. Rejected requests had no effect and can be retried.
               runbook_url: "docs/runbooks.md#shedding"
-  - name: "ScatterShedding does not fire: five in a thousand are"
+  - name: "ScatterShedding does not fire: 0.5 % of requests are shed"
     interval: 15s
     input_series:
       - {series: 'scatter_requests_total{scatter_cluster="a", instance="gateway-1", operation="put", status="200"}', values: '0+1500x80'}
@@ -314,9 +314,9 @@ tests:
           - exp_labels: {scatter_cluster: a, instance: node-1, severity: critical}
             exp_annotations:
               summary: "a: the disk of node-1 is full"
-              description: The node refuses writes. Reads and deletes go on. If a majority of a group has no room, nobody can write to it.
+              description: The node serves only reads and deletes. A group rejects writes if most of its members are full.
               runbook_url: "docs/runbooks.md#disk-full"
-  - name: "ScatterDiskFull does not fire: deletes make room within half a minute"
+  - name: "ScatterDiskFull does not fire: deletes free space within half a minute"
     interval: 15s
     input_series:
       - {series: 'scatter_disk_full{scatter_cluster="a", instance="node-1"}', values: '1x2 0x20'}
@@ -324,7 +324,7 @@ tests:
       - eval_time: 2m
         alertname: ScatterDiskFull
         exp_alerts: []
-  - name: "ScatterDiskFullSoon: 300 of 1000 bytes are free, and two go each minute"
+  - name: "ScatterDiskFullSoon: 300 of 1000 bytes are free, and two more are used each minute"
     interval: 15s
     input_series:
       - {series: 'scatter_disk_bytes{scatter_cluster="a", instance="node-1"}', values: '1000x300'}
@@ -336,9 +336,9 @@ tests:
           - exp_labels: {scatter_cluster: a, instance: node-1, severity: critical}
             exp_annotations:
               summary: "a: the disk of node-1 will be full within 4 hours"
-              description: It fills at a rate that leaves nothing in 4 hours. The node refuses writes shortly before.
+              description: At the current rate, free space runs out in 4 hours. The node rejects writes shortly before.
               runbook_url: "docs/runbooks.md#disk-full-soon"
-  - name: "ScatterDiskFullSoon does not fire: a copy that took 100 of them is over"
+  - name: "ScatterDiskFullSoon does not fire: a transfer of 100 bytes has finished"
     interval: 15s
     input_series:
       - {series: 'scatter_disk_bytes{scatter_cluster="a", instance="node-1"}', values: '1000x300'}
@@ -347,7 +347,7 @@ tests:
       - eval_time: 35m
         alertname: ScatterDiskFullSoon
         exp_alerts: []
-  - name: "ScatterLeadersFlap: a change each half a minute"
+  - name: "ScatterLeadersFlap: the leader changes every 30 s"
     interval: 15s
     input_series:
       - {series: 'scatter_leader_changes_total{scatter_cluster="a", instance="node-1"}', values: '0+1x1 1+0.5x100'}
@@ -358,10 +358,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
-              summary: "a: leaders change all the time"
-              description: Each change holds up writes for about half a second. A disk, a network or a processor is too slow for the elections.
+              summary: "a: leaders are flapping"
+              description: Each change delays writes by about 0.5 s. A disk, network or CPU is too slow for the timeouts.
               runbook_url: "docs/runbooks.md#leaders-that-flap"
-  - name: "ScatterLeadersFlap does not fire: each member hands over for its restart, and is given the lead back"
+  - name: "ScatterLeadersFlap does not fire: each member transfers leadership to restart, then gets it back"
     interval: 15s
     input_series:
       - {series: 'scatter_leader_changes_total{scatter_cluster="a", instance="node-1"}', values: '0x10 0+1x18 18x60'}
@@ -371,7 +371,7 @@ tests:
       - eval_time: 15m
         alertname: ScatterLeadersFlap
         exp_alerts: []
-  - name: "ScatterLeadersFlap does not fire: one after each of five restarts"
+  - name: "ScatterLeadersFlap does not fire: one change after each of five restarts"
     interval: 15s
     input_series:
       - {series: 'scatter_leader_changes_total{scatter_cluster="a", instance="node-1"}', values: '0x10 1x5 2x5 3x5 4x5 5x60'}
@@ -380,7 +380,7 @@ tests:
       - eval_time: 16m
         alertname: ScatterLeadersFlap
         exp_alerts: []
-  - name: "ScatterVersionsMixed: an upgrade stands still"
+  - name: "ScatterVersionsMixed: an upgrade stalls"
     interval: 15s
     input_series:
       - {series: 'scatter_build_info{scatter_cluster="a", instance="node-1", version="0.1.0"}', values: '1x400'}
@@ -393,9 +393,9 @@ tests:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
               summary: "a: 2 releases have run side by side for an hour"
-              description: An upgrade stands still. Nodes of one release and the next work together, but new features wait for the last one.
+              description: An upgrade has stalled. Consecutive releases work together, but new features need every node.
               runbook_url: "docs/runbooks.md#versions-mixed"
-  - name: "ScatterVersionsMixed does not fire: one takes half an hour"
+  - name: "ScatterVersionsMixed does not fire: an upgrade takes half an hour"
     interval: 15s
     input_series:
       - {series: 'scatter_build_info{scatter_cluster="a", instance="node-1", version="0.1.0"}', values: '1x120 _x280'}
@@ -405,7 +405,7 @@ tests:
       - eval_time: 65m
         alertname: ScatterVersionsMixed
         exp_alerts: []
-  - name: "ScatterAdminBlind: the admin program is away"
+  - name: "ScatterAdminBlind: the admin server is down"
     interval: 15s
     input_series:
       - {series: 'up{scatter_cluster="a", job="scatter-admin", instance="admin"}', values: '1x20 0x60'}
@@ -415,10 +415,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
-              summary: "a: the admin program does not see the ring"
-              description: Clients notice nothing, if the nodes run. But alerts on majorities, gaps and replicas depend on what it sees.
+              summary: "a: the admin server cannot see the ring"
+              description: Clients are unaffected if the nodes are up, but majority, gap and replica alerts may not fire.
               runbook_url: "docs/runbooks.md#admin-blind"
-  - name: "ScatterAdminBlind: no node that answers it knows a group"
+  - name: "ScatterAdminBlind: no reachable node knows a group"
     interval: 15s
     input_series:
       - {series: 'up{scatter_cluster="a", job="scatter-admin", instance="admin"}', values: '1x80'}
@@ -429,10 +429,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
-              summary: "a: the admin program does not see the ring"
-              description: Clients notice nothing, if the nodes run. But alerts on majorities, gaps and replicas depend on what it sees.
+              summary: "a: the admin server cannot see the ring"
+              description: Clients are unaffected if the nodes are up, but majority, gap and replica alerts may not fire.
               runbook_url: "docs/runbooks.md#admin-blind"
-  - name: "ScatterAdminBlind: it runs, and has looked at no node for a while"
+  - name: "ScatterAdminBlind: the admin server is up but has stopped polling"
     interval: 15s
     input_series:
       - {series: 'up{scatter_cluster="a", job="scatter-admin", instance="admin"}', values: '1x80'}
@@ -444,10 +444,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
-              summary: "a: the admin program does not see the ring"
-              description: Clients notice nothing, if the nodes run. But alerts on majorities, gaps and replicas depend on what it sees.
+              summary: "a: the admin server cannot see the ring"
+              description: Clients are unaffected if the nodes are up, but majority, gap and replica alerts may not fire.
               runbook_url: "docs/runbooks.md#admin-blind"
-  - name: "ScatterAdminBlind does not fire: it starts again within two minutes"
+  - name: "ScatterAdminBlind does not fire: the admin server restarts within two minutes"
     interval: 15s
     input_series:
       - {series: 'up{scatter_cluster="a", job="scatter-admin", instance="admin"}', values: '1x20 0x8 1x60'}
@@ -456,7 +456,7 @@ tests:
       - eval_time: 11m
         alertname: ScatterAdminBlind
         exp_alerts: []
-  - name: "ScatterAdminBlind does not fire: there is none"
+  - name: "ScatterAdminBlind does not fire: no admin server is deployed"
     interval: 15s
     input_series:
       - {series: 'up{scatter_cluster="a", job="scatter-node", instance="node-1"}', values: '1x80'}
@@ -479,7 +479,7 @@ tests:
           - exp_labels: {scatter_cluster: a, instance: node-1, severity: warning}
             exp_annotations:
               summary: "a: node-1 has been saturated for 15 minutes"
-              description: Requests queue at this node, and the policies have not relieved it. Add nodes, or remove a hot key.
+              description: Requests queue at this node, and rebalancing has not helped. Add nodes, or remove a hot key.
               runbook_url: "docs/runbooks.md#node-saturated"
   - name: "ScatterNodeSaturated does not fire: the load spreads within ten minutes"
     interval: 15s

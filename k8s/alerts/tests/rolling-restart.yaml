@@ -1,5 +1,5 @@
-# Twelve nodes are restarted, one after the other. Each is away for a minute and the next one follows at once, so that something is
-# amiss for a quarter of an hour; a pair of releases run side by side, leaders change, and some requests fail. No alert fires.
+# Twelve nodes restart back to back, each down for a minute, so the cluster is degraded for about 15 minutes.
+# Two releases run side by side, leaders change, and some requests fail. No alert fires.
 rule_files: [../../chart/alerts/scatter.yaml]
 evaluation_interval: 15s
 tests:
@@ -112,7 +112,7 @@ tests:
       - {series: 'scatter_requests_total{scatter_cluster="a", instance="gateway-1", operation="put", status="200"}', values: '0+1500x128'}
       - {series: 'scatter_requests_total{scatter_cluster="a", instance="gateway-1", operation="put", status="503"}', values: '0+3x128'}
     promql_expr_test:
-      # Some were about to, so what is tested is there.
+      # Some alerts were pending, which shows that the input exercises the rules.
       - expr: count(count_over_time(ALERTS{alertstate="pending"}[30m])) > bool 3
         eval_time: 30m
         exp_samples: [{labels: '{}', value: 1}]

@@ -1,8 +1,8 @@
-# The alerts on certificates, callers and the audit log: a case in which each fires, and one in which it must not.
+# Firing and non-firing cases for the alerts on certificates, authentication and the audit log.
 rule_files: [../../chart/alerts/scatter.yaml]
 evaluation_interval: 1m
 tests:
-  - name: "ScatterCertificateEnds: a fifth is left"
+  - name: "ScatterCertificateEnds: a fifth of the lifetime is left"
     interval: 1m
     input_series:
       - {series: 'scatter_certificate_life_left_ratio{scatter_cluster="a", instance="gateway-1"}', values: '0.2x30'}
@@ -12,10 +12,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, instance: gateway-1, severity: warning}
             exp_annotations:
-              summary: "a: the certificate of gateway-1 has 20% of its life left"
-              description: Once it has ended nobody can connect to the program anew. A new one is taken without a restart.
+              summary: "a: the certificate of gateway-1 has 20% of its lifetime left"
+              description: After expiry, new connections to the program fail. A new certificate loads without a restart.
               runbook_url: "docs/runbooks.md#certificate-near-its-end"
-  - name: "ScatterCertificateEnds does not fire: a third is left, or there is none"
+  - name: "ScatterCertificateEnds does not fire: a third is left, or there is no certificate"
     interval: 1m
     input_series:
       - {series: 'scatter_certificate_life_left_ratio{scatter_cluster="a", instance="gateway-1"}', values: '0.33x30'}
@@ -35,10 +35,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, instance: gateway-1, severity: critical}
             exp_annotations:
-              summary: "a: the certificate of gateway-1 ends within a day, or has ended"
-              description: From its end on the program is not ready, and nobody can connect to it anew.
+              summary: "a: the certificate of gateway-1 expires within a day, or has expired"
+              description: After expiry, the program is not ready and new connections to it fail.
               runbook_url: "docs/runbooks.md#certificate-near-its-end"
-  - name: "ScatterCertificateEndsNow does not fire: ten hours are left of a day, or there is none"
+  - name: "ScatterCertificateEndsNow does not fire: ten hours are left of a day, or there is no certificate"
     interval: 1m
     input_series:
       - {series: 'scatter_certificate_end_timestamp_seconds{scatter_cluster="a", instance="gateway-1"}', values: '36000x30'}
@@ -49,7 +49,7 @@ tests:
       - eval_time: 5m
         alertname: ScatterCertificateEndsNow
         exp_alerts: []
-  - name: "ScatterFilesNotTaken: for ten minutes"
+  - name: "ScatterFilesNotTaken: reloading fails for ten minutes"
     interval: 1m
     input_series:
       - {series: 'scatter_security_files_not_taken{scatter_cluster="a", instance="gateway-1"}', values: '1x30'}
@@ -59,8 +59,8 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, instance: gateway-1, severity: warning}
             exp_annotations:
-              summary: "a: gateway-1 does not take its certificates, auth file or an issuer's keys"
-              description: The earlier ones stay in force, so nothing new is granted or revoked. With faulty files it will not start again.
+              summary: "a: gateway-1 cannot load its certificates, auth file or issuer keys"
+              description: The old files stay in effect, so nothing is granted or revoked. Invalid files block a restart.
               runbook_url: "docs/runbooks.md#files-not-taken"
   - name: "ScatterFilesNotTaken does not fire: the key comes two minutes after its certificate"
     interval: 1m
@@ -81,10 +81,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
-              summary: "a: 2 programs are open to the network"
-              description: They listen beyond their machine without required TLS, or do not judge callers. Anybody can read and write.
+              summary: "a: 2 programs are unprotected"
+              description: These programs do not require TLS or authentication. Anyone who reaches them can read and write.
               runbook_url: "docs/runbooks.md#unprotected"
-  - name: "ScatterUnprotected does not fire: it is made secure within half an hour"
+  - name: "ScatterUnprotected does not fire: the cluster is secured within half an hour"
     interval: 1m
     input_series:
       - {series: 'scatter_unprotected{scatter_cluster="a", instance="gateway-1"}', values: '1x30 0x50'}
@@ -92,7 +92,7 @@ tests:
       - eval_time: 70m
         alertname: ScatterUnprotected
         exp_alerts: []
-  - name: "ScatterRefusalsRise: from none to five a second"
+  - name: "ScatterRefusalsRise: rejections rise from 0 to 5 per second"
     interval: 1m
     input_series:
       - {series: 'scatter_auth_refusals_total{scatter_cluster="a", instance="gateway-1", kind="forbidden"}', values: '0x130 300+300x30'}
@@ -102,10 +102,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, kind: forbidden, severity: warning}
             exp_annotations:
-              summary: "a: 5 requests a second are refused as forbidden"
-              description: A token has ended, a right was taken away, a caller is over its limit, or somebody tries what they may not.
+              summary: "a: 5 requests per second are rejected as forbidden"
+              description: Likely causes are an expired token, a revoked permission, a rate limit or an intruder.
               runbook_url: "docs/runbooks.md#refusals-rise"
-  - name: "ScatterRefusalsRise does not fire: two a second as ever, and a few new ones"
+  - name: "ScatterRefusalsRise does not fire: a steady 2 per second, plus a few new rejections"
     interval: 1m
     input_series:
       - {series: 'scatter_auth_refusals_total{scatter_cluster="a", instance="gateway-1", kind="quota"}', values: '0+120x160'}
@@ -114,7 +114,7 @@ tests:
       - eval_time: 150m
         alertname: ScatterRefusalsRise
         exp_alerts: []
-  - name: "ScatterAuditLost: three lines"
+  - name: "ScatterAuditLost: three records are lost"
     interval: 1m
     input_series:
       - {series: 'scatter_audit_lost_total{scatter_cluster="a", instance="gateway-1"}', values: '0x5 3x30'}
@@ -124,10 +124,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, instance: gateway-1, severity: warning}
             exp_annotations:
-              summary: "a: gateway-1 loses lines of its audit log"
-              description: Requests go on, but orders and refusals leave no trace. The file's disk is full or slow, or the file cannot be written.
+              summary: "a: gateway-1 is dropping audit records"
+              description: Admin operations and rejections go unrecorded. The disk is full or slow, or the file unwritable.
               runbook_url: "docs/runbooks.md#audit-lines-lost"
-  - name: "ScatterAuditLost does not fire: they were lost long ago"
+  - name: "ScatterAuditLost does not fire: the records were lost long ago"
     interval: 1m
     input_series:
       - {series: 'scatter_audit_lost_total{scatter_cluster="a", instance="gateway-1"}', values: '0x5 3x30'}
@@ -135,7 +135,7 @@ tests:
       - eval_time: 30m
         alertname: ScatterAuditLost
         exp_alerts: []
-  - name: "ScatterAuthFilesDiffer: one keeps the old file"
+  - name: "ScatterAuthFilesDiffer: one program keeps the old file"
     interval: 1m
     input_series:
       - {series: 'scatter_auth_file_hash{scatter_cluster="a", instance="gateway-1"}', values: '281474976710655x30'}
@@ -146,10 +146,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
-              summary: "a: programs have judged by different auth files for ten minutes"
-              description: A caller is let in by one and refused by another, and a token that was taken out may still be good somewhere.
+              summary: "a: programs have used different auth files for ten minutes"
+              description: One program may accept a user that another rejects. A revoked token may still work.
               runbook_url: "docs/runbooks.md#auth-files-differ"
-  - name: "ScatterAuthFilesDiffer does not fire: one is five minutes late, one has none"
+  - name: "ScatterAuthFilesDiffer does not fire: one program is five minutes late, another has no file"
     interval: 1m
     input_series:
       - {series: 'scatter_auth_file_hash{scatter_cluster="a", instance="gateway-1"}', values: '7x30'}
@@ -160,7 +160,7 @@ tests:
       - eval_time: 15m
         alertname: ScatterAuthFilesDiffer
         exp_alerts: []
-  - name: "Problems of security are none of the ring"
+  - name: "Security problems do not fire ring alerts"
     interval: 1m
     input_series:
       - {series: 'scatter_problems{scatter_cluster="a", kind="unprotected"}', values: '3x30'}
@@ -178,10 +178,10 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, severity: warning}
             exp_annotations:
-              summary: "a: a caller's last token ends within two weeks, or has ended"
-              description: From then on it hears 401. `scatterctl auth check` lists the last days.
+              summary: "a: a user's last token expires within two weeks, or has expired"
+              description: After expiry, the user gets 401. `scatterctl auth check` lists the expiry dates.
               runbook_url: "docs/runbooks.md#token-near-its-end"
-  - name: "ScatterTokenEnds does not fire: twenty days are left, or there is none"
+  - name: "ScatterTokenEnds does not fire: twenty days are left, or there is no token"
     interval: 1m
     input_series:
       - {series: 'scatter_auth_tokens_end_timestamp_seconds{scatter_cluster="a"}', values: '1728000x30'}

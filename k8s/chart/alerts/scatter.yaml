@@ -1,8 +1,9 @@
-# Alerts for Prometheus. `severity: critical`: clients notice, or will within hours. What to do is in docs/runbooks.md.
+# Prometheus alert rules. `severity: critical` means that clients are affected, or will be within hours. Each alert has
+# a runbook in docs/runbooks.md.
 #
-# Every series has the label `scatter_cluster`, and `job` is scatter-node, scatter-gateway or scatter-admin. A rolling restart, in which
-# each node is away for up to a minute, fires none: what one node after the other would keep up is not counted until five minutes after
-# the last start of a node.
+# Every series has the label `scatter_cluster`, and `job` is scatter-node, scatter-gateway or scatter-admin. A rolling
+# restart in which each node is down for up to a minute fires no alert. Conditions that such a restart would keep true
+# are ignored until five minutes after the latest node start.
 groups:
   - name: scatter
     rules:
@@ -12,12 +13,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: {{ $value }} groups have lost their majority"
-          description: Keys of these groups can be neither written nor read, except with consistency=any. Bring their nodes back.
+          description: Their keys are unavailable, except to reads with consistency=any. Restart the failed nodes.
           runbook_url: docs/runbooks.md#no-majority
 
       - alert: ScatterNoLeader
-        # A node that sees no leader may be cut off itself; two of them, or the admin program, mean the group. When all nodes are
-        # down nobody tells of groups: then it counts that neither Prometheus nor the admin program reaches one.
+        # A single node without a leader may just be partitioned, so the rule needs two nodes or the admin server. If
+        # all nodes are down, there are no group metrics. The last clause covers that case: neither Prometheus nor the
+        # admin server reaches a node.
         expr: |
           max by (scatter_cluster) (scatter_problems{kind="no_leader"}) > 0
           or sum by (scatter_cluster) (1 - scatter_has_leader) > 1
@@ -30,7 +32,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: a group has had no leader for a minute"
-          description: Its keys cannot be written. An election takes less than a second, so nodes are down or it does not come to an end.
+          description: The group's keys cannot be written. Either nodes are down or elections keep failing.
           runbook_url: docs/runbooks.md#no-leader
 
       - alert: ScatterRingGap
@@ -40,8 +42,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: the ring is torn"
-          description: Some positions belong to no group that is known, or to more than one. Their keys may not be served.
+          summary: "{{ $labels.scatter_cluster }}: the ring has a gap or overlap"
+          description: A key range has no known owner, or more than one. Its keys may be unavailable.
           runbook_url: docs/runbooks.md#ring-gap
 
       - alert: ScatterUnderReplicated
@@ -53,7 +55,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: {{ $value }} groups lack a voter"
-          description: The next loss may stop them. Dead members are replaced after five minutes, if there are nodes to take their place.
+          description: Another failure may stop these groups. Spare nodes replace dead members after five minutes.
           runbook_url: docs/runbooks.md#under-replicated
 
       - alert: ScatterStuckOperation
@@ -61,12 +63,12 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: an operation has held a group for {{ $value | humanizeDuration }}"
-          description: A merge or a moving boundary waits for the other group. Keys that are about to move answer 503 until it goes on.
+          summary: "{{ $labels.scatter_cluster }}: an operation has blocked a group for {{ $value | humanizeDuration }}"
+          description: A merge or repartition is waiting for the other group. Requests for the moving keys get 503.
           runbook_url: docs/runbooks.md#stuck-operation
 
       - alert: ScatterNodeDown
-        # Where nodes are discovered, one that is gone has no series: then the admin program misses it.
+        # With service discovery, a deleted node has no `up` series. The admin server still reports it as unreachable.
         expr: |
           avg_over_time(up{job="scatter-node"}[5m]) < 0.5
           or (
@@ -79,7 +81,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: a node is down{{ with $labels.instance }}: {{ . }}{{ end }}"
-          description: It has not answered for most of the last minutes, or ends again and again. Its groups have a member less to lose.
+          description: The node is unreachable or keeps crashing. Its groups tolerate one failure fewer.
           runbook_url: docs/runbooks.md#node-down
 
       - alert: ScatterSlowSync
@@ -89,8 +91,10 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: syncs of the log take {{ $value | humanizeDuration }} on {{ $labels.instance }}"
-          description: One sync in a hundred takes that long. Writes wait for it, and at 0.3 s leaders begin to change.
+          summary: >-
+            {{ $labels.scatter_cluster }}:
+            log fsyncs take {{ $value | humanizeDuration }} on {{ $labels.instance }}
+          description: This is the 99th percentile. Writes wait for the fsync, and leaders start to change at 0.3 s.
           runbook_url: docs/runbooks.md#slow-sync
 
       - alert: ScatterSlowPeers
@@ -98,13 +102,15 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: {{ $labels.instance }} waits {{ $value | humanizeDuration }} for a peer"
+          summary: >-
+            {{ $labels.scatter_cluster }}:
+            {{ $labels.instance }} waits {{ $value | humanizeDuration }} for a peer
           description: Each write waits for a round trip between nodes, and at 0.3 s leaders begin to change.
           runbook_url: docs/runbooks.md#slow-peers
 
       - alert: ScatterErrors
-        # At this rate the errors that 99.9 % allow for 30 days are used up in two days. The long window says that it matters, the
-        # short one that it goes on; a handful of errors is none of it.
+        # This burn rate uses up a 30-day error budget of 0.1 % in two days. The long window shows that the errors are
+        # significant, and the short window that they continue. The last clause ignores a handful of errors.
         expr: |
           sum by (scatter_cluster) (rate(scatter_requests_total{status=~"5.."}[1h]))
             / sum by (scatter_cluster) (rate(scatter_requests_total[1h])) > 0.0144
@@ -115,7 +121,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: {{ $value | humanizePercentage }} of all requests fail"
-          description: More than 1.44 % of the requests failed with 500, 503 or 504, over the last hour and over the last five minutes.
+          description: Over 1.44 % of requests got 500, 503 or 504, both in the last hour and the last five minutes.
           runbook_url: docs/runbooks.md#errors
 
       - alert: ScatterShedding
@@ -125,8 +131,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: {{ $value | humanizePercentage }} of all requests are refused for too much load"
-          description: There is more work than gateways or nodes take on at once. Refused requests did nothing and may be sent again.
+          summary: "{{ $labels.scatter_cluster }}: {{ $value | humanizePercentage }} of all requests are shed"
+          description: Gateways or nodes are overloaded. Rejected requests had no effect and can be retried.
           runbook_url: docs/runbooks.md#shedding
 
       - alert: ScatterNodeSaturated
@@ -136,7 +142,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: {{ $labels.instance }} has been saturated for 15 minutes"
-          description: Requests queue at this node, and the policies have not relieved it. Add nodes, or remove a hot key.
+          description: Requests queue at this node, and rebalancing has not helped. Add nodes, or remove a hot key.
           runbook_url: docs/runbooks.md#node-saturated
 
       - alert: ScatterDiskFull
@@ -145,11 +151,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: the disk of {{ $labels.instance }} is full"
-          description: The node refuses writes. Reads and deletes go on. If a majority of a group has no room, nobody can write to it.
+          description: The node serves only reads and deletes. A group rejects writes if most of its members are full.
           runbook_url: docs/runbooks.md#disk-full
 
       - alert: ScatterDiskFullSoon
-        # Both windows, so that a copy of data that is over does not count; and not while half the disk is free.
+        # The short window ignores a data transfer that has finished. A disk that is at least half free never alerts.
         expr: |
           predict_linear(scatter_disk_available_bytes[1h], 4 * 3600) < 0
           and predict_linear(scatter_disk_available_bytes[15m], 4 * 3600) < 0
@@ -158,11 +164,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: the disk of {{ $labels.instance }} will be full within 4 hours"
-          description: It fills at a rate that leaves nothing in 4 hours. The node refuses writes shortly before.
+          description: At the current rate, free space runs out in 4 hours. The node rejects writes shortly before.
           runbook_url: docs/runbooks.md#disk-full-soon
 
       - alert: ScatterLeadersFlap
-        # In a rolling restart each member of a group may hand over and be given the lead back: after a start twice as many are allowed.
+        # In a rolling restart, each member may transfer leadership away and get it back. The threshold is therefore
+        # doubled after a node start.
         expr: |
           max by (scatter_cluster) (increase(scatter_leader_changes_total[15m]) / clamp_min(scatter_replicas, 3)) > 8
           or (
@@ -173,8 +180,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: leaders change all the time"
-          description: Each change holds up writes for about half a second. A disk, a network or a processor is too slow for the elections.
+          summary: "{{ $labels.scatter_cluster }}: leaders are flapping"
+          description: Each change delays writes by about 0.5 s. A disk, network or CPU is too slow for the timeouts.
           runbook_url: docs/runbooks.md#leaders-that-flap
 
       - alert: ScatterVersionsMixed
@@ -183,7 +190,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.scatter_cluster }}: {{ $value }} releases have run side by side for an hour"
-          description: An upgrade stands still. Nodes of one release and the next work together, but new features wait for the last one.
+          description: An upgrade has stalled. Consecutive releases work together, but new features need every node.
           runbook_url: docs/runbooks.md#versions-mixed
 
       - alert: ScatterAdminBlind
@@ -195,30 +202,34 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: the admin program does not see the ring"
-          description: Clients notice nothing, if the nodes run. But alerts on majorities, gaps and replicas depend on what it sees.
+          summary: "{{ $labels.scatter_cluster }}: the admin server cannot see the ring"
+          description: Clients are unaffected if the nodes are up, but majority, gap and replica alerts may not fire.
           runbook_url: docs/runbooks.md#admin-blind
 
       - alert: ScatterCertificateEnds
-        # A quarter is left when the programs call it a problem; cert-manager renews at a third.
+        # The programs report a problem when a quarter of the lifetime is left. cert-manager renews at a third.
         expr: scatter_certificate_life_left_ratio < 0.25
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its life left"
-          description: Once it has ended nobody can connect to the program anew. A new one is taken without a restart.
+          summary: >-
+            {{ $labels.scatter_cluster }}:
+            the certificate of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its lifetime left
+          description: After expiry, new connections to the program fail. A new certificate loads without a restart.
           runbook_url: docs/runbooks.md#certificate-near-its-end
 
       - alert: ScatterCertificateEndsNow
-        # Without a certificate the end is 0. One that lives for hours only is judged by its share.
+        # The timestamp is 0 without a certificate. The ratio keeps short-lived certificates from always alerting.
         expr: |
           (scatter_certificate_end_timestamp_seconds > 0) - time() < 24 * 3600
           and scatter_certificate_life_left_ratio < 0.1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} ends within a day, or has ended"
-          description: From its end on the program is not ready, and nobody can connect to it anew.
+          summary: >-
+            {{ $labels.scatter_cluster }}:
+            the certificate of {{ $labels.instance }} expires within a day, or has expired
+          description: After expiry, the program is not ready and new connections to it fail.
           runbook_url: docs/runbooks.md#certificate-near-its-end
 
       - alert: ScatterTokenEnds
@@ -226,32 +237,34 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: a caller's last token ends within two weeks, or has ended"
-          description: From then on it hears 401. `scatterctl auth check` lists the last days.
+          summary: "{{ $labels.scatter_cluster }}: a user's last token expires within two weeks, or has expired"
+          description: After expiry, the user gets 401. `scatterctl auth check` lists the expiry dates.
           runbook_url: docs/runbooks.md#token-near-its-end
 
       - alert: ScatterFilesNotTaken
-        # A certificate and its key are seldom replaced in the same moment.
+        # The delay allows for a certificate and its key being replaced at different times.
         expr: scatter_security_files_not_taken > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: {{ $labels.instance }} does not take its certificates, auth file or an issuer's keys"
-          description: The earlier ones stay in force, so nothing new is granted or revoked. With faulty files it will not start again.
+          summary: >-
+            {{ $labels.scatter_cluster }}:
+            {{ $labels.instance }} cannot load its certificates, auth file or issuer keys
+          description: The old files stay in effect, so nothing is granted or revoked. Invalid files block a restart.
           runbook_url: docs/runbooks.md#files-not-taken
 
       - alert: ScatterUnprotected
-        # The steps from off to required take their time.
+        # The delay leaves time for the stepwise migration from `off` to `require`.
         expr: sum by (scatter_cluster) (scatter_unprotected) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: {{ $value }} programs are open to the network"
-          description: They listen beyond their machine without required TLS, or do not judge callers. Anybody can read and write.
+          summary: "{{ $labels.scatter_cluster }}: {{ $value }} programs are unprotected"
+          description: These programs do not require TLS or authentication. Anyone who reaches them can read and write.
           runbook_url: docs/runbooks.md#unprotected
 
       - alert: ScatterRefusalsRise
-        # Against the hour before, so that a steady trickle of strangers is none of it.
+        # The comparison with the previous hour ignores a steady background rate.
         expr: |
           sum by (scatter_cluster, kind) (rate(scatter_auth_refusals_total[5m])) > 1
           unless sum by (scatter_cluster, kind) (rate(scatter_auth_refusals_total[5m]))
@@ -259,8 +272,10 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: {{ $value | humanize }} requests a second are refused as {{ $labels.kind }}"
-          description: A token has ended, a right was taken away, a caller is over its limit, or somebody tries what they may not.
+          summary: >-
+            {{ $labels.scatter_cluster }}:
+            {{ $value | humanize }} requests per second are rejected as {{ $labels.kind }}
+          description: Likely causes are an expired token, a revoked permission, a rate limit or an intruder.
           runbook_url: docs/runbooks.md#refusals-rise
 
       - alert: ScatterAuditLost
@@ -268,16 +283,16 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: {{ $labels.instance }} loses lines of its audit log"
-          description: Requests go on, but orders and refusals leave no trace. The file's disk is full or slow, or the file cannot be written.
+          summary: "{{ $labels.scatter_cluster }}: {{ $labels.instance }} is dropping audit records"
+          description: Admin operations and rejections go unrecorded. The disk is full or slow, or the file unwritable.
           runbook_url: docs/runbooks.md#audit-lines-lost
 
       - alert: ScatterAuthFilesDiffer
-        # A program without a file shows 0: that is a matter of `ScatterUnprotected`.
+        # A program without an auth file reports 0. `ScatterUnprotected` covers that case.
         expr: max by (scatter_cluster) (scatter_auth_file_hash > 0) != min by (scatter_cluster) (scatter_auth_file_hash > 0)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.scatter_cluster }}: programs have judged by different auth files for ten minutes"
-          description: A caller is let in by one and refused by another, and a token that was taken out may still be good somewhere.
+          summary: "{{ $labels.scatter_cluster }}: programs have used different auth files for ten minutes"
+          description: One program may accept a user that another rejects. A revoked token may still work.
           runbook_url: docs/runbooks.md#auth-files-differ

@@ -1,7 +1,7 @@
 {{/*
-What the names of all objects begin with. A service's has no dots and begins with a letter. A StatefulSet's has at most 52 letters, as
-its pods' label `controller-revision-hash` appends a hash to it: 45 are left here. A longer name is cut, and a hash keeps it from being
-another's.
+The prefix of all object names. A Service name must start with a letter and contain no dots. A StatefulSet name is
+limited to 52 characters, because the pod label `controller-revision-hash` appends a hash to it. The prefix gets 45 of
+them. A longer prefix is truncated, and a hash keeps it unique.
 */}}
 {{- define "scatter.name" -}}
 {{- $name := .Values.fullnameOverride -}}
@@ -19,14 +19,17 @@ another's.
 {{- $name -}}
 {{- end -}}
 
-{{/* What a selector asks for. No value changes it: selectors of a StatefulSet and a Deployment are for life. Takes (list $ component). */}}
+{{/*
+The selector labels. No value affects them, because the selectors of StatefulSets and Deployments are immutable. Takes
+(list $ component).
+*/}}
 {{- define "scatter.selector" -}}
 app.kubernetes.io/name: scatter
 app.kubernetes.io/instance: {{ (index . 0).Release.Name | trunc 63 | quote }}
 app.kubernetes.io/component: {{ index . 1 }}
 {{- end -}}
 
-{{/* The metadata of an object. Takes (list $ component name annotations), and further labels if there are any. */}}
+{{/* The metadata of an object. Takes (list $ component name annotations), optionally followed by extra labels. */}}
 {{- define "scatter.metadata" -}}
 {{- $ := index . 0 -}}
 name: {{ index . 2 }}
@@ -42,7 +45,7 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{/* The metadata of a component's pods: nothing of the chart's version, with which every upgrade would restart them. */}}
+{{/* The metadata of a component's pods. It omits the chart version, or every upgrade would restart the pods. */}}
 {{- define "scatter.podMetadata" -}}
 {{- $values := index (index . 0).Values (index . 1) -}}
 labels: {{ merge (fromYaml (include "scatter.selector" .)) $values.podLabels | toYaml | nindent 2 }}
@@ -52,7 +55,7 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{/* What the specifications of all pods begin with. OpenShift gives each namespace users of its own, and refuses others. */}}
+{{/* The fields common to all pod specs. OpenShift assigns user IDs per namespace and rejects any other ID. */}}
 {{- define "scatter.podSpec" -}}
 {{- $ := index . 0 -}}
 {{- $values := index $.Values (index . 1) -}}
@@ -87,7 +90,7 @@ affinity: {{ toYaml . | nindent 2 }}
 {{- end }}
 {{- end -}}
 
-{{/* What all containers begin with. */}}
+{{/* The fields common to all containers. */}}
 {{- define "scatter.container" -}}
 {{- $ := index . 0 -}}
 {{- $values := index $.Values (index . 1) -}}
@@ -103,13 +106,13 @@ securityContext:
 {{- with $values.resources }}
 resources: {{ toYaml . | nindent 2 }}
 {{- end }}
-# What a program says last is shown by `kubectl describe pod`.
+# Makes `kubectl describe pod` show the last log lines of a failed program.
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end -}}
 
 {{/*
-Pods of a component over hosts and zones. Hosts that may not run them do not count, or a control plane without any would hold up the
-rest. Takes (list $ component whenThereIsNoRoomOnOtherHosts).
+Spreads a component's pods over hosts and zones. Hosts with untolerated taints are ignored, or an empty control plane
+host would block scheduling. Takes (list $ component whenUnsatisfiable).
 */}}
 {{- define "scatter.spread" -}}
 topologySpreadConstraints:
@@ -128,8 +131,8 @@ topologySpreadConstraints:
 {{- end -}}
 
 {{/*
-Prints objects of a component, those of each kind from the template `scatter.COMPONENT.KIND`, which is empty where there are to be
-none. Takes (list $ component kind...).
+Renders a component's objects. Each kind comes from the template `scatter.COMPONENT.KIND`, which is empty if the kind is
+disabled. Takes (list $ component kind...).
 */}}
 {{- define "scatter.objects" -}}
 {{- $ := index . 0 -}}
@@ -148,7 +151,10 @@ none. Takes (list $ component kind...).
 {{- end -}}
 {{- end -}}
 
-{{/* Gives values that are missing their defaults: `--reuse-values` brings those of an older chart. Takes (list values defaults). */}}
+{{/*
+Fills in defaults for missing values, because `--reuse-values` supplies the values of an older chart. Takes (list values
+defaults).
+*/}}
 {{- define "scatter.complete" -}}
 {{- $values := index . 0 -}}
 {{- range $key, $default := index . 1 -}}
@@ -162,8 +168,8 @@ none. Takes (list $ component kind...).
 {{- end -}}
 
 {{/*
-Lays one map over another, as `merge` of a component over its objects: maps by key, lists of named things by name; any other list or
-value is replaced, and null takes away. Takes (list under over).
+Merges one map into another, to implement the `merge` values. Maps merge by key, and lists of named items by name. Any
+other list or value is replaced, and null deletes a key. Takes (list base overrides).
 */}}
 {{- define "scatter.overlay" -}}
 {{- $under := index . 0 -}}
@@ -191,7 +197,7 @@ value is replaced, and null takes away. Takes (list under over).
 {{- end -}}
 {{- end -}}
 
-{{/* By what the first item of a list is told from others; nothing if it has no such key. */}}
+{{/* The merge key of a list's first item. Empty if the item has no such key. */}}
 {{- define "scatter.identity" -}}
 {{- $item := first . -}}
 {{- if kindIs "map" $item -}}
@@ -200,7 +206,7 @@ value is replaced, and null takes away. Takes (list under over).
 {{- end -}}
 {{- end -}}
 
-{{/* One pod of a component at a time may be taken from its host, and none that is not ready keeps others from it. */}}
+{{/* Allows one pod of a component to be evicted at a time. A pod that is not ready counts against the budget. */}}
 {{- define "scatter.budget" -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -212,7 +218,7 @@ spec:
     matchLabels: {{ include "scatter.selector" . | nindent 6 }}
 {{- end -}}
 
-{{/* The way in for Prometheus. */}}
+{{/* The network policy rule that admits Prometheus. */}}
 {{- define "scatter.monitoringIngress" -}}
 {{- with .Values.monitoring.namespace }}
 - from:
@@ -240,12 +246,12 @@ spec:
       {{- with $.Values.security.wanted }}
       {{- if ne .http "off" }}
       scheme: https
-      # Prometheus asks pods by their addresses, which no certificate has.
+      # Prometheus scrapes pods by IP address, and the certificates do not include pod addresses.
       tlsConfig: {serverName: {{ include "scatter.certificate.program" $component }}, ca: {{ toJson .root }}}
       authorization: {credentials: {name: {{ .tokens }}, key: prometheus.token}}
       {{- end }}
       {{- end }}
-      # What alerts and dashboards tell clusters, programs and pods by.
+      # Alerts and dashboards identify clusters, programs and pods by these labels.
       relabelings:
         - {targetLabel: scatter_cluster, sourceLabels: [__meta_kubernetes_namespace], replacement: "$1/{{ include "scatter.name" $ }}"}
         - {targetLabel: job, replacement: scatter-{{ index $component 1 }}}

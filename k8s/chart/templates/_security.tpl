@@ -1,7 +1,9 @@
 {{/*
-Works out, once for all templates, how the release is secured: `.Values.security.running` before this upgrade, `.wanted` after it. Each has
-the three modes, and where a client finds root and tokens. The nodes' service keeps it for the next time, as it is always there: without
-the service this is a new installation, and a service without the annotation is from a chart that knew no security.
+Computes the security configuration once for all templates. `.Values.security.running` is the state before this upgrade,
+and `.wanted` the state after it. Each holds the three modes and the locations of the CA certificate and tokens.
+
+The state is saved in an annotation of the nodes' Service, which every release has. A missing Service means a new
+installation. A Service without the annotation comes from a chart without security support.
 */}}
 {{- define "scatter.secure" -}}
 {{- if not (get (.Values.security | default dict) "wanted") -}}
@@ -15,12 +17,12 @@ the service this is a new installation, and a service without the annotation is 
 {{- $wanted := dict -}}
 {{- range $key, $strictest := dict "peers" "require" "http" "require" "auth" "on" -}}
 {{- $mode := get $security $key -}}
-{{- /* YAML reads a bare on or off as a truth value. */ -}}
+{{- /* YAML reads a bare on or off as a boolean. */ -}}
 {{- if kindIs "bool" $mode }}{{ $mode = ternary "on" "off" $mode }}{{ end -}}
 {{- $_ := set $wanted $key (coalesce $mode (get $running $key) $strictest) -}}
 {{- end -}}
 {{- $_ := set $wanted "isOn" (ne (print $wanted.peers $wanted.http $wanted.auth) "offoffoff") -}}
-{{- /* Files outlast their use: pods that are yet to be replaced have them mounted. */ -}}
+{{- /* Keep the files after security is turned off, because old pods still mount them. */ -}}
 {{- $_ := set $wanted "hasFiles" (or $wanted.isOn (eq (toString $running.hasFiles) "true")) -}}
 {{- $_ := set $wanted "tokens" ($security.callers.tokenSecret | default (printf "%s-tokens" $name)) -}}
 {{- $root := dict "secret" (dict "name" (include "scatter.certificate.secret" (list . "node")) "key" "ca.crt") -}}
@@ -34,29 +36,29 @@ the service this is a new installation, and a service without the annotation is 
 {{- end -}}
 {{- end -}}
 
-{{/* Refuses what cannot work. */}}
+{{/* Rejects invalid combinations of security values. */}}
 {{- define "scatter.security.check" -}}
 {{- range $component := list "node" "gateway" "admin" -}}
 {{- range $setting, $value := dict "tls.peers" "peers" "tls.http" "http" "auth.mode" "auth" -}}
 {{- $path := splitList "." $setting -}}
 {{- if dig (first $path) (last $path) "" (index $.Values $component).config -}}
-{{- fail (printf "%s.config.%s: set security.%s instead, which hooks, monitors and the other programs follow" $component $setting $value) -}}
+{{- fail (printf "%s.config.%s: set security.%s instead, so that it also applies to hooks, monitors and the other programs" $component $setting $value) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 {{- with .Values.security -}}
 {{- if has (printf "%s %s" .running.peers .wanted.peers) (list "off require" "require off") -}}
-{{- fail (printf "security.peers cannot go from %s to %s at once: old and new pods would not understand each other. Upgrade to allow first" .running.peers .wanted.peers) -}}
+{{- fail (printf "security.peers cannot go from %s to %s in one step: old and new pods could not connect. Upgrade to allow first" .running.peers .wanted.peers) -}}
 {{- end -}}
 {{- if and (eq .wanted.auth "on") (eq .wanted.http "off") -}}
-{{- fail "security.auth is on and security.http is off: tokens would travel in the clear, and scatterctl sends none so" -}}
+{{- fail "security.auth is on and security.http is off: tokens would travel in the clear, and scatterctl only sends them over TLS" -}}
 {{- end -}}
 {{- $given := compact (values .certificates.secrets) -}}
 {{- if and $given (or (ne (len $given) 3) .certificates.certManager.enabled) -}}
-{{- fail "security.certificates.secrets takes all of node, gateway and admin, and no certManager beside them" -}}
+{{- fail "security.certificates.secrets needs all of node, gateway and admin, and cannot be used with certManager" -}}
 {{- end -}}
 {{- if and .callers.configMap (or .callers.file (not .callers.tokenSecret)) -}}
-{{- fail "security.callers.configMap is the whole auth file: it needs a tokenSecret with tokens that it knows, and takes no `file`" -}}
+{{- fail "security.callers.configMap replaces the auth file: it needs a tokenSecret and cannot be used with `file`" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -68,12 +70,15 @@ the service this is a new installation, and a service without the annotation is 
 {{- get $certificates.secrets (index . 1) | default $own -}}
 {{- end -}}
 
-{{/* The name by which a certificate says which program it is of. Takes (list $ component). */}}
+{{/* The DNS name that identifies the kind of program in a certificate. Takes (list $ component). */}}
 {{- define "scatter.certificate.program" -}}
 {{- printf "%s.%s.scatter.internal" (index . 1) (dig "cluster" "name" "scatter" (index . 0).Values.node.config) -}}
 {{- end -}}
 
-{{/* All names and addresses in a program's certificate, as YAML; localhost is for `kubectl port-forward`. Takes (list $ component). */}}
+{{/*
+All names and addresses in a program's certificate, as YAML. localhost is included for `kubectl port-forward`. Takes
+(list $ component).
+*/}}
 {{- define "scatter.certificate.names" -}}
 {{- $ := index . 0 -}}
 {{- $component := index . 1 -}}
@@ -110,7 +115,7 @@ auth:
 {{- end -}}
 {{- end -}}
 
-{{/* The root as a source of a projected volume. Takes `running` or `wanted`. */}}
+{{/* The CA certificate as a source of a projected volume. Takes `running` or `wanted`. */}}
 {{- define "scatter.security.root" -}}
 {{- range $kind, $place := .root -}}
 {{ $kind }}: {name: {{ $place.name }}, items: [{key: {{ $place.key }}, path: authority.pem}]}
@@ -118,8 +123,8 @@ auth:
 {{- end -}}
 
 {{/*
-A program's files, in one volume that is mounted whole: so the kubelet replaces them in place, and a certificate together with its key.
-The pod's group alone reads them. Takes (list $ component).
+A program's security files, in one volume that is mounted without subPath. The kubelet can then update the files in
+place, and replaces a certificate and its key together. Only the pod's group can read them. Takes (list $ component).
 */}}
 {{- define "scatter.security.volumes" -}}
 {{- $security := (index . 0).Values.security -}}
@@ -156,7 +161,7 @@ volumes:
 {{- end -}}
 {{- end -}}
 
-{{/* The ways of a network policy. It limits the way out only if it is told where the API server is. */}}
+{{/* The policy types and egress rules. Egress is restricted only if the API server's addresses are set. */}}
 {{- define "scatter.security.egress" -}}
 {{- $kubernetes := .Values.security.callers.kubernetes -}}
 {{- if and $kubernetes.enabled $kubernetes.apiServer -}}
@@ -170,27 +175,27 @@ egress:
   - to:
       - podSelector:
           matchLabels: {{ include "scatter.selector" (list . "node") | nindent 12 }}
-  # Names. OpenShift's servers of them listen on 5353.
+  # DNS. OpenShift's DNS servers listen on 5353.
   - ports: [{port: 53, protocol: UDP}, {port: 53}, {port: 5353, protocol: UDP}, {port: 5353}]
 {{- else -}}
 policyTypes: [Ingress]
 {{- end -}}
 {{- end -}}
 
-{{/* The scheme by which proxies reach a service: one that old pods and new ones both take, as long as they run side by side. */}}
+{{/* The scheme that proxies use for a Service. Both old and new pods must accept it during a rollout. */}}
 {{- define "scatter.security.scheme" -}}
 {{- with .Values.security -}}
 {{- or (eq .wanted.http "off") (and (eq .wanted.http "allow") (eq .running.http "off")) | ternary "http" "https" -}}
 {{- end -}}
 {{- end -}}
 
-{{/* How a container of scatterctl reaches a program. Takes (list `running`-or-`wanted` variable host:port). */}}
+{{/* The mounts and variables of a scatterctl container. Takes (list `running`-or-`wanted` variable host:port). */}}
 {{- define "scatter.ctl.access" -}}
 {{- $access := index . 0 -}}
 {{- if ne $access.http "off" -}}
 volumeMounts: [{name: security, mountPath: /etc/scatter/security, readOnly: true}]
 {{- end }}
-# Last, so that callers can append variables.
+# `env` comes last, so that the including template can append variables.
 env:
   - {name: {{ index . 1 }}, value: "{{ eq $access.http "off" | ternary "http" "https" }}://{{ index . 2 }}"}
 {{- if ne $access.http "off" }}
@@ -199,7 +204,7 @@ env:
 {{- end }}
 {{- end -}}
 
-{{/* Its files. Takes `running` or `wanted`. */}}
+{{/* The volume with scatterctl's CA certificate and token. Takes `running` or `wanted`. */}}
 {{- define "scatter.ctl.volumes" -}}
 {{- if ne .http "off" -}}
 volumes:

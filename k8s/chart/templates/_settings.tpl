@@ -1,8 +1,9 @@
 {{/*
-Settings reach the programs by their environment, as part of the pod template: a change rolls that program alone, a pod that restarts
-meanwhile keeps those it was made with, and going back goes back to the old ones too.
+Settings are environment variables in the pod template. A change therefore rolls only the affected program. A pod that
+restarts during the rollout keeps its settings, and a rollback restores the old settings.
 
-The kubelet puts in $(POD_NAME) and $(POD_NAMESPACE), so that all nodes have one template, and the manifests fit every namespace.
+The kubelet expands $(POD_NAME) and $(POD_NAMESPACE), so all nodes share one template and the manifests work in any
+namespace.
 */}}
 
 {{/* The port of an address such as 0.0.0.0:7000 or [::]:7000. */}}
@@ -10,7 +11,7 @@ The kubelet puts in $(POD_NAME) and $(POD_NAMESPACE), so that all nodes have one
 {{- regexFind "[0-9]+$" . -}}
 {{- end -}}
 
-{{/* What a component's settings are, as YAML: the chart's own under those of `config`. */}}
+{{/* The nodes' settings as YAML: the chart's defaults, overridden by `config`. */}}
 {{- define "scatter.node.settings" -}}
 {{- $name := include "scatter.name" . -}}
 {{- $settings := fromYaml (include "scatter.node.defaults" .) -}}
@@ -33,16 +34,17 @@ The kubelet puts in $(POD_NAME) and $(POD_NAMESPACE), so that all nodes have one
 {{- end -}}
 
 {{- define "scatter.node.defaults" -}}
-# A folder inside the volume, whose own top belongs to the system and may hold `lost+found`.
+# Use a subdirectory, because the volume's root belongs to the system and may contain `lost+found`.
 node: {data_dir: /var/lib/scatter/data}
 peer: {listen: "0.0.0.0:7000", advertise: ""}
 http: {listen: "0.0.0.0:7100", linger_ms: 5000}
 storage: {cache_bytes: 0}
-# Founders are asked for the cluster too, so nodes need no seeds. The headless service would be none for them: each may find itself there.
+# Nodes need no seeds, because they also contact the initial members (`founders`). The headless Service would be a poor
+# seed, since it may resolve to the node itself.
 cluster: {}
 {{- end -}}
 
-{{/* The seeds of gateways and admin: the founders, and whoever is behind the headless service if those are all down. */}}
+{{/* The seeds of gateways and the admin server: the initial members, then the headless Service as a fallback. */}}
 {{- define "scatter.client.cluster" -}}
 {{- $node := fromYaml (include "scatter.node.settings" .) -}}
 {{- $peers := printf "%s-peers.$(POD_NAMESPACE).svc:%s" (include "scatter.name" .) (include "scatter.port" $node.peer.listen) -}}
@@ -85,15 +87,17 @@ cluster: {}
 {{- end }}
 {{- end -}}
 
-{{/* The seconds that a program may take to end: it lingers, drains, hands over, and closes what it has open. */}}
+{{/*
+The termination grace period in seconds. It covers the linger and drain periods, leadership transfer and shutdown.
+*/}}
 {{- define "scatter.grace" -}}
 {{- $http := .http -}}
 {{- add 10 (ceil (divf (add (int64 ($http.linger_ms | default 0)) (int64 (hasKey $http "drain_ms" | ternary $http.drain_ms 5000))) 1000)) -}}
 {{- end -}}
 
-{{/* Whether a program lives, and whether it serves. Takes its port's name. */}}
+{{/* The startup, liveness and readiness probes. */}}
 {{- define "scatter.probes" -}}
-# Names that come late, and a long log, take time: an hour, then it is started again.
+# Slow DNS or a long log replay can delay startup. Allow an hour before restarting the container.
 startupProbe:
   httpGet: {path: /livez, port: http}
   periodSeconds: 2

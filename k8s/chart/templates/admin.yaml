@@ -7,7 +7,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {{ include "scatter.metadata" (list . "admin" (printf "%s-admin" (include "scatter.name" .)) dict) | nindent 2 }}
 spec:
-  # It keeps the last events and orders in memory, so that two would tell different stories.
+  # Recent events and admin operations are kept in memory, so two replicas would show different histories.
   replicas: 1
   selector:
     matchLabels: {{ include "scatter.selector" (list . "admin") | nindent 6 }}
@@ -52,7 +52,7 @@ spec:
   podSelector:
     matchLabels: {{ include "scatter.selector" (list . "admin") | nindent 6 }}
   {{- include "scatter.security.egress" . | nindent 2 }}
-  # Unless callers are judged it takes orders from whoever reaches it.
+  # Without authentication, anyone who can reach the admin server can run admin operations.
   ingress:
     - from:
         - podSelector:

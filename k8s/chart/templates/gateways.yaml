@@ -13,7 +13,7 @@ spec:
   {{- if not .Values.gateway.autoscaling.enabled }}
   replicas: {{ int .Values.gateway.replicas }}
   {{- else }}
-  # As many as there are, for the autoscaler to go on from: without a number Kubernetes would leave one.
+  # Keep the current count for the autoscaler. If the field were omitted, Kubernetes would scale down to one pod.
   {{- with lookup "apps/v1" "Deployment" .Release.Namespace $name }}
   replicas: {{ int .spec.replicas }}
   {{- end }}
@@ -100,7 +100,7 @@ spec:
     - {{ with . }}host: {{ quote . }}
       {{ end }}http:
         paths:
-          # Metrics and the like are nobody's business out there.
+          # Expose only the data API, not metrics or other internal routes.
           - path: /v1/kv
             pathType: Prefix
             backend: {service: {name: {{ $name }}, port: {name: http}}}
@@ -117,7 +117,7 @@ spec:
   podSelector:
     matchLabels: {{ include "scatter.selector" (list . "gateway") | nindent 6 }}
   {{- include "scatter.security.egress" . | nindent 2 }}
-  # Their clients may be anywhere.
+  # Clients may connect to gateways from anywhere.
   ingress:
     - ports: [{port: http}]
 {{- end }}

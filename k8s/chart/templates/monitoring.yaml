@@ -1,6 +1,6 @@
 {{- include "scatter.objects" (list . "monitoring" "PrometheusRule" "ConfigMap") }}
 
-{{/* Files of Prometheus' own format in the chart's folder `alerts`, as they are. */}}
+{{/* Wraps the Prometheus rule files in `alerts/`, unchanged. */}}
 {{- define "scatter.monitoring.PrometheusRule" -}}
 {{- $groups := list }}
 {{- range $path, $bytes := .Files.Glob "alerts/*.yaml" }}
@@ -15,7 +15,7 @@ spec:
 {{- end }}
 {{- end }}
 
-{{/* Files of Grafana's format in the chart's folder `dashboards`, as they are. */}}
+{{/* Wraps the Grafana dashboards in `dashboards/`, unchanged. */}}
 {{- define "scatter.monitoring.ConfigMap" -}}
 {{- if .Values.monitoring.dashboards.enabled }}
 {{- range $path, $bytes := .Files.Glob "dashboards/*.json" }}
@@ -26,7 +26,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata: {{ include "scatter.metadata" (list $ "monitoring" $name dict $.Values.monitoring.dashboards.labels) | nindent 2 }}
 data:
-  # Grafana's sidecar writes the dashboards of all charts into one folder, under their keys.
+  # Grafana's sidecar writes the dashboards of all charts into one directory, under their keys.
   scatter-{{ $file }}: {{ toString $bytes | toJson }}
 {{- end }}
 {{- end }}

@@ -2,7 +2,7 @@
 
 {{- define "scatter.node.StatefulSet" -}}
 {{- if gt (int .Values.node.founders) (int .Values.node.replicas) }}
-{{- fail (printf "node.founders (%d) is above node.replicas (%d): the cluster would wait for founders that there are not" (int .Values.node.founders) (int .Values.node.replicas)) }}
+{{- fail (printf "node.founders (%d) is above node.replicas (%d): bootstrap would wait for nodes that do not exist" (int .Values.node.founders) (int .Values.node.replicas)) }}
 {{- end }}
 {{- $name := include "scatter.name" . }}
 {{- $settings := fromYaml (include "scatter.node.settings" .) }}
@@ -10,8 +10,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{ include "scatter.metadata" (list . "node" (printf "%s-node" $name) dict) | nindent 2 }}
 spec:
-  # Kubernetes lets nobody change `selector`, `serviceName`, `podManagementPolicy` and `volumeClaimTemplates`: what stands there
-  # depends on the release's name and the volume's values alone.
+  # `selector`, `serviceName`, `podManagementPolicy` and `volumeClaimTemplates` are immutable. They must depend only on
+  # the release name and the storage values.
   selector:
     matchLabels: {{ include "scatter.selector" (list . "node") | nindent 6 }}
   serviceName: {{ $name }}-peers
@@ -32,7 +32,7 @@ spec:
           env:
             {{- include "scatter.environment" $settings | nindent 12 }}
             {{- if not (hasKey ($settings.node) "zone") }}
-            # Kubernetes 1.35 gives pods this label of their host; without it the zone is empty, which is none.
+            # Kubernetes 1.35 and later copy this label from the host. Without the label, the node has no zone.
             - name: SCATTER_NODE__ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             {{- end }}
@@ -59,7 +59,7 @@ kind: Service
 metadata: {{ include "scatter.metadata" (list . "node" (printf "%s-peers" (include "scatter.name" .)) (dict "scatter.internal/security" (toJson .Values.security.wanted))) | nindent 2 }}
 spec:
   clusterIP: None
-  # Nodes are ready once they have found each other, by these names.
+  # Nodes need these DNS records to find each other before they can become ready.
   publishNotReadyAddresses: true
   selector: {{ include "scatter.selector" (list . "node") | nindent 4 }}
   {{- $settings := fromYaml (include "scatter.node.settings" .) }}

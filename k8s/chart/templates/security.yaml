@@ -1,6 +1,6 @@
 {{- include "scatter.objects" (list . "security" "Secret" "ConfigMap" "Issuer" "Certificate") }}
 
-{{/* Sets `.Values.security.tokens`: those that the release has, and new ones for those that it lacks. */}}
+{{/* Sets `.Values.security.tokens`. Existing tokens are kept, and missing ones are generated. */}}
 {{- define "scatter.security.tokens" -}}
 {{- if not .Values.security.tokens -}}
 {{- $found := fromJson (include "scatter.found" (list . "Secret" .Values.security.wanted.tokens)) -}}
@@ -14,7 +14,8 @@
 
 {{/*
 The metadata of an object with generated keys. Without a cluster every rendering has new keys, and applying them would
-lock out all clients. The object is then immutable, so the API server refuses. Takes (list $ name annotations).
+lock out all clients. The object is then immutable, so the API server rejects the change.
+Takes (list $ name annotations).
 */}}
 {{- define "scatter.security.generated" -}}
 {{- $annotations := index . 2 -}}
@@ -47,7 +48,7 @@ data:
 {{- $root = genCAWithKey (printf "Scatter authority %s" (randAlphaNum 8)) 3650 (genPrivateKey "ecdsa") }}
 {{- end }}
 ---
-# No pod has this key.
+# No pod mounts the CA key.
 apiVersion: v1
 kind: Secret
 {{ include "scatter.security.generated" (list . (print $name "-authority") dict) }}
@@ -57,7 +58,7 @@ data: {tls.crt: {{ b64enc $root.Cert }}, tls.key: {{ b64enc $root.Key }}}
 {{- $secret := include "scatter.certificate.secret" (list $ $component) }}
 {{- $names := fromYaml (include "scatter.certificate.names" (list $ $component)) }}
 {{- $found := fromJson (include "scatter.found" (list $ "Secret" $secret)) }}
-{{- /* Templates cannot read a certificate, so what it was made of, and when it is due, stands beside it. */}}
+{{- /* Templates cannot parse a certificate, so annotations record a hash of its inputs and its renewal date. */}}
 {{- $madeOf := print (toJson $names) $root.Cert | sha256sum | trunc 16 }}
 {{- $due := dig "metadata" "annotations" "scatter.internal/renew-from" "" $found }}
 {{- $data := $found.data }}
@@ -77,7 +78,7 @@ data: {{ toJson $data }}
 {{- end }}
 {{- end }}
 
-{{/* The auth file: the roles and callers of `scatterctl auth new`, and what the values add. */}}
+{{/* The auth file: the same roles and users as `scatterctl auth new` creates, plus additions from the values. */}}
 {{- define "scatter.security.file" -}}
 {{- $callers := .Values.security.callers -}}
 [role.data]
@@ -163,7 +164,7 @@ spec:
   commonName: {{ $name }} authority
   secretName: {{ $name }}-root
   duration: 87600h
-  # A root with a new key would replace the old one at once, and the cluster distrust itself.
+  # Never rotate the CA key: the new CA would replace the old one at once and invalidate all certificates.
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Never}
   issuerRef: {kind: Issuer, name: {{ $name }}-self}
 {{- end }}

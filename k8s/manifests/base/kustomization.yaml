@@ -1,4 +1,4 @@
-# Three nodes, two gateways and the admin program, without TLS and tokens. The other files are written by `make manifests`.
+# Three nodes, two gateways and the admin server, without TLS or tokens. `make manifests` generates the other files.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

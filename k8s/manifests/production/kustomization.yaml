@@ -1,13 +1,14 @@
-# Five nodes on hosts of their own, with fast volumes, and what the Prometheus operator needs. Before you apply this, say where the
-# images are, which storage class is fast, and in which namespace Prometheus runs.
+# Five nodes on separate hosts, with fast volumes and objects for the Prometheus operator. Before you apply this
+# overlay, set the image registry, the storage class and the namespace of Prometheus.
 #
-# TLS and tokens are required. It takes cert-manager, and callers that you make; none of their files but auth.toml belongs in git:
+# TLS and tokens are required. Install cert-manager, and create the users as follows. Of the generated files, commit
+# only auth.toml.
 #
 #   scatterctl auth new
 #   kubectl create configmap scatter-callers --from-file=security/auth.toml
 #   kubectl create secret generic scatter-tokens --from-file=security/prometheus.token
 #
-# A cluster that runs without them must get there in steps: see docs/how-to/kubernetes.md.
+# Secure a running cluster in steps: see docs/how-to/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

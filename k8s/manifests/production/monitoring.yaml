@@ -188,7 +188,7 @@ spec:
           annotations:
             description: Clients notice nothing, if the nodes run. But alerts on majorities, gaps and replicas depend on what it sees.
             runbook_url: docs/runbooks.md#admin-blind
-            summary: '{{ $labels.scatter_cluster }}: the admin program does not see the ring'
+            summary: '{{ $labels.scatter_cluster }}: the admin server does not see the ring'
           expr: |
             max by (scatter_cluster) (scatter_problems{kind=~"no_ring|incomplete"}) > 0
             or time() - max by (scatter_cluster) (scatter_ring_look_timestamp_seconds) > 120

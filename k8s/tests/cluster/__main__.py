@@ -1,4 +1,4 @@
-"""Runs tracks of scenarios side by side, on the host of the cluster that `scripts/kubernetes.sh` started."""
+"""Runs tracks of scenarios in parallel, on the host of the cluster that `scripts/kubernetes.sh` started."""
 
 import argparse
 import sys

@@ -13,7 +13,7 @@ from cluster.commands import TIMEOUT
 REQUEST_TIMEOUT_SECONDS = 5
 # At most about 20 requests a second.
 OPTIONS = ("--clients=3", "--pace=150ms", f"--timeout={REQUEST_TIMEOUT_SECONDS}s", f"--patience={TIMEOUT}s")
-# This many successful reads, and as many writes, show that the cluster serves.
+# Number of successful reads, and of successful writes, that shows that the cluster is serving.
 ENOUGH = 10
 
 

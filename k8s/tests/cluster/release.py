@@ -85,7 +85,7 @@ class Release:
         return {key: base64.b64decode(value).decode() for key, value in self.get("secret", name)["data"].items()}
 
     def fetch_credentials(self) -> None:
-        """Gives scatterctl and the load the current root and tokens."""
+        """Gives scatterctl and the load the current CA certificate and tokens."""
         files = {**self.secret("scatter-tokens"), "ca.crt": self.secret("scatter-node-tls")["ca.crt"]}
         for name, text in files.items():
             (self.folder / name).touch(0o600)

@@ -156,7 +156,7 @@ def disaster(release: Release) -> None:
 
 
 def secure(release: Release) -> None:
-    """An open release gets TLS and tokens by the documented steps."""
+    """An unprotected release gets TLS and tokens by the documented steps."""
     release.install(*modes("off", "off"))
     for tls, auth in (("allow", "observe"), ("require", "on")):
         with release.step(f"TLS {tls}, authentication {auth}"):

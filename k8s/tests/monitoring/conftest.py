@@ -1,4 +1,4 @@
-"""What all tests share."""
+"""Fixtures shared by the monitoring tests."""
 
 import json
 import subprocess
@@ -27,11 +27,11 @@ def cluster(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
             load = threading.Thread(target=cluster.load, args=(done,))
             load.start()
             try:
-                until("first look of Prometheus", lambda: len(cluster.values("scatter_has_leader")) == 3)
-                # Something for the panels of operations between groups.
+                until("first scrape", lambda: len(cluster.values("scatter_has_leader")) == 3)
+                # Split and merge a group, so that the group operation panels have data.
                 (group,) = json.loads(cluster.order("ring", "--output", "json"))["groups"]
                 until("second group", lambda: cluster.order("split", group["id"]))
-                until("end of it", lambda: cluster.order("merge", group["id"], "--yes"))
+                until("merge", lambda: cluster.order("merge", group["id"], "--yes"))
                 yield cluster
             finally:
                 done.set()

@@ -1,4 +1,4 @@
-"""A cluster under load, and the Prometheus of `make monitor` beside it."""
+"""Runs a cluster under load, scraped by the Prometheus of `make monitor`."""
 
 import contextlib
 import http.client
@@ -20,24 +20,23 @@ import pytest
 
 from watched import TOP
 
-# What listens, before the offset: nodes, gateway, admin program, Prometheus.
-# How long anything may take to be there.
+# Seconds to wait for any one condition.
 LIMIT = 90
 
 
 def until(what: str, found: Callable[[], Any], limit: float = LIMIT) -> Any:
-    """Waits for a result that is something."""
+    """Polls until `found` returns a truthy value, and returns that value."""
     end = time.monotonic() + limit
     while not (result := found()):
         if time.monotonic() > end:
-            pytest.fail(f"after {limit} s there is still no {what}")
+            pytest.fail(f"timed out after {limit} s waiting for: {what}")
         time.sleep(0.5)
     return result
 
 
 @dataclass(frozen=True)
 class Cluster:
-    """A cluster of `scatterctl dev`, watched by Prometheus."""
+    """A `scatterctl dev` cluster that Prometheus scrapes."""
 
     offset: int
     scatterctl: Path
@@ -46,27 +45,27 @@ class Cluster:
         return f"http://127.0.0.1:{port + self.offset}{path}"
 
     def programs(self) -> dict[str, str]:
-        """Where each program shows its metrics."""
+        """Returns the metrics URL of each program."""
         ports = {"node": 7101, "gateway": 8080, "admin": 8081}
         return {name: self.url(port, "/metrics") for name, port in ports.items()}
 
     def ask(self, path: str, **query: str) -> dict | list:
-        """What Prometheus answers."""
+        """Calls the Prometheus API and returns the response data."""
         with urllib.request.urlopen(self.url(9090, f"/api/v1/{path}?{urllib.parse.urlencode(query)}")) as reply:
             return json.load(reply)["data"]
 
     def values(self, expression: str) -> list[float]:
-        """The values of an expression that are numbers."""
+        """Evaluates a PromQL expression and returns its values, without NaNs."""
         found = [float(one["value"][1]) for one in self.ask("query", query=expression)["result"]]
         return [value for value in found if not math.isnan(value)]
 
     def order(self, *words: str) -> str:
-        """What scatterctl prints; nothing if the order was refused."""
+        """Runs scatterctl and returns its output, which is empty if the operation was rejected."""
         command = [self.scatterctl, "--admin", self.url(8081), *words]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
     def load(self, done: threading.Event) -> None:
-        """Writes, reads and deletes, one after the other."""
+        """Sends sequential writes, reads and deletes until `done` is set."""
         while not done.is_set():
             with contextlib.suppress(OSError, http.client.HTTPException):
                 connection = http.client.HTTPConnection("127.0.0.1", 8080 + self.offset, timeout=10)
@@ -81,7 +80,7 @@ class Cluster:
 
 @contextlib.contextmanager
 def running(command: list, log: Path, **variables: str) -> Iterator[subprocess.Popen]:
-    """A program that is ended as Ctrl-C would."""
+    """Runs a program and stops it with SIGTERM when the block ends."""
     with log.open("w") as out:
         process = subprocess.Popen(command, stdout=out, stderr=out, cwd=TOP, env={**os.environ, **variables})
     try:

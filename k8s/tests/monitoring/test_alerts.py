@@ -1,4 +1,4 @@
-"""The alerts: their file and their runbooks, and what they say of a cluster that is well."""
+"""Tests the alert rules and their runbook links, and that a healthy cluster fires no alert."""
 
 import os
 import subprocess
@@ -19,11 +19,11 @@ def promtool(*arguments: object, given: bytes | None = None) -> None:
     assert done.returncode == 0, (done.stdout + done.stderr).decode()
 
 
-def test_prometheus_takes_the_rules() -> None:
+def test_rules_are_valid() -> None:
     promtool("check", "rules", ALERTS)
 
 
-def test_prometheus_takes_what_compose_gives_it() -> None:
+def test_compose_prometheus_config_is_valid() -> None:
     promtool("check", "config", "--syntax-only", TOP / "docker/prometheus.yml")
 
 
@@ -32,7 +32,7 @@ def test_alerts_fire_when_they_should(path: object) -> None:
     promtool("test", "rules", path)
 
 
-def test_each_has_a_case_that_fires_and_one_that_does_not() -> None:
+def test_every_alert_has_firing_and_non_firing_cases() -> None:
     cases = [
         (one["alertname"], bool(one["exp_alerts"]))
         for path in TESTS
@@ -43,7 +43,7 @@ def test_each_has_a_case_that_fires_and_one_that_does_not() -> None:
 
 
 @pytest.mark.parametrize("rule", rules(), ids=lambda rule: rule["alert"])
-def test_an_alert_says_what_to_do(rule: dict) -> None:
+def test_alert_has_runbook_and_uses_documented_metrics(rule: dict) -> None:
     assert rule["labels"]["severity"] in ("critical", "warning")
     assert set(rule["annotations"]) == {"summary", "description", "runbook_url"}
     page, anchor = rule["annotations"]["runbook_url"].split("#")
@@ -53,18 +53,18 @@ def test_an_alert_says_what_to_do(rule: dict) -> None:
 
 
 def test_every_runbook_has_an_alert() -> None:
-    told = {rule["annotations"]["runbook_url"].split("#")[1] for rule in rules()}
-    assert anchors(TOP / "docs/runbooks.md") - told == {"runbooks"}
+    linked = {rule["annotations"]["runbook_url"].split("#")[1] for rule in rules()}
+    assert anchors(TOP / "docs/runbooks.md") - linked == {"runbooks"}
 
 
-def test_what_alerts_look_at_is_there(cluster: Cluster) -> None:
+def test_alert_series_exist(cluster: Cluster) -> None:
     series = sorted(
         {selector.prettify().split(" offset ")[0] for rule in rules() for selector in selectors(rule["expr"])}
     )
     until("series for every alert", lambda: all(cluster.values(f"count({one.split('[')[0]})") for one in series))
 
 
-def test_a_cluster_that_is_well_has_no_alerts(cluster: Cluster) -> None:
+def test_healthy_cluster_fires_no_alerts(cluster: Cluster) -> None:
     found = until(
         "evaluation of every alert",
         lambda: [
@@ -80,12 +80,12 @@ def test_a_cluster_that_is_well_has_no_alerts(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("program", ["node", "gateway", "admin"])
-def test_metrics_are_named_as_prometheus_asks(cluster: Cluster, program: str) -> None:
+def test_metrics_pass_promtool_lint(cluster: Cluster, program: str) -> None:
     with urllib.request.urlopen(cluster.programs()[program]) as reply:
         promtool("check", "metrics", given=reply.read())
 
 
-def test_a_secure_cluster_is_watched_too(programs: Path, tmp_path: Path) -> None:
+def test_secure_cluster_is_scraped(programs: Path, tmp_path: Path) -> None:
     offset, data = int(subprocess.check_output([TOP / "scripts/free-offset.py"])), tmp_path / "data"
     secure = Cluster(offset, programs.absolute() / "scatterctl")
     scatter = [secure.scatterctl, "dev", "--secure", "--data", data, "--ports", str(offset)]
@@ -94,5 +94,5 @@ def test_a_secure_cluster_is_watched_too(programs: Path, tmp_path: Path) -> None
         until("cluster", lambda: "ready" in (tmp_path / "scatter.log").read_text())
         with running([TOP / "scripts/monitor.sh"], tmp_path / "monitor.log", **settings):
             until("Prometheus", lambda: "ready" in (tmp_path / "monitor.log").read_text())
-            until("look at every program", lambda: len(secure.values("scatter_auth_file_hash > 0")) == 5)
+            until("scrape of every program", lambda: len(secure.values("scatter_auth_file_hash > 0")) == 5)
             assert secure.values("sum(scatter_auth_refusals_total)") == [0]

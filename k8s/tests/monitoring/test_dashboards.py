@@ -1,4 +1,4 @@
-"""The dashboards: their files, and what they show of a cluster under load."""
+"""Tests the dashboard files, and runs their queries against a cluster under load."""
 
 import itertools
 import json
@@ -19,7 +19,7 @@ def test_files_to_download_are_not_links() -> None:
 
 
 @every_dashboard
-def test_anybody_can_import_it(path: Path) -> None:
+def test_dashboard_is_importable(path: Path) -> None:
     board = dashboard(path)
     assert path.stat().st_size < LARGEST
     assert "__inputs" not in board
@@ -31,7 +31,7 @@ def test_anybody_can_import_it(path: Path) -> None:
 
 
 @every_dashboard
-def test_panels_say_what_they_show(path: Path) -> None:
+def test_panels_have_title_description_and_unit(path: Path) -> None:
     ids = [panel["id"] for panel in dashboard(path)["panels"]]
     assert len(set(ids)) == len(ids)
     for panel in panels(path):
@@ -49,13 +49,13 @@ def test_panels_do_not_overlap(path: Path) -> None:
         assert place["x"] + place["w"] <= 24, panel["title"]
         columns, lines = (range(place[at], place[at] + place[size]) for at, size in (("x", "w"), ("y", "h")))
         for cell in itertools.product(columns, lines):
-            assert cell not in taken, f"{panel['title']} lies on {taken[cell]}"
+            assert cell not in taken, f"{panel['title']} overlaps {taken[cell]}"
             taken[cell] = panel["title"]
 
 
 @every_dashboard
 def test_grafana_knows_every_field(path: Path) -> None:
-    """Its own types drop what they do not know."""
+    """Grafana's types drop unknown fields, so a round trip through them must change nothing."""
     encoder = pytest.importorskip("grafana_foundation_sdk.cog.encoder")
     types = pytest.importorskip("grafana_foundation_sdk.models.dashboard")
     board = dashboard(path)
@@ -63,10 +63,10 @@ def test_grafana_knows_every_field(path: Path) -> None:
 
 
 @pytest.mark.parametrize(("place", "expression"), queries(), ids=[place for place, _ in queries()])
-def test_an_expression_asks_for_metrics_of_one_cluster(place: str, expression: str) -> None:
+def test_query_uses_documented_metrics_of_one_cluster(place: str, expression: str) -> None:
     for selector in selectors(expression):
         assert selector.name in documented() | ITS_OWN, f"{place}: docs/reference/metrics.md has no {selector.name}"
-        assert 'scatter_cluster="local"' in selector.prettify(), f"{place}: {selector.name} is that of every cluster"
+        assert 'scatter_cluster="local"' in selector.prettify(), f"{place}: {selector.name} has no cluster filter"
 
 
 def test_every_expression_returns_data(cluster: Cluster) -> None:

@@ -34,7 +34,7 @@ def case(title: str, series: dict[str, str], *expected: float) -> dict[str, obje
     }
 
 
-def test_tiles_tell_zero_from_no_data(tmp_path: Path) -> None:
+def test_tiles_distinguish_zero_from_no_data(tmp_path: Path) -> None:
     cases = [
         *(case(title, {}) for title in TILES),
         case("Alerts", {NODE_UP: "1"}, 0),

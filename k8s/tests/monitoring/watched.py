@@ -1,4 +1,4 @@
-"""Dashboards and alerts as files, and what their expressions name."""
+"""Loads the dashboards and alert rules, and finds the metrics that their expressions use."""
 
 import functools
 import json
@@ -12,7 +12,7 @@ import yaml
 TOP = Path(__file__).resolve().parents[3]
 DASHBOARDS = sorted((TOP / "k8s/chart/dashboards").glob("*.json"))
 ALERTS = TOP / "k8s/chart/alerts/scatter.yaml"
-# Prometheus' own.
+# Series that Prometheus generates itself.
 ITS_OWN = {"up", "ALERTS"}
 
 
@@ -21,12 +21,12 @@ def dashboard(path: Path) -> dict:
 
 
 def panels(path: Path) -> list[dict]:
-    """Those that show something: rows are headings."""
+    """Returns a dashboard's panels, without the row headings."""
     return [panel for panel in dashboard(path)["panels"] if panel["type"] != "row"]
 
 
 def queries() -> list[tuple[str, str]]:
-    """Each expression of the dashboards, with its place."""
+    """Returns the location and expression of every dashboard query."""
     return [
         (f"{path.stem}: {panel['title']}: {target['refId']}", target["expr"])
         for path in DASHBOARDS
@@ -40,12 +40,12 @@ def rules() -> list[dict]:
 
 
 def filled(expression: str) -> str:
-    """An expression as Grafana sends it."""
+    """Substitutes the dashboard variables, as Grafana does."""
     return expression.replace("$cluster", "local").replace("$__rate_interval", "1m")
 
 
 def selectors(expression: str) -> Iterator[promql_parser.VectorSelector]:
-    """The series that an expression asks for."""
+    """Returns the vector selectors in an expression."""
 
     def within(part: object) -> Iterator[promql_parser.VectorSelector]:
         if isinstance(part, promql_parser.VectorSelector):
