@@ -1,13 +1,13 @@
 # Entry points. `make help` lists them. Each works as the first command on a fresh clone.
 #   CARGO_TARGET_DIR   where cargo builds, if set
-#   SCATTER_CACHE      where RocksDB's one build is kept (default ~/.cache/scatter)
-#   PREBUILT=1         tests use the programs and rustdoc pages in the target folder without building them first
+#   SCATTER_CACHE      where the shared RocksDB build is cached (default ~/.cache/scatter)
+#   PREBUILT=1         tests use the programs and rustdoc pages in the target directory without building them first
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 MAKEFLAGS += --no-print-directory
 
-# cargo with RocksDB, for whatever includes the node; plain cargo does for core and simulator.
+# Runs cargo with the cached RocksDB build, which the node needs. The core and the simulator build with plain cargo.
 CARGO := scripts/cargo.sh
 BUILD := $(if $(PREBUILT),true,$(CARGO) build)
 TARGET := $(or $(CARGO_TARGET_DIR),target)
@@ -20,10 +20,13 @@ SEED ?=
 ARGS ?=
 MODEL ?=
 
-.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests monitor dashboards settings sim processes planted model loom bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale bench-sites openapi scale churn clean browser images containers package package-test
+.PHONY: help deps deps-lint run test unified verify fmt-check fmt shellcheck clippy doc deny fix chart manifests
+.PHONY: monitor dashboards settings sim compare processes planted model loom openapi scale churn clean browser
+.PHONY: bench bench-full bench-scans bench-security bench-neighbours bench-groups bench-scale bench-sites
+.PHONY: images containers package package-test
 .PHONY: build-tests verify-all lint script-test released upgrade-test interface-test interface-list pods
 
-# verify's steps go one after the other: each uses every core.
+# The steps of `verify` run in sequence, because each of them uses every core.
 .NOTPARALLEL:
 
 help: ## Lists the targets
@@ -31,20 +34,20 @@ help: ## Lists the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)$$/  \1|\2/p' $(MAKEFILE_LIST) | column -t -s '|' 2>/dev/null \
 	    || sed -n 's/^\([a-z-]*\):.*## \(.*\)$$/  \1  \2/p' $(MAKEFILE_LIST)
 
-deps: ## Installs what the build needs, if it is missing
+deps: ## Installs missing build dependencies
 	@scripts/deps.sh
 
 deps-lint:
 	@scripts/deps.sh lint
 
-# With scatter-unify third-party crates are compiled as the tests need them, and not once more for `make test`.
+# scatter-unify enables the dependency features that the tests use, so `make test` does not recompile dependencies.
 PROGRAMS := -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-client -p scatter-unify
 
-run: deps ## Builds and runs a local cluster: three nodes, a gateway, the admin page; SECURE=1 with TLS and tokens
+run: deps ## Builds and runs three nodes, a gateway and the admin page locally; SECURE=1 adds TLS and tokens
 	@$(CARGO) build $(PROGRAMS)
 	@exec scripts/run.sh
 
-# Tests of scatter-e2e start the programs, which must be there and up to date.
+# The scatter-e2e tests start the real programs, so those must be built first.
 BUILD_TESTS := $(CARGO) build --workspace --bins --tests
 WITH_PROGRAMS := SCATTER_PROGRAMS="$(abspath $(TARGET))/debug"
 NEXTEST := cargo nextest --version >/dev/null 2>&1
@@ -61,12 +64,12 @@ test: build-tests ## Runs the tests; ARGS goes to the test runner
 	    $(MAKE) processes; \
 	fi
 
-unified: build-tests ## Shows that `make run` and `make test` compile nothing twice
+unified: build-tests ## Checks that `make run` and `make test` compile nothing twice
 	@if $(CARGO) build $(PROGRAMS) 2>&1 | grep Compiling | grep -v scatter-unify; then \
 	    echo "unified: the above were compiled twice; crates/dev/unify/Cargo.toml lacks a feature"; exit 1; \
 	fi
 
-verify: fmt-check shellcheck clippy doc deny test ## All that a change must pass: format, lints, docs, licences, tests, simulator
+verify: fmt-check shellcheck clippy doc deny test ## Runs the checks that every change must pass, including the simulator
 	@$(MAKE) loom
 	@$(MAKE) sim SEEDS=$(SEEDS)
 	@echo "verify: everything passed"
@@ -84,7 +87,7 @@ upgrade-test: deps ## Upgrades a cluster of the last release under load, with ki
 
 INTERFACE := python3 -B crates/dev/e2e/interface/interface.py
 
-interface-test: $(if $(PREBUILT),,doc) ## Checks that the public interface of the last release is still there
+interface-test: $(if $(PREBUILT),,doc) ## Checks that the public interface is compatible with the last release
 	@$(BUILD) $(PROGRAMS)
 	@exec $(INTERFACE) check $(RELEASE) "$(TARGET)/debug" "$(TARGET)/doc/scatter_client"
 
@@ -131,98 +134,104 @@ fix: deps-lint ## Formats, and applies clippy's suggestions
 chart: ## Tests the Helm chart and the manifests with the real Helm 3 and 4; ARGS goes to pytest
 	@$(WITH_PROGRAMS) exec scripts/chart.sh test $(ARGS)
 
-browser: deps ## Tries the admin page in Debian's chromium, pictures of it come into target/browser; ARGS goes to pytest
+browser: deps ## Tests the admin page in Chromium and saves screenshots in target/browser; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec scripts/browser.sh $(ARGS)
 
-openapi: deps ## Makes a Python client from /openapi.json and uses it with a local cluster
+openapi: deps ## Generates a Python client from /openapi.json and tests it against a local cluster
 	@$(BUILD) $(PROGRAMS)
-	@python=$$(scripts/python.sh crates/api/clients/requirements.txt); exec "$$python/python" -B crates/api/clients/python.py "$(TARGET)/debug/scatterctl"
+	@python=$$(scripts/python.sh crates/api/clients/requirements.txt); \
+	    exec "$$python/python" -B crates/api/clients/python.py "$(TARGET)/debug/scatterctl"
 
-manifests: ## Writes k8s/manifests from the Helm chart, and the table of its values
+manifests: ## Generates k8s/manifests and the values table from the Helm chart
 	@exec scripts/chart.sh write
 
-monitor: ## Runs Prometheus beside `make run`, with the alerts, on localhost
+monitor: ## Runs a local Prometheus with the alert rules for the `make run` cluster
 	@exec scripts/monitor.sh
 
 dashboards: deps ## Tests dashboards and alerts with a cluster under load and a Prometheus; ARGS goes to pytest
 	@$(BUILD) $(PROGRAMS)
 	@$(WITH_PROGRAMS) exec scripts/chart.sh dashboards $(ARGS)
 
-settings: deps ## Brings the settings of the sample files into docs/reference and the chart's schema
+settings: deps ## Generates the settings reference and the chart's schema from the sample settings
 	WRITE_SETTINGS=1 cargo test -q -p scatter-service --test settings_reference
 
 sim: deps ## Simulates SEEDS=200 fault schedules, or replays SEED=n with its trace
 	@exec cargo run -q -p scatter-sim -- run $(if $(SEED),--seed $(SEED) --trace,--seeds $(SEEDS)) $(ARGS)
 
-processes: build-tests ## Runs only those tests that start real processes: kills, pauses, damage, full disks
+compare: deps ## Checks that the simulator behaves as at commit BASE (default HEAD)
+	@exec python3 -B scripts/compare.py $(or $(BASE),HEAD) $(ARGS)
+
+processes: build-tests ## Runs only the tests that start real processes: kills, pauses, corruption, full disks
 	@if $(NEXTEST); then \
-	    $(WITH_PROGRAMS) exec $(CARGO) nextest run --workspace --filterset 'package(scatter-e2e) + (package(scatter-churn) & kind(test))' $(ARGS); \
+	    $(WITH_PROGRAMS) exec $(CARGO) nextest run --workspace \
+	        --filterset 'package(scatter-e2e) + (package(scatter-churn) & kind(test))' $(ARGS); \
 	else \
 	    $(WITH_PROGRAMS) RUST_TEST_THREADS=1 exec $(CARGO) test --workspace --test processes $(ARGS); \
 	fi
 
-planted: deps ## Shows that the simulator catches every planted bug
+planted: deps ## Checks that the simulator catches every planted bug
 	@exec cargo run -q --target-dir "$(TARGET)/planted" -p scatter-sim --features planted -- planted $(ARGS)
 
-model: deps ## Explores the model of the operations between groups, every state of it (minutes; MODEL=planted shows the mistakes)
+model: deps ## Model-checks group operations exhaustively (takes minutes); MODEL=planted checks the planted bugs
 	@exec cargo run -q --release -p scatter-model -- $(MODEL) $(ARGS)
 
-loom: deps ## Checks the read word under every interleaving of threads
+loom: deps ## Checks the read gate under every interleaving of threads
 	CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 RUSTFLAGS="--cfg loom" \
 	    cargo test --release --target-dir "$(TARGET)/loom" -p scatter-core --test loom_read_gate $(ARGS)
 
-bench: deps ## Measures Scatter against etcd and rewrites docs/reference/benchmarks.md
+# The benchmark targets, except bench-sites, rewrite their own sections of docs/reference/benchmarks.md.
+bench: deps ## Measures Scatter against etcd and updates docs/reference/benchmarks.md
 	@exec scripts/bench.sh $(ARGS)
 
-bench-full: deps ## Measures stores of 10 million keys against etcd, then of larger values; rewrites its parts of docs/reference/benchmarks.md
+bench-full: deps ## Measures 10 million keys, then larger values, against etcd; updates benchmarks.md
 	@scripts/bench.sh full --apart $(ARGS)
 	@exec scripts/bench.sh full --keys 2500000 --value-bytes 1024 $(ARGS)
 
-bench-scans: deps ## Measures scans against etcd, and one of 10 million keys; rewrites its part of docs/reference/benchmarks.md
+bench-scans: deps ## Measures scans against etcd, and a scan of 10 million keys; updates benchmarks.md
 	@exec scripts/bench.sh scans $(ARGS)
 
-bench-security: deps ## Measures what TLS, callers and crowds cost; rewrites its part of docs/reference/benchmarks.md
+bench-security: deps ## Measures the cost of TLS, authentication and connection floods; updates benchmarks.md
 	@exec scripts/bench.sh security $(ARGS)
 
-bench-neighbours: deps ## Measures a small client beside demanding ones; rewrites its part of docs/reference/benchmarks.md
+bench-neighbours: deps ## Measures a light client beside noisy neighbours; updates benchmarks.md
 	@exec scripts/bench.sh neighbours $(ARGS)
 
-bench-groups: deps ## Measures what groups cost, split, merge and replace their dead; rewrites its part of docs/reference/benchmarks.md
+bench-groups: deps ## Measures the cost of groups, splits, merges and replica replacement; updates benchmarks.md
 	@$(CARGO) build --release -p scatter-node -p scatter-gateway -p scatter-admin -p scatter-bench
 	@exec "$(TARGET)/release/scatter-bench" groups --made-by 'make bench-groups$(if $(ARGS), ARGS="$(ARGS)")' \
 	    --json "$(TARGET)/release/groups.json" --write docs/reference/benchmarks.md $(ARGS)
 
-bench-scale: deps ## Measures how throughput grows with added nodes under CPU quotas (as root); rewrites its part of docs/reference/benchmarks.md
+bench-scale: deps ## Measures throughput as nodes are added under CPU quotas (as root); updates benchmarks.md
 	@exec scripts/bench.sh scale $(ARGS)
 
-bench-sites: deps ## Measures linearizable reads at three distant zones (as root); see docs/benchmarks-zones.md
+bench-sites: deps ## Measures linearizable reads in three distant zones (as root); see docs/reference/benchmarks.md
 	@$(CARGO) build --release -p scatter-node -p scatter-gateway
 	@exec python3 -B crates/dev/bench/sites/sites.py --binaries "$(TARGET)/release" $(ARGS)
 
-scale: deps ## Models a ring of 100,000 groups and rewrites its part of docs/reference/benchmarks.md
+scale: deps ## Models a ring of 100,000 groups; updates benchmarks.md
 	@exec cargo run --release -p scatter-scale -- --write $(ARGS)
 
 churn: deps ## Kills and replaces real nodes under load for two minutes; ARGS="--duration 1h --median-lifetime 10m"
 	@$(BUILD) -p scatter-churn $(PROGRAMS)
 	@exec "$(TARGET)/debug/scatter-churn" --out "$(TARGET)/churn" $(ARGS)
 
-images: deps ## Builds and checks the container images; FROM_SOURCE=1 compiles inside, ARGS=--debug takes the build of the tests
+images: deps ## Builds and checks the images; FROM_SOURCE=1 compiles in a container, ARGS=--debug uses the debug build
 	@exec scripts/images.sh $(ARGS)
 
 containers: deps ## Runs docker/compose.yaml under load, with faults, and checks the histories
 	@$(BUILD) -p scatter-churn $(PROGRAMS)
 	@exec scripts/containers.sh $(or $(ARGS),--debug)
 
-pods: deps ## Tests the chart and the manifests on a real single-host Kubernetes (as root); ARGS goes to scripts/pods.sh
+pods: deps ## Tests the chart and the manifests on a single-host Kubernetes (as root); ARGS goes to scripts/pods.sh
 	@$(BUILD) -p scatter-churn $(PROGRAMS)
 	@exec scripts/pods.sh $(ARGS)
 
 package: deps ## Writes the Debian package into dist/
 	@exec scripts/package.sh $(ARGS)
 
-package-test: deps ## Installs the Debian package on three machines of its own, upgrades and removes it
+package-test: deps ## Installs, upgrades and removes the Debian package in three systemd containers
 	@exec packaging/test.sh --debug $(ARGS)
 
-clean: ## Removes what was built; data/ stays
+clean: ## Removes build output but keeps data/
 	cargo clean

@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# README's first command as a new user gives it: HOME, CARGO_HOME and SCATTER_CACHE are empty, and nothing was ever built.
+# Tests `make run` as a new user would run it: HOME, CARGO_HOME and SCATTER_CACHE are empty, and nothing is built.
 #
-#   .ci/from-nothing.sh         the compilers are stand-ins: cargo fetches all crates, RocksDB's parts are written and read by the
-#                               preprocessor, and the cluster runs with the programs in SCATTER_PROGRAMS
-#   .ci/from-nothing.sh full    everything is built and `make test` runs too; prints how long each took
+#   .ci/from-nothing.sh         uses stub compilers: cargo fetches all crates, RocksDB is only preprocessed, and the
+#                               cluster runs the programs in SCATTER_PROGRAMS
+#   .ci/from-nothing.sh full    builds everything, also runs `make test`, and prints the time of each step
 #
-# The cluster listens on the default ports and 3,000 (FROM_NOTHING_OFFSET) more, and its data goes to a folder of its own.
+# The cluster uses a temporary data directory, and the default ports plus FROM_NOTHING_OFFSET (default: 3000).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 mode=${1:-stand-in}
 offset=${FROM_NOTHING_OFFSET:-3000}
 gateway=http://127.0.0.1:$((8080 + offset))
-# From the programs' start, or with real compilers from the very beginning.
+# Seconds to wait for the cluster to be ready. In full mode this includes the build.
 limit=300
 [ "$mode" != full ] || limit=3600
 scratch=$(mktemp -d)
@@ -27,7 +27,8 @@ clean() {
 }
 trap clean EXIT
 
-# Reads what it is to compile, so that a missing file or a path of this machine shows, and makes an empty object.
+# Writes a stub compiler that emits an empty object file. The stub preprocesses its input, to detect missing files and
+# leaked local paths.
 write_compiler() {
     cat >"$scratch/bin/stand-in-c++" <<'SH'
 #!/usr/bin/env bash
@@ -43,12 +44,12 @@ while [ $# -gt 0 ]; do
 done
 [ -n "$object" ] || exec c++ "${arguments[@]}"
 c++ -E -P "${arguments[@]}" >"$object"
-if grep -m 1 -F "$CARGO_HOME" "$object"; then echo "a path of this machine would be in the programs"; exit 1; fi
+if grep -m 1 -F "$CARGO_HOME" "$object"; then echo "a local path would leak into the programs"; exit 1; fi
 cc -x c -c /dev/null -o "$object"
 SH
 }
 
-# Passes everything on to cargo but a build, for which the programs are there already.
+# Writes a cargo wrapper that copies the prebuilt programs for `build` and forwards all other commands.
 write_cargo() {
     cat >"$scratch/bin/cargo" <<SH
 #!/usr/bin/env bash
@@ -60,7 +61,7 @@ cp "$SCATTER_PROGRAMS"/{scatter-{node,gateway,admin},scatterctl} "\$CARGO_TARGET
 SH
 }
 
-# as_new COMMAND...: with nothing in the places where a build keeps things. Toolchains of rustup stay where they are.
+# as_new COMMAND...: runs the command with empty home, cache and target directories, but the installed toolchains.
 as_new() {
     local compiler=()
     [ "$mode" = full ] || compiler=("CXX=$scratch/bin/stand-in-c++")
@@ -70,49 +71,50 @@ as_new() {
         RUN_DATA="$scratch/data" RUN_PORT_OFFSET="$offset" "${compiler[@]}" "$@"
 }
 
-# Starts `make run` and waits until it says that all is ready.
+# Starts `make run` and waits for its ready message.
 start() {
     local began=$SECONDS
-    # Emptied here, not in the background: the run before has said that it is ready.
+    # Truncate the log before starting the background job, because it still has the previous run's ready message.
     : >"$scratch/run.log"
     as_new make run >>"$scratch/run.log" 2>&1 &
     running=$!
     until grep -q '^Scatter is ready' "$scratch/run.log"; do
-        kill -0 "$running" 2>/dev/null || fail "make run ended"
+        kill -0 "$running" 2>/dev/null || fail "make run exited"
         [ $((SECONDS - began)) -lt "$limit" ] || fail "not ready after $limit s"
         sleep 0.2
     done
     say "ready $((SECONDS - began)) s after make run"
 }
 
-# Waits for the end of `make run`, which must come by itself; prints its exit code.
+# Waits for `make run` to exit and returns its exit code.
 code_at_end() {
     local code=0
     wait "$running" || code=$?
     running=
-    echo "make run ended with $code" >>"$scratch/run.log"
+    echo "make run exited with $code" >>"$scratch/run.log"
     return "$code"
 }
 
 mkdir -p "$scratch"/{home,cargo,bin}
 if [ "$mode" != full ]; then
-    : "${SCATTER_PROGRAMS:?names the folder with the programs}"
+    : "${SCATTER_PROGRAMS:?must name the directory of the built programs}"
     write_compiler
     write_cargo
     chmod +x "$scratch"/bin/*
 fi
 
 start
-[ "$(curl -s -o /dev/null -w '%{http_code}' -X PUT --data hello "$gateway/v1/kv/greeting")" = 201 ] || fail "the first PUT failed"
+[ "$(curl -s -o /dev/null -w '%{http_code}' -X PUT --data hello "$gateway/v1/kv/greeting")" = 201 ] \
+    || fail "the first PUT failed"
 kill -TERM "$(cat "$scratch/data/run.pid")"
-code_at_end || fail "SIGTERM is a good end"
+code_at_end || fail "make run did not exit cleanly on SIGTERM"
 
 start
 [ "$(curl -s "$gateway/v1/kv/greeting")" = hello ] || fail "the second run does not find the data of the first"
 for file in "$scratch"/data/{node-1,node-2,node-3,gateway,admin}.pid; do kill -KILL "$(cat "$file")"; done
-if code_at_end; then fail "all programs were killed, and make run calls it a good end"; fi
-grep -q 'nothing is left running' "$scratch/run.log" || fail "make run does not say that all programs have ended"
-if grep -i 'unbound variable' "$scratch/run.log"; then fail "a script stumbled"; fi
+if code_at_end; then fail "make run exited with 0 although all programs were killed"; fi
+grep -q 'nothing is left running' "$scratch/run.log" || fail "make run did not report that all programs exited"
+if grep -i 'unbound variable' "$scratch/run.log"; then fail "a script used an unbound variable"; fi
 
 if [ "$mode" = full ]; then
     began=$SECONDS

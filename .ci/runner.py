@@ -1,4 +1,4 @@
-"""Runs CI's steps side by side and reports the result of each."""
+"""Runs CI's steps in parallel and reports the result of each."""
 
 import argparse
 import contextlib
@@ -40,7 +40,7 @@ class Job:
         command = [*priority, "bash", "-euo", "pipefail", "-c", self.step.run]
         self.started = time.monotonic()
         with self.log.open("wb") as log:
-            # Not a new session: Linux may share processors equally between sessions, whatever their priorities.
+            # Stay in this session: Linux may divide CPU time equally between sessions, regardless of priority.
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=0)
 
     def send(self, number: int) -> bool:
@@ -58,7 +58,7 @@ class Job:
 
     def poll(self) -> None:
         assert self.process
-        # A child's processor time is added to ours when it is reaped.
+        # A child's CPU time is added to ours when it is reaped.
         before = children_cpu_seconds()
         code = self.process.poll()
         self.cpu_seconds += children_cpu_seconds() - before

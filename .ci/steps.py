@@ -22,7 +22,7 @@ class Step:
     locks: Sequence[str] = ()
     """Steps that share a lock never run at the same time."""
     idle: bool = False
-    """The step only gets processor time that the others leave unused."""
+    """The step only gets CPU time that the others leave unused."""
     inputs: Sequence[str] = ()
     """Git pathspecs. The step is skipped if it has passed with the same contents of these files."""
     requires: str = ""

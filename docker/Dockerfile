@@ -1,20 +1,20 @@
-# Scatter's images. `make images` builds and checks all; one by itself:
+# Scatter's images. `make images` builds and checks all of them. To build a single image:
 #
 #   docker build -f docker/Dockerfile --target node -t scatter-node .
 #
-# Targets: node, gateway, admin, ctl; and setup, which compose.yaml alone needs.
+# Targets: node, gateway, admin, ctl and setup. Only compose.yaml needs setup.
 
-# Compiles the programs: Rust and a C++ compiler on Debian. Its C library must not be newer than the images'.
+# Build image: Debian with Rust and a C++ compiler. Its C library must not be newer than that of the images below.
 ARG RUST_IMAGE=docker.io/library/rust:1.95-bookworm
-# Carries them: C and C++ libraries, no shell.
+# Base image of the programs: C and C++ libraries, no shell.
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13:nonroot
-# Has a shell.
+# Base image of scatter-setup, which needs a shell.
 ARG SHELL_IMAGE=debian:12-slim
-# compile, or prebuilt: what scripts/dist.sh has put into dist/.
+# `compile` builds from source. `prebuilt` uses the programs that scripts/dist.sh put into dist/.
 ARG BINARIES=compile
 
 FROM ${RUST_IMAGE} AS compile
-# The bindings of RocksDB are made with it; any version does.
+# Generating the RocksDB bindings needs libclang. Any version works.
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends libclang-dev \
@@ -32,7 +32,7 @@ FROM ${BINARIES} AS binaries
 
 FROM ${SHELL_IMAGE} AS setup
 LABEL org.opencontainers.image.title="scatter-setup" \
-      org.opencontainers.image.description="Makes certificates and tokens for the cluster of Scatter's Compose file"
+      org.opencontainers.image.description="Generates certificates and tokens for Scatter's Compose cluster"
 COPY --from=binaries /scatter/dist/scatterctl /usr/local/bin/
 COPY docker/setup.sh /usr/local/bin/scatter-setup
 USER 65532:65532
@@ -45,11 +45,11 @@ LABEL org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY LICENSE /usr/share/doc/scatter/copyright
-# By number, so that Kubernetes can tell that it is not root.
+# The user is numeric so that Kubernetes can verify that it is not root.
 USER 65532:65532
 
-# Settings come from the environment, so that the health check asks the program at the address that it really has. It asks whether
-# the program lives, not whether it serves: some engines restart what is unhealthy, and no restart helps against a missing majority.
+# Settings are environment variables so that the health check sees the program's actual listen address. The check tests
+# liveness rather than readiness: some engines restart unhealthy containers, and a restart cannot restore a lost quorum.
 FROM runtime AS node
 LABEL org.opencontainers.image.title="scatter-node" \
       org.opencontainers.image.description="Stores a part of Scatter's ring and serves the REST data API"
@@ -65,7 +65,7 @@ ENTRYPOINT ["scatter-node"]
 
 FROM runtime AS gateway
 LABEL org.opencontainers.image.title="scatter-gateway" \
-      org.opencontainers.image.description="Serves Scatter's REST data API and routes each request to the nodes that own its key"
+      org.opencontainers.image.description="Serves Scatter's REST data API and routes requests to the nodes"
 COPY --from=binaries /scatter/dist/scatter-gateway /usr/local/bin/
 ENV SCATTER_HTTP__LISTEN=0.0.0.0:8080
 EXPOSE 8080/tcp
@@ -74,7 +74,7 @@ ENTRYPOINT ["scatter-gateway"]
 
 FROM runtime AS admin
 LABEL org.opencontainers.image.title="scatter-admin" \
-      org.opencontainers.image.description="Shows Scatter's ring and carries out an operator's orders: a web page and JSON"
+      org.opencontainers.image.description="Serves Scatter's admin page and admin API"
 COPY --from=binaries /scatter/dist/scatter-admin /usr/local/bin/
 ENV SCATTER_HTTP__LISTEN=0.0.0.0:8081
 EXPOSE 8081/tcp
@@ -83,6 +83,6 @@ ENTRYPOINT ["scatter-admin"]
 
 FROM runtime AS ctl
 LABEL org.opencontainers.image.title="scatterctl" \
-      org.opencontainers.image.description="Scatter's command line"
+      org.opencontainers.image.description="Scatter's command-line client"
 COPY --from=binaries /scatter/dist/scatterctl /usr/local/bin/
 ENTRYPOINT ["scatterctl"]

@@ -1,14 +1,13 @@
 #!/usr/bin/env bash
-# Looks at the four images as an engine would run them, without one: what is in them, and whether they make a cluster.
+# Checks the contents of the four images and that they form a working cluster, without a container engine.
 #
 #   docker/check.sh VERSION RUNTIME_IMAGE
 #
-# Each program runs as the image says, on a root that is read-only, with the image's own settings. All of them share a network of
-# their own, which nobody else sees.
-#   PRIVATE_PATHS   paths of this machine that no image may name, with colons between them
+# Each program runs with its image's user and environment on a read-only root. The programs share a private network.
+#   PRIVATE_PATHS   colon-separated local paths that must not appear in any image
 set -euo pipefail
 images=(scatter-node scatter-gateway scatter-admin scatterctl)
-# How long the programs may take to be ready, and to end.
+# Seconds to wait for a program to become ready.
 limit=120
 
 say() { echo "images: $*" >&2; }
@@ -16,7 +15,7 @@ fail() { say "$*"; exit 1; }
 
 config() { buildah inspect --type image --format "{{$2}}" "$1"; }
 
-# What an image adds to the one it begins with, by name.
+# added BASE ROOT: lists the files that an image adds to its base image.
 added() { comm -13 <(cd "$1" && find . ! -type d | sort) <(cd "$2" && find . ! -type d | sort); }
 
 check_content() {
@@ -25,16 +24,16 @@ check_content() {
     found=$(cd "$root" && find . \( -name '*sh' -o -name busybox \) ! -type d -perm /111)
     [ -z "$found" ] || fail "$image has a shell: $found"
     found=$(added "$base" "$root" | grep -v -x -e "./usr/local/bin/$name" -e ./usr/share/doc/scatter/copyright || true)
-    [ -z "$found" ] || fail "$image has files that do not belong there: $found"
+    [ -z "$found" ] || fail "$image has unexpected files: $found"
     IFS=: read -ra private <<<"${PRIVATE_PATHS:-}"
     for path in "${private[@]}"; do
         found=$(grep --recursive --text --fixed-strings --only-matching --max-count=1 "$path" "$root" || true)
         found+=$(config "$image" .History | grep --fixed-strings "$path" || true)
-        [ -z "$found" ] || fail "$image names a path of this machine: $(head -n 1 <<<"$found")"
+        [ -z "$found" ] || fail "$image contains a local path: $(head -n 1 <<<"$found")"
     done
 }
 
-# enter IMAGE ARGUMENT...: its program, as an engine starts it.
+# enter IMAGE ARGUMENT...: runs the image's program as a container engine would.
 enter() {
     local name=$1 settings
     shift
@@ -42,31 +41,32 @@ enter() {
     exec env -i "${settings[@]}" "${also[@]}" chroot --userspec=65532:65532 --groups= "$world/$name" "$name" "$@"
 }
 
-# Waits until a program says that it is ready.
+# Waits until the program passes its readiness check.
 wait_ready() {
     local name=$1 began=$SECONDS said
     until said=$(enter "$name" --check ready 2>&1); do
-        [ $((SECONDS - began)) -lt $limit ] || fail "$name is not ready after $limit s: $said; $(tail -n 3 "$world/$name.log")"
+        [ $((SECONDS - began)) -lt $limit ] \
+            || fail "$name is not ready after $limit s: $said; $(tail -n 3 "$world/$name.log")"
         sleep 0.2
     done
 }
 
-# Has the images make a cluster. Runs in namespaces of its own.
+# Starts a cluster from the images, then writes and reads a key. Runs in private namespaces.
 make_cluster() {
     local name also=() pids=() pid said
     ip link set lo up
     for name in "${images[@]}"; do
         mount --bind "$world/$name" "$world/$name"
-        # Engines make the place for it, too.
+        # Container engines also create this mount point.
         mkdir -p "$world/$name/proc"
         mount -t proc proc "$world/$name/proc"
         mount -o remount,bind,ro "$world/$name"
     done
     mount -t tmpfs -o uid=65532,gid=65532,mode=0700 tmpfs "$world/scatter-node/var/lib/scatter"
-    ! touch "$world/scatter-node/tmp/x" 2>/dev/null || fail "the root is not read-only, so nothing was shown"
+    ! touch "$world/scatter-node/tmp/x" 2>/dev/null || fail "the test setup failed: the root is writable"
 
-    if said=$(enter scatter-node --check live 2>&1); then fail "--check says that a node lives where none was started"; fi
-    [ "$(wc -l <<<"$said")" = 1 ] || fail "--check without a node says more than a line: $said"
+    if said=$(enter scatter-node --check live 2>&1); then fail "--check live succeeded without a running node"; fi
+    [ "$(wc -l <<<"$said")" = 1 ] || fail "--check without a node printed more than one line: $said"
     for name in scatter-node scatter-gateway scatter-admin; do
         also=(SCATTER_CLUSTER__SEEDS=127.0.0.1:7000)
         [ "$name" != scatter-node ] || also+=(SCATTER_CLUSTER__FOUNDERS=127.0.0.1:7000)
@@ -77,9 +77,9 @@ make_cluster() {
     for name in scatter-node scatter-gateway scatter-admin; do wait_ready "$name"; done
     (enter scatterctl put greeting hello) >/dev/null
     said=$(enter scatterctl get greeting)
-    [ "$said" = hello ] || fail "another value was read than written: $said"
+    [ "$said" = hello ] || fail "the value read differs from the value written: $said"
     for pid in "${pids[@]}"; do kill -TERM "$pid"; done
-    for pid in "${pids[@]}"; do wait "$pid" || fail "a program did not end well: $(tail -n 3 "$world"/*.log)"; done
+    for pid in "${pids[@]}"; do wait "$pid" || fail "a program did not exit cleanly: $(tail -n 3 "$world"/*.log)"; done
 }
 
 main() {
@@ -99,7 +99,7 @@ main() {
     done
     export world
     unshare --net --mount --pid --fork --kill-child "$0" --inside
-    say "those of the four programs run as user 65532 on a read-only root, without a shell"
+    say "all four programs run as user 65532 on a read-only root, without a shell"
 }
 
 clean() {

@@ -4,8 +4,8 @@
 #   docker compose -f docker/compose.yaml run --rm ctl ring
 #   docker compose -f docker/compose.yaml --profile monitoring up --wait
 #
-# Everything listens on 127.0.0.1 alone, and wants TLS and a token; `setup` makes them. docs/how-to/docker.md tells how to fetch them, how to
-# do harm to the cluster, and how it heals.
+# Ports are published only on 127.0.0.1. The programs require TLS and tokens, which the `setup` service generates. See
+# docs/how-to/docker.md for how to fetch the credentials and inject faults.
 
 x-service: &service
   restart: unless-stopped
@@ -18,7 +18,7 @@ x-program: &program
   command: ["--config", "/etc/scatter/settings.toml"]
   depends_on:
     setup: {condition: service_completed_successfully}
-  # Modes are read at the start: with another label Compose starts the program anew.
+  # Programs read their security modes at startup. A changed label makes Compose recreate the container.
   labels:
     internal.scatter.security: ${SECURITY:-}
 
@@ -35,12 +35,12 @@ x-healthy: &healthy
 
 x-node: &node
   <<: *program
-  image: scatter-node:${SCATTER_VERSION:?docker/.env has it}
+  image: scatter-node:${SCATTER_VERSION:?see docker/.env}
   healthcheck:
     <<: *healthy
     test: ["CMD", "scatter-node", "--check", "ready"]
 
-# The first three form the cluster, and must all be there for its birth. Later nodes are founders of nothing and only find it.
+# The first three nodes bootstrap the cluster, and all three must be running for that. Later nodes join through seeds.
 x-founder: &founder
   SCATTER_CLUSTER__FOUNDERS: node-1:7000,node-2:7000,node-3:7000
 
@@ -53,7 +53,7 @@ x-memory: &memory
 
 x-gateway: &gateway
   <<: *program
-  image: scatter-gateway:${SCATTER_VERSION:?docker/.env has it}
+  image: scatter-gateway:${SCATTER_VERSION:?see docker/.env}
   environment: *seeds
   healthcheck:
     <<: *healthy
@@ -61,11 +61,12 @@ x-gateway: &gateway
   volumes: ["gateway-files:/etc/scatter:ro"]
 
 services:
-  # Runs before the others, and alone has the root's key. It looks at the nodes' volumes to tell a new cluster from one that has clients.
+  # Runs before the other services, and is the only one with the CA key. It inspects the nodes' volumes to distinguish a
+  # new cluster from an existing one, whose clients may have no tokens.
   setup:
     <<: *service
     restart: "no"
-    image: scatter-setup:${SCATTER_VERSION:?docker/.env has it}
+    image: scatter-setup:${SCATTER_VERSION:?see docker/.env}
     build:
       <<: *build
       target: setup
@@ -148,7 +149,7 @@ services:
 
   admin:
     <<: *program
-    image: scatter-admin:${SCATTER_VERSION:?docker/.env has it}
+    image: scatter-admin:${SCATTER_VERSION:?see docker/.env}
     build:
       <<: *build
       target: admin
@@ -163,7 +164,7 @@ services:
     <<: *service
     restart: "no"
     profiles: [tools]
-    image: scatter-setup:${SCATTER_VERSION:?docker/.env has it}
+    image: scatter-setup:${SCATTER_VERSION:?see docker/.env}
     entrypoint: ["scatter-setup", "ctl"]
     pull_policy: never
     volumes: ["ctl-files:/etc/scatter:ro"]

@@ -1,10 +1,10 @@
-# What the Prometheus of compose.yaml reads: every program's /metrics, and the alerts.
+# Prometheus configuration for compose.yaml: scrapes every program and loads the alert rules.
 global:
   scrape_interval: 5s
 
 rule_files: [/etc/prometheus/alerts/*.yaml]
 
-# setup.sh writes the targets, with the scheme that they speak.
+# setup.sh writes the target files, including each target's scheme.
 scrape_configs:
   - job_name: scatter-node
     file_sd_configs: [{files: [/etc/scatter/node.yaml]}]

@@ -10,7 +10,7 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 root=$scratch/root debian=$scratch/debian
 
-# The archives stay, for what they say of themselves.
+# Keep the .deb archives, because their metadata is read below.
 mmdebstrap --quiet --variant=extract --skip=cleanup/apt/cache --include="$packages" bookworm "$debian"
 
 mkdir -p "$root"/{etc/ssl/certs,tmp,usr/lib,var/lib/dpkg/status.d}
@@ -20,7 +20,7 @@ mmdebstrap --quiet --variant=extract --include=ca-certificates bookworm "$scratc
 cat "$scratch"/roots/usr/share/ca-certificates/mozilla/*.crt >"$root/etc/ssl/certs/ca-certificates.crt"
 (cd "$scratch/roots" && cp --parents usr/share/doc/ca-certificates/copyright "$root")
 cd "$debian"
-# Debian's files that say how this machine is called and whom it asks for names stay behind, with all that is run.
+# Copy only libraries, licences and release files. Omit executables and the build host's name and DNS settings.
 find lib lib64 usr/lib usr/share/common-licenses usr/share/doc etc/os-release etc/debian_version etc/host.conf \
     \( -path '*/gconv' -o -path '*/audit' \) -prune -o \
     \( -name '*.so.*' -o -name '*-release' -o -path '*/common-licenses/*' -o -name copyright -o -path 'etc/*' \) -print0 \
@@ -28,7 +28,7 @@ find lib lib64 usr/lib usr/share/common-licenses usr/share/doc etc/os-release et
 echo 'hosts: files dns' >"$root/etc/nsswitch.conf"
 printf 'root:x:0:0:root:/:/sbin/nologin\nscatter:x:65532:65532:scatter:/:/sbin/nologin\n' >"$root/etc/passwd"
 printf 'root:x:0:\nscatter:x:65532:\n' >"$root/etc/group"
-# Where scanners look for packages that have known holes.
+# Vulnerability scanners read the package list from status.d.
 for archive in var/cache/apt/archives/*.deb; do
     dpkg-deb --field "$archive" >"$root/var/lib/dpkg/status.d/$(dpkg-deb --field "$archive" Package)"
 done

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Makes the like of the official Rust image: Debian 12 with a C++ compiler, and this machine's Rust. For where no registry is at hand.
+# Builds a substitute for the official Rust image, for use without a registry: Debian 12, a C++ compiler and this host's
+# Rust toolchain.
 #
 #   docker/rust.sh FILE.tar
 set -euo pipefail
@@ -10,7 +11,7 @@ trap 'rm -rf "$scratch"' EXIT
 root=$scratch/root
 
 mmdebstrap --quiet --variant=apt --include="$packages" bookworm "$root"
-# Registries are trusted as on this machine; nothing of this image goes into another.
+# Use this host's CA certificates to reach package registries. They are not copied into the final images.
 cp /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/"
 rust=$(rustc --print sysroot)
 mkdir -p "$root/usr/local/lib"

@@ -1,12 +1,12 @@
 #!/bin/sh
-# The program of the image scatter-setup: gives the containers of compose.yaml their certificates, tokens and modes, each kind of program
-# in a volume of its own.
+# Entry point of the scatter-setup image. Provides certificates, tokens and security modes to the containers of
+# compose.yaml, in one volume per kind of program.
 #
-#   scatter-setup                   makes what is missing, and renews certificates in the last third of their year
-#   scatter-setup show FILE         prints one of the authority's files: authority.pem, auth.toml, app.header, operator.token, ...
-#   scatter-setup callers           takes another auth file from standard input
-#   scatter-setup ctl ARGUMENT...   scatterctl, as the operator
-#   SECURITY                        off, allow or require (default: as it was; require for a cluster without data)
+#   scatter-setup                   creates missing files, and renews certificates with under four months left
+#   scatter-setup show FILE         prints a generated file: authority.pem, auth.toml, app.header, operator.token, ...
+#   scatter-setup callers           replaces the auth file with standard input
+#   scatter-setup ctl ARGUMENT...   runs scatterctl as the operator
+#   SECURITY                        off, allow or require (default: unchanged, or require for a new cluster)
 set -eu
 own=/authority
 programs="node gateway admin"
@@ -16,7 +16,7 @@ nobody=65534
 
 fail() { echo "setup: $*" >&2; exit 1; }
 
-# put USER FILE: standard input takes the file's place at once, for that user alone.
+# put USER FILE: atomically replaces FILE with standard input. Only USER can read the file.
 put() {
     (umask 077 && cat >"$2.new")
     chown "$1:$1" "$2.new"
@@ -29,7 +29,7 @@ find_mode() {
     elif [ -f /files/node/settings.toml ]; then
         sed -n 's/^http = "\(.*\)"$/\1/p' /files/node/settings.toml
     elif [ -n "$(find /data -mindepth 2 -print -quit)" ]; then
-        # The data is older than this program, and its clients have no tokens.
+        # The data is from a release without security, so its clients have no tokens.
         echo off
     else
         echo require
@@ -37,22 +37,24 @@ find_mode() {
 }
 
 make_files() {
-    hosts="--host gateway-1 --host gateway-2 --host admin --host node-1 --host node-2 --host node-3 --host node-4 --host node-5"
+    hosts="--host gateway-1 --host gateway-2 --host admin"
+    hosts="$hosts --host node-1 --host node-2 --host node-3 --host node-4 --host node-5"
     # shellcheck disable=SC2086 # Several arguments.
     [ -f $own/authority.pem ] || scatterctl certs new --dir $own $hosts
     for program in $programs; do
         # shellcheck disable=SC2086 # Several arguments.
         [ -n "$(find "$own/$program.pem" -mtime -243 2>/dev/null)" ] || scatterctl certs sign "$program" --dir $own $hosts
     done
-    # As long as the root: nothing would tell of their end beforehand.
+    # The tokens last as long as the CA certificate, because they could otherwise expire without warning.
     [ -f $own/auth.toml ] || scatterctl auth new --dir $own --days 3650
 }
 
-# targets JOB ADDRESS...: for Prometheus.
+# targets JOB ADDRESS...: writes a Prometheus target file.
 targets() {
     job=$1
     shift
-    echo "[{labels: {__scheme__: $scheme, scatter_cluster: compose}, targets: [$(printf '"%s", ' "$@")]}]" | put $nobody "/files/prometheus/$job.yaml"
+    echo "[{labels: {__scheme__: $scheme, scatter_cluster: compose}, targets: [$(printf '"%s", ' "$@")]}]" \
+        | put $nobody "/files/prometheus/$job.yaml"
 }
 
 hand_out() {
@@ -65,7 +67,9 @@ hand_out() {
     esac
     make_files
     for program in $programs; do
-        for file in authority.pem revoked.pem auth.toml "$program.key" "$program.pem"; do put $user "/files/$program/$file" <"$own/$file"; done
+        for file in authority.pem revoked.pem auth.toml "$program.key" "$program.pem"; do
+            put $user "/files/$program/$file" <"$own/$file"
+        done
         put $user "/files/$program/settings.toml" <<TOML
 [tls]
 peers = "$mode"
@@ -83,18 +87,19 @@ TOML
     put $user /files/ctl/operator.token <$own/operator.token
     echo $scheme | put $user /files/ctl/scheme
     put $nobody /files/prometheus/authority.pem <$own/authority.pem
-    # Prometheus would send its token in the clear too.
-    if [ "$mode" = off ]; then echo none; else cat $own/prometheus.token; fi | put $nobody /files/prometheus/prometheus.token
+    # Without TLS, Prometheus gets a dummy token, because it would send the real one in plain text.
+    if [ "$mode" = off ]; then echo none; else cat $own/prometheus.token; fi \
+        | put $nobody /files/prometheus/prometheus.token
     targets node node-1:7100 node-2:7100 node-3:7100 node-4:7100 node-5:7100
     targets gateway gateway-1:8080 gateway-2:8080
     targets admin admin:8081
     echo "setup: security is '$mode'"
-    [ "$mode" = require ] || echo "setup: this cluster is not protected; SECURITY=require changes that, see docs/how-to/docker.md"
+    [ "$mode" = require ] || echo "setup: this cluster is not protected; set SECURITY=require (docs/how-to/docker.md)"
 }
 
 case ${1:-} in
     "") hand_out ;;
-    show) cat "$own/${2:?which file?}" ;;
+    show) cat "$own/${2:?missing file name}" ;;
     callers)
         cat >$own/auth.new.toml
         [ -s $own/auth.new.toml ] || fail "standard input is empty"
@@ -106,7 +111,8 @@ case ${1:-} in
         shift
         [ -f /etc/scatter/scheme ] || fail "the cluster was never started"
         scheme=$(cat /etc/scatter/scheme)
-        export SCATTER_GATEWAY="${SCATTER_GATEWAY:-$scheme://gateway-1:8080}" SCATTER_ADMIN="${SCATTER_ADMIN:-$scheme://admin:8081}"
+        export SCATTER_GATEWAY="${SCATTER_GATEWAY:-$scheme://gateway-1:8080}"
+        export SCATTER_ADMIN="${SCATTER_ADMIN:-$scheme://admin:8081}"
         [ "$scheme" = http ] || export SCATTER_AUTHORITY=/etc/scatter/authority.pem SCATTER_TOKEN_FILE=/etc/scatter/operator.token
         exec scatterctl "$@"
         ;;

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Makes a Debian 12 with a shell and the tools that setup.sh calls. For where no registry is at hand; elsewhere the Dockerfile takes the
-# like of it from there.
+# Builds a minimal Debian 12 with a shell and the tools that setup.sh calls. It replaces the Dockerfile's SHELL_IMAGE
+# where no registry is available.
 #
 #   docker/shell.sh FILE.tar
 set -euo pipefail
 mkdir -p "$(dirname "$1")"
-mmdebstrap --quiet --variant=extract --include=libc6,libgcc-s1,libstdc++6,dash,coreutils,findutils,sed bookworm "$1.new.tar"
+mmdebstrap --quiet --variant=extract --include=libc6,libgcc-s1,libstdc++6,dash,coreutils,findutils,sed \
+    bookworm "$1.new.tar"
 mv "$1.new.tar" "$1"

@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Tries the Debian package as its users do. Three machines, each a minimal Debian with a systemd of its own, in one network that
-# reaches nothing else: they install the package, become a cluster, are upgraded one after the other while a key is read, and lose
-# the package again. The first makes certificates and tokens, the others are given theirs. Last, an installation that has none is upgraded.
+# Tests the Debian package on three machines (systemd-nspawn containers) in an isolated network. The machines install
+# the package, form a cluster and are upgraded in turn, with a read after each upgrade. One machine then removes the
+# package. The first machine generates the certificates and tokens for all three. The last step upgrades an installation
+# without security.
 #
-#   packaging/test.sh            makes the package for release first
-#   packaging/test.sh --debug    takes the build that `make run` uses
-#   PACKAGE_BEFORE    a package of the release before, to upgrade from (default: the same programs under a lower version)
-#   SCATTER_CACHE     where the minimal Debian is kept between runs (default: ~/.cache/scatter)
-#   PACKAGE_SUITE     which Debian (default: bookworm)
+#   packaging/test.sh            builds the release package first
+#   packaging/test.sh --debug    uses the debug build
+#   PACKAGE_BEFORE    the package to upgrade from (default: the same programs under a lower version)
+#   SCATTER_CACHE     where the minimal Debian image is cached (default: ~/.cache/scatter)
+#   PACKAGE_SUITE     the Debian release (default: bookworm)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
@@ -16,18 +17,18 @@ base=$cache/package-$suite.tar
 work=$(mktemp -d)
 machines=(1 2 3)
 founders='["127.0.0.1:7000", "127.0.0.2:7000", "127.0.0.3:7000"]'
-# How long a machine may take to start, and the cluster to become whole.
+# Seconds to wait for a machine to start or the cluster to become healthy.
 limit=300
 declare -A keeper=() leader=()
-# Where a systemd runs this machine, it gives each of the others a control group. Elsewhere that is done here: in one group they
-# would end each other's programs.
+# Each machine needs its own cgroup, or the machines would kill each other's processes. The host's systemd creates the
+# cgroups if it is running. Otherwise this script does.
 groups=()
 registered=(--register=no)
 [ -d /run/systemd/system ] || registered+=(--keep-unit)
 network=
 before=
 after=
-# How scatterctl is to ask; nothing where the release before knew no security.
+# Environment variables for scatterctl. Empty if the previous release has no security support.
 access=()
 
 say() { echo "package test: $*"; }
@@ -36,7 +37,7 @@ fail() {
     say "$*"
     local i
     for i in "${!leader[@]}"; do
-        say "what machine $i says:"
+        say "journal of machine $i:"
         on "$i" journalctl --no-pager -q -n 30 -u 'scatter-*' || true
     done
     exit 1
@@ -44,7 +45,7 @@ fail() {
 
 install_tools() {
     local missing=()
-    [ "$(id -u)" = 0 ] || { say "machines of one's own need root"; exit 1; }
+    [ "$(id -u)" = 0 ] || { say "the test needs root to start containers"; exit 1; }
     command -v mmdebstrap >/dev/null || missing+=(mmdebstrap)
     command -v systemd-nspawn >/dev/null || missing+=(systemd-container)
     command -v ip >/dev/null || missing+=(iproute2)
@@ -64,13 +65,13 @@ make_packages() {
 
 make_base() {
     [ -f "$base" ] && return
-    say "making a minimal Debian $suite once for this machine: $base"
+    say "building and caching a minimal Debian $suite: $base"
     mkdir -p "$cache"
     mmdebstrap --quiet --variant=minbase --include=systemd,systemd-sysv,dbus,adduser "$suite" "$base.new.tar"
     mv "$base.new.tar" "$base"
 }
 
-# Ends the machines in order, and only then takes their disks away.
+# Shuts the machines down, then deletes their disks.
 clean() {
     local i
     for i in "${!keeper[@]}"; do kill -TERM "${keeper[$i]}" 2>/dev/null || true; done
@@ -83,25 +84,25 @@ trap clean EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-# A network with a loopback and nothing else, for as long as this process sleeps in it.
+# Creates a network namespace with only a loopback interface. A sleeping process keeps the namespace alive.
 make_network() {
     unshare --net sh -c 'ip link set lo up && exec sleep infinity' &
     network=$!
-    until_true "the network is there" loopback_is_up
+    until_true "the network is up" loopback_is_up
 }
 loopback_is_up() { nsenter --net="/proc/$network/ns/net" ip -o link show lo 2>/dev/null | grep -q 'LOOPBACK,UP'; }
 
-# until_true WHAT COMMAND...
+# until_true DESCRIPTION COMMAND...: retries the command until it succeeds.
 until_true() {
     local what=$1 began=$SECONDS
     shift
     until "$@"; do
-        [ $((SECONDS - began)) -lt "$limit" ] || fail "still not so after $limit s: $what"
+        [ $((SECONDS - began)) -lt "$limit" ] || fail "timed out after $limit s waiting until $what"
         sleep 0.5
     done
 }
 
-# on MACHINE COMMAND...: as root there.
+# on MACHINE COMMAND...: runs the command as root on the machine.
 on() {
     local pid=${leader[$1]}
     shift
@@ -117,7 +118,7 @@ is_up() {
 make_groups() {
     local one
     [ ! -d /run/systemd/system ] || return 0
-    # Control groups of the second version, of the first, and of both side by side.
+    # These paths cover the cgroup v2, v1 and hybrid layouts.
     for one in /sys/fs/cgroup{,/systemd,/unified}; do
         if [ -f "$one/cgroup.procs" ]; then
             mkdir "$one/$1"
@@ -126,7 +127,7 @@ make_groups() {
     done
 }
 
-# start_in NAME COMMAND...: in the groups of that name, in the place of this shell.
+# start_in NAME COMMAND...: joins the cgroups called NAME and replaces this shell with the command.
 start_in() {
     local name=$1 one
     shift
@@ -148,7 +149,7 @@ start_machine() {
     keeper[$i]=$!
 }
 
-# on MACHINE's disk: what a user writes into the settings.
+# configure MACHINE: writes node.toml as an operator would.
 configure() {
     local i=$1
     on "$i" sh -c "cat >/etc/scatter/node.toml" <<TOML
@@ -168,16 +169,20 @@ TOML
 is_active() { on "$1" systemctl --quiet is-active "$2"; }
 is_whole() { on 1 scatterctl --timeout 5s ring --check >/dev/null 2>&1; }
 version_on() { on "$1" dpkg-query --show scatter | cut -f 2; }
-reads() { [ "$(on "$1" scatterctl get greeting)" = hello ] || fail "machine $1 does not read the key"; }
+reads() { [ "$(on "$1" scatterctl get greeting)" = hello ] || fail "machine $1 cannot read the key"; }
 
-install_on() { on "$1" apt-get install -q -y "/root/$2.deb" >"$work/install" 2>&1 || { cat "$work/install"; fail "it does not install"; }; }
+install_on() {
+    on "$1" apt-get install -q -y "/root/$2.deb" >"$work/install" 2>&1 \
+        || { cat "$work/install"; fail "the installation failed"; }
+}
 
-# As docs/how-to/debian.md says: a further machine gets its files from the first before it installs.
+# Copies credentials from the first machine before the installation, as described in docs/how-to/debian.md.
 give_files() {
     local i=$1
     on 1 scatterctl certs sign node --dir /etc/scatter/authority --out "node-$i" --host "127.0.0.$i" >/dev/null
     on "$i" mkdir -p -m 0700 /etc/scatter/security
-    on 1 tar -C /etc/scatter/authority -c --transform "s/node-$i/node/" authority.pem revoked.pem auth.toml "node-$i".{pem,key} \
+    on 1 tar -C /etc/scatter/authority -c --transform "s/node-$i/node/" \
+        authority.pem revoked.pem auth.toml "node-$i".{pem,key} \
         | on "$i" tar -C /etc/scatter/security -x
 }
 
@@ -186,9 +191,10 @@ install_everywhere() {
     install_on 1 before
     if on 1 test -e /etc/scatter/node.env; then
         access=(SCATTER_GATEWAY=https://127.0.0.1:8080 SCATTER_ADMIN=https://127.0.0.1:8081
-            SCATTER_AUTHORITY=/etc/scatter/security/authority.pem "SCATTER_TOKEN=$(on 1 cat /etc/scatter/authority/operator.token)")
+            SCATTER_AUTHORITY=/etc/scatter/security/authority.pem
+            "SCATTER_TOKEN=$(on 1 cat /etc/scatter/authority/operator.token)")
     elif [ -z "${PACKAGE_BEFORE:-}" ]; then
-        fail "a new installation is open"
+        fail "a new installation is unprotected"
     fi
     for i in "${machines[@]:1}"; do
         [ ${#access[@]} = 0 ] || give_files "$i"
@@ -200,14 +206,17 @@ is_closed() {
     local code=0
     [ ${#access[@]} != 0 ] || return 0
     on 2 env -u SCATTER_TOKEN scatterctl get greeting 2>/dev/null || code=$?
-    [ "$code" = 8 ] || fail "a caller without a token is not refused: exit code $code"
+    [ "$code" = 8 ] || fail "a request without a token was not rejected: exit code $code"
     on 1 scatterctl doctor >"$work/doctor" || fail "$(cat "$work/doctor")"
-    [ -z "$(on 1 find /etc/scatter \( -name '*.key' -o -name '*.token' \) -perm /o=r)" ] || fail "everybody may read a secret"
-    if on 1 runuser -u scatter -- test -r /etc/scatter/authority/authority.key; then fail "the programs may read the root's key"; fi
-    on 2 test ! -e /etc/scatter/authority || fail "a machine that was given its files has made others"
+    [ -z "$(on 1 find /etc/scatter \( -name '*.key' -o -name '*.token' \) -perm /o=r)" ] \
+        || fail "a secret is world-readable"
+    if on 1 runuser -u scatter -- test -r /etc/scatter/authority/authority.key; then
+        fail "the programs can read the CA key"
+    fi
+    on 2 test ! -e /etc/scatter/authority || fail "a machine with provided credentials generated its own CA"
 }
 
-# Machine 3 by itself, as a release before security left it.
+# Upgrades machine 3 as a one-node cluster, set up like a release without security support.
 an_open_one_stays_open() {
     access=()
     install_on 3 before
@@ -234,18 +243,21 @@ nothing_runs_without_settings() {
 wrong_settings_are_told_once() {
     on 1 sh -c "echo 'node.zon = 1' >/etc/scatter/node.toml"
     if on 1 systemctl start scatter-node 2>/dev/null; then fail "the node starts with a setting that does not exist"; fi
-    on 1 systemctl --quiet is-failed scatter-node || fail "the node tries again with settings that stay wrong"
-    on 1 journalctl --no-pager -q -u scatter-node | grep -q 'unknown setting .node.zon' || fail "the journal does not say what is wrong"
+    on 1 systemctl --quiet is-failed scatter-node || fail "systemd restarts the node despite invalid settings"
+    on 1 journalctl --no-pager -q -u scatter-node | grep -q 'unknown setting .node.zon' \
+        || fail "the journal does not name the invalid setting"
 }
 
 files_are_good() {
     local name
-    on 1 systemd-analyze verify --man=no /usr/lib/systemd/system/scatter-{node,gateway,admin}.service || fail "the units are wrong"
+    on 1 systemd-analyze verify --man=no /usr/lib/systemd/system/scatter-{node,gateway,admin}.service \
+        || fail "the units are invalid"
     for name in node gateway admin; do
         on 1 systemd-analyze security --no-pager --offline=true --threshold=25 \
-            "/usr/lib/systemd/system/scatter-$name.service" | tail -n 1 || fail "scatter-$name could do more than it needs"
+            "/usr/lib/systemd/system/scatter-$name.service" | tail -n 1 || fail "scatter-$name is not sandboxed enough"
         on 1 "scatter-$name" --config "/etc/scatter/$name.sample.toml" --print-config >/dev/null
-        on 1 zcat "/usr/share/man/man8/scatter-$name.8.gz" | grep -q 'http.drain_ms' || fail "scatter-$name has no manual page"
+        on 1 zcat "/usr/share/man/man8/scatter-$name.8.gz" | grep -q 'http.drain_ms' \
+            || fail "scatter-$name has no manual page"
     done
     on 1 zcat /usr/share/man/man1/scatterctl-put.1.gz | grep -q idempotency || fail "scatterctl put has no manual page"
     for name in scatterctl scatter-{node,gateway,admin}; do
@@ -259,7 +271,7 @@ become_a_cluster() {
     on 1 sh -c "echo 'cluster.seeds = $founders' | tee /etc/scatter/gateway.toml >/etc/scatter/admin.toml"
     for i in "${machines[@]}"; do on "$i" systemctl enable --quiet --now scatter-node; done
     on 1 systemctl enable --quiet --now scatter-gateway scatter-admin
-    until_true "the ring is whole" is_whole
+    until_true "the ring is healthy" is_whole
     on 2 scatterctl put greeting hello >/dev/null
     reads 3
 }
@@ -267,9 +279,11 @@ become_a_cluster() {
 upgrade() {
     local i=$1 old
     old=$(on "$i" systemctl show --property MainPID --value scatter-node)
-    on "$i" apt-get install -q -y /root/after.deb >"$work/upgrade-$i" 2>&1 || { cat "$work/upgrade-$i"; fail "the upgrade failed"; }
-    [ "$(on "$i" systemctl show --property MainPID --value scatter-node)" != "$old" ] || fail "machine $i runs the old program"
-    until_true "the ring is whole after the upgrade of machine $i" is_whole
+    on "$i" apt-get install -q -y /root/after.deb >"$work/upgrade-$i" 2>&1 \
+        || { cat "$work/upgrade-$i"; fail "the upgrade failed"; }
+    [ "$(on "$i" systemctl show --property MainPID --value scatter-node)" != "$old" ] \
+        || fail "machine $i runs the old program"
+    until_true "the ring is healthy after the upgrade of machine $i" is_whole
     reads "$i"
 }
 
@@ -279,15 +293,15 @@ reload_keeps_the_process() {
         pid=$(on 1 systemctl show --property MainPID --value "$unit")
         on 1 systemctl reload "$unit" || fail "$unit cannot be reloaded"
         reads 1
-        [ "$(on 1 systemctl show --property MainPID --value "$unit")" = "$pid" ] || fail "a reload ends $unit"
+        [ "$(on 1 systemctl show --property MainPID --value "$unit")" = "$pid" ] || fail "a reload stopped $unit"
     done
 }
 
 remove_and_purge() {
     on 3 apt-get remove -q -y scatter >/dev/null 2>&1
-    if is_active 3 scatter-node; then fail "the node outlives its package"; fi
+    if is_active 3 scatter-node; then fail "the node still runs after the package was removed"; fi
     on 3 sh -c '[ ! -e /usr/bin/scatter-node ] && [ -d /var/lib/scatter/store ] && [ -f /etc/scatter/node.toml ]' \
-        || fail "removing keeps data and settings, and nothing else"
+        || fail "removal must delete the programs and keep the data and settings"
     reads 1
     on 3 apt-get purge -q -y scatter >/dev/null 2>&1
     on 3 sh -c '[ ! -e /var/lib/scatter ] && [ ! -e /etc/scatter ]' || fail "purging leaves something behind"
@@ -306,13 +320,13 @@ nothing_runs_without_settings
 files_are_good
 wrong_settings_are_told_once
 become_a_cluster
-say "a cluster of three; the key is written and read"
+say "formed a three-node cluster; wrote and read a key"
 for i in "${machines[@]}"; do upgrade "$i"; done
 is_closed
 reload_keeps_the_process
-say "upgraded to $(version_on 1), one after the other; the key is there"
+say "upgraded each machine to $(version_on 1); the key is still readable"
 remove_and_purge
-say "removed and purged; the others go on"
+say "removed and purged the package on machine 3; the cluster still serves"
 an_open_one_stays_open
-say "an installation without security stays so in an upgrade"
+say "an upgrade left security off"
 say "passed"

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Tries the admin page in Debian's chromium, with a real cluster and with made-up ones. Arguments go to pytest. Pictures of what was
-# seen are written to $CARGO_TARGET_DIR/browser (default target/browser).
+# Tests the admin page in Debian's Chromium, against a real cluster and mock clusters. Arguments go to pytest.
+# Screenshots are written to $CARGO_TARGET_DIR/browser (default target/browser).
 #
-#   SCATTER_PROGRAMS   the folder of the built programs
+#   SCATTER_PROGRAMS   the directory of the built programs
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tests=crates/admin/browser
-# Nothing is left behind beside the tests.
+# Keep __pycache__ out of the source tree.
 export PYTHONDONTWRITEBYTECODE=1
 python=$(scripts/python.sh $tests/requirements.txt)
-# One path a line.
+# tools.sh prints one path per line.
 { read -r CHROMIUM; read -r CHROMEDRIVER; } < <(scripts/tools.sh chromium chromedriver)
 export CHROMIUM CHROMEDRIVER
 cd $tests

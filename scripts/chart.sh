@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Tests the Helm chart, the manifests, dashboards and alerts, or writes what is made from the chart.
+# Tests the Helm chart, manifests, dashboards and alerts, or regenerates the files derived from the chart.
 #
-#   scripts/chart.sh test [pytest's arguments]          with real Helm 3 and 4, in a Python environment of its own
-#   scripts/chart.sh dashboards [pytest's arguments]    dashboards and alerts, with a cluster under load and a Prometheus
-#   scripts/chart.sh write                              the chart's table of values and defaults, and k8s/manifests
+#   scripts/chart.sh test [pytest's arguments]          tests the chart and manifests with Helm 3 and 4
+#   scripts/chart.sh dashboards [pytest's arguments]    tests dashboards and alerts against a cluster under load
+#   scripts/chart.sh write                              generates the values table, the defaults and k8s/manifests
 #
-#   SCATTER_CACHE      where tools and the environment are kept (default ~/.cache/scatter)
-#   SCATTER_PROGRAMS   the folder of the built programs, which judge the settings that the chart gives them, and make the cluster
+#   SCATTER_CACHE      where tools and the Python environment are cached (default ~/.cache/scatter)
+#   SCATTER_PROGRAMS   the directory of the built programs, which validate the chart's settings and run the cluster
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tests=k8s/tests
 export SCATTER_CACHE=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
-# Nothing is left behind beside the tests.
+# Keep __pycache__ out of the source tree.
 export PYTHONDONTWRITEBYTECODE=1
 
 fail() { echo "chart: $*" >&2; exit 1; }
@@ -20,12 +20,12 @@ python=$(scripts/python.sh $tests/requirements.txt)
 case ${1:-} in
     test)
         shift
-        # shellcheck disable=SC2046 # One path a line, without blanks.
+        # shellcheck disable=SC2046 # One path per line, without spaces.
         set -- $(scripts/tools.sh helm helm3 kubectl) "$@"
         HELM=$1 HELM3=$2 KUBECTL=$3
         export HELM HELM3 KUBECTL
         shift 3
-        # The line that tells what is missing is printed there.
+        # On failure, tools.sh prints which tool is missing.
         if servers=$(scripts/tools.sh etcd kube-apiserver kube-controller-manager); then
             { read -r ETCD; read -r KUBE_APISERVER; read -r KUBE_CONTROLLER_MANAGER; } <<<"$servers"
             export ETCD KUBE_APISERVER KUBE_CONTROLLER_MANAGER

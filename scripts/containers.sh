@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Runs docker/compose.yaml for real and does harm to it, while clients write and read and a checker judges what they were told.
+# Runs docker/compose.yaml, injects faults under load, and checks the clients' histories for linearizability.
 #
-#   scripts/containers.sh [--release | --debug]    which build the images carry, as in scripts/images.sh; `make containers` takes --debug
+#   scripts/containers.sh [--release | --debug]    selects the build for the images; `make containers` uses --debug
 #
-# A node is killed, another paused, another cut off from the network, each the leader of a group; then all containers are removed and
-# made anew on their volumes. All that is with TLS and tokens, which a proxy adds for the clients. Last, the volumes are made those of a
-# release that knew neither. Nothing is ever pulled: the images are built here and loaded. What it makes in the engine goes at the end.
+# The script kills one leader, pauses a second and disconnects a third. It then recreates all containers on their
+# existing volumes. A proxy adds TLS and tokens for the clients. The last step simulates an upgrade from a release
+# without security. Images are built locally and never pulled. Containers, networks and volumes are removed on exit.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=${CARGO_TARGET_DIR:-target}
@@ -15,9 +15,9 @@ export SCATTER_VERSION COMPOSE_PROJECT_NAME=scatter-containers
 unset SECURITY
 proxies=()
 services=(node-{1..5} gateway-1 gateway-2 admin)
-# How long anything may take to become ready, or the ring to be well again.
+# Seconds to wait for a container or the ring to become healthy.
 limit=180
-# So many reads and as many writes must be answered to show that clients are served.
+# Number of successful reads, and of successful writes, that shows that the cluster is serving.
 enough=200
 
 say() { echo "containers: $*"; }
@@ -29,7 +29,8 @@ else
     compose() { docker-compose --file docker/compose.yaml "$@"; }
 fi
 
-# Sets the variable named to a free port. As in crates/dev/e2e: below those for outgoing connections, and locked through a file.
+# Exports a free port in the named variable. As in crates/dev/e2e, the port is below the ephemeral range and reserved
+# with a lock file.
 take_port() {
     local port lock folder=${TMPDIR:-/tmp}/scatter-e2e-ports
     mkdir -p "$folder"
@@ -46,12 +47,12 @@ take_port() {
 
 container() { compose ps --quiet "$1"; }
 
-# await WHAT COMMAND...: until it succeeds.
+# await DESCRIPTION COMMAND...: retries the command until it succeeds.
 await() {
     local what=$1 began=$SECONDS
     shift
     until "$@"; do
-        [ $((SECONDS - began)) -lt $limit ] || fail "not within $limit s: $what"
+        [ $((SECONDS - began)) -lt $limit ] || fail "timed out after $limit s waiting until $what"
         sleep 0.2
     done
 }
@@ -60,27 +61,31 @@ is_healthy() { [ "$(docker inspect --format '{{.State.Health.Status}}' "$(contai
 
 start_all() {
     local service began=$SECONDS
-    compose up --detach --no-build >"$scratch/compose.log" 2>&1 || { cat "$scratch/compose.log"; fail "compose could not start it"; }
+    compose up --detach --no-build >"$scratch/compose.log" 2>&1 \
+        || { cat "$scratch/compose.log"; fail "compose could not start the cluster"; }
     for service in "${services[@]}"; do await "$service is healthy" is_healthy "$service"; done
     say "all containers are healthy after $((SECONDS - began)) s"
 }
 
 setup() { compose run --rm -T setup "$@"; }
 
-ask_admin() { curl --silent --fail --max-time 10 --cacert "$scratch/authority.pem" -H "@$scratch/operator.header" "https://127.0.0.1:$ADMIN_PORT$1"; }
+ask_admin() {
+    curl --silent --fail --max-time 10 --cacert "$scratch/authority.pem" -H "@$scratch/operator.header" \
+        "https://127.0.0.1:$ADMIN_PORT$1"
+}
 
-# answers STATUS SCHEME [CURL'S ARGUMENT...]: whether a gateway does so, when it is asked for the greeting.
+# answers STATUS SCHEME [CURL_ARGUMENT...]: succeeds if a GET of the key `greeting` returns STATUS.
 answers() {
-    [ "$(curl --silent --max-time 10 --output /dev/null --write-out '%{http_code}' --cacert "$scratch/authority.pem" "${@:3}" \
-        "$2://127.0.0.1:$GATEWAY_1_PORT/v1/kv/greeting")" = "$1" ]
+    [ "$(curl --silent --max-time 10 --output /dev/null --write-out '%{http_code}' --cacert "$scratch/authority.pem" \
+        "${@:3}" "$2://127.0.0.1:$GATEWAY_1_PORT/v1/kv/greeting")" = "$1" ]
 }
 
 is_well() { [[ $(ask_admin /v1/ring) == *'"problems":[]'* ]]; }
 
-# quietly COMMAND...: its words are shown only if it fails.
+# quietly COMMAND...: shows the command's output only if it fails.
 quietly() { "$@" >"$scratch/said" 2>&1 || { cat "$scratch/said" >&2; fail "failed: $*"; }; }
 
-# Waits until clients are served, and tells what became of their requests since the last time.
+# Waits until requests succeed, then prints the request counts since the previous call.
 go_on() {
     local counts
     echo "$enough" >&"$ask"
@@ -90,7 +95,8 @@ go_on() {
 
 # Sets `victim` to a node that leads a group.
 find_leader() {
-    victim=$(compose run --rm --no-deps -T ctl nodes 2>/dev/null | sed -n '/:leader/s/.* \(node-[0-9]\):7000 .*/\1/p' | head -n 1)
+    victim=$(compose run --rm --no-deps -T ctl nodes 2>/dev/null \
+        | sed -n '/:leader/s/.* \(node-[0-9]\):7000 .*/\1/p' | head -n 1)
     [ -n "$victim" ]
 }
 
@@ -109,8 +115,8 @@ pause_leader() {
 cut_off_leader() {
     local network=${COMPOSE_PROJECT_NAME}_default
     quietly docker network disconnect "$network" "$(container "$victim")"
-    go_on "$victim is cut off"
-    # Its name does not come back by itself.
+    go_on "$victim is disconnected"
+    # Docker does not restore the DNS alias on reconnect.
     quietly docker network connect --alias "$victim" "$network" "$(container "$victim")"
 }
 
@@ -120,45 +126,48 @@ do_harm() {
         await "a group has a leader" find_leader
         "$harm"
         await "$victim is healthy again" is_healthy "$victim"
-        await "nothing is wrong with the ring" is_well
+        await "the ring is healthy" is_well
     done
-    go_on "all is well again"
+    go_on "the cluster has recovered"
 }
 
-# Clients go on asking all the while.
+# Recreates all containers while the clients keep sending requests.
 remove_and_start() {
     quietly compose down --timeout 20
     say "all containers are removed, their volumes stay"
     start_all
-    go_on "all is there again"
+    go_on "all containers are recreated"
 }
 
 fetch_files() {
     local file
-    for file in authority.pem operator.header app.header app.token; do setup show "$file" >"$scratch/$file" 2>/dev/null; done
+    for file in authority.pem operator.header app.header app.token; do
+        setup show "$file" >"$scratch/$file" 2>/dev/null
+    done
 }
 
 is_closed() {
-    answers 400 http || fail "plain HTTP is taken"
-    answers 401 https || fail "a caller without a token is not refused"
-    await "a caller with a token reads" answers 200 https -H "@$scratch/app.header"
+    answers 400 http || fail "plain HTTP was accepted"
+    answers 401 https || fail "a request without a token was not rejected"
+    await "a read with a token succeeds" answers 200 https -H "@$scratch/app.header"
 }
 
-# A caller is added without a restart, and a faulty file reaches nobody.
+# Checks that an invalid auth file is rejected, and that a user can be added and removed without a restart.
 change_callers() {
     setup show auth.toml >"$scratch/auth.toml" 2>/dev/null
-    if echo '[rol.data]' | setup callers >/dev/null 2>&1; then fail "a faulty auth file is taken"; fi
+    if echo '[rol.data]' | setup callers >/dev/null 2>&1; then fail "an invalid auth file was accepted"; fi
     printf '[who.anyone]\nroles = ["data"]\n' | cat "$scratch/auth.toml" - | quietly setup callers
-    await "anyone may read" answers 200 https
+    await "anonymous reads succeed" answers 200 https
     quietly setup callers <"$scratch/auth.toml"
-    await "anyone may read no more" answers 401 https
+    await "anonymous reads are rejected" answers 401 https
 }
 
-# Puts a proxy before each gateway, and their addresses into `addresses`.
+# Starts a proxy in front of each gateway and appends its address to `addresses`.
 start_proxies() {
     local port
     for port in "$GATEWAY_1_PORT" "$GATEWAY_2_PORT"; do
-        python3 -B k8s/tests/cluster/bearer.py "$scratch/authority.pem" "$scratch/app.token" "127.0.0.1:$port" >"$scratch/proxy-$port" &
+        python3 -B k8s/tests/cluster/bearer.py "$scratch/authority.pem" "$scratch/app.token" "127.0.0.1:$port" \
+            >"$scratch/proxy-$port" &
         proxies+=($!)
         await "the proxy listens" test -s "$scratch/proxy-$port"
         addresses+=("$(cat "$scratch/proxy-$port")")
@@ -171,13 +180,13 @@ upgrade_from_open() {
     start_all
     await "a client without TLS and token reads" answers 200 http
     quietly compose run --rm -T ctl get greeting
-    say "data without certificates beside it stays open"
+    say "security stays off for existing data without certificates"
     SECURITY=require start_all
     fetch_files
     is_closed
     quietly setup
-    grep -q "security is 'require'" "$scratch/said" || fail "the mode is forgotten"
-    say "SECURITY=require closes it, and is remembered"
+    grep -q "security is 'require'" "$scratch/said" || fail "the security mode was not saved"
+    say "SECURITY=require secures the cluster, and the mode is saved"
 }
 
 clean() {
@@ -191,8 +200,8 @@ clean() {
     exit "$code"
 }
 
-docker info >/dev/null 2>&1 || fail "no engine answers (docker info)"
-[ -x "$clients" ] || fail "$clients is not there; \`make containers\` builds it"
+docker info >/dev/null 2>&1 || fail "the container engine is not reachable (docker info)"
+[ -x "$clients" ] || fail "$clients is missing; \`make containers\` builds it"
 scripts/images.sh "$@"
 scratch=$(mktemp -d)
 trap clean EXIT
@@ -209,13 +218,13 @@ mkfifo "$scratch/ask" "$scratch/hear"
 "$clients" judge "${addresses[@]}" <"$scratch/ask" >"$scratch/hear" &
 judge=$!
 exec {ask}>"$scratch/ask" {hear}<"$scratch/hear"
-go_on "nothing was done"
+go_on "no fault is injected yet"
 do_harm
 remove_and_start
-# The end of the input has the clients end, and every key read once more.
+# Closing the checker's input stops the clients and triggers a final read of every key.
 exec {ask}>&-
 cat <&"$hear"
-wait "$judge" || fail "what clients were told is not what a sound store tells"
+wait "$judge" || fail "the clients' histories failed the check"
 judge=
 upgrade_from_open
 say "PASSED in $SECONDS s"

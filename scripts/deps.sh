@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
-# Makes sure that what the build needs is on this machine, and installs from Debian what is missing.
+# Checks the build dependencies, and installs missing ones from Debian.
 #
-#   scripts/deps.sh         what building and testing needs: cargo, a C++ compiler, libclang, flock
+#   scripts/deps.sh         for building and testing: cargo, a C++ compiler, libclang, flock
 #   scripts/deps.sh lint    rustfmt, clippy and shellcheck as well
 #
 #   CXX             the C++ compiler (default: c++)
-#   LIBCLANG_PATH   the folder of libclang.so, if it is in an unusual place
+#   LIBCLANG_PATH   the directory of libclang.so, if it is in an unusual place
 #
-# Quiet and quick when nothing is missing. Rust itself is never installed: which toolchain, and how, is its owner's choice.
+# Prints nothing if nothing is missing. Never installs Rust itself, because the choice of toolchain is the user's.
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
 
 say() { echo "deps: $*" >&2; }
 fail() { say "$*"; exit 1; }
 
-# RocksDB's bindings are made with libclang: the library, and the compiler's own headers that come with libclang-dev.
+# Generating the RocksDB bindings needs both libclang and clang's built-in headers. libclang-dev provides both.
 has_libclang() {
     if [ -n "${LIBCLANG_PATH:-}" ]; then
         [ -f "$LIBCLANG_PATH" ] || holds_libclang "$LIBCLANG_PATH" \
@@ -70,8 +70,8 @@ install_packages() {
     command -v apt-get >/dev/null || fail "missing: $*; there is no apt-get here, install them by hand"
     local apt=("${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 -q)
     say "installing with apt-get: $*"
-    # The lists may be stale or absent; a mirror that fails now may still have what the lists name.
-    "${apt[@]}" update >&2 || say "apt-get update failed; trying with the lists there are"
+    # The package lists may be stale or missing. If the update fails, installing from the old lists may still work.
+    "${apt[@]}" update >&2 || say "apt-get update failed; using the existing package lists"
     "${apt[@]}" install -y --no-install-recommends "$@" >&2 || fail "apt-get could not install: $*"
 }
 
@@ -82,7 +82,7 @@ check_packages() {
     command -v flock >/dev/null || missing+=(util-linux)
     if ! has_libclang; then
         say "libclang was not found. Its package is libclang-dev on Debian, clang-devel on Fedora and clang on Arch."
-        say "If it is installed, set LIBCLANG_PATH to the folder of libclang.so."
+        say "If it is installed, set LIBCLANG_PATH to the directory of libclang.so."
         missing+=(libclang-dev)
     fi
     [ ${#missing[@]} = 0 ] || install_packages "${missing[@]}"
@@ -94,7 +94,8 @@ check_lint() {
     cargo fmt --version >/dev/null 2>&1 || missing+=(rustfmt)
     cargo clippy --version >/dev/null 2>&1 || missing+=(clippy)
     [ ${#missing[@]} = 0 ] && return
-    command -v rustup >/dev/null || fail "missing: ${missing[*]}; they belong to the Rust toolchain, install them with it"
+    command -v rustup >/dev/null \
+        || fail "missing: ${missing[*]}; they belong to the Rust toolchain, install them with it"
     say "adding to the Rust toolchain: ${missing[*]}"
     rustup component add "${missing[@]}" >&2 || fail "rustup could not add: ${missing[*]}"
 }

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Puts the four programs into dist/, stripped: what images and packages carry.
+# Copies the four programs, stripped, into dist/ for the images and the package.
 #
-#   scripts/dist.sh            builds them for release
-#   scripts/dist.sh --debug    the build that `make run` and the tests use: ready sooner, several times slower
-#   SCATTER_PROGRAMS           a folder that has them already: nothing is built
+#   scripts/dist.sh            makes a release build
+#   scripts/dist.sh --debug    uses the debug build, which compiles faster but runs several times slower
+#   SCATTER_PROGRAMS           a directory of prebuilt programs; skips the build
 #   CARGO_TARGET_DIR           where cargo builds, if set
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,16 +13,19 @@ target=${CARGO_TARGET_DIR:-target}
 
 fail() { echo "dist: $*" >&2; exit 1; }
 
-# Messages of crates name their source files: those are not to say where this machine keeps them.
+# Remaps source paths, so that panic and log messages do not reveal the build host's directories.
 build_release() {
     local flags index
     read -ra flags <<<"${RUSTFLAGS:-}"
     cargo fetch --locked
-    for index in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/; do flags+=("--remap-path-prefix=${index%/}=crates"); done
+    for index in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/; do
+        flags+=("--remap-path-prefix=${index%/}=crates")
+    done
     mkdir -p "$target"
     flags+=("--remap-path-prefix=$(cd "$target" && pwd)=target" "--remap-path-prefix=$PWD=.")
-    # With a separator that may not stand in a path, unlike a blank.
-    CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f'; echo "${flags[*]}") scripts/cargo.sh build --release --locked "${packages[@]}"
+    # Unlike RUSTFLAGS, the encoded form allows spaces in paths.
+    CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f'; echo "${flags[*]}") \
+        scripts/cargo.sh build --release --locked "${packages[@]}"
 }
 
 case ${1:-} in
@@ -38,11 +41,11 @@ elif [ "$profile" = release ]; then
 else
     scripts/cargo.sh build --locked "${packages[@]}" -p scatter-unify
 fi
-# Beside them an empty folder, which becomes the nodes' data directory.
+# This empty directory becomes the data directory of the node image.
 mkdir -p dist/data
 for program in "${programs[@]}"; do
-    [ -x "$from/$program" ] || fail "$from/$program is not there"
-    # In the place of the old one at once: it may be running.
+    [ -x "$from/$program" ] || fail "$from/$program is missing"
+    # Replace the file by renaming, because the old program may be running.
     strip -o "dist/$program.new" "$from/$program"
     mv "dist/$program.new" "dist/$program"
 done

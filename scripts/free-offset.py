@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Prints an offset for `scatterctl dev --ports` at which five nodes, gateway, admin and Prometheus can listen.
 
-All ports lie below 32768. From there on Linux gives them to outgoing connections, and a port that one of those
-has used cannot be listened on for a minute, though nobody answers there.
+All ports are below 32768, where Linux's ephemeral range starts. An ephemeral port cannot be bound for a minute after
+an outgoing connection has used it, even though nothing listens there.
 """
 
 import contextlib

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Builds and checks the images of scatter-node, scatter-gateway, scatter-admin and scatterctl, and scatter-setup for Compose, without an
-# engine or a registry.
+# Builds and checks the images scatter-node, scatter-gateway, scatter-admin, scatterctl and scatter-setup (for Compose).
+# Needs no container engine or registry.
 #
-#   scripts/images.sh            from a release build of this machine; `make images` does the same
-#   scripts/images.sh --debug    from the build that `make run` and the tests use: ready sooner, several times slower
+#   scripts/images.sh            uses a release build made on this host; same as `make images`
+#   scripts/images.sh --debug    uses the debug build, which compiles faster but runs several times slower
 #   FROM_SOURCE=1                compiles inside a container, as `docker build` does (many minutes)
-#   RUNTIME_IMAGE, RUST_IMAGE, SHELL_IMAGE    what the Dockerfile begins with; without them the like is made of Debian's packages
-#   SCATTER_PROGRAMS             a folder with the programs: nothing is built
+#   RUNTIME_IMAGE, RUST_IMAGE, SHELL_IMAGE    base images (default: substitutes built from Debian packages)
+#   SCATTER_PROGRAMS             a directory of prebuilt programs; skips the build
 #
 #   scripts/images.sh --archives SOURCE PROGRAMS TAG OUT
 #       only writes archives of the four programs' images into OUT, from the Dockerfile of the checkout SOURCE
@@ -19,23 +19,25 @@ cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"$/\1/p' Cargo.toml)
 revision=$(git rev-parse HEAD 2>/dev/null || echo unknown)
 targets=(node gateway admin ctl setup)
-declare -A image_of=([node]=scatter-node [gateway]=scatter-gateway [admin]=scatter-admin [ctl]=scatterctl [setup]=scatter-setup)
-# For so many days what was made of Debian's packages is used again; then it is made anew, with their security updates.
+declare -A image_of=([node]=scatter-node [gateway]=scatter-gateway [admin]=scatter-admin [ctl]=scatterctl
+    [setup]=scatter-setup)
+# Days after which the base images are rebuilt, to pick up Debian's security updates.
 base_days=7
 
 say() { echo "images: $*" >&2; }
 fail() { say "$*"; exit 1; }
 
-# Makes sure of an image to begin with: the one given, or one that docker/NAME.sh packs. Prints its name.
+# base NAME IMAGE: prints the name of a base image. Pulls IMAGE if given, or else builds one with docker/NAME.sh.
 base() {
     local name=$1 given=$2 file=$cache/images/$1.tar container said
     if [ -n "$given" ]; then
-        said=$(buildah pull --quiet --policy missing "$given" 2>&1) || fail "there is no image $given: $(tail -n 1 <<<"$said")"
+        said=$(buildah pull --quiet --policy missing "$given" 2>&1) \
+            || fail "there is no image $given: $(tail -n 1 <<<"$said")"
         echo "$given"
         return
     fi
     if [ -z "$(find "$file" -mtime -$base_days 2>/dev/null)" ]; then
-        say "making an image $name of Debian's packages"
+        say "building the $name base image from Debian packages"
         "docker/$name.sh" "$file" >&2
         buildah rmi "scatter-base-$name" >/dev/null 2>&1 || true
     fi
@@ -98,13 +100,13 @@ archives() {
     done
 }
 
-# Paths that tell of this machine, for images of a release to be free of. Others name where crates lie in their messages.
+# Prints the local paths that release images must not contain. Prints nothing for other builds, which keep such paths.
 private_paths() {
     [ "${1:-}" != --debug ] && [ -z "${SCATTER_PROGRAMS:-}" ] || return 0
     printf '%s/:' "$PWD" "${CARGO_HOME:-$HOME/.cargo}" "$(cd "${CARGO_TARGET_DIR:-target}" && pwd)"
 }
 
-# Prints what each image takes up, with the Debian libraries that all share.
+# Prints the size of each image, including the shared Debian libraries.
 sizes() {
     local target image
     for target in "${targets[@]}"; do
@@ -118,7 +120,8 @@ if [ "${1:-}" = --archives ]; then
     archives "${@:2}"
     exit
 fi
-grep -q -x "SCATTER_VERSION=$version" docker/.env || fail "docker/.env names another version than Cargo.toml, which has $version"
+grep -q -x "SCATTER_VERSION=$version" docker/.env \
+    || fail "the version in docker/.env differs from $version in Cargo.toml"
 mkdir -p "$out"
 scripts/tools.sh buildah mmdebstrap >/dev/null
 "$(scripts/tools.sh hadolint)" docker/Dockerfile

@@ -6,15 +6,15 @@
 #   scripts/kubernetes.sh run COMMAND...       runs a command on the host, with helm, helm3, kubectl, ctr and the
 #                                              cluster's network and DNS
 #   scripts/kubernetes.sh down                 stops the cluster and deletes its data
-#   scripts/kubernetes.sh check                fails, with the reason, if this machine cannot run the cluster
+#   scripts/kubernetes.sh check                fails, with the reason, if this host cannot run the cluster
 #
-#   KUBERNETES_STATE    the cluster's folder (default ~/.cache/scatter/kubernetes). Logs are in log/, and entries in
+#   KUBERNETES_STATE    the cluster's directory (default ~/.cache/scatter/kubernetes). Logs are in log/, and entries in
 #                       the file `hosts` override DNS records
 #   KUBERNETES_DNS      seconds for which CoreDNS caches positive and negative answers (default 30; 0 for no cache)
 #
 # The cluster has its own Linux namespaces and no route out, so it cannot pull images. It does not change this
 # machine's packet filters, mounts, kernel settings or container engine. It needs root, cgroup v1, gcc and openssl;
-# scripts/tools.sh fetches the rest. Network policies are not enforced. Volumes are folders without a size limit, and
+# scripts/tools.sh fetches the rest. Network policies are not enforced. Volumes are directories without a size limit, and
 # each can be claimed once.
 set -euo pipefail
 self=$(realpath "$0")
@@ -84,7 +84,7 @@ JSON
 }
 
 write_settings() {
-    # One certificate serves as the root, for all servers, and for the only user.
+    # One certificate serves as the CA certificate, for all servers, and for the only user.
     openssl req -x509 -newkey rsa:2048 -nodes -days 30 -keyout key.pem -out certificate.pem \
         -subj /O=system:masters/CN=user \
         -addext "subjectAltName=IP:127.0.0.1,IP:$host,IP:${services%.*}.1,DNS:kubernetes.default.svc" 2>/dev/null
@@ -187,12 +187,12 @@ make_mounts() {
         mkdir "/sys/fs/cgroup/${controllers#name=}"
         mount -t cgroup -o "${controllers/name=/none,name=}" cgroup "/sys/fs/cgroup/${controllers#name=}"
     done </proc/self/cgroup
-    # The programs have fixed paths in these folders. The kubelet would also find other engines' sockets in /run.
+    # The programs have fixed paths in these directories. The kubelet would also find other engines' sockets in /run.
     mount -t tmpfs tmpfs /run
     mount --bind lib /var/lib
     mount --bind log /var/log
     mount --bind resolv.conf /etc/resolv.conf
-    # The kubelet would change these for the whole machine. It sees files with the expected values instead.
+    # The kubelet would change these for the whole host. It sees files with the expected values instead.
     for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
         kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
         echo "${setting#*=}" >"/run/${setting//\//.}"
@@ -235,7 +235,7 @@ inside() {
         --service-account-private-key-file=key.pem --flex-volume-plugin-dir=/var/lib/kubelet/volume-plugins
     start kube-scheduler "${client[@]}"
     start kubelet --kubeconfig=kubeconfig --config=kubelet.yaml --node-ip=$host --containerd=$socket
-    # The conntrack table's size is a setting of the whole machine, so leave it alone.
+    # The conntrack table's size is a setting of the whole host, so leave it alone.
     start kube-proxy --kubeconfig=kubeconfig --cluster-cidr=$pods --conntrack-max-per-core=0 --oom-score-adj=0
     start coredns -conf Corefile
     touch started

@@ -30,7 +30,7 @@ lint_python() {
     mapfile -t all < <(files '*.py')
     check "$python/ruff" check "${all[@]}"
     check "$python/ruff" format --check "${all[@]}"
-    # One run per folder, because several have a module of the same name.
+    # One run per directory, because several have a module of the same name.
     while read -r folder; do
         mapfile -t new < <(new_files ":(glob)$folder/*.py")
         [ ${#new[@]} = 0 ] \
@@ -53,7 +53,7 @@ install_javascript_tools() {
     export CONDA_PREFIX=$prefix PATH=$prefix/bin:$PATH
 }
 
-# The scripts of the admin page share one global scope. Therefore tsc reads a whole folder, with exempt files marked in
+# The scripts of the admin page share one global scope. Therefore tsc reads a whole directory, with exempt files marked in
 # a copy, and Biome, which sees one file at a time, does not look for unused variables there.
 lint_javascript() {
     local new file folder sources patterns=('*.js' '*.mjs' '*.cjs')

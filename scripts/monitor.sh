@@ -2,9 +2,9 @@
 # Runs Prometheus beside the cluster of `make run`, with the alerts in k8s/chart/alerts, until Ctrl-C. It listens only
 # on 127.0.0.1, and deletes its data when it exits.
 #
-#   SECURE           as for scripts/run.sh (default: 1 if the cluster has certificates, unless its gateway answers without TLS)
-#   RUN_DATA         as for scripts/run.sh: whose nodes are watched (default: data)
-#   RUN_PORT_OFFSET  as for scripts/run.sh, added to Prometheus' port 9090 too (default: 0)
+#   SECURE           as for scripts/run.sh (default: 1 if the cluster has certificates and rejects plain HTTP)
+#   RUN_DATA         as for scripts/run.sh; determines which nodes are scraped (default: data)
+#   RUN_PORT_OFFSET  as for scripts/run.sh; also added to Prometheus' port 9090 (default: 0)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 offset=${RUN_PORT_OFFSET:-0}
@@ -25,7 +25,7 @@ trap finish EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-# As many nodes as the cluster has had, or those that it begins with.
+# Scrape every node that has a data directory. If there are none yet, scrape the three initial nodes.
 ports=()
 for folder in "${RUN_DATA:-data}"/node-*/; do
     [ -d "$folder" ] || continue
@@ -34,7 +34,7 @@ for folder in "${RUN_DATA:-data}"/node-*/; do
 done
 [ ${#ports[@]} -gt 0 ] || ports=(7101 7102 7103)
 
-# The files stay when the cluster is next run without them.
+# Certificates may be left over from an earlier secure run, so also check whether the gateway accepts plain HTTP.
 security=$(realpath -m "${RUN_DATA:-data}/security")
 secure=${SECURE:-0}
 if [ -z "${SECURE:-}" ] && [ -f "$security/authority.pem" ]; then
@@ -45,7 +45,7 @@ if [ "$secure" != 0 ] && [ ! -f "$security/prometheus.token" ]; then
     exit 1
 fi
 
-# job NAME PORT...: what Prometheus reads of one program.
+# job NAME PORT...: prints the scrape configuration for one program.
 job() {
     local name=$1 port
     shift
@@ -70,11 +70,11 @@ job() {
     job scatter-admin 8081
 } >"$scratch/prometheus.yml"
 
-"$prometheus" --config.file="$scratch/prometheus.yml" --storage.tsdb.path="$scratch/data" --web.listen-address="$address" \
-    --log.level=warn &
+"$prometheus" --config.file="$scratch/prometheus.yml" --storage.tsdb.path="$scratch/data" \
+    --web.listen-address="$address" --log.level=warn &
 pid=$!
 until curl -sf "http://$address/-/ready" >/dev/null; do
-    kill -0 "$pid" 2>/dev/null || { echo "monitor: Prometheus has ended" >&2; exit 1; }
+    kill -0 "$pid" 2>/dev/null || { echo "monitor: Prometheus has exited" >&2; exit 1; }
     sleep 0.2
 done
 echo
@@ -82,8 +82,9 @@ echo "Prometheus is ready. Ctrl-C stops it."
 if curl -sfL "http://$address/" >/dev/null; then
     echo "  graphs, alerts, targets    http://$address/"
 else
-    # They are in Debian's package, which was only unpacked: once installed it runs a Prometheus of its own, open to the network.
-    echo "  It has no pages, for Debian's package prometheus is not installed."
+    # The web UI needs the installed package. tools.sh only unpacks it, because installing it starts a Prometheus
+    # service that is open to the network.
+    echo "  The web UI is unavailable because the Debian package prometheus is not installed."
 fi
 cat <<END
   firing alerts              curl http://$address/api/v1/alerts

@@ -2,16 +2,16 @@
 # Writes the Debian package with all four programs into dist/ and prints its path.
 #
 #   scripts/package.sh            builds the programs for release first (scripts/dist.sh)
-#   scripts/package.sh --debug    takes the build that `make run` uses
-#   SCATTER_PROGRAMS              a folder that has the programs already
-#   PACKAGE_VERSION               another version than the workspace's, as Debian writes it: 0.1.0-1
-#   DEBFULLNAME, DEBEMAIL         who maintains the package
+#   scripts/package.sh --debug    uses the debug build
+#   SCATTER_PROGRAMS              a directory of prebuilt programs
+#   PACKAGE_VERSION               overrides the workspace version, in Debian's format: 0.1.0-1
+#   DEBFULLNAME, DEBEMAIL         the package maintainer
 #   SCATTER_CACHE                 where cargo-deb is kept if it has to be installed (default: ~/.cache/scatter)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
 servers=(node gateway admin)
-# What belongs to the package beside the programs.
+# Staging directory for sample settings, manual pages and shell completions.
 extras=dist/package
 
 say() { echo "package: $*" >&2; }
@@ -22,21 +22,21 @@ find_cargo_deb() {
     local found="$cache/tools/bin/cargo-deb"
     if [ ! -x "$found" ]; then
         say "installing cargo-deb into $cache/tools, once for this machine"
-        # A target directory of its own: the project's may be anywhere, and would keep what nobody needs again.
+        # Use a temporary target directory to keep this one-off build out of the project's.
         CARGO_TARGET_DIR=$(mktemp -d) cargo install --quiet --locked --root "$cache/tools" cargo-deb >&2 \
             || fail "cargo could not install cargo-deb"
     fi
     echo "$found"
 }
 
-# The sample with each default as a comment: a copy of it sets nothing but what its owner chose, so that defaults of later
-# releases hold. Only the folder for data is the package's own.
+# Writes the sample settings with every default commented out, so that a copy picks up the defaults of later releases.
+# Only the data directory is set.
 write_sample() {
     sed -e 's/^\([a-z_]* = \)/#\1/' -e 's|^#data_dir = .*|data_dir = "/var/lib/scatter"|' \
         "crates/$1/scatter-$1.sample.toml" >"$extras/etc/$1.sample.toml"
 }
 
-# Manual pages and completions, as the programs write them.
+# Generates the sample settings, manual pages and shell completions.
 write_extras() {
     local name program
     rm -rf "$extras"
@@ -62,7 +62,7 @@ write_extras
 cargo_deb=$(find_cargo_deb)
 options=(--package scatter-node --no-build --no-strip --output dist/
     --maintainer "${DEBFULLNAME:-Scatter} <${DEBEMAIL:-scatter@localhost}>")
-# What is not built for release is not to be carried far: packed loosely, it is ready sooner.
+# Debug packages are only used locally, so prefer fast compression.
 [ "${1:-}" != --debug ] || options+=(--fast)
 [ -z "${PACKAGE_VERSION:-}" ] || options+=(--deb-version "$PACKAGE_VERSION")
 "$cargo_deb" deb "${options[@]}"

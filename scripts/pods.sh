@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Installs, upgrades, scales and breaks the Helm chart on a real Kubernetes, under a load whose histories are checked.
 #
-#   scripts/pods.sh [SCENARIO...]    of k8s/tests/cluster/scenarios.py (default: all)
+#   scripts/pods.sh [SCENARIO...]    scenarios from k8s/tests/cluster/scenarios.py (default: all)
 #
-#   SCATTER_PROGRAMS    the folder with the four programs and scatter-churn (default: the debug build)
+#   SCATTER_PROGRAMS    the directory with the four programs and scatter-churn (default: the debug build)
 #
 # The script builds its own images, and has the requirements of scripts/kubernetes.sh. It removes the cluster when it
 # exits. A failed run leaves its logs in target/pods/logs.

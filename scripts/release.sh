@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds a release from git history, once per machine, and prints the folder that holds the result.
+# Builds a release from git history, once per machine, and prints the directory that holds the result.
 #
 #   scripts/release.sh COMMIT        its four programs, not optimized: for tests, not for benchmarks
 #   scripts/release.sh COMMIT doc    the rustdoc pages of its scatter-client
 #
 #   SCATTER_CACHE      where the result is kept (default: $XDG_CACHE_HOME/scatter or ~/.cache/scatter)
-#   CARGO_TARGET_DIR   the target folder whose third-party crates are reused (default: target)
+#   CARGO_TARGET_DIR   the target directory whose third-party crates are reused (default: target)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cache=$(realpath -m "${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}")/releases
@@ -13,7 +13,7 @@ work=$cache/work
 
 fail() { echo "release: $*" >&2; exit 1; }
 
-# Runs cargo on the release's sources. Intermediate files go to this checkout's target folder, where third-party crates
+# Runs cargo on the release's sources. Intermediate files go to this checkout's target directory, where third-party crates
 # are already compiled; final ones go to $work. Cargo names intermediate files by a hash that covers the profile but not
 # the checkout's path, so the release's crates get a profile that no other build uses. Otherwise they would replace
 # this checkout's crates.

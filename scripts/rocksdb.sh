@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# Compiles RocksDB once per machine and prints the folder that holds librocksdb.a.
+# Compiles RocksDB once per machine and prints the directory that holds librocksdb.a.
 #
-# Cargo would compile it for each profile and target directory, file by file. Most of that time goes into reading the
-# same headers hundreds of times, so the sources are joined here into a few parts of equal size, which takes a fifth of
-# it. The result lies in a folder of its own under the user's cache, and the workspace links it through ROCKSDB_LIB_DIR.
-# The folder's name carries the crate version and the processor, so an upgrade builds anew. If several ask at once,
-# one builds and the others wait; a build that was interrupted goes on with the parts that it has.
-#   SCATTER_CACHE   where to keep it (default: $XDG_CACHE_HOME/scatter or ~/.cache/scatter)
+# Cargo would compile RocksDB file by file for each profile and target directory, mostly re-parsing the same headers.
+# This script uses a unity build of a few equal parts, which takes a fifth of the time. The workspace links the cached
+# library through ROCKSDB_LIB_DIR. The cache key includes the crate version and the CPU architecture. Concurrent runs
+# wait for the first one. An interrupted build resumes from the finished parts.
+#   SCATTER_CACHE   the cache directory (default: $XDG_CACHE_HOME/scatter or ~/.cache/scatter)
 #   CXX             the C++ compiler (default: c++)
 set -euo pipefail
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -15,18 +14,20 @@ version=$(awk '/^name = "librocksdb-sys"$/ {getline; gsub(/[",]/, ""); print $3}
 [ -n "$version" ] || { echo "rocksdb: librocksdb-sys is not in Cargo.lock" >&2; exit 1; }
 place="$cache/rocksdb-$version-lz4-$(uname -m)"
 parts=8
-# Memory that a compiler may need for one part. GCC clears none of it away before it has taken `heap_kib`, which saves a tenth.
+# `part_mib` is the memory needed to compile one part. GCC collects no garbage until its heap reaches `heap_kib`, which
+# saves a tenth of the time.
 part_mib=2000
 heap_kib=1000000
-# The sources that an iterator passes for each row. They are a part of their own, inlined into each other far beyond the usual
-# bounds: a row then takes a quarter less time.
-iterator_sources="db/arena_wrapped_db_iter.cc db/db_iter.cc db/dbformat.cc db/wide/read_path_blob_resolver.cc table/merging_iterator.cc
-    table/block_based/block.cc table/block_based/block_based_table_iterator.cc util/cleanable.cc util/coding.cc util/comparator.cc util/status.cc"
+# The sources on an iterator's per-row path. They form one part with aggressive inlining, which cuts the time per row by
+# a quarter.
+iterator_sources="db/arena_wrapped_db_iter.cc db/db_iter.cc db/dbformat.cc db/wide/read_path_blob_resolver.cc
+    table/merging_iterator.cc table/block_based/block.cc table/block_based/block_based_table_iterator.cc
+    util/cleanable.cc util/coding.cc util/comparator.cc util/status.cc"
 
 say() { echo "rocksdb: $*" >&2; }
 fail() { say "$*"; exit 1; }
 
-# The folders of librocksdb-sys and lz4-sys, which cargo fetches with everything else that the build needs.
+# Fetches the crates, and sets `rocksdb` and `lz4` to the source directories of librocksdb-sys and lz4-sys.
 find_sources() {
     local host packages
     host=$(rustc -vV | sed -n 's/^host: //p')
@@ -38,8 +39,10 @@ find_sources() {
     [ -f "$lz4/lz4.h" ] || fail "the sources of lz4-sys are not where cargo says"
 }
 
-# What librocksdb-sys itself compiles them with, warnings aside. Its messages name source files, but not where this machine keeps them.
-# It goes into programs alone (-fPIE), so its functions may be inlined into each other; nothing reads its counters of single calls (PERF_CONTEXT).
+# Prints the compiler flags. They match those of librocksdb-sys, with these differences:
+# - Warnings are off, and local paths are stripped from messages.
+# - -fPIE allows more inlining. It is safe because the library is only linked into executables.
+# - PERF_CONTEXT is off, because nothing reads its per-call counters.
 flags() {
     cat <<FLAGS
 -std=c++20 -O2 -fPIE -ffunction-sections -fdata-sections -w -include cstdint --param ggc-min-heapsize=$heap_kib
@@ -51,17 +54,18 @@ FLAGS
     [ "$(uname -m)" != aarch64 ] || echo "-march=armv8-a+crc+aes+crypto"
 }
 
-# Joins the sources into parts of about the same number of bytes, and says how to make the library of them.
+# Groups the sources into parts of about equal size, and writes a Makefile that builds the library from them.
 write_parts() {
     local build=$1
     mkdir -p "$build"
     flags >"$build/flags.new"
-    # A part that was compiled otherwise is compiled again.
+    # Recompile all parts if the flags changed.
     if ! cmp -s "$build/flags.new" "$build/flags"; then
         rm -f "$build"/part-*
         mv "$build/flags.new" "$build/flags"
     fi
-    (cd "$rocksdb/rocksdb" && xargs -n 1 <<<"util/build_version.cc $iterator_sources" | grep -v -x -F -f - ../rocksdb_lib_sources.txt | xargs wc -c) \
+    (cd "$rocksdb/rocksdb" && xargs -n 1 <<<"util/build_version.cc $iterator_sources" \
+        | grep -v -x -F -f - ../rocksdb_lib_sources.txt | xargs wc -c) \
         | awk -v parts="$parts" -v build="$build" '
             $2 == "total" { next }
             { file[NR] = $2; bytes[NR] = $1; all += $1 }
@@ -88,7 +92,7 @@ part-iterator.o: INLINING = -fno-plt -fno-tree-slp-vectorize --param inline-unit
 MAKE
 }
 
-# As many compilers at a time as there are processors, and memory for.
+# Prints the number of parallel compiler jobs, limited by CPUs and available memory.
 jobs() {
     local processors mib
     processors=$(nproc)
@@ -98,7 +102,7 @@ jobs() {
     echo $((processors < most ? processors : most))
 }
 
-# Shows how far the build is: every second on a terminal, else a line for each part.
+# Shows the build's progress: every second on a terminal, otherwise one line per part.
 show_progress() {
     local build=$1 folder=$2 started=$SECONDS ready told=-1 all
     all=$(find "$folder" -name 'part-*.cc' | wc -l)
@@ -120,10 +124,10 @@ compile() {
     find_sources
     write_parts "$build"
     say "compiling RocksDB ${version#*+} once for this machine (about 4 minutes on two cores) into $place"
-    # Without the lock's descriptor: a compiler that outlives this script must not keep the lock.
+    # Close the lock's descriptor, so that a compiler that outlives this script does not hold the lock.
     env -u MAKEFLAGS -u MAKELEVEL make -C "$build" -j "$(jobs)" CXX="${CXX:-c++}" >"$place/build.log" 2>&1 9>&- &
     maker=$!
-    # make ends its compilers before it ends itself.
+    # make stops its compilers before it exits.
     trap 'kill "$maker" 2>/dev/null; wait "$maker"; exit 130' INT TERM HUP
     trap 'kill "$maker" 2>/dev/null || true' EXIT
     show_progress "$maker" "$build"
@@ -137,7 +141,7 @@ compile() {
 if [ ! -f "$place/librocksdb.a" ]; then
     mkdir -p "$place"
     exec 9>"$place/lock"
-    flock -n 9 || { say "another build of it is under way; waiting"; flock 9; }
+    flock -n 9 || { say "waiting for another build"; flock 9; }
     [ -f "$place/librocksdb.a" ] || compile
 fi
 echo "$place"

@@ -1,4 +1,4 @@
-"""The CI runner, with stand-in commands as steps."""
+"""Tests the CI runner, with stub commands as steps."""
 
 import re
 import subprocess

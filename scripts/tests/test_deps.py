@@ -1,4 +1,4 @@
-"""scripts/deps.sh, with stand-ins for the compilers of other systems."""
+"""Tests scripts/deps.sh with stubs that imitate the compilers of other systems."""
 
 import os
 import subprocess
