@@ -69,7 +69,7 @@ unified: build-tests ## Checks that `make run` and `make test` compile nothing t
 	    echo "unified: the above were compiled twice; crates/dev/unify/Cargo.toml lacks a feature"; exit 1; \
 	fi
 
-verify: fmt-check shellcheck clippy doc deny test ## Runs the checks that every change must pass, including the simulator
+verify: fmt-check shellcheck clippy doc deny test ## Runs the checks that every change must pass
 	@$(MAKE) loom
 	@$(MAKE) sim SEEDS=$(SEEDS)
 	@echo "verify: everything passed"

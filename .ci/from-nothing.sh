@@ -61,8 +61,8 @@ cp "$SCATTER_PROGRAMS"/{scatter-{node,gateway,admin},scatterctl} "\$CARGO_TARGET
 SH
 }
 
-# as_new COMMAND...: runs the command with empty home, cache and target directories, but the installed toolchains.
-as_new() {
+# as_new_user COMMAND...: runs the command with empty home, cache and target directories, but the installed toolchains.
+as_new_user() {
     local compiler=()
     [ "$mode" = full ] || compiler=("CXX=$scratch/bin/stand-in-c++")
     env -u XDG_CACHE_HOME -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC -u CARGO_TERM_COLOR -u MAKEFLAGS -u MAKELEVEL \
@@ -76,7 +76,7 @@ start() {
     local began=$SECONDS
     # Truncate the log before starting the background job, because it still has the previous run's ready message.
     : >"$scratch/run.log"
-    as_new make run >>"$scratch/run.log" 2>&1 &
+    as_new_user make run >>"$scratch/run.log" 2>&1 &
     running=$!
     until grep -q '^Scatter is ready' "$scratch/run.log"; do
         kill -0 "$running" 2>/dev/null || fail "make run exited"
@@ -87,7 +87,7 @@ start() {
 }
 
 # Waits for `make run` to exit and returns its exit code.
-code_at_end() {
+wait_for_exit() {
     local code=0
     wait "$running" || code=$?
     running=
@@ -107,18 +107,18 @@ start
 [ "$(curl -s -o /dev/null -w '%{http_code}' -X PUT --data hello "$gateway/v1/kv/greeting")" = 201 ] \
     || fail "the first PUT failed"
 kill -TERM "$(cat "$scratch/data/run.pid")"
-code_at_end || fail "make run did not exit cleanly on SIGTERM"
+wait_for_exit || fail "make run did not exit cleanly on SIGTERM"
 
 start
 [ "$(curl -s "$gateway/v1/kv/greeting")" = hello ] || fail "the second run does not find the data of the first"
 for file in "$scratch"/data/{node-1,node-2,node-3,gateway,admin}.pid; do kill -KILL "$(cat "$file")"; done
-if code_at_end; then fail "make run exited with 0 although all programs were killed"; fi
+if wait_for_exit; then fail "make run exited with 0 although all programs were killed"; fi
 grep -q 'nothing is left running' "$scratch/run.log" || fail "make run did not report that all programs exited"
 if grep -i 'unbound variable' "$scratch/run.log"; then fail "a script used an unbound variable"; fi
 
 if [ "$mode" = full ]; then
     began=$SECONDS
-    as_new make test || fail "make test failed"
+    as_new_user make test || fail "make test failed"
     say "tests done $((SECONDS - began)) s after make test"
 fi
 say "passed"

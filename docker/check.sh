@@ -37,54 +37,54 @@ check_content() {
 enter() {
     local name=$1 settings
     shift
-    mapfile -t settings <"$world/$name.env"
-    exec env -i "${settings[@]}" "${also[@]}" chroot --userspec=65532:65532 --groups= "$world/$name" "$name" "$@"
+    mapfile -t settings <"$roots/$name.env"
+    exec env -i "${settings[@]}" "${extra_env[@]}" chroot --userspec=65532:65532 --groups= "$roots/$name" "$name" "$@"
 }
 
 # Waits until the program passes its readiness check.
 wait_ready() {
-    local name=$1 began=$SECONDS said
-    until said=$(enter "$name" --check ready 2>&1); do
+    local name=$1 began=$SECONDS output
+    until output=$(enter "$name" --check ready 2>&1); do
         [ $((SECONDS - began)) -lt $limit ] \
-            || fail "$name is not ready after $limit s: $said; $(tail -n 3 "$world/$name.log")"
+            || fail "$name is not ready after $limit s: $output; $(tail -n 3 "$roots/$name.log")"
         sleep 0.2
     done
 }
 
 # Starts a cluster from the images, then writes and reads a key. Runs in private namespaces.
 make_cluster() {
-    local name also=() pids=() pid said
+    local name extra_env=() pids=() pid output
     ip link set lo up
     for name in "${images[@]}"; do
-        mount --bind "$world/$name" "$world/$name"
+        mount --bind "$roots/$name" "$roots/$name"
         # Container engines also create this mount point.
-        mkdir -p "$world/$name/proc"
-        mount -t proc proc "$world/$name/proc"
-        mount -o remount,bind,ro "$world/$name"
+        mkdir -p "$roots/$name/proc"
+        mount -t proc proc "$roots/$name/proc"
+        mount -o remount,bind,ro "$roots/$name"
     done
-    mount -t tmpfs -o uid=65532,gid=65532,mode=0700 tmpfs "$world/scatter-node/var/lib/scatter"
-    ! touch "$world/scatter-node/tmp/x" 2>/dev/null || fail "the test setup failed: the root is writable"
+    mount -t tmpfs -o uid=65532,gid=65532,mode=0700 tmpfs "$roots/scatter-node/var/lib/scatter"
+    ! touch "$roots/scatter-node/tmp/x" 2>/dev/null || fail "the test setup failed: the root is writable"
 
-    if said=$(enter scatter-node --check live 2>&1); then fail "--check live succeeded without a running node"; fi
-    [ "$(wc -l <<<"$said")" = 1 ] || fail "--check without a node printed more than one line: $said"
+    if output=$(enter scatter-node --check live 2>&1); then fail "--check live succeeded without a running node"; fi
+    [ "$(wc -l <<<"$output")" = 1 ] || fail "--check without a node printed more than one line: $output"
     for name in scatter-node scatter-gateway scatter-admin; do
-        also=(SCATTER_CLUSTER__SEEDS=127.0.0.1:7000)
-        [ "$name" != scatter-node ] || also+=(SCATTER_CLUSTER__FOUNDERS=127.0.0.1:7000)
-        (enter "$name") >"$world/$name.log" 2>&1 &
+        extra_env=(SCATTER_CLUSTER__SEEDS=127.0.0.1:7000)
+        [ "$name" != scatter-node ] || extra_env+=(SCATTER_CLUSTER__FOUNDERS=127.0.0.1:7000)
+        (enter "$name") >"$roots/$name.log" 2>&1 &
         pids+=($!)
     done
-    also=()
+    extra_env=()
     for name in scatter-node scatter-gateway scatter-admin; do wait_ready "$name"; done
     (enter scatterctl put greeting hello) >/dev/null
-    said=$(enter scatterctl get greeting)
-    [ "$said" = hello ] || fail "the value read differs from the value written: $said"
+    output=$(enter scatterctl get greeting)
+    [ "$output" = hello ] || fail "the value read differs from the value written: $output"
     for pid in "${pids[@]}"; do kill -TERM "$pid"; done
-    for pid in "${pids[@]}"; do wait "$pid" || fail "a program did not exit cleanly: $(tail -n 3 "$world"/*.log)"; done
+    for pid in "${pids[@]}"; do wait "$pid" || fail "a program did not exit cleanly: $(tail -n 3 "$roots"/*.log)"; done
 }
 
 main() {
     local version=$1 runtime=$2 name container base
-    world=$(mktemp -d)
+    roots=$(mktemp -d)
     containers=()
     trap clean EXIT
     container=$(buildah from --pull-never "$runtime")
@@ -93,18 +93,18 @@ main() {
     for name in "${images[@]}"; do
         container=$(buildah from --pull-never "$name:$version")
         containers+=("$container")
-        ln -s "$(buildah mount "$container")" "$world/$name"
-        check_content "$name" "$version" "$world/$name/" "$base"
-        config "$name:$version" 'range .OCIv1.Config.Env}}{{println .}}{{end' | sed '/^$/d' >"$world/$name.env"
+        ln -s "$(buildah mount "$container")" "$roots/$name"
+        check_content "$name" "$version" "$roots/$name/" "$base"
+        config "$name:$version" 'range .OCIv1.Config.Env}}{{println .}}{{end' | sed '/^$/d' >"$roots/$name.env"
     done
-    export world
+    export roots
     unshare --net --mount --pid --fork --kill-child "$0" --inside
     say "all four programs run as user 65532 on a read-only root, without a shell"
 }
 
 clean() {
     [ ${#containers[@]} = 0 ] || buildah rm "${containers[@]}" >/dev/null
-    rm -rf "$world"
+    rm -rf "$roots"
 }
 
 if [ "${1:-}" = --inside ]; then make_cluster; else main "$@"; fi

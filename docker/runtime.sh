@@ -23,7 +23,8 @@ cd "$debian"
 # Copy only libraries, licences and release files. Omit executables and the build host's name and DNS settings.
 find lib lib64 usr/lib usr/share/common-licenses usr/share/doc etc/os-release etc/debian_version etc/host.conf \
     \( -path '*/gconv' -o -path '*/audit' \) -prune -o \
-    \( -name '*.so.*' -o -name '*-release' -o -path '*/common-licenses/*' -o -name copyright -o -path 'etc/*' \) -print0 \
+    \( -name '*.so.*' -o -name '*-release' -o -path '*/common-licenses/*' -o -name copyright -o -path 'etc/*' \) \
+    -print0 \
     | tar --create --null --files-from=- | tar --extract --directory="$root"
 echo 'hosts: files dns' >"$root/etc/nsswitch.conf"
 printf 'root:x:0:0:root:/:/sbin/nologin\nscatter:x:65532:65532:scatter:/:/sbin/nologin\n' >"$root/etc/passwd"

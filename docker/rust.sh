@@ -16,7 +16,8 @@ cp /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/"
 rust=$(rustc --print sysroot)
 mkdir -p "$root/usr/local/lib"
 cp -a "$rust"/bin "$root/usr/local/"
-tar --create --directory="$rust/lib" --exclude=rustlib/src --exclude='*.log' . | tar --extract --directory="$root/usr/local/lib"
+tar --create --directory="$rust/lib" --exclude=rustlib/src --exclude='*.log' . \
+    | tar --extract --directory="$root/usr/local/lib"
 mkdir -p "$(dirname "$file")"
 tar --create --file="$file.new" --directory="$root" --exclude='./dev/*' --numeric-owner .
 mv "$file.new" "$file"

@@ -8,7 +8,7 @@
 #   scatter-setup ctl ARGUMENT...   runs scatterctl as the operator
 #   SECURITY                        off, allow or require (default: unchanged, or require for a new cluster)
 set -eu
-own=/authority
+authority=/authority
 programs="node gateway admin"
 user=65532
 # The user of Prometheus' image.
@@ -40,13 +40,14 @@ make_files() {
     hosts="--host gateway-1 --host gateway-2 --host admin"
     hosts="$hosts --host node-1 --host node-2 --host node-3 --host node-4 --host node-5"
     # shellcheck disable=SC2086 # Several arguments.
-    [ -f $own/authority.pem ] || scatterctl certs new --dir $own $hosts
+    [ -f $authority/authority.pem ] || scatterctl certs new --dir $authority $hosts
     for program in $programs; do
         # shellcheck disable=SC2086 # Several arguments.
-        [ -n "$(find "$own/$program.pem" -mtime -243 2>/dev/null)" ] || scatterctl certs sign "$program" --dir $own $hosts
+        [ -n "$(find "$authority/$program.pem" -mtime -243 2>/dev/null)" ] \
+            || scatterctl certs sign "$program" --dir $authority $hosts
     done
     # The tokens last as long as the CA certificate, because they could otherwise expire without warning.
-    [ -f $own/auth.toml ] || scatterctl auth new --dir $own --days 3650
+    [ -f $authority/auth.toml ] || scatterctl auth new --dir $authority --days 3650
 }
 
 # targets JOB ADDRESS...: writes a Prometheus target file.
@@ -57,7 +58,7 @@ targets() {
         | put $nobody "/files/prometheus/$job.yaml"
 }
 
-hand_out() {
+distribute_files() {
     mode=$(find_mode)
     case $mode in
         off) auth=off scheme=http ;;
@@ -68,7 +69,7 @@ hand_out() {
     make_files
     for program in $programs; do
         for file in authority.pem revoked.pem auth.toml "$program.key" "$program.pem"; do
-            put $user "/files/$program/$file" <"$own/$file"
+            put $user "/files/$program/$file" <"$authority/$file"
         done
         put $user "/files/$program/settings.toml" <<TOML
 [tls]
@@ -83,12 +84,12 @@ mode = "$auth"
 file = "/etc/scatter/auth.toml"
 TOML
     done
-    put $user /files/ctl/authority.pem <$own/authority.pem
-    put $user /files/ctl/operator.token <$own/operator.token
+    put $user /files/ctl/authority.pem <$authority/authority.pem
+    put $user /files/ctl/operator.token <$authority/operator.token
     echo $scheme | put $user /files/ctl/scheme
-    put $nobody /files/prometheus/authority.pem <$own/authority.pem
+    put $nobody /files/prometheus/authority.pem <$authority/authority.pem
     # Without TLS, Prometheus gets a dummy token, because it would send the real one in plain text.
-    if [ "$mode" = off ]; then echo none; else cat $own/prometheus.token; fi \
+    if [ "$mode" = off ]; then echo none; else cat $authority/prometheus.token; fi \
         | put $nobody /files/prometheus/prometheus.token
     targets node node-1:7100 node-2:7100 node-3:7100 node-4:7100 node-5:7100
     targets gateway gateway-1:8080 gateway-2:8080
@@ -98,14 +99,14 @@ TOML
 }
 
 case ${1:-} in
-    "") hand_out ;;
-    show) cat "$own/${2:?missing file name}" ;;
+    "") distribute_files ;;
+    show) cat "$authority/${2:?missing file name}" ;;
     callers)
-        cat >$own/auth.new.toml
-        [ -s $own/auth.new.toml ] || fail "standard input is empty"
-        scatterctl auth check $own/auth.new.toml
-        mv $own/auth.new.toml $own/auth.toml
-        for program in $programs; do put $user "/files/$program/auth.toml" <$own/auth.toml; done
+        cat >$authority/auth.new.toml
+        [ -s $authority/auth.new.toml ] || fail "standard input is empty"
+        scatterctl auth check $authority/auth.new.toml
+        mv $authority/auth.new.toml $authority/auth.toml
+        for program in $programs; do put $user "/files/$program/auth.toml" <$authority/auth.toml; done
         ;;
     ctl)
         shift
@@ -113,7 +114,8 @@ case ${1:-} in
         scheme=$(cat /etc/scatter/scheme)
         export SCATTER_GATEWAY="${SCATTER_GATEWAY:-$scheme://gateway-1:8080}"
         export SCATTER_ADMIN="${SCATTER_ADMIN:-$scheme://admin:8081}"
-        [ "$scheme" = http ] || export SCATTER_AUTHORITY=/etc/scatter/authority.pem SCATTER_TOKEN_FILE=/etc/scatter/operator.token
+        [ "$scheme" = http ] \
+            || export SCATTER_AUTHORITY=/etc/scatter/authority.pem SCATTER_TOKEN_FILE=/etc/scatter/operator.token
         exec scatterctl "$@"
         ;;
     *) fail "usage: scatter-setup [show FILE | callers | ctl ARGUMENT...]" ;;

@@ -19,10 +19,10 @@ machines=(1 2 3)
 founders='["127.0.0.1:7000", "127.0.0.2:7000", "127.0.0.3:7000"]'
 # Seconds to wait for a machine to start or the cluster to become healthy.
 limit=300
-declare -A keeper=() leader=()
+declare -A nspawn_pid=() init_pid=()
 # Each machine needs its own cgroup, or the machines would kill each other's processes. The host's systemd creates the
 # cgroups if it is running. Otherwise this script does.
-groups=()
+cgroups=()
 registered=(--register=no)
 [ -d /run/systemd/system ] || registered+=(--keep-unit)
 network=
@@ -36,7 +36,7 @@ say() { echo "package test: $*"; }
 fail() {
     say "$*"
     local i
-    for i in "${!leader[@]}"; do
+    for i in "${!init_pid[@]}"; do
         say "journal of machine $i:"
         on "$i" journalctl --no-pager -q -n 30 -u 'scatter-*' || true
     done
@@ -74,10 +74,10 @@ make_base() {
 # Shuts the machines down, then deletes their disks.
 clean() {
     local i
-    for i in "${!keeper[@]}"; do kill -TERM "${keeper[$i]}" 2>/dev/null || true; done
-    for i in "${!keeper[@]}"; do wait "${keeper[$i]}" 2>/dev/null || true; done
+    for i in "${!nspawn_pid[@]}"; do kill -TERM "${nspawn_pid[$i]}" 2>/dev/null || true; done
+    for i in "${!nspawn_pid[@]}"; do wait "${nspawn_pid[$i]}" 2>/dev/null || true; done
     [ -z "$network" ] || kill "$network" 2>/dev/null || true
-    [ ${#groups[@]} = 0 ] || find "${groups[@]}" -depth -type d -exec rmdir {} \; || true
+    [ ${#cgroups[@]} = 0 ] || find "${cgroups[@]}" -depth -type d -exec rmdir {} \; || true
     rm -rf --one-file-system "$work"
 }
 trap clean EXIT
@@ -104,25 +104,25 @@ until_true() {
 
 # on MACHINE COMMAND...: runs the command as root on the machine.
 on() {
-    local pid=${leader[$1]}
+    local pid=${init_pid[$1]}
     shift
     nsenter --target "$pid" --mount --uts --ipc --net --pid --cgroup --root --wd -- \
         env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 DEBIAN_FRONTEND=noninteractive "${access[@]}" "$@"
 }
 
 is_up() {
-    leader[$1]=$(pgrep -P "${keeper[$1]}" | head -n 1)
-    [ -n "${leader[$1]}" ] && on "$1" systemctl is-system-running 2>/dev/null | grep -q -E 'running|degraded'
+    init_pid[$1]=$(pgrep -P "${nspawn_pid[$1]}" | head -n 1)
+    [ -n "${init_pid[$1]}" ] && on "$1" systemctl is-system-running 2>/dev/null | grep -q -E 'running|degraded'
 }
 
-make_groups() {
+make_cgroups() {
     local one
     [ ! -d /run/systemd/system ] || return 0
     # These paths cover the cgroup v2, v1 and hybrid layouts.
     for one in /sys/fs/cgroup{,/systemd,/unified}; do
         if [ -f "$one/cgroup.procs" ]; then
             mkdir "$one/$1"
-            groups+=("$one/$1")
+            cgroups+=("$one/$1")
         fi
     done
 }
@@ -131,7 +131,7 @@ make_groups() {
 start_in() {
     local name=$1 one
     shift
-    for one in "${groups[@]}"; do
+    for one in "${cgroups[@]}"; do
         [ "${one##*/}" != "$name" ] || echo "$BASHPID" >"$one/cgroup.procs"
     done
     exec "$@"
@@ -143,10 +143,10 @@ start_machine() {
     tar -C "$disk" -xf "$base" --exclude='./dev/*'
     cp "$before" "$disk/root/before.deb"
     cp "$after" "$disk/root/after.deb"
-    make_groups "$name"
+    make_cgroups "$name"
     start_in "$name" systemd-nspawn --quiet "${registered[@]}" --machine="$name" --directory="$disk" --boot \
         --network-namespace-path="/proc/$network/ns/net" --console=read-only </dev/null >"$work/console-$i" 2>&1 &
-    keeper[$i]=$!
+    nspawn_pid[$i]=$!
 }
 
 # configure MACHINE: writes node.toml as an operator would.
@@ -167,7 +167,7 @@ TOML
 }
 
 is_active() { on "$1" systemctl --quiet is-active "$2"; }
-is_whole() { on 1 scatterctl --timeout 5s ring --check >/dev/null 2>&1; }
+is_healthy() { on 1 scatterctl --timeout 5s ring --check >/dev/null 2>&1; }
 version_on() { on "$1" dpkg-query --show scatter | cut -f 2; }
 reads() { [ "$(on "$1" scatterctl get greeting)" = hello ] || fail "machine $1 cannot read the key"; }
 
@@ -177,7 +177,7 @@ install_on() {
 }
 
 # Copies credentials from the first machine before the installation, as described in docs/how-to/debian.md.
-give_files() {
+copy_credentials() {
     local i=$1
     on 1 scatterctl certs sign node --dir /etc/scatter/authority --out "node-$i" --host "127.0.0.$i" >/dev/null
     on "$i" mkdir -p -m 0700 /etc/scatter/security
@@ -197,12 +197,12 @@ install_everywhere() {
         fail "a new installation is unprotected"
     fi
     for i in "${machines[@]:1}"; do
-        [ ${#access[@]} = 0 ] || give_files "$i"
+        [ ${#access[@]} = 0 ] || copy_credentials "$i"
         install_on "$i" before
     done
 }
 
-is_closed() {
+check_secured() {
     local code=0
     [ ${#access[@]} != 0 ] || return 0
     on 2 env -u SCATTER_TOKEN scatterctl get greeting 2>/dev/null || code=$?
@@ -217,7 +217,7 @@ is_closed() {
 }
 
 # Upgrades machine 3 as a one-node cluster, set up like a release without security support.
-an_open_one_stays_open() {
+upgrade_keeps_security_off() {
     access=()
     install_on 3 before
     on 3 sh -c 'rm -rf /etc/scatter/*.env /etc/scatter/security /etc/scatter/authority'
@@ -240,7 +240,7 @@ nothing_runs_without_settings() {
     done
 }
 
-wrong_settings_are_told_once() {
+invalid_settings_are_not_retried() {
     on 1 sh -c "echo 'node.zon = 1' >/etc/scatter/node.toml"
     if on 1 systemctl start scatter-node 2>/dev/null; then fail "the node starts with a setting that does not exist"; fi
     on 1 systemctl --quiet is-failed scatter-node || fail "systemd restarts the node despite invalid settings"
@@ -248,7 +248,7 @@ wrong_settings_are_told_once() {
         || fail "the journal does not name the invalid setting"
 }
 
-files_are_good() {
+check_installed_files() {
     local name
     on 1 systemd-analyze verify --man=no /usr/lib/systemd/system/scatter-{node,gateway,admin}.service \
         || fail "the units are invalid"
@@ -265,13 +265,13 @@ files_are_good() {
     done
 }
 
-become_a_cluster() {
+form_cluster() {
     local i
     for i in "${machines[@]}"; do configure "$i"; done
     on 1 sh -c "echo 'cluster.seeds = $founders' | tee /etc/scatter/gateway.toml >/etc/scatter/admin.toml"
     for i in "${machines[@]}"; do on "$i" systemctl enable --quiet --now scatter-node; done
     on 1 systemctl enable --quiet --now scatter-gateway scatter-admin
-    until_true "the ring is healthy" is_whole
+    until_true "the ring is healthy" is_healthy
     on 2 scatterctl put greeting hello >/dev/null
     reads 3
 }
@@ -283,7 +283,7 @@ upgrade() {
         || { cat "$work/upgrade-$i"; fail "the upgrade failed"; }
     [ "$(on "$i" systemctl show --property MainPID --value scatter-node)" != "$old" ] \
         || fail "machine $i runs the old program"
-    until_true "the ring is healthy after the upgrade of machine $i" is_whole
+    until_true "the ring is healthy after the upgrade of machine $i" is_healthy
     reads "$i"
 }
 
@@ -317,16 +317,16 @@ for i in "${machines[@]}"; do until_true "machine $i has started" is_up "$i"; do
 install_everywhere
 say "installed $(version_on 1) on three machines"
 nothing_runs_without_settings
-files_are_good
-wrong_settings_are_told_once
-become_a_cluster
+check_installed_files
+invalid_settings_are_not_retried
+form_cluster
 say "formed a three-node cluster; wrote and read a key"
 for i in "${machines[@]}"; do upgrade "$i"; done
-is_closed
+check_secured
 reload_keeps_the_process
 say "upgraded each machine to $(version_on 1); the key is still readable"
 remove_and_purge
 say "removed and purged the package on machine 3; the cluster still serves"
-an_open_one_stays_open
+upgrade_keeps_security_off
 say "an upgrade left security off"
 say "passed"

@@ -18,7 +18,7 @@ services=(node-{1..5} gateway-1 gateway-2 admin)
 # Seconds to wait for a container or the ring to become healthy.
 limit=180
 # Number of successful reads, and of successful writes, that shows that the cluster is serving.
-enough=200
+min_successes=200
 
 say() { echo "containers: $*"; }
 fail() { say "$*" >&2; exit 1; }
@@ -69,27 +69,27 @@ start_all() {
 
 setup() { compose run --rm -T setup "$@"; }
 
-ask_admin() {
+admin_get() {
     curl --silent --fail --max-time 10 --cacert "$scratch/authority.pem" -H "@$scratch/operator.header" \
         "https://127.0.0.1:$ADMIN_PORT$1"
 }
 
-# answers STATUS SCHEME [CURL_ARGUMENT...]: succeeds if a GET of the key `greeting` returns STATUS.
-answers() {
+# returns_status STATUS SCHEME [CURL_ARGUMENT...]: succeeds if a GET of the key `greeting` returns STATUS.
+returns_status() {
     [ "$(curl --silent --max-time 10 --output /dev/null --write-out '%{http_code}' --cacert "$scratch/authority.pem" \
         "${@:3}" "$2://127.0.0.1:$GATEWAY_1_PORT/v1/kv/greeting")" = "$1" ]
 }
 
-is_well() { [[ $(ask_admin /v1/ring) == *'"problems":[]'* ]]; }
+ring_is_healthy() { [[ $(admin_get /v1/ring) == *'"problems":[]'* ]]; }
 
 # quietly COMMAND...: shows the command's output only if it fails.
-quietly() { "$@" >"$scratch/said" 2>&1 || { cat "$scratch/said" >&2; fail "failed: $*"; }; }
+quietly() { "$@" >"$scratch/output" 2>&1 || { cat "$scratch/output" >&2; fail "failed: $*"; }; }
 
 # Waits until requests succeed, then prints the request counts since the previous call.
-go_on() {
+check_serving() {
     local counts
-    echo "$enough" >&"$ask"
-    read -r counts <&"$hear" || fail "$1, and clients are not served any more"
+    echo "$min_successes" >&"$to_checker"
+    read -r counts <&"$from_checker" || fail "$1, and clients are not served any more"
     say "$1, and clients are served: $counts"
 }
 
@@ -102,33 +102,33 @@ find_leader() {
 
 kill_leader() {
     quietly compose kill -s KILL "$victim"
-    go_on "$victim is killed"
+    check_serving "$victim is killed"
     quietly compose up --detach --no-build "$victim"
 }
 
 pause_leader() {
     quietly compose pause "$victim"
-    go_on "$victim is paused"
+    check_serving "$victim is paused"
     quietly compose unpause "$victim"
 }
 
-cut_off_leader() {
+disconnect_leader() {
     local network=${COMPOSE_PROJECT_NAME}_default
     quietly docker network disconnect "$network" "$(container "$victim")"
-    go_on "$victim is disconnected"
+    check_serving "$victim is disconnected"
     # Docker does not restore the DNS alias on reconnect.
     quietly docker network connect --alias "$victim" "$network" "$(container "$victim")"
 }
 
-do_harm() {
-    local harm victim
-    for harm in kill_leader pause_leader cut_off_leader; do
+inject_faults() {
+    local fault victim
+    for fault in kill_leader pause_leader disconnect_leader; do
         await "a group has a leader" find_leader
-        "$harm"
+        "$fault"
         await "$victim is healthy again" is_healthy "$victim"
-        await "the ring is healthy" is_well
+        await "the ring is healthy" ring_is_healthy
     done
-    go_on "the cluster has recovered"
+    check_serving "the cluster has recovered"
 }
 
 # Recreates all containers while the clients keep sending requests.
@@ -136,7 +136,7 @@ remove_and_start() {
     quietly compose down --timeout 20
     say "all containers are removed, their volumes stay"
     start_all
-    go_on "all containers are recreated"
+    check_serving "all containers are recreated"
 }
 
 fetch_files() {
@@ -146,20 +146,20 @@ fetch_files() {
     done
 }
 
-is_closed() {
-    answers 400 http || fail "plain HTTP was accepted"
-    answers 401 https || fail "a request without a token was not rejected"
-    await "a read with a token succeeds" answers 200 https -H "@$scratch/app.header"
+check_secured() {
+    returns_status 400 http || fail "plain HTTP was accepted"
+    returns_status 401 https || fail "a request without a token was not rejected"
+    await "a read with a token succeeds" returns_status 200 https -H "@$scratch/app.header"
 }
 
 # Checks that an invalid auth file is rejected, and that a user can be added and removed without a restart.
-change_callers() {
+change_users() {
     setup show auth.toml >"$scratch/auth.toml" 2>/dev/null
     if echo '[rol.data]' | setup callers >/dev/null 2>&1; then fail "an invalid auth file was accepted"; fi
     printf '[who.anyone]\nroles = ["data"]\n' | cat "$scratch/auth.toml" - | quietly setup callers
-    await "anonymous reads succeed" answers 200 https
+    await "anonymous reads succeed" returns_status 200 https
     quietly setup callers <"$scratch/auth.toml"
-    await "anonymous reads are rejected" answers 401 https
+    await "anonymous reads are rejected" returns_status 401 https
 }
 
 # Starts a proxy in front of each gateway and appends its address to `addresses`.
@@ -174,18 +174,18 @@ start_proxies() {
     done
 }
 
-upgrade_from_open() {
+upgrade_unprotected() {
     quietly compose down --timeout 20
     quietly docker volume rm "$COMPOSE_PROJECT_NAME"_{authority,{node,gateway,admin,ctl,prometheus}-files}
     start_all
-    await "a client without TLS and token reads" answers 200 http
+    await "a client without TLS and token reads" returns_status 200 http
     quietly compose run --rm -T ctl get greeting
     say "security stays off for existing data without certificates"
     SECURITY=require start_all
     fetch_files
-    is_closed
+    check_secured
     quietly setup
-    grep -q "security is 'require'" "$scratch/said" || fail "the security mode was not saved"
+    grep -q "security is 'require'" "$scratch/output" || fail "the security mode was not saved"
     say "SECURITY=require secures the cluster, and the mode is saved"
 }
 
@@ -193,7 +193,7 @@ clean() {
     local code=$?
     trap - EXIT
     [ "$code" = 0 ] || compose logs --tail 15 >&2 || true
-    [ -z "${judge:-}" ] || kill "$judge" 2>/dev/null || true
+    [ -z "${checker_pid:-}" ] || kill "$checker_pid" 2>/dev/null || true
     [ ${#proxies[@]} = 0 ] || kill "${proxies[@]}" 2>/dev/null || true
     compose down --volumes --remove-orphans --timeout 20 >/dev/null 2>&1 || true
     rm -rf "$scratch"
@@ -210,21 +210,21 @@ for name in GATEWAY_1_PORT GATEWAY_2_PORT ADMIN_PORT; do take_port "$name"; done
 start_all
 fetch_files
 quietly compose run --rm -T ctl put greeting hello
-is_closed
-change_callers
+check_secured
+change_users
 addresses=()
 start_proxies
-mkfifo "$scratch/ask" "$scratch/hear"
-"$clients" judge "${addresses[@]}" <"$scratch/ask" >"$scratch/hear" &
-judge=$!
-exec {ask}>"$scratch/ask" {hear}<"$scratch/hear"
-go_on "no fault is injected yet"
-do_harm
+mkfifo "$scratch/to_checker" "$scratch/from_checker"
+"$clients" judge "${addresses[@]}" <"$scratch/to_checker" >"$scratch/from_checker" &
+checker_pid=$!
+exec {to_checker}>"$scratch/to_checker" {from_checker}<"$scratch/from_checker"
+check_serving "no fault is injected yet"
+inject_faults
 remove_and_start
 # Closing the checker's input stops the clients and triggers a final read of every key.
-exec {ask}>&-
-cat <&"$hear"
-wait "$judge" || fail "the clients' histories failed the check"
-judge=
-upgrade_from_open
+exec {to_checker}>&-
+cat <&"$from_checker"
+wait "$checker_pid" || fail "the clients' histories failed the check"
+checker_pid=
+upgrade_unprotected
 say "PASSED in $SECONDS s"

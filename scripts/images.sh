@@ -29,10 +29,10 @@ fail() { say "$*"; exit 1; }
 
 # base NAME IMAGE: prints the name of a base image. Pulls IMAGE if given, or else builds one with docker/NAME.sh.
 base() {
-    local name=$1 given=$2 file=$cache/images/$1.tar container said
+    local name=$1 given=$2 file=$cache/images/$1.tar container output
     if [ -n "$given" ]; then
-        said=$(buildah pull --quiet --policy missing "$given" 2>&1) \
-            || fail "there is no image $given: $(tail -n 1 <<<"$said")"
+        output=$(buildah pull --quiet --policy missing "$given" 2>&1) \
+            || fail "there is no image $given: $(tail -n 1 <<<"$output")"
         echo "$given"
         return
     fi

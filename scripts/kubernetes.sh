@@ -14,8 +14,8 @@
 #
 # The cluster has its own Linux namespaces and no route out, so it cannot pull images. It does not change this
 # machine's packet filters, mounts, kernel settings or container engine. It needs root, cgroup v1, gcc and openssl;
-# scripts/tools.sh fetches the rest. Network policies are not enforced. Volumes are directories without a size limit, and
-# each can be claimed once.
+# scripts/tools.sh fetches the rest. Network policies are not enforced. Volumes are directories without a size limit,
+# and each can be claimed once.
 set -euo pipefail
 self=$(realpath "$0")
 cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-${HOME:-}/.cache}/scatter}

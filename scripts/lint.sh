@@ -53,8 +53,8 @@ install_javascript_tools() {
     export CONDA_PREFIX=$prefix PATH=$prefix/bin:$PATH
 }
 
-# The scripts of the admin page share one global scope. Therefore tsc reads a whole directory, with exempt files marked in
-# a copy, and Biome, which sees one file at a time, does not look for unused variables there.
+# The scripts of the admin page share one global scope. Therefore tsc reads a whole directory, with exempt files marked
+# in a copy, and Biome, which sees one file at a time, does not look for unused variables there.
 lint_javascript() {
     local new file folder sources patterns=('*.js' '*.mjs' '*.cjs')
     mapfile -t new < <(new_files "${patterns[@]}")

@@ -13,10 +13,10 @@ work=$cache/work
 
 fail() { echo "release: $*" >&2; exit 1; }
 
-# Runs cargo on the release's sources. Intermediate files go to this checkout's target directory, where third-party crates
-# are already compiled; final ones go to $work. Cargo names intermediate files by a hash that covers the profile but not
-# the checkout's path, so the release's crates get a profile that no other build uses. Otherwise they would replace
-# this checkout's crates.
+# Runs cargo on the release's sources. Intermediate files go to this checkout's target directory, where third-party
+# crates are already compiled; final ones go to $work. Cargo names intermediate files by a hash that covers the profile
+# but not the checkout's path, so the release's crates get a profile that no other build uses. Otherwise they would
+# replace this checkout's crates.
 release_cargo() {
     local package setting profile=()
     while read -r package; do

@@ -12,7 +12,7 @@ top=$(cd "$(dirname "$0")/.." && pwd)
 cache=${SCATTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/scatter}
 version=$(awk '/^name = "librocksdb-sys"$/ {getline; gsub(/[",]/, ""); print $3}' "$top/Cargo.lock")
 [ -n "$version" ] || { echo "rocksdb: librocksdb-sys is not in Cargo.lock" >&2; exit 1; }
-place="$cache/rocksdb-$version-lz4-$(uname -m)"
+lib_dir="$cache/rocksdb-$version-lz4-$(uname -m)"
 parts=8
 # `part_mib` is the memory needed to compile one part. GCC collects no garbage until its heap reaches `heap_kib`, which
 # saves a tenth of the time.
@@ -84,7 +84,8 @@ write_parts() {
 librocksdb.a: $(patsubst %.cc,%.o,$(wildcard part-*.cc))
 	rm -f $@
 	ar crs $@ $^
-part-iterator.o: INLINING = -fno-plt -fno-tree-slp-vectorize --param inline-unit-growth=300 --param large-function-growth=400 \
+part-iterator.o: INLINING = -fno-plt -fno-tree-slp-vectorize --param inline-unit-growth=300 \
+	--param large-function-growth=400 \
 	--param max-inline-insns-single=400 --param max-inline-insns-auto=200
 %.o: %.cc
 	$(CXX) @flags $(INLINING) -c $< -o $@.new
@@ -97,22 +98,22 @@ jobs() {
     local processors mib
     processors=$(nproc)
     mib=$(awk '/^MemAvailable:/ {print int($2 / 1024)}' /proc/meminfo)
-    local most=$((mib / part_mib))
-    [ "$most" -ge 1 ] || most=1
-    echo $((processors < most ? processors : most))
+    local max_jobs=$((mib / part_mib))
+    [ "$max_jobs" -ge 1 ] || max_jobs=1
+    echo $((processors < max_jobs ? processors : max_jobs))
 }
 
 # Shows the build's progress: every second on a terminal, otherwise one line per part.
 show_progress() {
-    local build=$1 folder=$2 started=$SECONDS ready told=-1 all
+    local build=$1 folder=$2 started=$SECONDS ready reported=-1 all
     all=$(find "$folder" -name 'part-*.cc' | wc -l)
     while kill -0 "$build" 2>/dev/null; do
         ready=$(find "$folder" -name 'part-*.o' | wc -l)
         if [ -t 2 ]; then
             printf '\rrocksdb: %d of %d parts compiled, %d s ' "$ready" "$all" $((SECONDS - started)) >&2
-        elif [ "$ready" != "$told" ]; then
+        elif [ "$ready" != "$reported" ]; then
             say "$ready of $all parts compiled, $((SECONDS - started)) s"
-            told=$ready
+            reported=$ready
         fi
         sleep 1
     done
@@ -120,28 +121,28 @@ show_progress() {
 }
 
 compile() {
-    local build="$place/build" maker
+    local build="$lib_dir/build" make_pid
     find_sources
     write_parts "$build"
-    say "compiling RocksDB ${version#*+} once for this machine (about 4 minutes on two cores) into $place"
+    say "compiling RocksDB ${version#*+} once for this machine (about 4 minutes on two cores) into $lib_dir"
     # Close the lock's descriptor, so that a compiler that outlives this script does not hold the lock.
-    env -u MAKEFLAGS -u MAKELEVEL make -C "$build" -j "$(jobs)" CXX="${CXX:-c++}" >"$place/build.log" 2>&1 9>&- &
-    maker=$!
+    env -u MAKEFLAGS -u MAKELEVEL make -C "$build" -j "$(jobs)" CXX="${CXX:-c++}" >"$lib_dir/build.log" 2>&1 9>&- &
+    make_pid=$!
     # make stops its compilers before it exits.
-    trap 'kill "$maker" 2>/dev/null; wait "$maker"; exit 130' INT TERM HUP
-    trap 'kill "$maker" 2>/dev/null || true' EXIT
-    show_progress "$maker" "$build"
-    wait "$maker" || { tail -n 30 "$place/build.log" >&2; fail "failed; the whole log: $place/build.log"; }
+    trap 'kill "$make_pid" 2>/dev/null; wait "$make_pid"; exit 130' INT TERM HUP
+    trap 'kill "$make_pid" 2>/dev/null || true' EXIT
+    show_progress "$make_pid" "$build"
+    wait "$make_pid" || { tail -n 30 "$lib_dir/build.log" >&2; fail "failed; the whole log: $lib_dir/build.log"; }
     trap - INT TERM HUP EXIT
-    mv "$build/librocksdb.a" "$place/librocksdb.a"
+    mv "$build/librocksdb.a" "$lib_dir/librocksdb.a"
     rm -rf "$build"
     say "done"
 }
 
-if [ ! -f "$place/librocksdb.a" ]; then
-    mkdir -p "$place"
-    exec 9>"$place/lock"
+if [ ! -f "$lib_dir/librocksdb.a" ]; then
+    mkdir -p "$lib_dir"
+    exec 9>"$lib_dir/lock"
     flock -n 9 || { say "waiting for another build"; flock 9; }
-    [ -f "$place/librocksdb.a" ] || compile
+    [ -f "$lib_dir/librocksdb.a" ] || compile
 fi
-echo "$place"
+echo "$lib_dir"

@@ -14,23 +14,23 @@ from pathlib import Path
 from typing import Any
 
 # Seconds to wait for any one step, enough for a busy host.
-PATIENCE = 60
+TIMEOUT = 60
 # etcd listens on Unix sockets in its working directory.
 STORE, PEERS = "unix://store:0", "unix://peers:0"
 
 CERTIFICATE = "certificates/apiserver.crt"
 
 
-class FailedError(Exception):
+class ApiError(Exception):
     """A command failed, or the server returned an error or warning. The message includes the output."""
 
 
 def until(what: str, found: Callable[[], Any]) -> Any:
     """Polls until `found` returns a truthy value, and returns that value."""
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while not (result := found()):
         if time.monotonic() > end:
-            raise FailedError(f"timed out after {PATIENCE} s waiting for: {what}")
+            raise ApiError(f"timed out after {TIMEOUT} s waiting for: {what}")
         time.sleep(0.1)
     return result
 
@@ -41,40 +41,40 @@ class ApiServer:
     def __init__(self, folder: Path, port: int) -> None:
         self.folder, self.port, self.token = folder, port, secrets.token_hex()
 
-    def ask(self, program: str, *arguments: str, given: str | None = None) -> str:
+    def run(self, program: str, *arguments: str, stdin: str | None = None) -> str:
         """Runs kubectl or Helm and returns its output. A warning counts as a failure."""
         done = subprocess.run(
             [os.environ[program], "--kubeconfig", self.folder / "kubeconfig", *arguments],
-            input=given,
+            input=stdin,
             capture_output=True,
             text=True,
             check=False,
             env={"HOME": str(self.folder), "PATH": os.environ["PATH"]},
         )
         if done.returncode or done.stderr:
-            raise FailedError(f"{program.lower()} {' '.join(arguments)}: {done.stderr}{done.stdout}")
+            raise ApiError(f"{program.lower()} {' '.join(arguments)}: {done.stderr}{done.stdout}")
         return done.stdout
 
     def request(self, method: str, path: str, body: dict | None = None) -> bytes:
         """Sends a request and returns the response body. A warning counts as a failure. PATCH is a merge patch."""
         context = ssl.create_default_context(cafile=self.folder / CERTIFICATE)
-        connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=context, timeout=PATIENCE)
+        connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=context, timeout=TIMEOUT)
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": kind}
         with contextlib.closing(connection):
             connection.request(method, path, body and json.dumps(body), headers)
             reply = connection.getresponse()
-            said = reply.read()
+            output = reply.read()
         if reply.status >= 400 or reply.getheader("Warning"):
-            raise FailedError(f"{method} {path}: {reply.getheader('Warning')} {said.decode()}")
-        return said
+            raise ApiError(f"{method} {path}: {reply.getheader('Warning')} {output.decode()}")
+        return output
 
     def items(self, path: str) -> list[dict]:
         return json.loads(self.request("GET", path))["items"]
 
     def is_ready(self) -> bool:
         # During startup the certificate may be missing, or the port may still be closed.
-        with contextlib.suppress(OSError, FailedError):
+        with contextlib.suppress(OSError, ApiError):
             return self.request("GET", "/readyz") == b"ok"
         return False
 
@@ -93,7 +93,7 @@ def running(program: str, folder: Path, *arguments: str) -> Iterator[subprocess.
 
 
 @contextlib.contextmanager
-def own_port() -> Iterator[int]:
+def reserved_port() -> Iterator[int]:
     """Reserves a free port on 127.0.0.1. Only a process that sets SO_REUSEPORT can listen on it."""
     with socket.socket() as taken:
         taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
@@ -122,7 +122,7 @@ def write_credentials(server: ApiServer) -> None:
 def api_server(folder: Path) -> Iterator[ApiServer]:
     """Runs the API server for the duration of the block."""
     with contextlib.ExitStack() as stack:
-        server = ApiServer(folder, stack.enter_context(own_port()))
+        server = ApiServer(folder, stack.enter_context(reserved_port()))
         write_credentials(server)
         store = ["--listen-client-urls", STORE, "--advertise-client-urls", STORE, "--listen-peer-urls", PEERS]
         peers = ["--initial-advertise-peer-urls", PEERS, "--initial-cluster", f"default={PEERS}"]
@@ -148,7 +148,7 @@ def api_server(folder: Path) -> Iterator[ApiServer]:
         )
         until("API server", lambda: api.poll() is not None or server.is_ready())
         if api.poll() is not None:
-            raise FailedError((folder / "kube_apiserver.log").read_text()[-2000:])
+            raise ApiError((folder / "kube_apiserver.log").read_text()[-2000:])
         # Disable the node lifecycle controller, since there are no kubelets. Run periodic syncs every second.
         controllers = ["--kubeconfig=kubeconfig", "--controllers=*,-node-lifecycle-controller"]
         controllers += ["--secure-port=0", "--leader-elect=false"]

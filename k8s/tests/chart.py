@@ -38,22 +38,22 @@ class Values:
         return Values(values, self.release, self.apis)
 
 
-LONG = "r" * 53
+LONG_RELEASE_NAME = "r" * 53
 # The annotation that records a release's security modes.
-RECORD = "scatter.internal/security"
+SECURITY_ANNOTATION = "scatter.internal/security"
 
 
-def over(under: dict, values: dict) -> dict:
+def merge_values(base: dict, values: dict) -> dict:
     """Merges values recursively, as Helm does."""
-    shared = [key for key in values if isinstance(under.get(key), dict) and isinstance(values[key], dict)]
-    return {**under, **values, **{key: over(under[key], values[key]) for key in shared}}
+    shared = [key for key in values if isinstance(base.get(key), dict) and isinstance(values[key], dict)]
+    return {**base, **values, **{key: merge_values(base[key], values[key]) for key in shared}}
 
 
 def modes(tls: str, auth: str) -> dict:
     return {"security": {"peers": tls, "http": tls, "auth": auth}}
 
 
-OPEN, BETWEEN, CLOSED = modes("off", "off"), modes("allow", "observe"), modes("require", "on")
+UNPROTECTED, PERMISSIVE, SECURED = modes("off", "off"), modes("allow", "observe"), modes("require", "on")
 
 PRODUCTION = {
     "image": {"registry": "registry.example.com/data", "pullSecrets": ["registry"]},
@@ -100,7 +100,7 @@ EVERYTHING_OFF = {
     "node": {"drain": {"enabled": False}, "spreadHosts": False, "resources": None},
 }
 
-BESIDE = {
+SIDECAR = {
     "name": "beside",
     "image": "beside:1",
     "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
@@ -120,7 +120,7 @@ MERGED = {
                                     "env": [{"name": "RUST_BACKTRACE", "value": "1"}],
                                     "volumeMounts": [{"name": "scratch", "mountPath": "/scratch"}],
                                 },
-                                BESIDE,
+                                SIDECAR,
                             ],
                             "volumes": [{"name": "scratch", "emptyDir": {}}],
                             "securityContext": {"fsGroup": None},
@@ -145,7 +145,7 @@ SETS = {
     "openshift": Values(apis=("security.openshift.io/v1",)),
     "everything-on": Values(EVERYTHING_ON),
     "everything-off": Values(EVERYTHING_OFF),
-    "long-name": Values(EVERYTHING_ON, release=LONG),
+    "long-name": Values(EVERYTHING_ON, release=LONG_RELEASE_NAME),
     "odd-name": Values(release="1.st"),
     "merged": Values(MERGED),
     "ipv6": Values(
@@ -170,7 +170,7 @@ SETS = {
             "gateway": {"config": {"client": {"lanes": 64}}},
         }
     ),
-    "open": Values(OPEN),
+    "open": Values(UNPROTECTED),
     "own-secrets": Values(
         {
             "security": {
@@ -189,7 +189,7 @@ SETS = {
 }
 
 
-class RefusedError(Exception):
+class RenderError(Exception):
     """Helm rejected the values. The message is Helm's output."""
 
 
@@ -203,21 +203,21 @@ def helm(version: str, *arguments: str, values: dict | None = None) -> str:
         check=False,
     )
     if done.returncode:
-        raise RefusedError(done.stderr + done.stdout)
+        raise RenderError(done.stderr + done.stdout)
     return done.stdout
 
 
 @functools.cache
-def rendered(values: Values, version: str = "4", *further: str) -> str:
+def rendered(values: Values, version: str = "4", *extra: str) -> str:
     """Returns the rendered YAML, including hooks."""
     apis = [argument for api in values.apis for argument in ("--api-versions", api)]
-    arguments = ["template", values.release, str(CHART), "--namespace", NAMESPACE, *apis, *further]
+    arguments = ["template", values.release, str(CHART), "--namespace", NAMESPACE, *apis, *extra]
     return helm(version, *arguments, values=values.values)
 
 
-def objects(values: Values, version: str = "4", *further: str) -> list[dict]:
+def objects(values: Values, version: str = "4", *extra: str) -> list[dict]:
     """Returns the rendered objects, including hooks."""
-    return [found for found in yaml.load_all(rendered(values, version, *further), LOADER) if found]
+    return [found for found in yaml.load_all(rendered(values, version, *extra), LOADER) if found]
 
 
 def objects_after(before: list[dict], values: Values, folder: Path) -> list[dict]:
@@ -230,7 +230,7 @@ def objects_after(before: list[dict], values: Values, folder: Path) -> list[dict
     return [item for item in yaml.load_all(helm("4", *arguments, values=values.values), LOADER) if item]
 
 
-def steady(found: list[dict]) -> list[dict]:
+def normalised(found: list[dict]) -> list[dict]:
     """Returns the objects without the parts that depend on randomness, the date or Helm's version."""
     found = json.loads(json.dumps(found).replace(",hook-succeeded", ""))
     found = [{**item, "data": sorted(item["data"])} if item["kind"] == "Secret" else item for item in found]

@@ -10,20 +10,20 @@ from pathlib import Path
 
 import pytest
 
-from api_server import ApiServer, FailedError, api_server, until
+from api_server import ApiError, ApiServer, api_server, until
 from chart import (
-    BETWEEN,
     CHART,
-    CLOSED,
     EVERYTHING_OFF,
     EVERYTHING_ON,
     MANIFESTS,
-    OPEN,
+    PERMISSIVE,
+    SECURED,
     SETS,
+    UNPROTECTED,
     Values,
+    merge_values,
     objects,
     of_kind,
-    over,
 )
 from test_chart import OPERATORS
 
@@ -34,33 +34,33 @@ RESTRICTED = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("e
 numbers = itertools.count()
 
 
-def comes(look: Callable[[], object], wanted: object) -> None:
-    """Waits until `look` returns `wanted`."""
-    with contextlib.suppress(FailedError):
-        until("expected value", lambda: look() == wanted)
-    assert look() == wanted
+def assert_eventually(observe: Callable[[], object], wanted: object) -> None:
+    """Waits until `observe` returns `wanted`."""
+    with contextlib.suppress(ApiError):
+        until("expected value", lambda: observe() == wanted)
+    assert observe() == wanted
 
 
 @contextlib.contextmanager
-def further_kinds(server: ApiServer, api: str, *kinds: str) -> Iterator[None]:
+def custom_resources(server: ApiServer, api: str, *kinds: str) -> Iterator[None]:
     """Registers custom resource definitions that accept any fields, for the duration of the block."""
     group, version = api.split("/")
     path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     names = {f"{kind.lower()}s.{group}": {"kind": kind, "plural": f"{kind.lower()}s"} for kind in kinds}
-    for name, its_names in names.items():
+    for name, crd_names in names.items():
         versions = [{"name": version, "served": True, "storage": True, "schema": schema}]
-        spec = {"group": group, "scope": "Namespaced", "names": its_names, "versions": versions}
+        spec = {"group": group, "scope": "Namespaced", "names": crd_names, "versions": versions}
         server.request("POST", path, {"metadata": {"name": name}, "spec": spec})
 
     def known() -> set[str]:
-        return set(server.ask("KUBECTL", "api-resources", "--api-group", group, "-o", "name").split())
+        return set(server.run("KUBECTL", "api-resources", "--api-group", group, "-o", "name").split())
 
-    comes(known, names.keys())
+    assert_eventually(known, names.keys())
     yield
     for name in names:
         server.request("DELETE", f"{path}/{name}")
-    comes(known, set())
+    assert_eventually(known, set())
 
 
 @pytest.fixture(scope="module")
@@ -70,7 +70,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
     with contextlib.ExitStack() as stack:
         server = stack.enter_context(api_server(tmp_path_factory.mktemp("api-server")))
         for api, kinds in OPERATORS.items():
-            stack.enter_context(further_kinds(server, api, *kinds))
+            stack.enter_context(custom_resources(server, api, *kinds))
         yield server
 
 
@@ -79,22 +79,22 @@ class Namespace:
 
     def __init__(self, server: ApiServer, helm: str = "HELM") -> None:
         self.server, self.program, self.name = server, helm, f"test-{next(numbers)}"
-        about = {"name": self.name, "labels": RESTRICTED}
-        server.request("POST", "/api/v1/namespaces", {"metadata": about})
+        metadata = {"name": self.name, "labels": RESTRICTED}
+        server.request("POST", "/api/v1/namespaces", {"metadata": metadata})
         until("service account", lambda: self.get("serviceaccounts"))
 
-    def kubectl(self, *arguments: str, given: str | None = None) -> str:
-        return self.server.ask("KUBECTL", "--namespace", self.name, *arguments, given=given)
+    def kubectl(self, *arguments: str, stdin: str | None = None) -> str:
+        return self.server.run("KUBECTL", "--namespace", self.name, *arguments, stdin=stdin)
 
     def helm(self, *arguments: str) -> str:
-        return self.server.ask(self.program, "--namespace", self.name, *arguments)
+        return self.server.run(self.program, "--namespace", self.name, *arguments)
 
-    def bring(self, verb: str, values: dict, *further: str, release: str = "scatter", chart: Path = CHART) -> None:
+    def deploy(self, verb: str, values: dict, *extra: str, release: str = "scatter", chart: Path = CHART) -> None:
         """Installs or upgrades the chart. Hooks are skipped, because no kubelet would run their pods."""
-        arguments = [verb, release, str(chart), "--no-hooks", "-f", "-", *further]
+        arguments = [verb, release, str(chart), "--no-hooks", "-f", "-", *extra]
         # With empty values, Helm would otherwise reuse those of the previous revision.
         arguments += ["--reset-values"] if verb == "upgrade" else []
-        self.server.ask(self.program, "--namespace", self.name, *arguments, given=json.dumps(values))
+        self.server.run(self.program, "--namespace", self.name, *arguments, stdin=json.dumps(values))
 
     def get(self, kind: str, api: str = "api/v1") -> list[dict]:
         return self.server.items(f"/{api}/namespaces/{self.name}/{kind}")
@@ -113,18 +113,18 @@ class Namespace:
 
 @pytest.mark.parametrize("name", SETS)
 def test_install_creates_pods_claims_and_budgets(name: str, server: ApiServer) -> None:
-    values, there = SETS[name], Namespace(server)
+    values, namespace = SETS[name], Namespace(server)
     with contextlib.ExitStack() as apis:
         for api in values.apis:
-            apis.enter_context(further_kinds(server, api, "StandIn"))
-        there.bring("install", values.values, release=values.release)
+            apis.enter_context(custom_resources(server, api, "StandIn"))
+        namespace.deploy("install", values.values, release=values.release)
     found = objects(values)
 
     hooks = [item for item in found if "helm.sh/hook" in item["metadata"].get("annotations", {})]
     for hook in hooks:
         del hook["metadata"]["namespace"]
         api = {"Pod": "api/v1", "Job": "apis/batch/v1"}[hook["kind"]]
-        path = f"/{api}/namespaces/{there.name}/{hook['kind'].lower()}s"
+        path = f"/{api}/namespaces/{namespace.name}/{hook['kind'].lower()}s"
         server.request("POST", f"{path}?dryRun=All&fieldValidation=Strict", hook)
 
     sizes = {}
@@ -132,17 +132,17 @@ def test_install_creates_pods_claims_and_budgets(name: str, server: ApiServer) -
         sizes[item["metadata"]["labels"]["app.kubernetes.io/component"]] = item["spec"].get("replicas")
     for scaler in of_kind(found, "HorizontalPodAutoscaler"):
         sizes["gateway"] = scaler["spec"]["minReplicas"]
-    comes(there.sizes, sizes)
+    assert_eventually(namespace.sizes, sizes)
     (nodes,) = (item["metadata"]["name"] for item in of_kind(found, "StatefulSet"))
     wanted = {f"{nodes}-{number}" for number in range(sizes["node"])}
-    assert wanted <= there.pods().keys()
-    assert there.names("persistentvolumeclaims") == {f"data-{pod}" for pod in wanted}
+    assert wanted <= namespace.pods().keys()
+    assert namespace.names("persistentvolumeclaims") == {f"data-{pod}" for pod in wanted}
 
     budgets = {item["metadata"]["name"]: item["metadata"]["labels"] for item in of_kind(found, "PodDisruptionBudget")}
-    comes(
+    assert_eventually(
         lambda: {
             budget["metadata"]["name"]: budget.get("status", {}).get("expectedPods")
-            for budget in there.get("poddisruptionbudgets", "apis/policy/v1")
+            for budget in namespace.get("poddisruptionbudgets", "apis/policy/v1")
         },
         {name: sizes[labels["app.kubernetes.io/component"]] for name, labels in budgets.items()},
     )
@@ -152,21 +152,21 @@ def test_server_rejects_invalid_objects(server: ApiServer) -> None:
     """The other tests rely on the server's validation being active."""
     pod = {"hostNetwork": True}
     for spec, words in (({"typo": 1}, "not declared"), ({"template": {"spec": pod}}, "would violate PodSecurity")):
-        with pytest.raises(FailedError, match=words):
-            Namespace(server).bring("install", {"node": {"merge": {"StatefulSet": {"spec": spec}}}})
+        with pytest.raises(ApiError, match=words):
+            Namespace(server).deploy("install", {"node": {"merge": {"StatefulSet": {"spec": spec}}}})
 
 
 # Upgrades.
 
 
-def released_chart(folder: Path, release: str, for_life: dict) -> Path:
+def released_chart(folder: Path, release: str, immutable_fields: dict) -> Path:
     """Writes a minimal copy of a released chart: a StatefulSet with its immutable fields, and the Service."""
-    (nodes,) = of_kind(objects(Values(OPEN)), "StatefulSet")
-    peers = next(item for item in of_kind(objects(Values(OPEN)), "Service") if item["spec"].get("clusterIP"))
+    (nodes,) = of_kind(objects(Values(UNPROTECTED)), "StatefulSet")
+    peers = next(item for item in of_kind(objects(Values(UNPROTECTED)), "Service") if item["spec"].get("clusterIP"))
     del peers["metadata"]["namespace"], peers["metadata"]["annotations"]
-    (claim,) = for_life["volumeClaimTemplates"]
+    (claim,) = immutable_fields["volumeClaimTemplates"]
     claim["spec"]["resources"] = nodes["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]
-    nodes["spec"] |= for_life
+    nodes["spec"] |= immutable_fields
     del nodes["metadata"]["namespace"]
     (folder / "templates").mkdir()
     (folder / "Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "scatter", "version": release}))
@@ -177,105 +177,107 @@ def released_chart(folder: Path, release: str, for_life: dict) -> Path:
 
 @pytest.mark.parametrize("helm", ["HELM3", "HELM"])
 def test_every_kind_of_upgrade(helm: str, server: ApiServer, tmp_path: Path) -> None:
-    there = Namespace(server, helm)
+    namespace = Namespace(server, helm)
 
     def replicas() -> dict[str, int]:
-        found = there.get("statefulsets", APPS) + there.get("deployments", APPS)
+        found = namespace.get("statefulsets", APPS) + namespace.get("deployments", APPS)
         return {item["metadata"]["name"].removeprefix("scatter-"): item["spec"]["replicas"] for item in found}
 
-    *_, (version, for_life) = json.loads((Path(__file__).parent / "released.json").read_text()).items()
-    there.bring("install", {}, chart=released_chart(tmp_path, version, for_life))
-    comes(there.sizes, {"node": 3})
-    claims = there.names("persistentvolumeclaims")
-    there.bring("upgrade", {"gateway": {"replicas": 6}})
+    *_, (version, immutable_fields) = json.loads((Path(__file__).parent / "released.json").read_text()).items()
+    namespace.deploy("install", {}, chart=released_chart(tmp_path, version, immutable_fields))
+    assert_eventually(namespace.sizes, {"node": 3})
+    claims = namespace.names("persistentvolumeclaims")
+    namespace.deploy("upgrade", {"gateway": {"replicas": 6}})
     for cpu in (70, 80):
         # The autoscaler starts from the current number of gateways.
-        there.bring("upgrade", over(EVERYTHING_ON, {"gateway": {"autoscaling": {"cpu": cpu}}}))
+        namespace.deploy("upgrade", merge_values(EVERYTHING_ON, {"gateway": {"autoscaling": {"cpu": cpu}}}))
         assert replicas() == {"node": 3, "gateway": 6, "admin": 1}
-    there.bring("upgrade", EVERYTHING_OFF)
-    comes(replicas, {"node": 3})
-    there.helm("rollback", "scatter", "--no-hooks")
+    namespace.deploy("upgrade", EVERYTHING_OFF)
+    assert_eventually(replicas, {"node": 3})
+    namespace.helm("rollback", "scatter", "--no-hooks")
     assert replicas() == {"node": 3, "gateway": 6, "admin": 1}
-    assert there.names("persistentvolumeclaims") == claims
+    assert namespace.names("persistentvolumeclaims") == claims
 
 
 @pytest.mark.parametrize("helm", ["HELM3", "HELM"])
 def test_keys_installed_into_a_new_namespace_can_be_renewed(helm: str, server: ApiServer) -> None:
     name = f"test-{next(numbers)}"
-    server.ask(helm, "install", "scatter", str(CHART), "--namespace", name, "--create-namespace")
+    server.run(helm, "install", "scatter", str(CHART), "--namespace", name, "--create-namespace")
     assert {item.get("immutable") for item in server.items(f"/api/v1/namespaces/{name}/secrets")} == {None}
 
 
 @pytest.mark.parametrize("helm", ["HELM3", "HELM"])
 def test_upgrade_keeps_security_off_until_enabled(helm: str, server: ApiServer, tmp_path: Path) -> None:
-    there = Namespace(server, helm)
+    namespace = Namespace(server, helm)
 
     def peers() -> str:
-        (nodes,) = there.get("statefulsets", APPS)
+        (nodes,) = namespace.get("statefulsets", APPS)
         settings = {one["name"]: one.get("value") for one in nodes["spec"]["template"]["spec"]["containers"][0]["env"]}
         return settings.get("SCATTER_TLS__PEERS", "off")
 
     def secrets() -> dict:
-        found = there.get("secrets")
+        found = namespace.get("secrets")
         return {one["metadata"]["name"]: one["data"] for one in found if not one["type"].startswith("helm")}
 
-    for_life = json.loads((Path(__file__).parent / "released.json").read_text())["0.1.0"]
-    there.bring("install", {}, chart=released_chart(tmp_path, "0.1.0", for_life))
-    assert "NOT PROTECTED" in there.helm("upgrade", "scatter", str(CHART), "--no-hooks", "--reuse-values")
-    there.bring("upgrade", {})
+    immutable_fields = json.loads((Path(__file__).parent / "released.json").read_text())["0.1.0"]
+    namespace.deploy("install", {}, chart=released_chart(tmp_path, "0.1.0", immutable_fields))
+    assert "NOT PROTECTED" in namespace.helm("upgrade", "scatter", str(CHART), "--no-hooks", "--reuse-values")
+    namespace.deploy("upgrade", {})
     assert (peers(), secrets()) == ("off", {})
-    with pytest.raises(FailedError, match="Upgrade to allow first"):
-        there.bring("upgrade", CLOSED)
-    there.bring("upgrade", BETWEEN)
+    with pytest.raises(ApiError, match="Upgrade to allow first"):
+        namespace.deploy("upgrade", SECURED)
+    namespace.deploy("upgrade", PERMISSIVE)
     made = secrets()
     assert len(made) == 5
-    for values, mode in ((CLOSED, "require"), ({}, "require"), (BETWEEN, "allow"), (OPEN, "off")):
-        there.bring("upgrade", values)
+    for values, mode in ((SECURED, "require"), ({}, "require"), (PERMISSIVE, "allow"), (UNPROTECTED, "off")):
+        namespace.deploy("upgrade", values)
         assert (peers(), secrets()) == (mode, made)
-    there.helm("rollback", "scatter", "--no-hooks")
+    namespace.helm("rollback", "scatter", "--no-hooks")
     assert (peers(), secrets()) == ("allow", made)
 
 
 def test_force_conflicts_overrides_manual_scaling(server: ApiServer) -> None:
-    there = Namespace(server)
-    there.bring("install", {"gateway": {"replicas": 3}})
-    there.kubectl("scale", "deployment", "scatter-gateway", "--replicas=5")
-    with pytest.raises(FailedError, match=r"conflict .*\.spec\.replicas"):
-        there.bring("upgrade", {"gateway": {"replicas": 4}})
-    there.bring("upgrade", {"gateway": {"replicas": 4}}, "--force-conflicts")
-    comes(lambda: there.sizes()["gateway"], 4)
+    namespace = Namespace(server)
+    namespace.deploy("install", {"gateway": {"replicas": 3}})
+    namespace.kubectl("scale", "deployment", "scatter-gateway", "--replicas=5")
+    with pytest.raises(ApiError, match=r"conflict .*\.spec\.replicas"):
+        namespace.deploy("upgrade", {"gateway": {"replicas": 4}})
+    namespace.deploy("upgrade", {"gateway": {"replicas": 4}}, "--force-conflicts")
+    assert_eventually(lambda: namespace.sizes()["gateway"], 4)
 
 
 def test_volumes_grow(server: ApiServer) -> None:
     """Follows the volume expansion steps in docs/how-to/kubernetes.md."""
-    there, sizes = Namespace(server), ("10Gi", "50Gi")
-    before, after = ({"node": {"storage": {"size": size, "class": there.name}}} for size in sizes)
-    about = {"metadata": {"name": there.name}, "provisioner": "kubernetes.io/no-provisioner"}
-    server.request("POST", "/apis/storage.k8s.io/v1/storageclasses", {**about, "allowVolumeExpansion": True})
-    there.bring("install", before)
-    comes(there.sizes, {"node": 3, "gateway": 2, "admin": 1})
-    claims = there.names("persistentvolumeclaims")
+    namespace, sizes = Namespace(server), ("10Gi", "50Gi")
+    before, after = ({"node": {"storage": {"size": size, "class": namespace.name}}} for size in sizes)
+    metadata = {"metadata": {"name": namespace.name}, "provisioner": "kubernetes.io/no-provisioner"}
+    server.request("POST", "/apis/storage.k8s.io/v1/storageclasses", {**metadata, "allowVolumeExpansion": True})
+    namespace.deploy("install", before)
+    assert_eventually(namespace.sizes, {"node": 3, "gateway": 2, "admin": 1})
+    claims = namespace.names("persistentvolumeclaims")
     for claim in claims:
         spec = {
             "accessModes": ["ReadWriteOnce"],
             "capacity": {"storage": sizes[1]},
-            "claimRef": {"name": claim, "namespace": there.name},
+            "claimRef": {"name": claim, "namespace": namespace.name},
             "hostPath": {"path": "/nowhere"},
-            "storageClassName": there.name,
+            "storageClassName": namespace.name,
         }
-        volume = {"metadata": {"name": f"{there.name}-{claim}"}, "spec": spec}
+        volume = {"metadata": {"name": f"{namespace.name}-{claim}"}, "spec": spec}
         server.request("POST", "/api/v1/persistentvolumes", volume)
-    comes(lambda: {claim["status"]["phase"] for claim in there.get("persistentvolumeclaims")}, {"Bound"})
-    pods = there.pods()
-    with pytest.raises(FailedError, match="updates to statefulset spec"):
-        there.bring("upgrade", after)
+    assert_eventually(
+        lambda: {claim["status"]["phase"] for claim in namespace.get("persistentvolumeclaims")}, {"Bound"}
+    )
+    pods = namespace.pods()
+    with pytest.raises(ApiError, match="updates to statefulset spec"):
+        namespace.deploy("upgrade", after)
 
     for claim in claims:
-        there.kubectl("patch", "pvc", claim, "-p", '{"spec":{"resources":{"requests":{"storage":"50Gi"}}}}')
-    there.kubectl("delete", "statefulset", "scatter-node", "--cascade=orphan")
-    there.bring("upgrade", after)
-    comes(lambda: there.get("statefulsets", APPS)[0]["status"].get("updatedReplicas"), 3)
-    assert there.pods() == pods
+        namespace.kubectl("patch", "pvc", claim, "-p", '{"spec":{"resources":{"requests":{"storage":"50Gi"}}}}')
+    namespace.kubectl("delete", "statefulset", "scatter-node", "--cascade=orphan")
+    namespace.deploy("upgrade", after)
+    assert_eventually(lambda: namespace.get("statefulsets", APPS)[0]["status"].get("updatedReplicas"), 3)
+    assert namespace.pods() == pods
 
 
 # Without Helm.
@@ -285,6 +287,6 @@ def test_volumes_grow(server: ApiServer) -> None:
 def test_manifests(overlay: str, server: ApiServer) -> None:
     nodes, gateways = {"base": (3, 2), "small": (3, 1), "production": (5, 3)}[overlay]
     for way in ("--server-side", "--server-side=false"):
-        there = Namespace(server)
-        there.kubectl("apply", way, "--validate=strict", "-k", str(MANIFESTS / overlay))
-        comes(there.sizes, {"node": nodes, "gateway": gateways, "admin": 1})
+        namespace = Namespace(server)
+        namespace.kubectl("apply", way, "--validate=strict", "-k", str(MANIFESTS / overlay))
+        assert_eventually(namespace.sizes, {"node": nodes, "gateway": gateways, "admin": 1})

@@ -10,10 +10,21 @@ from pathlib import Path
 import pytest
 import tomllib
 
-from chart import BETWEEN, CLOSED, OPEN, SETS, Values, objects, objects_after, of_kind, over, pod_template
-from test_chart import environment_of, every_set, the
+from chart import (
+    PERMISSIVE,
+    SECURED,
+    SETS,
+    UNPROTECTED,
+    Values,
+    merge_values,
+    objects,
+    objects_after,
+    of_kind,
+    pod_template,
+)
+from test_chart import environment_of, every_set, only
 
-WAYS_IN = {"gateway": {"ingress": {"enabled": True}}, "monitoring": {"serviceMonitors": {"enabled": True}}}
+INGRESS_AND_MONITORS = {"gateway": {"ingress": {"enabled": True}}, "monitoring": {"serviceMonitors": {"enabled": True}}}
 
 
 def secrets(found: list[dict]) -> dict[str, dict]:
@@ -21,7 +32,7 @@ def secrets(found: list[dict]) -> dict[str, dict]:
 
 
 def auth_file(found: list[dict]) -> str:
-    return the(found, "ConfigMap", "security")["data"]["auth.toml"]
+    return only(found, "ConfigMap", "security")["data"]["auth.toml"]
 
 
 def test_new_installation_is_secure() -> None:
@@ -37,7 +48,7 @@ def test_new_installation_is_secure() -> None:
 
 
 def test_a_bare_off_in_yaml_is_off() -> None:
-    assert objects(Values({"security": {"peers": False, "http": False, "auth": False}})) == objects(Values(OPEN))
+    assert objects(Values({"security": {"peers": False, "http": False, "auth": False}})) == objects(Values(UNPROTECTED))
 
 
 @pytest.mark.parametrize("name", ["default", "everything-on"])
@@ -71,14 +82,14 @@ def test_upgrade_renews_only_outdated_certificates(tmp_path: Path) -> None:
 
 
 def test_hooks_and_proxies_use_a_scheme_that_pods_accept(tmp_path: Path) -> None:
-    takes = {"off": {"http"}, "allow": {"http", "https"}, "require": {"https"}}
-    found = objects(Values(OPEN))
-    for steps in itertools.pairwise((OPEN, BETWEEN, CLOSED, BETWEEN, OPEN)):
+    accepted_schemes = {"off": {"http"}, "allow": {"http", "https"}, "require": {"https"}}
+    found = objects(Values(UNPROTECTED))
+    for steps in itertools.pairwise((UNPROTECTED, PERMISSIVE, SECURED, PERMISSIVE, UNPROTECTED)):
         # Only an upgrade that removes nodes has a hook.
-        the(found, "StatefulSet", "node")["spec"]["replicas"] = 5
-        old, new = (takes[step["security"]["http"]] for step in steps)
-        there = secrets(found)
-        found = objects_after(found, Values(over(WAYS_IN, steps[1])), tmp_path)
+        only(found, "StatefulSet", "node")["spec"]["replicas"] = 5
+        old, new = (accepted_schemes[step["security"]["http"]] for step in steps)
+        existing = secrets(found)
+        found = objects_after(found, Values(merge_values(INGRESS_AND_MONITORS, steps[1])), tmp_path)
         hooks = {
             hook: pod_template(item)["spec"]
             for item in of_kind(found, "Job") + of_kind(found, "Pod")
@@ -87,10 +98,10 @@ def test_hooks_and_proxies_use_a_scheme_that_pods_accept(tmp_path: Path) -> None
         for hook, taken in (("pre-upgrade", old), ("pre-rollback", new), ("test", new)):
             assert hooks[hook]["containers"][0]["env"][0]["value"].split(":")[0] in taken
         for volume in hooks["pre-upgrade"].get("volumes", []):
-            assert {source["secret"]["name"] for source in volume["projected"]["sources"]} <= there.keys()
-        annotations = the(found, "Ingress", "gateway")["metadata"]["annotations"]
+            assert {source["secret"]["name"] for source in volume["projected"]["sources"]} <= existing.keys()
+        annotations = only(found, "Ingress", "gateway")["metadata"]["annotations"]
         assert annotations.get("nginx.ingress.kubernetes.io/backend-protocol", "HTTP").lower() in old & new
-        (endpoint,) = the(found, "ServiceMonitor", "node")["spec"]["endpoints"]
+        (endpoint,) = only(found, "ServiceMonitor", "node")["spec"]["endpoints"]
         assert endpoint.get("scheme", "http") in new
         assert ("authorization" in endpoint) == ("https" in new)
 
@@ -124,7 +135,7 @@ def test_kubernetes_issuer_gets_token_and_egress() -> None:
     found = objects(SETS["everything-on"])
     assert tomllib.loads(auth_file(found))["issuer"] == {"cluster": {"kubernetes": True, "audience": "scatter"}}
     for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):
-        assert "serviceAccountToken" in str(pod_template(the(found, kind, component))["spec"]["volumes"])
-        way = the(found, "NetworkPolicy", component)["spec"]["egress"][0]
+        assert "serviceAccountToken" in str(pod_template(only(found, kind, component))["spec"]["volumes"])
+        way = only(found, "NetworkPolicy", component)["spec"]["egress"][0]
         assert way["to"] == [{"ipBlock": {"cidr": "192.0.2.1/32"}}]
     assert "serviceAccountToken" not in str(objects(Values()))

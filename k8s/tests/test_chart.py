@@ -13,24 +13,24 @@ import tomllib
 import yaml
 
 from chart import (
-    BESIDE,
     CHART,
     EVERYTHING_ON,
     NAMESPACE,
-    OPEN,
     SETS,
+    SIDECAR,
     TOP,
-    RefusedError,
+    UNPROTECTED,
+    RenderError,
     Values,
     helm,
+    normalised,
     objects,
     objects_after,
     of_kind,
     pod_template,
     rendered,
-    steady,
 )
-from write import is_free
+from write import is_free_form
 
 every_set = pytest.mark.parametrize("name", SETS)
 # The oldest, a middle and the newest supported version.
@@ -39,10 +39,10 @@ OPERATORS = {
     "monitoring.coreos.com/v1": ("ServiceMonitor", "PrometheusRule"),
     "cert-manager.io/v1": ("Issuer", "Certificate"),
 }
-LABEL_LETTERS = 63
+MAX_LABEL_LENGTH = 63
 
 
-def the(found: list[dict], kind: str, component: str) -> dict:
+def only(found: list[dict], kind: str, component: str) -> dict:
     """Returns the component's only object of this kind."""
     label = "app.kubernetes.io/component"
     (item,) = (item for item in of_kind(found, kind) if item["metadata"]["labels"][label] == component)
@@ -57,9 +57,9 @@ def selects(selector: dict, labels: dict) -> bool:
 @pytest.mark.parametrize("version", ["3", "4"])
 def test_helm_lint_passes(name: str, version: str) -> None:
     values = SETS[name]
-    said = helm(version, "lint", "--strict", "--namespace", NAMESPACE, str(CHART), values=values.values)
-    assert "0 chart(s) failed" in said
-    assert steady(objects(values, version)) == steady(objects(values)), "Helm 3 and 4 render different objects"
+    output = helm(version, "lint", "--strict", "--namespace", NAMESPACE, str(CHART), values=values.values)
+    assert "0 chart(s) failed" in output
+    assert normalised(objects(values, version)) == normalised(objects(values)), "Helm 3 and 4 render different objects"
 
 
 @every_set
@@ -80,7 +80,7 @@ def test_names_and_labels_fit(name: str) -> None:
             # A pod's revision label appends a hash to the StatefulSet's name, and the pod's name appends its ordinal.
             names = [names[0] + "-" + "h" * 10, names[0] + "-999", item["spec"]["serviceName"]]
         labels = [*item["metadata"]["labels"].values(), *(pod_template(item) or item)["metadata"]["labels"].values()]
-        assert all(len(text) <= LABEL_LETTERS for text in names + labels), names
+        assert all(len(text) <= MAX_LABEL_LENGTH for text in names + labels), names
 
 
 def test_truncated_release_names_stay_unique() -> None:
@@ -107,8 +107,10 @@ def test_selectors_match_one_component(name: str) -> None:
     for item in found:
         if item["kind"] in selectors:
             component = item["metadata"]["labels"]["app.kubernetes.io/component"]
-            meant = selectors[item["kind"]](item["spec"])
-            assert [which for which, labels in pods.items() if selects(meant, labels)] == [component], item["kind"]
+            match_labels = selectors[item["kind"]](item["spec"])
+            assert [which for which, labels in pods.items() if selects(match_labels, labels)] == [component], item[
+                "kind"
+            ]
             seen.add(item["kind"])
     assert {"StatefulSet", "Service", "PodDisruptionBudget"} <= seen
 
@@ -132,20 +134,20 @@ def test_each_monitor_finds_one_service(name: str) -> None:
     found = objects(SETS[name])
     monitors = of_kind(found, "ServiceMonitor")
     assert len(monitors) == 3
-    met = []
+    matched = []
     for monitor in monitors:
-        meant = monitor["spec"]["selector"]["matchLabels"]
-        (service,) = (item for item in of_kind(found, "Service") if selects(meant, item["metadata"]["labels"]))
+        match_labels = monitor["spec"]["selector"]["matchLabels"]
+        (service,) = (item for item in of_kind(found, "Service") if selects(match_labels, item["metadata"]["labels"]))
         (endpoint,) = monitor["spec"]["endpoints"]
         assert endpoint["port"] in {port["name"] for port in service["spec"]["ports"]}
-        met.append(service["metadata"]["name"])
-    assert len(set(met)) == 3
+        matched.append(service["metadata"]["name"])
+    assert len(set(matched)) == 3
 
 
 # Upgrades.
 
 
-def for_life(found: list[dict]) -> dict:
+def immutable_fields(found: list[dict]) -> dict:
     """Returns the StatefulSet's immutable fields, except for the size and class of its volume claims."""
     spec = copy.deepcopy(of_kind(found, "StatefulSet")[0]["spec"])
     free = ("replicas", "template", "updateStrategy", "persistentVolumeClaimRetentionPolicy")
@@ -164,7 +166,7 @@ def test_immutable_fields_match_released_charts(name: str) -> None:
     found = objects(Values(SETS[name].values, apis=SETS[name].apis))
     assert released
     for release, spec in released.items():
-        assert for_life(found) == spec, f"no upgrade from {release}"
+        assert immutable_fields(found) == spec, f"no upgrade from {release}"
     for deployment in of_kind(found, "Deployment"):
         component = deployment["metadata"]["labels"]["app.kubernetes.io/component"]
         selector = {"name": "scatter", "instance": "scatter", "component": component}
@@ -201,8 +203,8 @@ def test_setting_restarts_only_its_component(component: str) -> None:
 def test_chart_version_change_restarts_no_pods(tmp_path: Path) -> None:
     chart = tmp_path / "chart"
     shutil.copytree(CHART, chart)
-    about = yaml.safe_load((chart / "Chart.yaml").read_text())
-    (chart / "Chart.yaml").write_text(yaml.safe_dump({**about, "version": "9.9.9"}))
+    metadata = yaml.safe_load((chart / "Chart.yaml").read_text())
+    (chart / "Chart.yaml").write_text(yaml.safe_dump({**metadata, "version": "9.9.9"}))
     found = yaml.safe_load_all(helm("4", "template", "scatter", str(chart), "--namespace", NAMESPACE))
     for new, old in zip(filter(None, found), objects(Values()), strict=True):
         assert "9.9.9" in str(new["metadata"]["labels"])
@@ -214,7 +216,7 @@ def keys(values: dict, path: tuple[str, ...] = ()) -> Iterator[tuple[str, object
     for key, value in values.items():
         here = (*path, key)
         yield ".".join(here), value
-        if isinstance(value, dict) and not is_free([*here]):
+        if isinstance(value, dict) and not is_free_form([*here]):
             yield from keys(value, here)
 
 
@@ -230,12 +232,12 @@ def test_missing_values_get_defaults(key: str) -> None:
     for name in above:
         part = part.setdefault(name, {})
     part.pop(last, None)
-    whole = steady(objects(Values(copy.deepcopy(values))))
+    whole = normalised(objects(Values(copy.deepcopy(values))))
     part[last] = None
     if isinstance(DEFAULTS[key], dict):
         assert objects(Values(values))
     else:
-        assert steady(objects(Values(values))) == whole
+        assert normalised(objects(Values(values))) == whole
 
 
 # Nodes.
@@ -257,7 +259,7 @@ def environment(container: dict, pod: dict[str, str]) -> dict[str, str]:
 
 
 def environment_of(found: list[dict], kind: str, component: str, number: int = 0) -> dict[str, str]:
-    item = the(found, kind, component)
+    item = only(found, kind, component)
     pod = {"metadata.name": f"{item['metadata']['name']}-{number}", "metadata.namespace": NAMESPACE}
     return environment(pod_template(item)["spec"]["containers"][0], pod)
 
@@ -265,12 +267,12 @@ def environment_of(found: list[dict], kind: str, component: str, number: int = 0
 @every_set
 def test_initial_members_are_the_first_pods(name: str) -> None:
     found = objects(SETS[name])
-    nodes = the(found, "StatefulSet", "node")
+    nodes = only(found, "StatefulSet", "node")
     founders = SETS[name].values.get("node", {}).get("founders", 3)
     variables = [environment_of(found, "StatefulSet", "node", number) for number in range(nodes["spec"]["replicas"])]
     names = [variable["SCATTER_PEER__ADVERTISE"] for variable in variables]
     port = variables[0]["SCATTER_PEER__LISTEN"].rsplit(":", 1)[1]
-    service = the(found, "Service", "node")
+    service = only(found, "Service", "node")
     own, peers = nodes["metadata"]["name"], service["metadata"]["name"]
     assert names == [f"{own}-{number}.{peers}.{NAMESPACE}.svc:{port}" for number in range(len(names))]
     assert {variable["SCATTER_CLUSTER__FOUNDERS"] for variable in variables} == {",".join(names[:founders])}
@@ -286,7 +288,7 @@ def test_initial_members_are_the_first_pods(name: str) -> None:
 def test_zone_comes_from_host_unless_configured() -> None:
     (zone,) = (
         variable
-        for variable in pod_template(the(objects(Values()), "StatefulSet", "node"))["spec"]["containers"][0]["env"]
+        for variable in pod_template(only(objects(Values()), "StatefulSet", "node"))["spec"]["containers"][0]["env"]
         if variable["name"] == "SCATTER_NODE__ZONE"
     )
     label = "metadata.labels['topology.kubernetes.io/zone']"
@@ -298,7 +300,7 @@ def test_zone_comes_from_host_unless_configured() -> None:
 def test_grace_period_covers_shutdown() -> None:
     def grace(http: dict) -> int:
         found = objects(Values({"node": {"config": {"http": http}}}))
-        return pod_template(the(found, "StatefulSet", "node"))["spec"]["terminationGracePeriodSeconds"]
+        return pod_template(only(found, "StatefulSet", "node"))["spec"]["terminationGracePeriodSeconds"]
 
     # A program lingers for 5 s, drains for 5 s, and exits at most 4 s later.
     assert 5 + 5 + 4 < grace({}) < 30
@@ -307,7 +309,7 @@ def test_grace_period_covers_shutdown() -> None:
 
 def test_a_program_is_given_an_hour_to_start() -> None:
     for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):
-        (container,) = pod_template(the(objects(Values()), kind, component))["spec"]["containers"]
+        (container,) = pod_template(only(objects(Values()), kind, component))["spec"]["containers"]
         probe = container["startupProbe"]
         assert probe["periodSeconds"] * probe["failureThreshold"] == 3600
         paths = {container[which]["httpGet"]["path"] for which in ("startupProbe", "livenessProbe")}
@@ -317,7 +319,7 @@ def test_a_program_is_given_an_hour_to_start() -> None:
 
 def test_nodes_are_spread_and_keep_their_data() -> None:
     found = objects(Values())
-    nodes = the(found, "StatefulSet", "node")["spec"]
+    nodes = only(found, "StatefulSet", "node")["spec"]
     pod = pod_template({"kind": "StatefulSet", "spec": nodes})["spec"]
     assert nodes["podManagementPolicy"] == "Parallel"
     assert nodes["updateStrategy"] == {"type": "RollingUpdate"}
@@ -334,7 +336,7 @@ def test_nodes_are_spread_and_keep_their_data() -> None:
     assert all("lifecycle" not in container for container in pod["containers"])
     for replicas in (1, 3, 50):
         values = {"node": {"replicas": replicas, "founders": min(replicas, 3)}}
-        budget = the(objects(Values(values)), "PodDisruptionBudget", "node")["spec"]
+        budget = only(objects(Values(values)), "PodDisruptionBudget", "node")["spec"]
         assert (budget["maxUnavailable"], budget["unhealthyPodEvictionPolicy"]) == (1, "IfHealthyBudget")
 
 
@@ -362,7 +364,7 @@ def test_an_upgrade_that_removes_no_node_runs_no_job(replicas: int, tmp_path: Pa
 def test_a_job_rendered_in_advance_reads_the_deployed_size(hook: str) -> None:
     found = objects(SETS["scaled"])
     variable = pod_template(jobs_by_hook(found)[hook])["spec"]["containers"][0]["env"][-1]
-    source, size = variable["valueFrom"]["configMapKeyRef"], the(found, "ConfigMap", "ctl")
+    source, size = variable["valueFrom"]["configMapKeyRef"], only(found, "ConfigMap", "ctl")
     assert (variable["name"], source["name"]) == ("SCATTER_CURRENT_PODS", size["metadata"]["name"])
     assert size["data"][source["key"]] == "7"
 
@@ -380,11 +382,11 @@ def test_nodes_are_drained_before_they_are_removed(tmp_path: Path) -> None:
     found = objects_after(objects(SETS["scaled"]), Values({"node": {"replicas": 4}}), tmp_path)
     job = jobs_by_hook(found)["pre-upgrade"]
     (container,) = pod_template(job)["spec"]["containers"]
-    nodes = the(found, "StatefulSet", "node")["metadata"]["name"]
+    nodes = only(found, "StatefulSet", "node")["metadata"]["name"]
     assert container["args"][:3] == ["drain", f"--pods={nodes}", "--keep=4"]
     assert "--wait" in container["args"]
     assert "--if-reachable" not in container["args"]
-    admin = the(found, "Service", "admin")
+    admin = only(found, "Service", "admin")
     address = f"https://{admin['metadata']['name']}:{admin['spec']['ports'][0]['port']}"
     assert container["env"][0] == {"name": "SCATTER_ADMIN", "value": address}
 
@@ -405,7 +407,7 @@ def test_ingress_exposes_only_the_data_api() -> None:
     rules = ingress["spec"]["rules"]
     assert [rule["host"] for rule in rules] == ["kv.example.com", "kv.example.org"]
     assert {path["path"] for rule in rules for path in rule["http"]["paths"]} == {"/v1/kv"}
-    service = the(found, "Service", "gateway")["metadata"]["name"]
+    service = only(found, "Service", "gateway")["metadata"]["name"]
     backends = {path["backend"]["service"]["name"] for rule in rules for path in rule["http"]["paths"]}
     assert backends == {service}
     assert environment_of(found, "Deployment", "gateway")["SCATTER_HTTP__HOSTS"] == "kv.example.com,kv.example.org"
@@ -417,14 +419,14 @@ def test_admin_admits_only_hooks_and_prometheus() -> None:
     others = [
         pod_template(item)["metadata"]["labels"] for item in found if item["kind"] in ("StatefulSet", "Deployment")
     ]
-    own, watching = the(found, "NetworkPolicy", "admin")["spec"]["ingress"]
+    own, monitoring = only(found, "NetworkPolicy", "admin")["spec"]["ingress"]
     (source,) = own["from"]
-    meant = source["podSelector"]["matchLabels"]
+    match_labels = source["podSelector"]["matchLabels"]
     assert len(ctl) == 5
-    assert all(selects(meant, labels) for labels in ctl)
-    assert not any(selects(meant, labels) for labels in others)
-    assert watching["from"] == [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]
-    (own, _) = the(found, "NetworkPolicy", "node")["spec"]["ingress"]
+    assert all(selects(match_labels, labels) for labels in ctl)
+    assert not any(selects(match_labels, labels) for labels in others)
+    assert monitoring["from"] == [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]
+    (own, _) = only(found, "NetworkPolicy", "node")["spec"]["ingress"]
     assert all(selects(own["from"][0]["podSelector"]["matchLabels"], labels) for labels in others)
 
 
@@ -433,26 +435,26 @@ def test_admin_admits_only_hooks_and_prometheus() -> None:
 
 def test_merge_matches_list_items_by_name() -> None:
     found = objects(SETS["merged"])
-    plain = pod_template(the(objects(SETS["default"]), "StatefulSet", "node"))["spec"]
-    pod = pod_template(the(found, "StatefulSet", "node"))["spec"]
-    node, beside = pod["containers"]
-    assert beside == BESIDE
+    plain = pod_template(only(objects(SETS["default"]), "StatefulSet", "node"))["spec"]
+    pod = pod_template(only(found, "StatefulSet", "node"))["spec"]
+    node, sidecar = pod["containers"]
+    assert sidecar == SIDECAR
     assert node["env"] == [*plain["containers"][0]["env"], {"name": "RUST_BACKTRACE", "value": "1"}]
     assert [mount["name"] for mount in node["volumeMounts"]] == ["data", "security", "scratch"]
     assert node["image"] == plain["containers"][0]["image"]
     assert pod["hostAliases"]
     assert pod["securityContext"].keys() == plain["securityContext"].keys() - {"fsGroup"}
-    assert the(found, "Service", "node")["metadata"]["annotations"]["example.com/merged"] == "yes"
+    assert only(found, "Service", "node")["metadata"]["annotations"]["example.com/merged"] == "yes"
     assert of_kind(found, "Ingress")[0]["spec"]["tls"][0]["secretName"] == "kv"
 
 
 def test_every_object_can_be_merged_into() -> None:
     schema = json.loads((CHART / "values.schema.json").read_text())["properties"]
-    alike: dict[tuple[str, str], list[str]] = {}
+    names_by_kind: dict[tuple[str, str], list[str]] = {}
     for item in objects(SETS["everything-on"]):
         component = item["metadata"]["labels"]["app.kubernetes.io/component"]
-        alike.setdefault((component, item["kind"]), []).append(item["metadata"]["name"])
-    for (component, kind), names in alike.items():
+        names_by_kind.setdefault((component, item["kind"]), []).append(item["metadata"]["name"])
+    for (component, kind), names in names_by_kind.items():
         assert kind in schema[component]["properties"]["merge"]["properties"], component
         merged = {kind: {"metadata": {"annotations": {"example.com/merged": "yes"}}}}
         values = copy.deepcopy(EVERYTHING_ON)
@@ -520,7 +522,7 @@ def test_dashboards_and_alerts_are_embedded_unchanged(tmp_path: Path) -> None:
 )
 @pytest.mark.parametrize("version", ["3", "4"])
 def test_errors_name_the_invalid_value(values: dict, names: str, version: str) -> None:
-    with pytest.raises(RefusedError, match=r"(?s).") as refused:
+    with pytest.raises(RenderError, match=r"(?s).") as refused:
         rendered(Values(values), version)
     assert names in str(refused.value)
 
@@ -538,27 +540,27 @@ def notes(values: dict, folder: Path) -> str:
 
 
 def test_notes_refer_to_existing_objects(tmp_path: Path) -> None:
-    said = notes({}, tmp_path)
+    output = notes({}, tmp_path)
     names = {(item["kind"], item["metadata"]["name"]) for item in objects(Values())}
     for kind, name in (("StatefulSet", "scatter-node"), ("Service", "scatter-admin"), ("Service", "scatter-gateway")):
         assert (kind, name) in names
-        assert name in said
-    assert all(f"rollout status deployment/scatter-{name}" in said for name in ("gateway", "admin"))
-    assert f"kubectl -n {NAMESPACE} port-forward svc/scatter-admin 8081" in said
+        assert name in output
+    assert all(f"rollout status deployment/scatter-{name}" in output for name in ("gateway", "admin"))
+    assert f"kubectl -n {NAMESPACE} port-forward svc/scatter-admin 8081" in output
 
 
 def test_notes_warn_about_unprotected_release(tmp_path: Path) -> None:
-    assert "NOT PROTECTED" in notes(OPEN, tmp_path / "open")
-    said = notes({}, tmp_path / "closed")
-    assert "NOT PROTECTED" not in said
-    assert r"get secret scatter-node-tls -o jsonpath='{.data.ca\.crt}' | base64 -d" in said
+    assert "NOT PROTECTED" in notes(UNPROTECTED, tmp_path / "open")
+    output = notes({}, tmp_path / "closed")
+    assert "NOT PROTECTED" not in output
+    assert r"get secret scatter-node-tls -o jsonpath='{.data.ca\.crt}' | base64 -d" in output
 
 
 def test_the_chart_has_the_version_of_the_programs() -> None:
     version = tomllib.loads((TOP / "Cargo.toml").read_text())["workspace"]["package"]["version"]
-    about = yaml.safe_load((CHART / "Chart.yaml").read_text())
-    assert (about["version"], about["appVersion"]) == (version, version)
-    images = yaml.safe_load(about["annotations"]["artifacthub.io/images"])
+    metadata = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    assert (metadata["version"], metadata["appVersion"]) == (version, version)
+    images = yaml.safe_load(metadata["annotations"]["artifacthub.io/images"])
     used = {
         container["image"]
         for item in objects(Values())

@@ -10,7 +10,7 @@ from checkov.runner_filter import RunnerFilter
 from chart import SETS, rendered
 
 # These sets deliberately remove fields that checkov requires, or add their own containers.
-OF_USERS = ("everything-off", "merged")
+SKIPPED_SETS = ("everything-off", "merged")
 
 # The reason for each accepted finding, keyed by check ID and a "set/object" pattern.
 EXCEPTIONS = {
@@ -27,7 +27,7 @@ EXCEPTIONS = {
 
 def test_checkov_reports_only_accepted_findings(tmp_path: Path) -> None:
     for name, values in SETS.items():
-        if name not in OF_USERS:
+        if name not in SKIPPED_SETS:
             (tmp_path / f"{name}.yaml").write_text(rendered(values))
     logging.disable()
     # Use the runner directly, because checkov's command line contacts its vendor's servers.

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import yaml
 
-from chart import CHART, MANIFESTS, NAMESPACE, OPEN, RECORD, Values, objects, of_kind, pod_template
+from chart import CHART, MANIFESTS, NAMESPACE, SECURITY_ANNOTATION, UNPROTECTED, Values, objects, of_kind, pod_template
 
 # Labels that are removed from the plain manifests.
-HELMS_OWN = ("app.kubernetes.io/managed-by", "helm.sh/chart")
+HELM_LABELS = ("app.kubernetes.io/managed-by", "helm.sh/chart")
 # No secrets are rendered: cert-manager issues the certificates, and the user provides the tokens.
 PRODUCTION = {
     "security": {
@@ -31,7 +31,7 @@ def schema_of(path: list[str]) -> dict:
     return schema
 
 
-def is_free(path: list[str]) -> bool:
+def is_free_form(path: list[str]) -> bool:
     """True if the value is a free-form map, whose keys the user chooses."""
     schema = schema_of(path)
     return schema.get("type") == "object" and ("properties" not in schema or path[-1] in ("config", "merge"))
@@ -45,7 +45,7 @@ def defaults() -> str:
         for key, value in values.items():
             here = [*path, key]
             if isinstance(value, dict):
-                out[key] = {} if is_free(here) else part(value, here)
+                out[key] = {} if is_free_form(here) else part(value, here)
             else:
                 out[key] = value
         return out
@@ -70,11 +70,11 @@ def rows() -> list[tuple[str, str, str]]:
             path = [*path[: len(found[1]) // 2], found[2]]
             value = values
             # The keys of a free-form map are not chart values.
-            if any(is_free(path[:end]) for end in range(1, len(path))):
+            if any(is_free_form(path[:end]) for end in range(1, len(path))):
                 continue
             for key in path:
                 value = value[key]
-            is_leaf = not isinstance(value, dict) or is_free(path)
+            is_leaf = not isinstance(value, dict) or is_free_form(path)
             if is_leaf or comment:
                 out.append((".".join(path), json.dumps(value) if is_leaf else "", " ".join(comment)))
             comment = []
@@ -114,17 +114,17 @@ def manifest(found: list[dict]) -> str:
     documents = []
     for item in copy.deepcopy(found):
         del item["metadata"]["namespace"]
-        for label in HELMS_OWN:
+        for label in HELM_LABELS:
             del item["metadata"]["labels"][label]
         # Only Helm upgrades read this annotation.
-        if item["metadata"].get("annotations", {}).keys() == {RECORD}:
+        if item["metadata"].get("annotations", {}).keys() == {SECURITY_ANNOTATION}:
             del item["metadata"]["annotations"]
         head = {key: item.pop(key) for key in ("apiVersion", "kind", "metadata")}
         documents.append(yaml.dump({**head, **item}, Dumper=Dumper, sort_keys=False, width=10**6))
     return "# Written by `make manifests` from the Helm chart.\n" + "---\n".join(documents)
 
 
-def securing(item: dict) -> dict | None:
+def security_patch(item: dict) -> dict | None:
     """Returns the patch that enables security in an object of the base, or None if it needs no patch."""
     if item["kind"] == "Service":
         spec = {"ports": [port for port in item["spec"]["ports"] if port["name"] == "http"]}
@@ -149,15 +149,15 @@ def without_hooks(values: dict) -> list[dict]:
 
 def manifests() -> dict[Path, str]:
     """Returns the kustomize base, and the production overlay's monitoring and security files."""
-    base, production = without_hooks(OPEN), without_hooks(PRODUCTION)
-    patches = [patch for item in production if (patch := securing(item))]
+    base, production = without_hooks(UNPROTECTED), without_hooks(PRODUCTION)
+    patches = [patch for item in production if (patch := security_patch(item))]
     parts: dict[str, list[dict]] = {}
     for item in base:
         parts.setdefault(item["metadata"]["labels"]["app.kubernetes.io/component"], []).append(item)
     out = {MANIFESTS / f"base/{component}.yaml": manifest(found) for component, found in parts.items()}
     kinds = ("ServiceMonitor", "PrometheusRule")
-    watching = [item for item in production if item["kind"] in kinds]
-    out[MANIFESTS / "production/monitoring.yaml"] = manifest(watching)
+    monitoring = [item for item in production if item["kind"] in kinds]
+    out[MANIFESTS / "production/monitoring.yaml"] = manifest(monitoring)
     for item in of_kind(production, "Certificate"):
         if "dnsNames" in item["spec"]:
             item["spec"]["dnsNames"] = [name for name in item["spec"]["dnsNames"] if NAMESPACE not in name.split(".")]

@@ -14,7 +14,7 @@ spec:
       rules:
         - alert: ScatterNoMajority
           annotations:
-            description: Keys of these groups can be neither written nor read, except with consistency=any. Bring their nodes back.
+            description: Their keys are unavailable, except to reads with consistency=any. Restart the failed nodes.
             runbook_url: docs/runbooks.md#no-majority
             summary: '{{ $labels.scatter_cluster }}: {{ $value }} groups have lost their majority'
           expr: max by (scatter_cluster) (scatter_problems{kind="no_majority"}) > 0
@@ -23,7 +23,7 @@ spec:
             severity: critical
         - alert: ScatterNoLeader
           annotations:
-            description: Its keys cannot be written. An election takes less than a second, so nodes are down or it does not come to an end.
+            description: The group's keys cannot be written. Either nodes are down or elections keep failing.
             runbook_url: docs/runbooks.md#no-leader
             summary: '{{ $labels.scatter_cluster }}: a group has had no leader for a minute'
           expr: |
@@ -39,9 +39,9 @@ spec:
             severity: critical
         - alert: ScatterRingGap
           annotations:
-            description: Some positions belong to no group that is known, or to more than one. Their keys may not be served.
+            description: A key range has no known owner, or more than one. Its keys may be unavailable.
             runbook_url: docs/runbooks.md#ring-gap
-            summary: '{{ $labels.scatter_cluster }}: the ring is torn'
+            summary: '{{ $labels.scatter_cluster }}: the ring has a gap or overlap'
           expr: |
             max by (scatter_cluster) (scatter_problems{kind=~"gap|overlap"}) > 0
             or max by (scatter_cluster) (scatter_ring_gaps) > 0
@@ -50,7 +50,7 @@ spec:
             severity: critical
         - alert: ScatterUnderReplicated
           annotations:
-            description: The next loss may stop them. Dead members are replaced after five minutes, if there are nodes to take their place.
+            description: Another failure may stop these groups. Spare nodes replace dead members after five minutes.
             runbook_url: docs/runbooks.md#under-replicated
             summary: '{{ $labels.scatter_cluster }}: {{ $value }} groups lack a voter'
           expr: |
@@ -62,16 +62,16 @@ spec:
             severity: warning
         - alert: ScatterStuckOperation
           annotations:
-            description: A merge or a moving boundary waits for the other group. Keys that are about to move answer 503 until it goes on.
+            description: A merge or repartition is waiting for the other group. Requests for the moving keys get 503.
             runbook_url: docs/runbooks.md#stuck-operation
-            summary: '{{ $labels.scatter_cluster }}: an operation has held a group for {{ $value | humanizeDuration }}'
+            summary: '{{ $labels.scatter_cluster }}: an operation has blocked a group for {{ $value | humanizeDuration }}'
           expr: max by (scatter_cluster) (scatter_group_operation_oldest_pending_seconds) > 120
           for: 1m
           labels:
             severity: warning
         - alert: ScatterNodeDown
           annotations:
-            description: It has not answered for most of the last minutes, or ends again and again. Its groups have a member less to lose.
+            description: The node is unreachable or keeps crashing. Its groups tolerate one failure fewer.
             runbook_url: docs/runbooks.md#node-down
             summary: '{{ $labels.scatter_cluster }}: a node is down{{ with $labels.instance }}: {{ . }}{{ end }}'
           expr: |
@@ -87,9 +87,9 @@ spec:
             severity: warning
         - alert: ScatterSlowSync
           annotations:
-            description: One sync in a hundred takes that long. Writes wait for it, and at 0.3 s leaders begin to change.
+            description: This is the 99th percentile. Writes wait for the fsync, and leaders start to change at 0.3 s.
             runbook_url: docs/runbooks.md#slow-sync
-            summary: '{{ $labels.scatter_cluster }}: syncs of the log take {{ $value | humanizeDuration }} on {{ $labels.instance }}'
+            summary: '{{ $labels.scatter_cluster }}: log fsyncs take {{ $value | humanizeDuration }} on {{ $labels.instance }}'
           expr: |
             histogram_quantile(0.99,
               sum by (scatter_cluster, instance, le) (rate(scatter_log_sync_seconds_bucket[5m]))) > 0.1
@@ -107,7 +107,7 @@ spec:
             severity: warning
         - alert: ScatterErrors
           annotations:
-            description: More than 1.44 % of the requests failed with 500, 503 or 504, over the last hour and over the last five minutes.
+            description: Over 1.44 % of requests got 500, 503 or 504, both in the last hour and the last five minutes.
             runbook_url: docs/runbooks.md#errors
             summary: '{{ $labels.scatter_cluster }}: {{ $value | humanizePercentage }} of all requests fail'
           expr: |
@@ -121,9 +121,9 @@ spec:
             severity: critical
         - alert: ScatterShedding
           annotations:
-            description: There is more work than gateways or nodes take on at once. Refused requests did nothing and may be sent again.
+            description: Gateways or nodes are overloaded. Rejected requests had no effect and can be retried.
             runbook_url: docs/runbooks.md#shedding
-            summary: '{{ $labels.scatter_cluster }}: {{ $value | humanizePercentage }} of all requests are refused for too much load'
+            summary: '{{ $labels.scatter_cluster }}: {{ $value | humanizePercentage }} of all requests are shed'
           expr: |
             sum by (scatter_cluster) (rate(scatter_requests_shed_total[5m]))
               / sum by (scatter_cluster) (rate(scatter_requests_total[5m])) > 0.01
@@ -132,7 +132,7 @@ spec:
             severity: warning
         - alert: ScatterNodeSaturated
           annotations:
-            description: Requests queue at this node, and the policies have not relieved it. Add nodes, or remove a hot key.
+            description: Requests queue at this node, and rebalancing has not helped. Add nodes, or remove a hot key.
             runbook_url: docs/runbooks.md#node-saturated
             summary: '{{ $labels.scatter_cluster }}: {{ $labels.instance }} has been saturated for 15 minutes'
           expr: avg_over_time(scatter_node_saturated[5m]) > 0.8
@@ -141,7 +141,7 @@ spec:
             severity: warning
         - alert: ScatterDiskFull
           annotations:
-            description: The node refuses writes. Reads and deletes go on. If a majority of a group has no room, nobody can write to it.
+            description: The node serves only reads and deletes. A group rejects writes if most of its members are full.
             runbook_url: docs/runbooks.md#disk-full
             summary: '{{ $labels.scatter_cluster }}: the disk of {{ $labels.instance }} is full'
           expr: scatter_disk_full == 1
@@ -150,7 +150,7 @@ spec:
             severity: critical
         - alert: ScatterDiskFullSoon
           annotations:
-            description: It fills at a rate that leaves nothing in 4 hours. The node refuses writes shortly before.
+            description: At the current rate, free space runs out in 4 hours. The node rejects writes shortly before.
             runbook_url: docs/runbooks.md#disk-full-soon
             summary: '{{ $labels.scatter_cluster }}: the disk of {{ $labels.instance }} will be full within 4 hours'
           expr: |
@@ -162,9 +162,9 @@ spec:
             severity: critical
         - alert: ScatterLeadersFlap
           annotations:
-            description: Each change holds up writes for about half a second. A disk, a network or a processor is too slow for the elections.
+            description: Each change delays writes by about 0.5 s. A disk, network or CPU is too slow for the timeouts.
             runbook_url: docs/runbooks.md#leaders-that-flap
-            summary: '{{ $labels.scatter_cluster }}: leaders change all the time'
+            summary: '{{ $labels.scatter_cluster }}: leaders are flapping'
           expr: |
             max by (scatter_cluster) (increase(scatter_leader_changes_total[15m]) / clamp_min(scatter_replicas, 3)) > 8
             or (
@@ -177,7 +177,7 @@ spec:
             severity: warning
         - alert: ScatterVersionsMixed
           annotations:
-            description: An upgrade stands still. Nodes of one release and the next work together, but new features wait for the last one.
+            description: An upgrade has stalled. Consecutive releases work together, but new features need every node.
             runbook_url: docs/runbooks.md#versions-mixed
             summary: '{{ $labels.scatter_cluster }}: {{ $value }} releases have run side by side for an hour'
           expr: count by (scatter_cluster) (count by (scatter_cluster, version) (scatter_build_info)) > 1
@@ -186,9 +186,9 @@ spec:
             severity: warning
         - alert: ScatterAdminBlind
           annotations:
-            description: Clients notice nothing, if the nodes run. But alerts on majorities, gaps and replicas depend on what it sees.
+            description: Clients are unaffected if the nodes are up, but majority, gap and replica alerts may not fire.
             runbook_url: docs/runbooks.md#admin-blind
-            summary: '{{ $labels.scatter_cluster }}: the admin server does not see the ring'
+            summary: '{{ $labels.scatter_cluster }}: the admin server cannot see the ring'
           expr: |
             max by (scatter_cluster) (scatter_problems{kind=~"no_ring|incomplete"}) > 0
             or time() - max by (scatter_cluster) (scatter_ring_look_timestamp_seconds) > 120
@@ -199,18 +199,18 @@ spec:
             severity: warning
         - alert: ScatterCertificateEnds
           annotations:
-            description: Once it has ended nobody can connect to the program anew. A new one is taken without a restart.
+            description: After expiry, new connections to the program fail. A new certificate loads without a restart.
             runbook_url: docs/runbooks.md#certificate-near-its-end
-            summary: '{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its life left'
+            summary: '{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its lifetime left'
           expr: scatter_certificate_life_left_ratio < 0.25
           for: 15m
           labels:
             severity: warning
         - alert: ScatterCertificateEndsNow
           annotations:
-            description: From its end on the program is not ready, and nobody can connect to it anew.
+            description: After expiry, the program is not ready and new connections to it fail.
             runbook_url: docs/runbooks.md#certificate-near-its-end
-            summary: '{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} ends within a day, or has ended'
+            summary: '{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} expires within a day, or has expired'
           expr: |
             (scatter_certificate_end_timestamp_seconds > 0) - time() < 24 * 3600
             and scatter_certificate_life_left_ratio < 0.1
@@ -219,36 +219,36 @@ spec:
             severity: critical
         - alert: ScatterTokenEnds
           annotations:
-            description: From then on it hears 401. `scatterctl auth check` lists the last days.
+            description: After expiry, the user gets 401. `scatterctl auth check` lists the expiry dates.
             runbook_url: docs/runbooks.md#token-near-its-end
-            summary: '{{ $labels.scatter_cluster }}: a caller''s last token ends within two weeks, or has ended'
+            summary: '{{ $labels.scatter_cluster }}: a user''s last token expires within two weeks, or has expired'
           expr: min by (scatter_cluster) (scatter_auth_tokens_end_timestamp_seconds > 0) - time() < 14 * 24 * 3600
           for: 15m
           labels:
             severity: warning
         - alert: ScatterFilesNotTaken
           annotations:
-            description: The earlier ones stay in force, so nothing new is granted or revoked. With faulty files it will not start again.
+            description: The old files stay in effect, so nothing is granted or revoked. Invalid files block a restart.
             runbook_url: docs/runbooks.md#files-not-taken
-            summary: '{{ $labels.scatter_cluster }}: {{ $labels.instance }} does not take its certificates, auth file or an issuer''s keys'
+            summary: '{{ $labels.scatter_cluster }}: {{ $labels.instance }} cannot load its certificates, auth file or issuer keys'
           expr: scatter_security_files_not_taken > 0
           for: 5m
           labels:
             severity: warning
         - alert: ScatterUnprotected
           annotations:
-            description: They listen beyond their machine without required TLS, or do not judge callers. Anybody can read and write.
+            description: These programs do not require TLS or authentication. Anyone who reaches them can read and write.
             runbook_url: docs/runbooks.md#unprotected
-            summary: '{{ $labels.scatter_cluster }}: {{ $value }} programs are open to the network'
+            summary: '{{ $labels.scatter_cluster }}: {{ $value }} programs are unprotected'
           expr: sum by (scatter_cluster) (scatter_unprotected) > 0
           for: 1h
           labels:
             severity: warning
         - alert: ScatterRefusalsRise
           annotations:
-            description: A token has ended, a right was taken away, a caller is over its limit, or somebody tries what they may not.
+            description: Likely causes are an expired token, a revoked permission, a rate limit or an intruder.
             runbook_url: docs/runbooks.md#refusals-rise
-            summary: '{{ $labels.scatter_cluster }}: {{ $value | humanize }} requests a second are refused as {{ $labels.kind }}'
+            summary: '{{ $labels.scatter_cluster }}: {{ $value | humanize }} requests per second are rejected as {{ $labels.kind }}'
           expr: |
             sum by (scatter_cluster, kind) (rate(scatter_auth_refusals_total[5m])) > 1
             unless sum by (scatter_cluster, kind) (rate(scatter_auth_refusals_total[5m]))
@@ -258,18 +258,18 @@ spec:
             severity: warning
         - alert: ScatterAuditLost
           annotations:
-            description: Requests go on, but orders and refusals leave no trace. The file's disk is full or slow, or the file cannot be written.
+            description: Admin operations and rejections go unrecorded. The disk is full or slow, or the file unwritable.
             runbook_url: docs/runbooks.md#audit-lines-lost
-            summary: '{{ $labels.scatter_cluster }}: {{ $labels.instance }} loses lines of its audit log'
+            summary: '{{ $labels.scatter_cluster }}: {{ $labels.instance }} is dropping audit records'
           expr: increase(scatter_audit_lost_total[15m]) > 0
           for: 1m
           labels:
             severity: warning
         - alert: ScatterAuthFilesDiffer
           annotations:
-            description: A caller is let in by one and refused by another, and a token that was taken out may still be good somewhere.
+            description: One program may accept a user that another rejects. A revoked token may still work.
             runbook_url: docs/runbooks.md#auth-files-differ
-            summary: '{{ $labels.scatter_cluster }}: programs have judged by different auth files for ten minutes'
+            summary: '{{ $labels.scatter_cluster }}: programs have used different auth files for ten minutes'
           expr: max by (scatter_cluster) (scatter_auth_file_hash > 0) != min by (scatter_cluster) (scatter_auth_file_hash > 0)
           for: 10m
           labels:

@@ -34,16 +34,16 @@ class Bearer:
         header = self.header
         with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(reply):
             server, request = await asyncio.open_connection(self.host, self.port, **self.tls)
-            asking = asyncio.create_task(self._ask(client, request, header))
+            forwarding = asyncio.create_task(self._forward(client, request, header))
             try:
                 while piece := await server.read(65536):
                     reply.write(piece)
             finally:
-                asking.cancel()
+                forwarding.cancel()
                 request.close()
 
     @staticmethod
-    async def _ask(client: asyncio.StreamReader, request: asyncio.StreamWriter, header: bytes) -> None:
+    async def _forward(client: asyncio.StreamReader, request: asyncio.StreamWriter, header: bytes) -> None:
         with contextlib.suppress(OSError, EOFError), contextlib.closing(request):
             while True:
                 head = await client.readuntil(b"\r\n\r\n")

@@ -14,7 +14,7 @@ REQUEST_TIMEOUT_SECONDS = 5
 # At most about 20 requests a second.
 OPTIONS = ("--clients=3", "--pace=150ms", f"--timeout={REQUEST_TIMEOUT_SECONDS}s", f"--patience={TIMEOUT}s")
 # Number of successful reads, and of successful writes, that shows that the cluster is serving.
-ENOUGH = 10
+MIN_SUCCESSES = 10
 
 
 class Load:
@@ -30,7 +30,7 @@ class Load:
     def checkpoint(self) -> tuple[int, int]:
         """Waits until requests succeed. Returns how many succeeded and failed since the last checkpoint."""
         assert self.process.stdin and self.process.stdout
-        print(ENOUGH, file=self.process.stdin, flush=True)
+        print(MIN_SUCCESSES, file=self.process.stdin, flush=True)
         line = self.process.stdout.readline()
         assert line.startswith("{"), f"the cluster stopped serving: {line}{self.process.stdout.read()}"
         counts = json.loads(line)

@@ -184,7 +184,7 @@ def one_node(release: Release) -> None:
         release.wait_healthy()
 
 
-def is_refused(release: Release, reason: str) -> bool:
+def is_rejected(release: Release, reason: str) -> bool:
     try:
         release.scatterctl("nodes")
     except CommandError as error:
@@ -204,7 +204,7 @@ def tokens(release: Release) -> None:
         config = release.kubectl("get", "configmap", "scatter-security", "--output=json")
         expired = re.sub(r"(who\.operator.*?)\d{4}-\d\d-\d\d", r"\g<1>2001-01-01", config)
         release.kubectl("replace", "--filename=-", stdin=expired)
-        until("the token has expired", lambda: is_refused(release, "2001-01-0"))
+        until("the token has expired", lambda: is_rejected(release, "2001-01-0"))
 
     def delete() -> None:
         release.kubectl("patch", "secret", "scatter-tokens", "--type=merge", '-p={"data": {"operator.token": null}}')
@@ -225,7 +225,7 @@ def tokens(release: Release) -> None:
         # The pods may not know the new token yet.
         release.helm("upgrade", CHART, "--reuse-values")
         assert {name for name, _ in release.secret("scatter-tokens").items() - before.items()} == {"operator.token"}
-        until("the old token is refused", lambda: is_refused(release, "not known"))
+        until("the old token is refused", lambda: is_rejected(release, "not known"))
         release.fetch_credentials()
         release.wait_healthy()
 

@@ -29,9 +29,9 @@ def cluster(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterato
             try:
                 until("first scrape", lambda: len(cluster.values("scatter_has_leader")) == 3)
                 # Split and merge a group, so that the group operation panels have data.
-                (group,) = json.loads(cluster.order("ring", "--output", "json"))["groups"]
-                until("second group", lambda: cluster.order("split", group["id"]))
-                until("merge", lambda: cluster.order("merge", group["id"], "--yes"))
+                (group,) = json.loads(cluster.run_scatterctl("ring", "--output", "json"))["groups"]
+                until("second group", lambda: cluster.run_scatterctl("split", group["id"]))
+                until("merge", lambda: cluster.run_scatterctl("merge", group["id"], "--yes"))
                 yield cluster
             finally:
                 done.set()

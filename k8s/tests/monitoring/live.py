@@ -21,10 +21,10 @@ import pytest
 from watched import TOP
 
 # Seconds to wait for any one condition.
-LIMIT = 90
+TIMEOUT = 90
 
 
-def until(what: str, found: Callable[[], Any], limit: float = LIMIT) -> Any:
+def until(what: str, found: Callable[[], Any], limit: float = TIMEOUT) -> Any:
     """Polls until `found` returns a truthy value, and returns that value."""
     end = time.monotonic() + limit
     while not (result := found()):
@@ -49,17 +49,17 @@ class Cluster:
         ports = {"node": 7101, "gateway": 8080, "admin": 8081}
         return {name: self.url(port, "/metrics") for name, port in ports.items()}
 
-    def ask(self, path: str, **query: str) -> dict | list:
+    def api(self, path: str, **query: str) -> dict | list:
         """Calls the Prometheus API and returns the response data."""
         with urllib.request.urlopen(self.url(9090, f"/api/v1/{path}?{urllib.parse.urlencode(query)}")) as reply:
             return json.load(reply)["data"]
 
     def values(self, expression: str) -> list[float]:
         """Evaluates a PromQL expression and returns its values, without NaNs."""
-        found = [float(one["value"][1]) for one in self.ask("query", query=expression)["result"]]
+        found = [float(one["value"][1]) for one in self.api("query", query=expression)["result"]]
         return [value for value in found if not math.isnan(value)]
 
-    def order(self, *words: str) -> str:
+    def run_scatterctl(self, *words: str) -> str:
         """Runs scatterctl and returns its output, which is empty if the operation was rejected."""
         command = [self.scatterctl, "--admin", self.url(8081), *words]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout

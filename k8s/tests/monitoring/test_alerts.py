@@ -9,13 +9,13 @@ import pytest
 import yaml
 
 from live import Cluster, running, until
-from watched import ALERTS, ITS_OWN, TOP, anchors, documented, rules, selectors
+from watched import ALERTS, BUILT_IN_SERIES, TOP, anchors, documented, rules, selectors
 
 TESTS = sorted((TOP / "k8s/alerts/tests").glob("*.yaml"))
 
 
-def promtool(*arguments: object, given: bytes | None = None) -> None:
-    done = subprocess.run([os.environ["PROMTOOL"], *map(str, arguments)], input=given, capture_output=True, check=False)
+def promtool(*arguments: object, stdin: bytes | None = None) -> None:
+    done = subprocess.run([os.environ["PROMTOOL"], *map(str, arguments)], input=stdin, capture_output=True, check=False)
     assert done.returncode == 0, (done.stdout + done.stderr).decode()
 
 
@@ -49,7 +49,7 @@ def test_alert_has_runbook_and_uses_documented_metrics(rule: dict) -> None:
     page, anchor = rule["annotations"]["runbook_url"].split("#")
     assert anchor in anchors(TOP / page)
     for selector in selectors(rule["expr"]):
-        assert selector.name in documented() | ITS_OWN, f"docs/reference/metrics.md has no {selector.name}"
+        assert selector.name in documented() | BUILT_IN_SERIES, f"docs/reference/metrics.md has no {selector.name}"
 
 
 def test_every_runbook_has_an_alert() -> None:
@@ -69,7 +69,7 @@ def test_healthy_cluster_fires_no_alerts(cluster: Cluster) -> None:
         "evaluation of every alert",
         lambda: [
             rule
-            for group in cluster.ask("rules")["groups"]
+            for group in cluster.api("rules")["groups"]
             for rule in group["rules"]
             if all(one["health"] != "unknown" for one in group["rules"])
         ],
@@ -82,7 +82,7 @@ def test_healthy_cluster_fires_no_alerts(cluster: Cluster) -> None:
 @pytest.mark.parametrize("program", ["node", "gateway", "admin"])
 def test_metrics_pass_promtool_lint(cluster: Cluster, program: str) -> None:
     with urllib.request.urlopen(cluster.programs()[program]) as reply:
-        promtool("check", "metrics", given=reply.read())
+        promtool("check", "metrics", stdin=reply.read())
 
 
 def test_secure_cluster_is_scraped(programs: Path, tmp_path: Path) -> None:

@@ -7,10 +7,20 @@ from pathlib import Path
 import pytest
 
 from live import Cluster, until
-from watched import DASHBOARDS, ITS_OWN, TOP, dashboard, documented, filled, panels, queries, selectors
+from watched import (
+    BUILT_IN_SERIES,
+    DASHBOARDS,
+    TOP,
+    dashboard,
+    documented,
+    expand_variables,
+    panels,
+    queries,
+    selectors,
+)
 
 every_dashboard = pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
-LARGEST = 250_000
+MAX_FILE_BYTES = 250_000
 
 
 def test_files_to_download_are_not_links() -> None:
@@ -21,7 +31,7 @@ def test_files_to_download_are_not_links() -> None:
 @every_dashboard
 def test_dashboard_is_importable(path: Path) -> None:
     board = dashboard(path)
-    assert path.stat().st_size < LARGEST
+    assert path.stat().st_size < MAX_FILE_BYTES
     assert "__inputs" not in board
     assert board["uid"] == f"scatter-{path.stem}"
     assert [variable["name"] for variable in board["templating"]["list"]] == ["datasource", "cluster"]
@@ -65,20 +75,22 @@ def test_grafana_knows_every_field(path: Path) -> None:
 @pytest.mark.parametrize(("place", "expression"), queries(), ids=[place for place, _ in queries()])
 def test_query_uses_documented_metrics_of_one_cluster(place: str, expression: str) -> None:
     for selector in selectors(expression):
-        assert selector.name in documented() | ITS_OWN, f"{place}: docs/reference/metrics.md has no {selector.name}"
+        assert selector.name in documented() | BUILT_IN_SERIES, (
+            f"{place}: docs/reference/metrics.md has no {selector.name}"
+        )
         assert 'scatter_cluster="local"' in selector.prettify(), f"{place}: {selector.name} has no cluster filter"
 
 
 def test_every_expression_returns_data(cluster: Cluster) -> None:
     missing = dict(queries())
 
-    def all_there() -> bool:
+    def all_have_data() -> bool:
         for place, expression in list(missing.items()):
-            if cluster.values(filled(expression)):
+            if cluster.values(expand_variables(expression)):
                 del missing[place]
         return not missing
 
     try:
-        until("data for every expression", all_there)
+        until("data for every expression", all_have_data)
     finally:
-        print("\n".join(f"{place}: {filled(expression)}" for place, expression in missing.items()))
+        print("\n".join(f"{place}: {expand_variables(expression)}" for place, expression in missing.items()))

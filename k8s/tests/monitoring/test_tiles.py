@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from watched import DASHBOARDS, filled, panels
+from watched import DASHBOARDS, expand_variables, panels
 
 TILES = {panel["title"]: panel for path in DASHBOARDS for panel in panels(path) if panel["type"] == "stat"}
 NODE_UP = 'up{scatter_cluster="local",job="scatter-node",instance="a"}'
@@ -25,7 +25,7 @@ def test_a_tile_without_data_is_gray(title: str) -> None:
 
 
 def case(title: str, series: dict[str, str], *expected: float) -> dict[str, object]:
-    expression = filled(TILES[title]["targets"][0]["expr"])
+    expression = expand_variables(TILES[title]["targets"][0]["expr"])
     samples = [{"labels": "{}", "value": value} for value in expected]
     return {
         "interval": "15s",

@@ -13,7 +13,7 @@ TOP = Path(__file__).resolve().parents[3]
 DASHBOARDS = sorted((TOP / "k8s/chart/dashboards").glob("*.json"))
 ALERTS = TOP / "k8s/chart/alerts/scatter.yaml"
 # Series that Prometheus generates itself.
-ITS_OWN = {"up", "ALERTS"}
+BUILT_IN_SERIES = {"up", "ALERTS"}
 
 
 def dashboard(path: Path) -> dict:
@@ -39,7 +39,7 @@ def rules() -> list[dict]:
     return [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]
 
 
-def filled(expression: str) -> str:
+def expand_variables(expression: str) -> str:
     """Substitutes the dashboard variables, as Grafana does."""
     return expression.replace("$cluster", "local").replace("$__rate_interval", "1m")
 
@@ -56,7 +56,7 @@ def selectors(expression: str) -> Iterator[promql_parser.VectorSelector]:
                 if one is not None:
                     yield from within(one)
 
-    return within(promql_parser.parse(filled(expression)))
+    return within(promql_parser.parse(expand_variables(expression)))
 
 
 @functools.cache
