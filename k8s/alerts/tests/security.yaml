@@ -12,7 +12,7 @@ tests:
         exp_alerts:
           - exp_labels: {scatter_cluster: a, instance: gateway-1, severity: warning}
             exp_annotations:
-              summary: "a: the certificate of gateway-1 has 20% of its lifetime left"
+              summary: "a: the certificate of gateway-1 has 20% of its life left"
               description: After expiry, new connections to the program fail. A new certificate loads without a restart.
               runbook_url: "docs/runbooks.md#certificate-near-its-end"
   - name: "ScatterCertificateEnds does not fire: a third is left, or there is no certificate"

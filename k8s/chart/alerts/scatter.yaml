@@ -214,7 +214,7 @@ groups:
         annotations:
           summary: >-
             {{ $labels.scatter_cluster }}:
-            the certificate of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its lifetime left
+            the certificate of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its life left
           description: After expiry, new connections to the program fail. A new certificate loads without a restart.
           runbook_url: docs/runbooks.md#certificate-near-its-end
 

@@ -201,7 +201,7 @@ spec:
           annotations:
             description: After expiry, new connections to the program fail. A new certificate loads without a restart.
             runbook_url: docs/runbooks.md#certificate-near-its-end
-            summary: '{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its lifetime left'
+            summary: '{{ $labels.scatter_cluster }}: the certificate of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its life left'
           expr: scatter_certificate_life_left_ratio < 0.25
           for: 15m
           labels:
