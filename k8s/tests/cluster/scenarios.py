@@ -93,9 +93,9 @@ def scale(release: Release) -> None:
         release.kubectl("scale", "deployment", "scatter-admin", "--replicas=0")
         release.wait_ready()
         before = release.containers()
-        with fails_with("the admin program at"):
+        with fails_with("the admin server at"):
             release.upgrade("node.replicas=3", "node.drain.timeout=3s")
-        with fails_with("the admin program at"):
+        with fails_with("the admin server at"):
             release.helm("rollback", "1", "--force-conflicts")
         assert release.containers() == before
         # Helm leaves a refused rollback pending until the next one. This one removes no node, so it needs no admin pod.
