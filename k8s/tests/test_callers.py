@@ -1,4 +1,4 @@
-"""Certificates, tokens and modes: what the chart makes of them, and keeps from one upgrade to the next."""
+"""Tests how the chart generates certificates, tokens and security modes, and preserves them across upgrades."""
 
 import base64
 import copy
@@ -10,10 +10,21 @@ from pathlib import Path
 import pytest
 import tomllib
 
-from chart import BETWEEN, CLOSED, OPEN, SETS, Values, objects, objects_after, of_kind, over, pod_template
-from test_chart import environment_of, every_set, the
+from chart import (
+    PERMISSIVE,
+    SECURED,
+    SETS,
+    UNPROTECTED,
+    Values,
+    merge_values,
+    objects,
+    objects_after,
+    of_kind,
+    pod_template,
+)
+from test_chart import environment_of, every_set, only
 
-WAYS_IN = {"gateway": {"ingress": {"enabled": True}}, "monitoring": {"serviceMonitors": {"enabled": True}}}
+INGRESS_AND_MONITORS = {"gateway": {"ingress": {"enabled": True}}, "monitoring": {"serviceMonitors": {"enabled": True}}}
 
 
 def secrets(found: list[dict]) -> dict[str, dict]:
@@ -21,10 +32,10 @@ def secrets(found: list[dict]) -> dict[str, dict]:
 
 
 def auth_file(found: list[dict]) -> str:
-    return the(found, "ConfigMap", "security")["data"]["auth.toml"]
+    return only(found, "ConfigMap", "security")["data"]["auth.toml"]
 
 
-def test_a_new_installation_has_all_on() -> None:
+def test_new_installation_is_secure() -> None:
     found = objects(Values())
     for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):
         settings = environment_of(found, kind, component)
@@ -37,24 +48,24 @@ def test_a_new_installation_has_all_on() -> None:
 
 
 def test_a_bare_off_in_yaml_is_off() -> None:
-    assert objects(Values({"security": {"peers": False, "http": False, "auth": False}})) == objects(Values(OPEN))
+    assert objects(Values({"security": {"peers": False, "http": False, "auth": False}})) == objects(Values(UNPROTECTED))
 
 
 @pytest.mark.parametrize("name", ["default", "everything-on"])
-def test_the_programs_take_the_auth_file(name: str, programs: Path, tmp_path: Path) -> None:
+def test_auth_file_is_valid(name: str, programs: Path, tmp_path: Path) -> None:
     (tmp_path / "auth.toml").write_text(auth_file(objects(SETS[name])))
     subprocess.run([programs / "scatterctl", "auth", "check", tmp_path / "auth.toml"], check=True)
 
 
 @every_set
-def test_files_are_replaced_in_place_and_closed_to_others(name: str) -> None:
+def test_security_files_are_updatable_and_private(name: str) -> None:
     for pod in (template["spec"] for item in objects(SETS[name]) if (template := pod_template(item))):
         assert "subPath" not in str(pod)
-        assert "-authority'" not in str(pod), "a pod has the root's key"
+        assert "-authority'" not in str(pod), "a pod mounts the CA key"
         assert all(one["projected"]["defaultMode"] == 0o440 for one in pod.get("volumes", []) if "projected" in one)
 
 
-def test_an_upgrade_replaces_only_what_is_due(tmp_path: Path) -> None:
+def test_upgrade_renews_only_outdated_certificates(tmp_path: Path) -> None:
     first = objects(Values())
 
     def replaced(before: list[dict], values: dict) -> set[str]:
@@ -70,15 +81,15 @@ def test_an_upgrade_replaces_only_what_is_due(tmp_path: Path) -> None:
     assert replaced(aged, {}) == {"scatter-node-tls"}
 
 
-def test_hooks_and_proxies_speak_what_the_pods_take(tmp_path: Path) -> None:
-    takes = {"off": {"http"}, "allow": {"http", "https"}, "require": {"https"}}
-    found = objects(Values(OPEN))
-    for steps in itertools.pairwise((OPEN, BETWEEN, CLOSED, BETWEEN, OPEN)):
+def test_hooks_and_proxies_use_a_scheme_that_pods_accept(tmp_path: Path) -> None:
+    accepted_schemes = {"off": {"http"}, "allow": {"http", "https"}, "require": {"https"}}
+    found = objects(Values(UNPROTECTED))
+    for steps in itertools.pairwise((UNPROTECTED, PERMISSIVE, SECURED, PERMISSIVE, UNPROTECTED)):
         # Only an upgrade that removes nodes has a hook.
-        the(found, "StatefulSet", "node")["spec"]["replicas"] = 5
-        old, new = (takes[step["security"]["http"]] for step in steps)
-        there = secrets(found)
-        found = objects_after(found, Values(over(WAYS_IN, steps[1])), tmp_path)
+        only(found, "StatefulSet", "node")["spec"]["replicas"] = 5
+        old, new = (accepted_schemes[step["security"]["http"]] for step in steps)
+        existing = secrets(found)
+        found = objects_after(found, Values(merge_values(INGRESS_AND_MONITORS, steps[1])), tmp_path)
         hooks = {
             hook: pod_template(item)["spec"]
             for item in of_kind(found, "Job") + of_kind(found, "Pod")
@@ -87,15 +98,15 @@ def test_hooks_and_proxies_speak_what_the_pods_take(tmp_path: Path) -> None:
         for hook, taken in (("pre-upgrade", old), ("pre-rollback", new), ("test", new)):
             assert hooks[hook]["containers"][0]["env"][0]["value"].split(":")[0] in taken
         for volume in hooks["pre-upgrade"].get("volumes", []):
-            assert {source["secret"]["name"] for source in volume["projected"]["sources"]} <= there.keys()
-        annotations = the(found, "Ingress", "gateway")["metadata"]["annotations"]
+            assert {source["secret"]["name"] for source in volume["projected"]["sources"]} <= existing.keys()
+        annotations = only(found, "Ingress", "gateway")["metadata"]["annotations"]
         assert annotations.get("nginx.ingress.kubernetes.io/backend-protocol", "HTTP").lower() in old & new
-        (endpoint,) = the(found, "ServiceMonitor", "node")["spec"]["endpoints"]
+        (endpoint,) = only(found, "ServiceMonitor", "node")["spec"]["endpoints"]
         assert endpoint.get("scheme", "http") in new
         assert ("authorization" in endpoint) == ("https" in new)
 
 
-def test_cert_manager_keeps_the_roots_key() -> None:
+def test_cert_manager_keeps_the_ca_key() -> None:
     root, *programs = sorted(
         of_kind(objects(SETS["everything-on"]), "Certificate"), key=lambda one: "usages" in str(one)
     )
@@ -105,8 +116,8 @@ def test_cert_manager_keeps_the_roots_key() -> None:
     assert all({"server auth", "client auth"} <= set(one["spec"]["usages"]) for one in programs)
 
 
-def test_nothing_is_made_where_all_is_given() -> None:
-    """So it can be rendered without a cluster, again and again."""
+def test_provided_secrets_disable_generation() -> None:
+    """Rendering without a cluster is then reproducible."""
     assert objects(SETS["own-secrets"], "3", "--no-hooks") == objects(SETS["own-secrets"], "4", "--no-hooks")
     assert not secrets(objects(SETS["own-secrets"]))
 
@@ -120,11 +131,11 @@ def test_only_keys_generated_without_a_cluster_are_immutable() -> None:
     assert not immutable(SETS["own-secrets"])
 
 
-def test_kubernetes_as_an_issuer_can_be_asked() -> None:
+def test_kubernetes_issuer_gets_token_and_egress() -> None:
     found = objects(SETS["everything-on"])
     assert tomllib.loads(auth_file(found))["issuer"] == {"cluster": {"kubernetes": True, "audience": "scatter"}}
     for kind, component in (("StatefulSet", "node"), ("Deployment", "gateway"), ("Deployment", "admin")):
-        assert "serviceAccountToken" in str(pod_template(the(found, kind, component))["spec"]["volumes"])
-        way = the(found, "NetworkPolicy", component)["spec"]["egress"][0]
+        assert "serviceAccountToken" in str(pod_template(only(found, kind, component))["spec"]["volumes"])
+        way = only(found, "NetworkPolicy", component)["spec"]["egress"][0]
         assert way["to"] == [{"ipBlock": {"cidr": "192.0.2.1/32"}}]
     assert "serviceAccountToken" not in str(objects(Values()))

@@ -93,9 +93,9 @@ def scale(release: Release) -> None:
         release.kubectl("scale", "deployment", "scatter-admin", "--replicas=0")
         release.wait_ready()
         before = release.containers()
-        with fails_with("the admin program at"):
+        with fails_with("the admin server at"):
             release.upgrade("node.replicas=3", "node.drain.timeout=3s")
-        with fails_with("the admin program at"):
+        with fails_with("the admin server at"):
             release.helm("rollback", "1", "--force-conflicts")
         assert release.containers() == before
         # Helm leaves a refused rollback pending until the next one. This one removes no node, so it needs no admin pod.
@@ -156,7 +156,7 @@ def disaster(release: Release) -> None:
 
 
 def secure(release: Release) -> None:
-    """An open release gets TLS and tokens by the documented steps."""
+    """An unprotected release gets TLS and tokens by the documented steps."""
     release.install(*modes("off", "off"))
     for tls, auth in (("allow", "observe"), ("require", "on")):
         with release.step(f"TLS {tls}, authentication {auth}"):
@@ -184,7 +184,7 @@ def one_node(release: Release) -> None:
         release.wait_healthy()
 
 
-def is_refused(release: Release, reason: str) -> bool:
+def is_rejected(release: Release, reason: str) -> bool:
     try:
         release.scatterctl("nodes")
     except CommandError as error:
@@ -204,7 +204,7 @@ def tokens(release: Release) -> None:
         config = release.kubectl("get", "configmap", "scatter-security", "--output=json")
         expired = re.sub(r"(who\.operator.*?)\d{4}-\d\d-\d\d", r"\g<1>2001-01-01", config)
         release.kubectl("replace", "--filename=-", stdin=expired)
-        until("the token has expired", lambda: is_refused(release, "2001-01-0"))
+        until("the token has expired", lambda: is_rejected(release, "2001-01-0"))
 
     def delete() -> None:
         release.kubectl("patch", "secret", "scatter-tokens", "--type=merge", '-p={"data": {"operator.token": null}}')
@@ -225,7 +225,7 @@ def tokens(release: Release) -> None:
         # The pods may not know the new token yet.
         release.helm("upgrade", CHART, "--reuse-values")
         assert {name for name, _ in release.secret("scatter-tokens").items() - before.items()} == {"operator.token"}
-        until("the old token is refused", lambda: is_refused(release, "not known"))
+        until("the old token is refused", lambda: is_rejected(release, "not known"))
         release.fetch_credentials()
         release.wait_healthy()
 

@@ -1,4 +1,4 @@
-"""Dashboards and alerts as files, and what their expressions name."""
+"""Loads the dashboards and alert rules, and finds the metrics that their expressions use."""
 
 import functools
 import json
@@ -12,8 +12,8 @@ import yaml
 TOP = Path(__file__).resolve().parents[3]
 DASHBOARDS = sorted((TOP / "k8s/chart/dashboards").glob("*.json"))
 ALERTS = TOP / "k8s/chart/alerts/scatter.yaml"
-# Prometheus' own.
-ITS_OWN = {"up", "ALERTS"}
+# Series that Prometheus generates itself.
+BUILT_IN_SERIES = {"up", "ALERTS"}
 
 
 def dashboard(path: Path) -> dict:
@@ -21,12 +21,12 @@ def dashboard(path: Path) -> dict:
 
 
 def panels(path: Path) -> list[dict]:
-    """Those that show something: rows are headings."""
+    """Returns a dashboard's panels, without the row headings."""
     return [panel for panel in dashboard(path)["panels"] if panel["type"] != "row"]
 
 
 def queries() -> list[tuple[str, str]]:
-    """Each expression of the dashboards, with its place."""
+    """Returns the location and expression of every dashboard query."""
     return [
         (f"{path.stem}: {panel['title']}: {target['refId']}", target["expr"])
         for path in DASHBOARDS
@@ -39,13 +39,13 @@ def rules() -> list[dict]:
     return [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]
 
 
-def filled(expression: str) -> str:
-    """An expression as Grafana sends it."""
+def expand_variables(expression: str) -> str:
+    """Substitutes the dashboard variables, as Grafana does."""
     return expression.replace("$cluster", "local").replace("$__rate_interval", "1m")
 
 
 def selectors(expression: str) -> Iterator[promql_parser.VectorSelector]:
-    """The series that an expression asks for."""
+    """Returns the vector selectors in an expression."""
 
     def within(part: object) -> Iterator[promql_parser.VectorSelector]:
         if isinstance(part, promql_parser.VectorSelector):
@@ -56,7 +56,7 @@ def selectors(expression: str) -> Iterator[promql_parser.VectorSelector]:
                 if one is not None:
                     yield from within(one)
 
-    return within(promql_parser.parse(filled(expression)))
+    return within(promql_parser.parse(expand_variables(expression)))
 
 
 @functools.cache
