@@ -1,9 +1,9 @@
-//! What this process believes about the ring: which group owns a position, who its members are, who leads it.
+//! The routing cache: the key range, members and leader of each known group.
 //!
-//! Everything here is a hint. A node that does not own a position refuses, and its refusal brings the better hint. Which of
-//! two hints is believed is told in [`scatter_core::ring::routing`].
+//! All entries are hints. A node rejects a request for a position that it does not own, and includes newer descriptors
+//! in the rejection. [`scatter_core::ring::routing`] defines which of two conflicting descriptors wins.
 //!
-//! Reading is wait-free: a view is never changed, only replaced.
+//! Reads are wait-free, because views are immutable and replaced atomically.
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -15,60 +15,60 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The most groups that are remembered. Past that those go first whose claims do not stand, then any: who is asked for again is
-/// found again.
+/// The maximum number of cached groups. Groups with a superseded range are evicted first, then random groups. An
+/// evicted group is rediscovered on demand.
 pub const MAX_GROUPS: usize = routing::MAX_CLIENT_ROUTES;
-/// When some must go, room is made for so many more, so that not each new group costs a search: one part in this many.
+/// Random eviction frees an extra `1 / ROOM` of the capacity, so that not every insertion triggers an eviction.
 const ROOM: usize = 16;
 
-/// One consistent picture of the ring.
+/// An immutable snapshot of the routing cache.
 #[derive(Clone, Default, Debug)]
 pub struct RingView {
-    /// Every group heard of, in the newest form heard.
+    /// The newest known descriptor of each group.
     groups: BTreeMap<GroupId, Arc<Descriptor>>,
-    /// The groups whose claim stands, by the start of their arc. No two overlap.
+    /// The groups whose range is not superseded by a newer descriptor, sorted by range start. The ranges are disjoint.
     routes: Vec<Arc<Descriptor>>,
 }
 
 impl RingView {
-    /// The group that owns `position`, as far as is known.
+    /// Returns the cached owner of `position`.
     #[must_use]
     pub fn owner(&self, position: &Position) -> Option<&Arc<Descriptor>> {
         let after = self.routes.partition_point(|route| route.range.start <= *position);
-        // The arc that wraps past the last position is the one that starts last.
+        // Only the last range can wrap around the end of the ring.
         let route = if after == 0 { self.routes.last() } else { self.routes.get(after - 1) };
         route.filter(|route| route.range.contains(position))
     }
 
-    /// The only route, if it is the whole ring: then no position need be computed.
+    /// Returns the group that owns the whole ring, if there is one. Callers can then skip hashing the key.
     #[must_use]
     pub fn whole(&self) -> Option<&Arc<Descriptor>> {
         self.routes.first().filter(|route| route.range.is_whole())
     }
 
-    /// What is known of a group.
+    /// Returns the cached descriptor of a group.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<&Arc<Descriptor>> {
         self.groups.get(&group)
     }
 
-    /// Every group heard of, whether its claim stands or not.
+    /// Returns all cached groups, including those whose range is superseded.
     pub fn groups(&self) -> impl Iterator<Item = &Arc<Descriptor>> {
         self.groups.values()
     }
 
-    /// The groups whose claims stand, in ring order.
+    /// Returns the groups whose range is not superseded, in ring order.
     #[must_use]
     pub fn routes(&self) -> &[Arc<Descriptor>] {
         &self.routes
     }
 
-    /// Every node that some group names as a member, with the address given there.
+    /// Returns the members of all cached groups. A node appears once per group.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.groups.values().flat_map(|descriptor| &descriptor.configuration.members)
     }
 
-    /// What taking in `heard` would change the group to; `None` if it brings no news.
+    /// Merges `heard` with the cached descriptor of its group. Returns `None` if nothing would change.
     fn merged(&self, heard: &Descriptor) -> Option<Descriptor> {
         match self.groups.get(&heard.group) {
             Some(known) => routing::merged(known, heard),
@@ -76,7 +76,7 @@ impl RingView {
         }
     }
 
-    /// Forgets groups until there are at most `most`, those that `keep` names last.
+    /// Evicts groups until at most `most` remain. The groups in `keep` are evicted last.
     fn make_room(&mut self, most: usize, keep: &BTreeSet<GroupId>) {
         if self.groups.len() <= most {
             return;
@@ -101,14 +101,14 @@ impl RingView {
     }
 }
 
-/// The current view, and news of changes.
+/// Holds the current [`RingView`] and notifies subscribers of changes.
 #[derive(Debug)]
 pub struct RingCache {
     view: ArcSwap<RingView>,
-    /// Serialises writers; readers never touch it.
+    /// Serialises writers. Readers do not take this lock.
     writer: Mutex<()>,
     changes: watch::Sender<u64>,
-    /// How many groups are remembered at most.
+    /// The maximum number of cached groups.
     most: usize,
 }
 
@@ -120,12 +120,12 @@ impl Default for RingCache {
 }
 
 impl RingCache {
-    /// The current view, for a short look.
+    /// Returns the current view. Hold the guard only briefly.
     pub fn view(&self) -> arc_swap::Guard<Arc<RingView>> {
         self.view.load()
     }
 
-    /// Takes in descriptors. Returns whether anything changed.
+    /// Merges descriptors into the cache. Returns true if anything changed.
     pub fn learn<'a>(&self, heard: impl IntoIterator<Item = &'a Descriptor> + Clone) -> bool {
         let view = self.view.load();
         if heard.clone().into_iter().all(|descriptor| view.merged(descriptor).is_none()) {
@@ -145,8 +145,8 @@ impl RingCache {
         true
     }
 
-    /// Takes a node's own word that it leads a group which nobody else is known to lead, under whatever ballot: a higher
-    /// one that somebody promised need not have come to anything.
+    /// Records a node's own report that it leads `group`, unless a leader is already cached. Ballots are not compared,
+    /// because the cached ballot may belong to a candidate that never won.
     pub fn leader_says(&self, group: GroupId, node: NodeId) {
         let leaderless = |view: &RingView| view.group(group).is_some_and(|known| known.leader.is_none());
         if !leaderless(&self.view.load()) {
@@ -161,7 +161,8 @@ impl RingCache {
         });
     }
 
-    /// Forgets that `node` leads `group` under `ballot`: it said so itself, or hosts the group no more.
+    /// Clears the cached leader of `group` if it is `node` with a ballot of at most `ballot`. Called when the node
+    /// denies leading the group or no longer hosts it.
     pub fn distrust_leader(&self, group: GroupId, node: NodeId, ballot: Ballot) {
         let trusted = |view: &RingView| {
             view.group(group).is_some_and(|known| known.leader == Some(node) && known.ballot <= ballot)
@@ -178,8 +179,10 @@ impl RingCache {
         });
     }
 
-    /// Forgets the claims that hide a group which some node leads, if nobody is known to lead them and that node has not heard of them. Their
-    /// owners may be lost for good, with versions that a later recovery knew nothing of. One that lives is heard of again.
+    /// Evicts leaderless routes that shadow the range of `led`, unless the leader of `led` lists them in `known_there`.
+    ///
+    /// Such routes may belong to permanently lost groups, whose range versions a later unsafe recovery did not know. A
+    /// live group that is evicted by mistake is rediscovered.
     pub(crate) fn uncover(&self, led: GroupId, known_there: &[Descriptor]) {
         let view = Arc::clone(&self.view.load());
         let is_hidden =
@@ -192,7 +195,7 @@ impl RingCache {
         }
     }
 
-    /// Forgets a group.
+    /// Removes a group from the cache.
     pub fn forget(&self, group: GroupId) {
         if self.view.load().group(group).is_some() {
             self.change(|view| {
@@ -201,12 +204,11 @@ impl RingCache {
         }
     }
 
-    /// Forgets all groups.
     pub(crate) fn clear(&self) {
         self.change(|view| view.groups.clear());
     }
 
-    /// Tells of every change after this call.
+    /// Subscribes to all changes after this call.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -221,7 +223,7 @@ impl RingCache {
     }
 }
 
-/// Who of a group may be asked: the voters first, then the learners.
+/// Returns the members of a group that may receive a request: voters first, then learners.
 pub fn candidates(descriptor: &Descriptor) -> impl Iterator<Item = &Member> {
     let members = &descriptor.configuration.members;
     let voters = members.iter().filter(|member| member.role == Role::Voter);
@@ -370,7 +372,7 @@ mod tests {
         cache.leader_says(GroupId(1), NodeId(1));
         assert_eq!(leader(&cache), Some(NodeId(1)));
         assert!(!cache.learn(std::slice::from_ref(&promised)), "the same promise is no news");
-        // It wins after all.
+        // Node 2 wins the election after all.
         cache.learn(&[Descriptor { leader: Some(NodeId(2)), ..promised }]);
         assert_eq!(leader(&cache), Some(NodeId(2)));
         cache.leader_says(GroupId(1), NodeId(1));
@@ -380,7 +382,7 @@ mod tests {
     #[test]
     fn a_full_cache_goes_on_learning() {
         let cache = RingCache { most: 32, ..RingCache::default() };
-        // The ring is split again and again: the claims that fell are worth nothing.
+        // Repeated splits fill the cache.
         for byte in 0..32_u8 {
             cache.learn(&[descriptor(u64::from(byte) + 1, (byte * 2, 0), u64::from(byte) + 1)]);
             cache.learn(&[descriptor(u64::from(byte) + 1, (byte * 2, byte * 2 + 2), u64::from(byte) + 2)]);
@@ -388,7 +390,7 @@ mod tests {
         cache.learn(&[descriptor(100, (64, 0), 40)]);
         assert!(cache.view().groups().count() <= 32);
         assert_eq!(owner(&cache, 200), Some(100), "what was heard last is known");
-        // One takes the place of all.
+        // Each new group owns the whole ring and supersedes all earlier groups.
         cache.learn(&[descriptor(101, (0, 0), 50)]);
         for group in 200..300 {
             cache.learn(&[descriptor(group, (0, 0), 50 + group)]);

@@ -1,4 +1,4 @@
-//! The client itself.
+//! The [`Client`] type: startup, reads and writes.
 
 use crate::cache::RingView;
 use crate::config::ClientConfig;
@@ -29,40 +29,41 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What a request is told that is shed: when to come again.
+/// The retry delay that is suggested for a request rejected by load shedding.
 pub(crate) const SHED_RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// A read that cannot wait this long for the request of another makes its own at once.
+/// A read that cannot wait this long for a shared request sends its own request immediately.
 const MIN_SHARED_WAIT: Duration = Duration::from_millis(500);
 
-/// How often a client that waits for its ring asks for it.
+/// The interval between discovery attempts in [`Client::ready`].
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
-/// A client of one cluster. Clones share connections, cache and session.
+/// A client of one cluster. Clones share the connections, the routing cache and the client ID.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) shared: Arc<Shared>,
-    /// The request that this client is for, if somebody follows it.
+    /// The trace context that this clone attaches to its requests.
     pub(crate) trace: Option<Trace>,
-    /// Whether linearizable reads may go to voters other than the leader.
+    /// True if linearizable reads may go to voters other than the leader.
     pub(crate) member_reads: bool,
 }
 
 impl Client {
-    /// Starts a client and waits until some seed has told of the ring, for at most the configured timeout.
+    /// Starts a client and waits until it has learned a route from a seed, for at most [`ClientConfig::timeout`].
     pub async fn connect(config: ClientConfig) -> Result<Self, StartError> {
         let client = Self::start(config)?;
         client.ready(client.shared.config.timeout).await?;
         Ok(client)
     }
 
-    /// Starts a client that looks for its cluster in the background. Requests wait for it within their own limits. Must
-    /// be called inside a tokio runtime.
+    /// Starts a client that discovers the cluster in the background. Requests wait for discovery until their timeout.
+    /// Must be called inside a tokio runtime.
     pub fn start(config: ClientConfig) -> Result<Self, StartError> {
         Self::start_with_tls(config, crate::Tls::default())
     }
 
-    /// The same with a certificate, whose names say what nodes let it do. [`crate::Tls::reload`] takes new files.
+    /// Like [`Client::start`], but with TLS. Nodes authorize the client by the names in its certificate. Call
+    /// [`crate::Tls::reload`] to load renewed files.
     pub fn start_with_tls(config: ClientConfig, tls: crate::Tls) -> Result<Self, StartError> {
         if config.seeds.is_empty() {
             return Err(StartError::Settings("a client needs at least one seed"));
@@ -75,26 +76,27 @@ impl Client {
         Ok(Self { shared, trace: None, member_reads: true })
     }
 
-    /// Reaches one node without a socket from now on: the node that the client is part of.
+    /// Registers the node that embeds this client. Requests to that node then bypass the network.
     pub fn register_local(&self, node: std::sync::Arc<dyn scatter_wire::LocalNode>) {
         let link = scatter_wire::Connection::local(node);
-        // The search for the ring has begun, and may have reached the node by a socket already.
+        // Discovery has already started, so this may replace a TCP connection to the same node.
         self.shared.nodes.prefer(&link);
-        // It may be nobody else who can tell of the ring, and its own address may lead there from outside only.
+        // Make discovery query the local node. It may be the only source of routes, and its advertised address may be
+        // reachable only from other hosts.
         let identity = link.identity();
         self.shared.nodes.vouched(identity.node, &identity.peer_address);
     }
 
-    /// The same client for one request that somebody follows: what it asks of nodes carries `trace`, which learns of each attempt. Nodes
-    /// of releases that know no traces are asked as ever.
+    /// Returns a clone for one traced request. The clone sends the trace context to nodes and records each attempt in
+    /// `trace`. Nodes that do not support tracing get the plain request.
     #[must_use]
     pub fn traced(&self, trace: &Trace) -> Self {
         Self { shared: Arc::clone(&self.shared), trace: Some(trace.clone()), member_reads: self.member_reads }
     }
 
-    /// Makes this client and all its clones send linearizable reads to a voter in `zone`, which is compared with the
-    /// nodes' setting `node.zone`. A group without such a voter, or whose leader reads by lease, is read as before. The
-    /// empty string means no zone.
+    /// Makes this client and all its clones send linearizable reads to a voter whose `node.zone` setting equals `zone`.
+    /// The preference does not apply to groups without such a voter, or whose leader serves lease reads. The empty
+    /// string clears the preference.
     pub fn set_zone(&self, zone: &str) {
         self.shared.reads.set_zone(zone);
     }
@@ -105,19 +107,19 @@ impl Client {
         Self { member_reads: false, ..self.clone() }
     }
 
-    /// Waits until the ring is known, for at most `limit`.
+    /// Waits until at least one route is known, for at most `limit`.
     pub async fn ready(&self, limit: Duration) -> Result<(), StartError> {
         let mut news = self.shared.cache.changes();
         let known = async {
             while self.shared.cache.view().routes().is_empty() {
                 self.shared.search_ring();
-                // A search ends after a while without telling; it is begun again.
+                // A search times out without notification, so restart it periodically.
                 drop(tokio::time::timeout(ASK_AGAIN, news.changed()).await);
             }
         };
         let seed = self.shared.config.seeds.first().map_or("", String::as_str);
         let mut last = format!("{seed} has not answered yet");
-        // Beside it, so that the reason is there when time is over.
+        // Query the first seed concurrently, to have an error message ready at the timeout.
         let asked = async {
             loop {
                 last = match self.shared.describe_address(seed).await {
@@ -149,9 +151,9 @@ impl Client {
         Ok(reply)
     }
 
-    /// A linearizable read that may use the request of another; see [`crate::shared_reads`].
+    /// Performs a linearizable read that may share a request with other reads. See [`crate::shared_reads`].
     pub(crate) async fn get_shared(&self, key: &Key, deadline: Instant) -> Result<ReadReply, ReadError> {
-        // Half of the time remains for a request of its own, which also tells why the key cannot be read.
+        // Keep half of the time for an unshared request, which also yields a specific error if the read fails.
         let max_wait = deadline.saturating_duration_since(Instant::now()) / 2;
         let request = async { Box::pin(self.get_alone(key, Consistency::Linearizable, deadline)).await };
         if max_wait < MIN_SHARED_WAIT {
@@ -170,20 +172,22 @@ impl Client {
         Ok(reply)
     }
 
-    /// Sets a key.
+    /// Sets the value of a key.
     pub async fn put(&self, key: Key, value: Bytes, options: WriteOptions) -> Result<Written, WriteError> {
         let operation = put(key, value, &options);
         self.execute(operation, options.idempotency, options.timeout).await?.written()
     }
 
-    /// Removes a key. That there is none is no error.
+    /// Deletes a key. A missing key is not an error.
     pub async fn delete(&self, key: Key, options: WriteOptions) -> Result<Deleted, WriteError> {
         let operation = Operation::Delete { key, condition: options.condition };
         self.execute(operation, options.idempotency, options.timeout).await?.deleted()
     }
 
-    /// Does all `writes` in order if every condition holds, else nothing. All keys must belong to one group, which keys of
-    /// one partition mostly do. Of `options` only the limit counts, and the idempotency key, which is for batches about a single key.
+    /// Atomically applies `writes` in order if all `conditions` hold. All keys must belong to one group, which is
+    /// usually true for keys of one partition.
+    ///
+    /// Only `timeout` and `idempotency` are used from `options`. An idempotency key requires a batch on a single key.
     pub async fn batch(
         &self,
         conditions: Vec<(Key, Condition)>,
@@ -194,7 +198,7 @@ impl Client {
         self.execute(operation, options.idempotency, options.timeout).await?.batch_written()
     }
 
-    /// Carries out any operation, and returns what the group recorded of it, which may be that a condition failed.
+    /// Executes a write operation and returns its recorded outcome. A failed condition is returned as `Ok`.
     pub async fn execute(
         &self,
         operation: Operation,
@@ -218,7 +222,7 @@ impl Client {
                 let group = shared.cache.view().owner(&key.position()).map(|route| route.group);
                 // A write that is sent just before its deadline would end with an unknown outcome.
                 let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
-                // Writes that wait for one slow group must not take the places of all other requests.
+                // Writes that wait for one slow group must not exhaust the client's limit on requests in flight.
                 let max_wait = if shared.in_flight.is_crowded() { Duration::ZERO } else { max_wait };
                 let room = tokio::time::timeout(max_wait, shared.write_windows.reserve(group, bytes));
                 room.await.map_err(|_| overloaded())?
@@ -241,7 +245,7 @@ impl Client {
         })
     }
 
-    /// Changes a group's members. Returns what the leader says, a JSON document.
+    /// Changes a group's membership. Returns the leader's JSON reply.
     pub async fn change_members(
         &self,
         group: GroupId,
@@ -253,8 +257,7 @@ impl Client {
         self.order(group, AdminRequest::ChangeMembers { group, add, remove, version, dry_run }, timeout).await
     }
 
-    /// Hands a group's leadership to one of its members, or to whom the leader chooses. Returns what it says, a JSON
-    /// document.
+    /// Transfers a group's leadership to `to`, or to a member that the leader chooses. Returns the leader's JSON reply.
     pub async fn transfer_leader(
         &self,
         group: GroupId,
@@ -265,8 +268,8 @@ impl Client {
         self.order(group, AdminRequest::TransferLeader { group, to, dry_run }, timeout).await
     }
 
-    /// Splits a group: the part of its range from `at` on, or from the middle of what it holds, goes to a new group. Returns
-    /// what the leader says, a JSON document that names the new group as `child`.
+    /// Splits a group at `at`, or in the middle of its data. The upper part of the range moves to a new group. Returns
+    /// the leader's JSON reply, whose `child` field names the new group.
     pub async fn split(
         &self,
         group: GroupId,
@@ -278,16 +281,17 @@ impl Client {
         self.order(group, AdminRequest::Split { group, at, range_version, dry_run }, timeout).await
     }
 
-    /// Merges a group with its neighbour on one side: the group takes over all that the neighbour has, and the neighbour ends.
-    /// Returns what the leader says, a JSON document.
+    /// Merges the neighbour on `side` into `group`. Returns the leader's JSON reply.
     pub async fn merge(&self, group: GroupId, side: Side, options: ReshapeOptions) -> Result<String, AdminError> {
         let ReshapeOptions { range_version, dry_run, timeout } = options;
         let request = AdminRequest::TakeOver { group, from: side, boundary: None, range_version, dry_run };
         self.order(group, request, timeout).await
     }
 
-    /// As [`Client::merge`], but only if the neighbour is `loser` and its range has this version. Nothing else can be asked so beforehand. Only for groups
-    /// whose leader's status tells a `version`: earlier releases end the connection.
+    /// Like [`Client::merge`], but only if the neighbour is `loser` with range version `loser_version`.
+    ///
+    /// `options.dry_run` is ignored: the merge is always executed. The leader's status must have a `version` field,
+    /// because older nodes close the connection on this request.
     pub async fn merge_with(
         &self,
         group: GroupId,
@@ -300,8 +304,8 @@ impl Client {
         self.order(group, request, timeout).await
     }
 
-    /// Moves the boundary between a group and its neighbour on one side to `boundary`. Beyond the group's range the group
-    /// gains, inside it the neighbour does. Returns what the leader of the group that gains says, a JSON document.
+    /// Moves the boundary between a group and its neighbour on `side` to `boundary`. The group grows if `boundary` is
+    /// outside its range, and shrinks otherwise. Returns the JSON reply of the growing group's leader.
     pub async fn repartition(
         &self,
         group: GroupId,
@@ -327,7 +331,7 @@ impl Client {
         self.order(shift.gainer, request, options.timeout).await
     }
 
-    /// Asks anew about a group and its neighbours.
+    /// Refreshes the cached descriptors of a group and its neighbours.
     async fn refresh(&self, group: GroupId, timeout: Option<Duration>) {
         let view = self.ring();
         let members = view.group(group).map(|known| {
@@ -357,25 +361,28 @@ impl Client {
             .await?)
     }
 
-    /// A node's own status, a JSON document.
+    /// Returns a node's status as a JSON document.
     pub async fn node_status(&self, node: NodeId, timeout: Option<Duration>) -> Result<String, AdminError> {
         self.ask_node(node, AdminRequest::Status, timeout).await
     }
 
-    /// Has a node emptied, or not any more. Returns what it says, a JSON document; it goes on afterwards.
+    /// Starts or cancels draining a node. Returns the node's JSON reply without waiting for the drain to finish.
     pub async fn drain(&self, node: NodeId, on: bool, timeout: Option<Duration>) -> Result<String, AdminError> {
         self.ask_node(node, AdminRequest::Drain { on }, timeout).await
     }
 
-    /// Has a node emptied until it is started again. Only for nodes whose status tells a `version`: earlier releases end the connection.
+    /// Drains a node until its next restart. The node's status must have a `version` field, because older nodes close
+    /// the connection on this request.
     pub async fn drain_until_restart(&self, node: NodeId, timeout: Option<Duration>) -> Result<String, AdminError> {
         self.ask_node(node, AdminRequest::DrainUntilRestart, timeout).await
     }
 
-    /// Has a group that has lost its majority for good go on with `survivors` alone, as another group; `base`, one of them, sees to
-    /// it. Unsafe: what only the lost members had is lost, and if they are not lost there are two owners until they hear of it.
-    /// [`Client::condemn`] must have told every survivor whom not to listen to. Returns what the base says, a JSON document that
-    /// names the new group as `child`.
+    /// Recovers a group that has permanently lost its majority. The `survivors` continue as a new group, coordinated by
+    /// the survivor `base`. Returns the JSON reply of `base`, whose `child` field names the new group.
+    ///
+    /// Recovery is unsafe. Writes that only the lost members stored are lost. If those members are still running, the
+    /// range has two owners until they learn of the recovery. First call [`Client::condemn`] on every survivor to fence
+    /// the lost members.
     pub async fn recover(
         &self,
         base: NodeId,
@@ -386,8 +393,8 @@ impl Client {
         self.ask_node(base, AdminRequest::Recover { group, survivors }, timeout).await
     }
 
-    /// As [`Client::recover`], where others may know more of the group and the ring than the survivors. Only for nodes whose status tells a
-    /// `version`: earlier releases end the connection.
+    /// Like [`Client::recover`], but `order` also carries other nodes' knowledge of the group and the ring. The node's
+    /// status must have a `version` field, because older nodes close the connection on this request.
     pub async fn recover_beside(
         &self,
         base: NodeId,
@@ -398,7 +405,7 @@ impl Client {
         self.ask_node(base, AdminRequest::RecoverBeside { group, order }, timeout).await
     }
 
-    /// Has a node listen to `condemned` no more, for good: groups go on without them.
+    /// Fences the nodes in `condemned` before an unsafe recovery: `node` permanently ignores their messages.
     pub async fn condemn(
         &self,
         node: NodeId,
@@ -408,14 +415,14 @@ impl Client {
         self.ask_node(node, AdminRequest::Condemn { nodes: condemned }, timeout).await
     }
 
-    /// Asks one node. All that is asked so may be asked again.
+    /// Sends an admin request to one node, without retries. All such requests are safe for the caller to retry.
     async fn ask_node(
         &self,
         node: NodeId,
         request: AdminRequest,
         timeout: Option<Duration>,
     ) -> Result<String, AdminError> {
-        // Once it may have been sent, nobody knows that nothing came of it.
+        // Once the request may have been sent, a failure means that the outcome is unknown.
         let sent = AtomicBool::new(false);
         let failed = |reason| match sent.load(Ordering::Relaxed) {
             true => AdminError::Unknown { reason },
@@ -441,59 +448,59 @@ impl Client {
         tokio::time::timeout(limit, ask).await.unwrap_or_else(|_| Err(failed(Reason::Deadline)))
     }
 
-    /// Has one node describe itself.
+    /// Returns a node's state and its view of the cluster.
     pub async fn describe(&self, node: NodeId) -> Result<Description, Reason> {
         self.shared.describe_node(node).await.map_err(|error| Reason::Unreachable(error.to_string()))
     }
 
-    /// Has every seed and every node known, or heard of meanwhile, describe itself, within `limit`.
+    /// Polls all seeds, known nodes and newly discovered nodes for their descriptions, for at most `limit`.
     pub async fn survey(&self, limit: Duration) -> crate::survey::Survey {
         crate::survey::survey(&self.shared, limit).await
     }
 
-    /// What the client believes about the ring.
+    /// Returns a snapshot of the routing cache.
     #[must_use]
     pub fn ring(&self) -> Arc<RingView> {
         Arc::clone(&self.shared.cache.view())
     }
 
-    /// The address under which a node would be reached.
+    /// Returns the address that the client tries first for a node.
     #[must_use]
     pub fn address(&self, node: NodeId) -> Option<String> {
         self.shared.nodes.address(node).map(|address| address.to_string())
     }
 
-    /// Whether some group is known with a leader: requests have somewhere to go.
+    /// Returns true if at least one group has a known leader.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.shared.cache.view().routes().iter().any(|route| route.leader.is_some())
     }
 
-    /// Requests under way.
+    /// Returns the number of requests in flight.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.shared.in_flight.count()
     }
 
-    /// Lanes in use: writes under way.
+    /// Returns the number of lanes in use, which equals the number of writes in flight.
     #[must_use]
     pub fn lanes_in_use(&self) -> usize {
         self.shared.lanes.in_use()
     }
 
-    /// What the client counts.
+    /// Returns the request counters.
     #[must_use]
     pub fn metrics(&self) -> Arc<ClientMetrics> {
         Arc::clone(&self.shared.metrics)
     }
 
-    /// What its connections count.
+    /// Returns the connection counters.
     #[must_use]
     pub fn connection_metrics(&self) -> Arc<ConnectionMetrics> {
         Arc::clone(&self.shared.connections)
     }
 
-    /// Counts a read, and lets it in if there is room.
+    /// Counts a read and admits it, unless the limit on requests in flight is reached.
     pub(crate) fn admit_read(&self) -> Result<Admitted, ReadError> {
         self.shared.metrics.reads.add();
         self.shared.in_flight.admit().ok_or_else(|| {
@@ -507,20 +514,20 @@ impl Client {
     }
 }
 
-/// What a node refuses that was asked about itself.
+/// Converts the rejection of a node-level admin request to a [`Reason`].
 fn refusal_of(refusal: Refusal) -> Reason {
     match refusal {
         Refusal::Unavailable { text } => Reason::Unavailable(text),
         Refusal::Malformed { text } => Reason::Malformed(text),
         Refusal::Conflict { text } => Reason::Conflict(text),
         Refusal::DiskFull => Reason::DiskFull,
-        // It does something else first, and may be asked again.
+        // The node is busy with another operation, so a retry may succeed.
         Refusal::Sealed => Reason::Sealed { retry_after: Duration::ZERO },
         other => Reason::Unavailable(format!("it refuses: {other:?}")),
     }
 }
 
-/// A position that may be spoken of.
+/// Validates the length of a position.
 fn bounded(position: Position) -> Result<Boundary, AdminError> {
     let text = || format!("a position has at most {MAX_BOUNDARY_BYTES} bytes");
     Boundary::new(position).ok_or_else(|| AdminError::Refused { reason: Reason::Malformed(text()) })

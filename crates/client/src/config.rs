@@ -2,28 +2,29 @@
 
 use std::time::Duration;
 
-/// How a [`crate::Client`] finds its cluster and how much it may have under way.
+/// The seeds, limits and timeouts of a [`crate::Client`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientConfig {
-    /// The configured name of the cluster; nodes of another one refuse the connection.
+    /// The name of the cluster. Nodes with a different cluster name reject the connection.
     pub cluster_name: String,
-    /// Peer addresses (host:port) of some nodes. The others are learned.
+    /// Peer addresses (host:port) of some nodes. The other nodes are discovered automatically.
     pub seeds: Vec<String>,
-    /// What program this is, for the nodes' logs.
+    /// The name and version of this program, for the nodes' logs.
     pub agent: String,
-    /// How many writes may be under way at once. Each holds a lane, and groups remember every lane used.
+    /// The maximum number of writes in flight. Each write holds a lane (a deduplication slot), and groups store a
+    /// record for every lane that was used.
     pub lanes: u32,
-    /// How many requests, reads and writes together, may be under way or wait for a lane; one more is shed.
+    /// The maximum number of reads and writes that are in flight or waiting for a lane. Further requests are rejected.
     pub max_in_flight: usize,
-    /// How long an answer may take before the group's other members are asked who leads.
+    /// How long to wait for a reply before asking the group's other members for the current leader.
     pub patience: Duration,
-    /// How long a request may take, retries included, if its options do not say.
+    /// The default timeout of a request, including retries.
     pub timeout: Duration,
-    /// How long connecting to one address of a node may take. Finding the addresses of a name takes its own time.
+    /// The timeout for connecting to one address of a node, excluding the DNS lookup.
     pub connect_timeout: Duration,
-    /// How often the ring is asked about while nothing is wrong; less often if it has hundreds of groups.
+    /// The interval between background refreshes of the routing cache. Rings with hundreds of groups use a multiple.
     pub refresh: Duration,
-    /// The most bytes of one request or reply.
+    /// The maximum size of a request or reply in bytes.
     pub frame_limit: usize,
 }
 

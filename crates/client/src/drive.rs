@@ -1,17 +1,20 @@
-//! One request from its first attempt to its end: whom to ask, when to ask again, when to stop.
+//! The retry loop of one request: redirects, hedging, backoff and the deadline.
 //!
 //! ```text
-//! first attempt ──► the leader ──answer──► done                              (almost always)
-//!        │ no answer within the patience
-//!        ├──► others are asked who leads; the attempt stays open
-//!        │       └─ another leader turns up ──► a second attempt, same in every byte, beside the first
-//!        ├─ refused with a better hint ──► there, at once
-//!        ├─ refused without ──► a pause, cut short by any news of the group
-//!        └─ deadline ──► what may be said then (`Work::give_up`)
+//! first attempt ──► leader ──reply──► done                                   (the common case)
+//!        │ no reply within the hedge delay
+//!        ├──► ask other members for the leader; the attempt stays open
+//!        │       └─ new leader found ──► send an identical second attempt in parallel
+//!        ├─ rejected with a newer route ──► retry there immediately
+//!        ├─ rejected without a newer route ──► back off, or retry early if the route changes
+//!        └─ deadline ──► fail as "not applied" or "unknown" (`Work::give_up`)
 //! ```
 //!
-//! A node that keeps answering other requests is busy, not stopped, and gets several periods of patience. The first
-//! attempt of a linearizable read may go to another voter ([`member`]).
+//! The hedge delay is [`crate::ClientConfig::patience`]. The delay is extended while the node replies to other
+//! requests, because such a node is busy rather than stopped.
+//!
+//! [`target`] chooses the node for each attempt, and [`reply`] handles the results. The first attempt of a linearizable
+//! read may go to a follower ([`member`]).
 
 mod member;
 
@@ -41,26 +44,26 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// After so many pauses, about a second, a request whose key has no owner that could be found makes room for others.
+/// The number of backoffs (about a second) after which a request whose key has no known owner may be shed.
 const PAUSES_FOR_AN_OWNER: u32 = 8;
 
-/// How many times a request follows a hint at once; after that each one waits for a pause first.
+/// The number of redirects that a request follows immediately. Further redirects wait for a backoff.
 const MOST_REDIRECTS: u32 = 8;
 
-/// How many times a request that the node had no room for is tried again.
+/// The maximum number of retries after rejections for overload.
 const MOST_OVERLOADED: u32 = 3;
 
-/// After so many pauses the cache's owner is doubted too, not only its leader.
+/// The number of backoffs after which a request also searches for the key's owner, not just the group's leader.
 const PATIENT_PAUSES: u32 = 4;
 
-/// How often a write may take a new stamp.
+/// The maximum number of times that a write is restarted with a new sequence number and revision.
 const MOST_RENEWALS: u32 = 8;
 
-/// How many more periods of patience a request grants to a node that answers other requests. Without them, overload
-/// would cause leader probes and duplicate attempts, which add to the overload.
+/// The maximum number of times that the hedge delay is extended for a node that replies to other requests. Without
+/// extensions, overload would cause leader probes and duplicate attempts, which add to the overload.
 const MAX_EXTENSIONS: u32 = 9;
 
-/// How one attempt ended.
+/// The result of one attempt.
 pub(crate) enum Ended {
     NotSent,
     Lost,
@@ -68,41 +71,42 @@ pub(crate) enum Ended {
     Reply(ReplyBody),
 }
 
-/// What the request makes of an attempt's end.
+/// The next step of a request after an attempt has ended.
 pub(crate) enum Verdict<T> {
     /// Another attempt may be sent.
     Again,
-    /// The request is another one from here on; it may be sent at once.
+    /// The write has a new sequence number and revision, and may be sent again immediately.
     Renewed,
-    /// No more attempts, but an open one may still bring the answer.
+    /// No more attempts may be sent, but an open attempt may still succeed.
     Wait(Reason),
     Done(T),
     Failed(Failure),
 }
 
-/// A request that did not succeed.
+/// The reason why a request failed, and whether it may have been applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Failure {
     pub(crate) certainty: Certainty,
     pub(crate) reason: Reason,
 }
 
-/// What is asked, and what its answers mean.
+/// The part of a request that depends on its type: building the message and interpreting the replies.
 pub(crate) trait Work {
     type Output;
     fn body(&self) -> ClientBody;
-    /// The request for a voter other than the leader; see [`Drive::or_member`].
+    /// Returns the message to send to a follower instead of the leader.
     fn member_body(&self) -> ClientBody {
         self.body()
     }
     fn sent(&mut self);
-    /// The connection of the attempt that was just sent.
+    /// Reports the connection over which an attempt was just sent.
     fn sent_over(&mut self, _link: &Connection) {}
-    /// How long the node may rightly keep the answer back. Meanwhile nobody else is asked who leads, but news of it are heeded.
+    /// Returns how long the node may delay the reply to a long poll. No leader search starts during that time, but the
+    /// request still follows leader changes in the routing cache.
     fn held_for(&self) -> Duration {
         Duration::ZERO
     }
-    /// Whether another attempt may be sent while one may have arrived.
+    /// Returns true if another attempt is safe, given that earlier attempts may have reached a node.
     fn may_repeat(&self) -> bool {
         true
     }
@@ -110,7 +114,7 @@ pub(crate) trait Work {
     fn give_up(&self) -> Certainty;
 }
 
-/// What the request is about.
+/// The key, position or group by which a request is routed.
 #[derive(Clone, Copy)]
 pub(crate) enum Place<'a> {
     Key(&'a Key),
@@ -118,17 +122,17 @@ pub(crate) enum Place<'a> {
     Group(GroupId),
 }
 
-/// Who may serve the request.
+/// The replicas that may serve a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Aim {
     Leader,
     AnyMember,
-    /// Any member, and the leader if that one cannot.
+    /// Any member, with the leader as the fallback.
     AnyMemberFirst,
 }
 
 impl Aim {
-    /// Who may serve a read that is to be so fresh.
+    /// Returns the replicas that may serve a read at this consistency level.
     pub(crate) const fn of(consistency: Consistency) -> Self {
         match consistency {
             Consistency::Linearizable => Self::Leader,
@@ -138,13 +142,13 @@ impl Aim {
     }
 }
 
-/// Where one attempt goes.
+/// The destination of one attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Target {
     group: GroupId,
     node: NodeId,
     ballot: Ballot,
-    /// True for a linearizable read at a voter that is not believed to lead.
+    /// True for a linearizable read that is sent to a follower.
     is_member: bool,
 }
 
@@ -176,7 +180,7 @@ pub(crate) struct Drive<'a, W> {
     position: Option<Position>,
     aim: Aim,
     may_use_member: bool,
-    /// The member that has the first attempt, until the read turns to the leader.
+    /// The follower that received the first attempt, until the read falls back to the leader.
     member: Option<Target>,
     /// Counts the read as open at the voter that the router chose.
     counted: Option<OpenRead<'a>>,
@@ -185,12 +189,13 @@ pub(crate) struct Drive<'a, W> {
     trace: Option<&'a Trace>,
     open: OpenCalls,
     connecting: Option<(Target, BoxFuture<'static, Result<Connection, Unreached>>)>,
-    /// The leader asked last. Under one ballot a node may lead several groups that came from one.
+    /// The leader that was tried last. The group is included because after a split a node may lead several groups under
+    /// the same ballot.
     asked: Option<(GroupId, NodeId, Ballot)>,
     news: Option<watch::Receiver<u64>>,
     resend_at: Option<Instant>,
     impatient_at: Option<Instant>,
-    /// Set once no more attempts are to be made.
+    /// Set when no more attempts may be sent. The request fails with this reason unless an open attempt succeeds.
     closed: Option<Reason>,
     last: Option<Reason>,
     reconnected: bool,
@@ -233,13 +238,13 @@ impl<'a, W: Work> Drive<'a, W> {
         }
     }
 
-    /// Has each attempt carry `trace`, where the node knows it.
+    /// Attaches `trace` to each attempt, if the node supports tracing.
     pub(crate) fn traced(mut self, trace: Option<&'a Trace>) -> Self {
         self.trace = trace;
         self
     }
 
-    /// Lets the first attempt of a read that aims at the leader go to another voter, if `allowed`.
+    /// Lets the first attempt of a linearizable read go to a follower, if `allowed` is true.
     pub(crate) fn or_member(mut self, allowed: bool) -> Self {
         self.may_use_member = allowed && self.aim == Aim::Leader;
         self
@@ -304,7 +309,7 @@ impl<'a, W: Work> Drive<'a, W> {
         }
     }
 
-    /// Sends an attempt to the best target there is, or arranges for one.
+    /// Sends an attempt to the best known target, or starts a search if there is none.
     fn send(&mut self) {
         self.resend_at = None;
         if self.closed.is_some() || !self.work.may_repeat() {
@@ -323,7 +328,7 @@ impl<'a, W: Work> Drive<'a, W> {
             return;
         };
         if self.open.iter().any(|open| open.target.node == target.node) {
-            // It has the request already.
+            // This node already has an open attempt.
             self.pause(self.shared.config.patience);
             return;
         }
@@ -339,7 +344,7 @@ impl<'a, W: Work> Drive<'a, W> {
         let connect = async move { shared.nodes.connect(target.node).await };
         self.connecting = Some((target, Box::pin(connect)));
         let (now, patience) = (Instant::now(), self.shared.config.patience);
-        // A read with a short timeout must keep time for the leader.
+        // A follower read with a short timeout must leave time to fall back to the leader.
         let left = self.deadline.saturating_duration_since(now);
         self.impatient_at = Some(now + if target.is_member { patience.min(left / 2) } else { patience });
     }
@@ -381,7 +386,7 @@ impl<'a, W: Work> Drive<'a, W> {
                 self.work.sent();
                 self.work.sent_over(link);
                 self.open.push(OpenCall { call, target });
-                // A request in a hurry asks around while that can still help it.
+                // With a short timeout, search for the leader early enough to use the result.
                 let held_for = self.work.held_for();
                 self.impatient_at = Some(now + held_for + self.shared.config.patience.min(left / 2));
                 if !held_for.is_zero() {
@@ -400,7 +405,7 @@ impl<'a, W: Work> Drive<'a, W> {
                 self.follow(pace);
             }
             Err(CallError::NotSent(_) | CallError::Lost(_)) => {
-                // The connection ended while nobody used it, which says nothing about the node; once.
+                // An idle connection can close although the node is healthy, so reconnect once without a backoff.
                 self.shared.nodes.drop_closed(target.node);
                 if std::mem::replace(&mut self.reconnected, true) {
                     self.pause(Duration::ZERO);
@@ -440,7 +445,7 @@ impl<'a, W: Work> Drive<'a, W> {
         let now = Instant::now();
         if now >= self.deadline {
             if !self.open.is_empty() && self.member.is_none() && self.work.held_for().is_zero() {
-                // It is too late for this request, but others will want to know.
+                // The search is too late for this request, but helps later requests.
                 self.search();
             }
             let reason = match self.work.give_up() {
@@ -455,7 +460,7 @@ impl<'a, W: Work> Drive<'a, W> {
         if self.impatient_at.is_some_and(|moment| moment <= now) {
             self.impatient_at = Some(now + self.shared.config.patience);
             if self.extend_patience(now) {
-                // News of another leader still starts a second attempt.
+                // A leader change in the routing cache still triggers a second attempt.
                 self.watch();
                 if self.aim == Aim::Leader {
                     self.on_news();
@@ -479,7 +484,8 @@ impl<'a, W: Work> Drive<'a, W> {
         let [open] = &mut self.open[..] else { return false };
         let has_time = self.extensions < MAX_EXTENSIONS && now + 3 * self.shared.config.patience < self.deadline;
         let extends = has_time && self.work.held_for().is_zero() && open.call.take_progress();
-        // After one silent period the replies to this request's own probes must not count as progress.
+        // Stop extending after one period without replies. Otherwise the replies to this request's own leader probes
+        // would count as progress.
         self.extensions = if extends { self.extensions + 1 } else { MAX_EXTENSIONS };
         extends
     }
@@ -571,7 +577,7 @@ impl<'a, W: Work> Drive<'a, W> {
     fn pace_refused(&mut self, target: Target, refusal: &Refusal, retry_after: Duration) -> Pace {
         match refusal {
             Refusal::NotLeader | Refusal::NoLeader => {
-                // A replica that cannot tell how far it lags leaves a bounded read to the leader.
+                // A follower that cannot bound its staleness rejects a bounded read, so try the leader.
                 if self.aim == Aim::AnyMemberFirst {
                     self.aim = Aim::Leader;
                 }
@@ -582,7 +588,7 @@ impl<'a, W: Work> Drive<'a, W> {
                 self.last = Some(Reason::NoOwner);
                 self.search_owner();
                 let pace = self.pace_redirected(target, retry_after);
-                // Who asks for a group by its name is not looked for along the ring: it may be gone.
+                // A request for a group ID has no position to search for, and the group may no longer exist.
                 let gone = matches!(self.place, Place::Group(_)) && self.redirects > MOST_REDIRECTS;
                 if gone { Pace::GiveUp(Reason::NoOwner) } else { pace }
             }
@@ -607,7 +613,7 @@ impl<'a, W: Work> Drive<'a, W> {
         }
     }
 
-    /// The node asked was the wrong one, or is for the moment.
+    /// Handles a rejection by a node that cannot serve the request: follows a newer route, or starts a leader search.
     fn pace_redirected(&mut self, target: Target, retry_after: Duration) -> Pace {
         self.shared.metrics.redirects.add();
         self.shared.cache.distrust_leader(target.group, target.node, target.ballot);
@@ -638,7 +644,7 @@ impl<'a, W: Work> Drive<'a, W> {
         }
     }
 
-    /// The next attempt waits for news, or for a growing pause of at least `least`.
+    /// Schedules the next attempt after an exponential backoff of at least `least`. A route change ends the wait early.
     fn pause(&mut self, least: Duration) {
         self.watch();
         self.resend_at = Some(Instant::now() + backoff(self.pauses).max(least));
@@ -651,12 +657,12 @@ impl<'a, W: Work> Drive<'a, W> {
         }
     }
 
-    /// A connection to the target ended or did not come to be.
+    /// Starts a leader search after the connection to `target` failed or closed.
     fn unreachable(&mut self, target: Target) {
         self.shared.search_leader(target.group, Some(Suspect { node: target.node, ballot: target.ballot }));
     }
 
-    /// Has others asked about what this request needs to know.
+    /// Starts a background search for the leader or owner that this request needs.
     fn search(&mut self) {
         let view = self.shared.cache.view();
         match self.route(&view).map(|route| (route.group, route.leader, route.ballot)) {
@@ -680,7 +686,7 @@ impl<'a, W: Work> Drive<'a, W> {
         }
     }
 
-    /// Has others asked along the ring who owns the key.
+    /// Starts a background search for the owner of the request's key or position.
     fn search_owner(&mut self) {
         match self.place {
             Place::Group(_) => self.shared.search_ring(),
@@ -692,7 +698,7 @@ impl<'a, W: Work> Drive<'a, W> {
         }
     }
 
-    /// Whether a target is known that has not been asked yet.
+    /// Returns true if the cache has a target that this request has not tried yet.
     fn is_better_known(&mut self) -> bool {
         if self.aim != Aim::Leader {
             return self.open.is_empty() && self.connecting.is_none() && self.target().is_some();
@@ -714,7 +720,8 @@ impl<'a, W: Work> Drive<'a, W> {
         }
     }
 
-    /// Who owns all that a group asked for by its name is known to have had: a later claim, so that the group was merged away.
+    /// Returns the merge target if the requested group was merged: another group covers its whole range with a newer
+    /// range version.
     fn heir(&self) -> Option<GroupId> {
         let Place::Group(group) = self.place else { return None };
         let view = self.shared.cache.view();
@@ -753,8 +760,8 @@ impl<'a, W: Work> Drive<'a, W> {
         }
     }
 
-    /// There is nobody to ask for the moment. The request leaves its place to others if there are few left, nobody has been there to ask for long,
-    /// and no attempt may have arrived.
+    /// Backs off or sheds the request when no target is reachable. The request is shed only if the client is short of
+    /// capacity, no leader has been found for a long time, and no attempt can have been applied.
     fn give_way_or_pause(&mut self) {
         if self.aim != Aim::Leader {
             // Another member may answer.
@@ -763,7 +770,7 @@ impl<'a, W: Work> Drive<'a, W> {
         let view = self.shared.cache.view();
         let group = self.route(&view).map(|route| route.group);
         drop(view);
-        // A request finds the owner of its key within some milliseconds, if there is one.
+        // A search finds an existing owner within milliseconds.
         let for_long = group.map_or(self.pauses > PAUSES_FOR_AN_OWNER, |group| self.shared.leaderless.note(group));
         let crowded = self.shared.in_flight.is_crowded() || self.shared.lanes.are_crowded();
         if for_long && crowded && self.open.is_empty() && self.work.give_up() == Certainty::NotApplied {
@@ -801,10 +808,10 @@ fn poll_connecting(
     })
 }
 
-/// Waits for news of the ring, without end if nobody listens.
+/// Waits for a change of the routing cache. Never completes if there is no subscription.
 async fn changed(news: &mut Option<watch::Receiver<u64>>) {
     match news {
-        // The sender lives as long as the client that this request holds on to.
+        // This cannot fail, because the request keeps the client and thus the sender alive.
         Some(news) => drop(news.changed().await),
         None => std::future::pending().await,
     }

@@ -1,66 +1,66 @@
-//! Why a request failed, and for writes what is known of them.
+//! The client's error types.
 
 use scatter_core::types::{GroupId, Version};
 use std::time::Duration;
 
-/// What stood in the way, as far as the last attempt tells.
+/// The cause of a failure, according to the last attempt.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Reason {
-    /// No node answered so far, or none knows a group that owns the key.
+    /// No node has replied yet, or no node knows the group that owns the key.
     #[error("no group is known that owns the key")]
     NoOwner,
-    /// The group has no leader that could be found.
+    /// No leader was found for the group.
     #[error("the group has no leader at the moment")]
     NoLeader,
     /// The group's members could not be reached.
     #[error("no connection: {0}")]
     Unreachable(String),
-    /// Too many requests are under way, here or on the node.
+    /// The client or the node has too many requests in flight.
     #[error("too many requests are under way")]
     Overloaded {
-        /// When to try again.
+        /// The suggested delay before a retry.
         retry_after: Duration,
     },
-    /// A group operation holds the key's range.
+    /// The key's range is temporarily sealed by a group operation, such as a merge.
     #[error("a group operation holds the key's range for a moment")]
     Sealed {
-        /// When to try again.
+        /// The suggested delay before a retry.
         retry_after: Duration,
     },
-    /// The disks of a majority have no room for writes.
+    /// A majority of the group has no free disk space for writes.
     #[error("there is no disk space for writes")]
     DiskFull,
-    /// The node cannot serve.
+    /// The node cannot serve the request.
     #[error("the node cannot serve: {0}")]
     Unavailable(String),
-    /// The time given ran out while an attempt was under way.
+    /// The request timed out while an attempt was in flight.
     #[error("the time given ran out")]
     Deadline,
-    /// The request does not make sense to the node.
+    /// The request is invalid or not permitted. See [`Reason::forbidden`].
     #[error("malformed: {0}")]
     Malformed(String),
-    /// The request is over a limit.
+    /// The request exceeds a size limit.
     #[error("the request is over the limit of {limit} bytes")]
     TooLarge {
         /// The limit in bytes.
         limit: u64,
     },
-    /// An administrative order conflicts with the state of the group.
+    /// An admin operation conflicts with the state of the group.
     #[error("{0}")]
     Conflict(String),
-    /// The group was merged away.
+    /// The group was merged into another group.
     #[error("the group is no more: group {heir} has its positions")]
     Gone {
-        /// Which group has what it had.
+        /// The group that now owns the range.
         heir: GroupId,
     },
-    /// The group or the node cannot tell what became of an attempt.
+    /// The group or the node cannot determine the outcome of an earlier attempt.
     #[error("the group cannot tell what became of an earlier attempt")]
     Forgotten,
 }
 
 impl Reason {
-    /// Whether the same request may succeed later.
+    /// Returns true if the same request may succeed later.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         !matches!(self, Self::Malformed(_) | Self::TooLarge { .. } | Self::Conflict(_) | Self::Gone { .. })
@@ -71,7 +71,7 @@ impl Reason {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the read failed: {reason}")]
 pub struct ReadError {
-    /// Why.
+    /// The cause of the failure.
     pub reason: Reason,
 }
 
@@ -81,63 +81,64 @@ pub enum WriteError {
     /// A condition does not hold; nothing changed.
     #[error("a condition does not hold")]
     ConditionFailed {
-        /// Which condition of a batch; 0 for single writes.
+        /// The index of the failed condition in a batch, or 0 for a single write.
         index: u32,
-        /// The version the key has, if it exists.
+        /// The key's current version, or `None` if the key does not exist.
         current: Option<Version>,
     },
-    /// The idempotency key was used before for something else; nothing changed.
+    /// The idempotency key was already used for a different request; nothing changed.
     #[error("the idempotency key was used for another request")]
     IdempotencyMismatch,
-    /// Every attempt was definitely refused: nothing changed and nothing will.
+    /// Every attempt was definitely rejected, so the write was not applied and never will be.
     #[error("the write was not applied: {reason}")]
     NotApplied {
-        /// Why.
+        /// The cause of the failure.
         reason: Reason,
     },
-    /// The write may have been applied, or may still be.
+    /// The write may have been applied, or may be applied later.
     #[error("it is not known whether the write was applied: {reason}")]
     Unknown {
-        /// Why.
+        /// The cause of the failure.
         reason: Reason,
     },
 }
 
-/// No node of the cluster could be reached.
+/// The client could not start or could not discover the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StartError {
-    /// The settings are of no use.
+    /// The configuration is invalid.
     #[error("{0}")]
     Settings(&'static str),
-    /// Nobody answered with a ring in time.
+    /// No seed returned a route before the timeout.
     #[error("no seed told of the ring within {waited:?}: {last}")]
     NoRing {
-        /// How long was waited.
+        /// The timeout that elapsed.
         waited: Duration,
-        /// What the last attempt said.
+        /// The error message of the last attempt.
         last: String,
     },
 }
 
-/// An administrative order failed.
+/// An admin operation failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AdminError {
-    /// The order was not carried out. A change of members that was given up may leave its newcomers as learners.
+    /// The operation was not executed. An aborted membership change may leave its new members as learners.
     #[error("{reason}")]
     Refused {
-        /// Why.
+        /// The cause of the failure.
         reason: Reason,
     },
-    /// The order was sent, and what became of it is not known.
+    /// The operation was sent, and its outcome is unknown.
     #[error("it is not known whether the order was carried out: {reason}")]
     Unknown {
-        /// Why.
+        /// The cause of the failure.
         reason: Reason,
     },
 }
 
 impl Reason {
-    /// The node's words, if it refused what the client's certificate does not allow. That is one kind of [`Reason::Malformed`].
+    /// Returns the node's message if the client's certificate does not permit the request. Such errors are reported as
+    /// [`Reason::Malformed`].
     #[must_use]
     pub fn forbidden(&self) -> Option<&str> {
         if let Self::Malformed(text) = self { text.strip_prefix(scatter_wire::FORBIDDEN) } else { None }

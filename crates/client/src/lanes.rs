@@ -1,6 +1,6 @@
-//! The lanes of this process's session: each lets one write at a time be repeated without being applied twice.
+//! Lanes: the client's deduplication slots. A lane carries one write at a time and makes its retries idempotent.
 //!
-//! Lanes are handed out last returned first, so that a quiet process uses few of them and the groups remember few.
+//! Free lanes are reused in LIFO order, so a lightly loaded client uses few lanes and groups store few records.
 
 use parking_lot::Mutex;
 use scatter_core::command::LaneUse;
@@ -10,27 +10,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A lane at rest.
 #[derive(Clone, Copy, Debug)]
 struct Lane {
     number: u32,
-    /// The last sequence used.
+    /// The last sequence number used.
     sequence: u64,
 }
 
-/// All lanes of one session.
+/// The pool of lanes for one client ID.
 #[derive(Debug)]
 pub(crate) struct Lanes {
     session: ClientId,
     count: u32,
     free: Mutex<Vec<Lane>>,
     permits: Arc<Semaphore>,
-    /// The highest version heard in any reply: what a write's first attempt carries as its stamp.
+    /// The highest revision seen in any reply. Each new write carries this revision.
     stamp: AtomicU64,
 }
 
 impl Lanes {
-    /// `count` lanes of a session.
     pub(crate) fn new(session: ClientId, count: u32) -> Self {
         let free = (0..count).rev().map(|number| Lane { number, sequence: 0 }).collect();
         Self {
@@ -42,21 +40,21 @@ impl Lanes {
         }
     }
 
-    /// Notes a version that a reply carried.
+    /// Records the revision from a reply.
     pub(crate) fn heard(&self, version: Version) {
-        // Most replies bring a higher version than the last; a plain read first spares the others a contended write.
+        // Load first, to avoid a contended write when the revision is not newer.
         if version.0 > self.stamp.load(Ordering::Relaxed) {
             self.stamp.fetch_max(version.0, Ordering::Relaxed);
         }
     }
 
-    /// Opens the next sequence of a free lane, if there is one.
+    /// Acquires a free lane with a new sequence number. Returns `None` if all lanes are in use.
     pub(crate) fn try_open(self: &Arc<Self>) -> Option<OpenLane> {
         let permit = Arc::clone(&self.permits).try_acquire_owned().ok()?;
         Some(self.open_with(permit))
     }
 
-    /// Waits for a free lane and opens its next sequence.
+    /// Waits for a free lane and acquires it with a new sequence number.
     pub(crate) async fn open(self: &Arc<Self>) -> OpenLane {
         let permits = Arc::clone(&self.permits);
         self.open_with(permits.acquire_owned().await.expect("the semaphore is never closed"))
@@ -69,25 +67,26 @@ impl Lanes {
         OpenLane { lanes: Arc::clone(self), lane, stamp, _permit: permit }
     }
 
-    /// Whether half of the lanes are in use.
+    /// Returns true if at least half of the lanes are in use.
     pub(crate) fn are_crowded(&self) -> bool {
         self.in_use() * 2 >= self.count as usize
     }
 
-    /// How many lanes are in use.
     pub(crate) fn in_use(&self) -> usize {
         (self.count as usize).saturating_sub(self.permits.available_permits())
     }
 }
 
-/// The sequence after `last`. It is the time, so that a process that was put back with its memory, or copied while it ran, does not name another
-/// operation as it did before: a group would take that for a repeat, and answer what came of the first.
+/// Returns a sequence number above `last`, based on the wall clock.
+///
+/// With a plain counter, a process that is restored or cloned from a memory snapshot would reuse sequence numbers. The
+/// group would then treat a new write as a retry and return the old outcome.
 fn next(last: u64) -> u64 {
     let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     last.saturating_add(1).max(u64::try_from(time.as_nanos()).unwrap_or_default())
 }
 
-/// A lane with one operation open. Dropping it returns the lane; its sequence is never used again.
+/// A lane that is held by one write. Dropping this guard frees the lane. The sequence number is never reused.
 #[derive(Debug)]
 pub(crate) struct OpenLane {
     lanes: Arc<Lanes>,
@@ -97,13 +96,13 @@ pub(crate) struct OpenLane {
 }
 
 impl OpenLane {
-    /// What every attempt of the operation carries.
+    /// Returns the deduplication ID that every attempt of the write carries.
     pub(crate) fn lane_use(&self) -> LaneUse {
         LaneUse { session: self.lanes.session, lane: self.lane.number, sequence: self.lane.sequence, stamp: self.stamp }
     }
 
-    /// Opens the lane's next sequence with the stamp that a group asked for, for an operation that was not applied so
-    /// far. The stamp may be lower than what was heard elsewhere: groups' clocks differ.
+    /// Switches to a new sequence number and the revision that the group requested. The write must not have been
+    /// applied. The revision may be lower than one seen from another group, because the groups' clocks differ.
     pub(crate) fn renew(&mut self, stamp: Version) {
         self.lane.sequence = next(self.lane.sequence);
         self.stamp = stamp;
@@ -112,7 +111,7 @@ impl OpenLane {
 
 impl Drop for OpenLane {
     fn drop(&mut self) {
-        // The lane goes back before the permit does, which is dropped after this.
+        // The permit is dropped after this, so the next holder of a permit always finds a free lane.
         self.lanes.free.lock().push(self.lane);
     }
 }

@@ -1,5 +1,5 @@
-//! Scatter's client library: finds the owner of each key, keeps to one connection per node, and repeats what fails for
-//! as long as the caller allows, applying every write at most once.
+//! Scatter's client library. The client routes each request to the group that owns its key, over one connection per
+//! node. Failed attempts are retried until the timeout, and every write is applied at most once.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -15,20 +15,23 @@
 //! # }
 //! ```
 //!
-//! [`Client::scan`] lists keys; [`Client::get_when`] and [`Client::put_when`] wait for one.
+//! [`Client::scan`] lists keys. [`Client::get_when`] and [`Client::put_when`] long-poll for a condition on a key.
 //!
-//! Any voter of a group can serve a linearizable read. The client asks the leader, spreads the reads of a hot group
-//! over all voters, and prefers its own zone after [`Client::set_zone`].
+//! Any voter of a group can serve a linearizable read. The client reads from the leader by default, spreads the reads
+//! of a hot group over all voters, and prefers its own zone after [`Client::set_zone`].
 //!
-//! What a failed write says is exact: [`WriteError::NotApplied`] means that every attempt was definitely refused,
-//! [`WriteError::Unknown`] that one may have been applied, or may still be.
+//! Write errors distinguish two cases. [`WriteError::NotApplied`] means that every attempt was definitely rejected.
+//! [`WriteError::Unknown`] means that an attempt may have been applied, or may be applied later.
 //!
-//! The library brings rustls with its `aws_lc_rs` feature. A program that has rustls with `ring` as well has to choose its default provider itself.
+//! The library enables the `aws_lc_rs` feature of rustls. A program that also enables `ring` must install a default
+//! crypto provider itself.
 //!
-//! How it works: [`cache`] holds what is believed about the ring; a request (`drive`) goes to the group's leader, and when
-//! no answer comes in time others are asked who leads (`search`) while the attempt stays open; where the cache knows no owner, a
-//! `walk` along the ring finds it; [`attempts`] decides what
-//! may be said of a write; `lanes` makes its repeats harmless.
+//! # Internals
+//!
+//! * [`cache`] holds the known groups and their leaders.
+//! * `drive` runs the retry loop of each request, and `work` defines the types of request.
+//! * `search` finds a group's leader when a reply is late, and `walk` finds the owner of an uncached position.
+//! * `lanes` deduplicates retries, and [`attempts`] decides whether a failed write may have been applied.
 
 pub mod cache;
 mod client;

@@ -1,5 +1,5 @@
-//! What keeps a client from making an overload worse: a bound on requests under way and a budget for retries. And what keeps requests to a group
-//! that nobody leads from taking the places of all others.
+//! Overload protection: the limit on requests in flight, the retry budget and backoff. Also tracks leaderless groups,
+//! so that their requests can be shed before they starve other requests.
 
 use parking_lot::Mutex;
 use scatter_core::types::GroupId;
@@ -9,30 +9,31 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What one retry costs, in thousandths.
+/// The tokens that one retry takes from the budget.
 const RETRY_COST: i64 = 1000;
-/// What one request that succeeded pays back: every tenth request may be a retry.
+/// The tokens that one successful request adds to the budget, which allows one retry per ten successes.
 const SUCCESS_GAIN: i64 = 100;
-/// What can be saved up: a thousand retries at once.
+/// The capacity of the budget, which allows a burst of 1,000 retries.
 const MOST_SAVED: i64 = 1_000_000;
 
-/// A group without a leader for so long is not about to elect one.
+/// After this time without a leader, a group is assumed not to elect one soon.
 const LEADERLESS_FOR_LONG: Duration = Duration::from_secs(3);
-/// A group that nobody has missed a leader of for so long may have had one since. An attempt to reach a node that is gone takes seconds.
+/// A group's record expires after this time without a failed request, because the group may have had a leader
+/// meanwhile. The value must exceed the seconds that an attempt to reach a dead node takes.
 const MISSED_LAST: Duration = Duration::from_secs(10);
-/// The most groups that are remembered.
+/// The maximum number of leaderless groups that are tracked.
 const MOST_LEADERLESS: usize = 4096;
 
-/// Groups that requests find no leader of: since when, and when last.
+/// The groups for which requests find no leader, with the times of the first and the latest failure.
 #[derive(Default, Debug)]
 pub(crate) struct Leaderless {
     groups: Mutex<HashMap<GroupId, (Instant, Instant)>>,
-    /// Whether there are any.
+    /// True if `groups` is not empty.
     any: AtomicBool,
 }
 
 impl Leaderless {
-    /// Notes that a request finds no leader of a group. Returns whether that has been so for long.
+    /// Records that a request found no leader. Returns true if the group has had none for [`LEADERLESS_FOR_LONG`].
     pub(crate) fn note(&self, group: GroupId) -> bool {
         let now = Instant::now();
         let mut groups = self.groups.lock();
@@ -51,9 +52,9 @@ impl Leaderless {
         now - *since >= LEADERLESS_FOR_LONG
     }
 
-    /// Notes that somebody answers for a group.
+    /// Records that the group's leader replied.
     pub(crate) fn led(&self, group: GroupId) {
-        // Nearly always nobody is missed, and no request waits for another here.
+        // The map is almost always empty, so check the flag to avoid the lock.
         if self.any.load(Ordering::Relaxed) {
             let mut groups = self.groups.lock();
             groups.remove(&group);
@@ -62,7 +63,7 @@ impl Leaderless {
     }
 }
 
-/// Requests under way, with a bound.
+/// A bounded counter of requests in flight.
 #[derive(Debug)]
 pub(crate) struct InFlight {
     now: AtomicUsize,
@@ -74,7 +75,7 @@ impl InFlight {
         Self { now: AtomicUsize::new(0), most }
     }
 
-    /// Lets one more in, or not.
+    /// Admits a request, or returns `None` at the limit.
     pub(crate) fn admit(self: &Arc<Self>) -> Option<Admitted> {
         if self.now.fetch_add(1, Ordering::Relaxed) >= self.most {
             self.now.fetch_sub(1, Ordering::Relaxed);
@@ -87,13 +88,13 @@ impl InFlight {
         self.now.load(Ordering::Relaxed)
     }
 
-    /// Whether half of the places are taken.
+    /// Returns true if the count has reached half of the limit.
     pub(crate) fn is_crowded(&self) -> bool {
         self.count() * 2 >= self.most
     }
 }
 
-/// One request under way.
+/// A guard that counts one request as in flight.
 #[derive(Debug)]
 pub(crate) struct Admitted(Arc<InFlight>);
 
@@ -103,7 +104,7 @@ impl Drop for Admitted {
     }
 }
 
-/// Retries that burden a node which already refused for lack of room. Redirects and lost connections are not among them.
+/// A token bucket for retries after rejections for overload. Redirects and lost connections cost no tokens.
 #[derive(Debug)]
 pub(crate) struct RetryBudget(AtomicI64);
 
@@ -114,7 +115,7 @@ impl Default for RetryBudget {
 }
 
 impl RetryBudget {
-    /// Pays for one retry, or says that there have been too many.
+    /// Takes the tokens for one retry. Returns false if the budget is exhausted.
     pub(crate) fn spend(&self) -> bool {
         let spent = self.0.fetch_sub(RETRY_COST, Ordering::Relaxed) >= RETRY_COST;
         if !spent {
@@ -123,16 +124,16 @@ impl RetryBudget {
         spent
     }
 
-    /// Notes a request that succeeded.
+    /// Adds the tokens for a successful request.
     pub(crate) fn earn(&self) {
-        // While nothing was spent lately there is nothing to write.
+        // The bucket is usually full, and then no atomic write is needed.
         if self.0.load(Ordering::Relaxed) < MOST_SAVED {
             self.0.fetch_add(SUCCESS_GAIN, Ordering::Relaxed);
         }
     }
 }
 
-/// A pause that doubles with each attempt, somewhere in its upper half so that many do not come at once.
+/// Returns an exponential backoff, with jitter between 50% and 100% of the full delay.
 pub(crate) fn backoff(attempt: u32) -> Duration {
     const FIRST_MICROS: u64 = 5_000;
     const LONGEST_MICROS: u64 = 200_000;

@@ -1,24 +1,24 @@
-//! What a client counts. Plain numbers: the programs around it publish them.
+//! The client's counters. They are plain atomics, which the embedding program can export.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The most attempts of a request that are told apart.
+/// The highest number of attempts that has its own bucket in [`ClientMetrics::hops`].
 pub const MOST_HOPS: usize = 6;
 
 macro_rules! counters {
     ($(#[doc = $doc:literal] $name:ident,)*) => {
-        /// Counts since the client began.
+        /// Counters since the client started.
         #[derive(Default, Debug)]
         pub struct ClientMetrics {
             $(#[doc = $doc] pub(crate) $name: Counter,)*
-            /// Requests that ended, by how many attempts they took; the last for all beyond.
+            /// A histogram of completed requests by number of attempts. The last bucket counts the overflow.
             hops: [Counter; MOST_HOPS + 2],
-            /// The attempts of all those.
+            /// The total number of attempts of completed requests.
             all_hops: Counter,
         }
 
         impl ClientMetrics {
-            /// Each count: its name, what it means, its value. The same ones in the same order on every call.
+            /// Returns the name, help text and value of each counter, always in the same order.
             #[must_use]
             pub fn values(&self) -> Vec<(&'static str, &'static str, u64)> {
                 vec![$((stringify!($name), $doc, self.$name.get()),)*]
@@ -28,43 +28,42 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Reads begun.
+    /// Reads started.
     reads,
-    /// Writes begun.
+    /// Writes started.
     writes,
     /// Requests whose first attempt found its target in the cache.
     cache_hits,
-    /// Requests whose first attempt had to find its target first.
+    /// Requests whose first attempt had to wait for a route or a connection.
     cache_misses,
-    /// Attempts beyond a request's first.
+    /// Attempts after a request's first attempt.
     retries,
-    /// Retries because another node than the one asked leads or owns.
+    /// Retries because the node was not the leader or did not own the key.
     redirects,
     /// Retries sent while an earlier attempt was still open.
     hedges,
     /// Linearizable reads and scan pages that a voter other than the leader answered.
     member_reads,
-    /// Linearizable reads and scan pages that went to the leader because a member refused or did not answer.
+    /// Linearizable reads and scan pages that fell back to the leader after a follower failed to serve them.
     member_fallbacks,
-    /// Requests refused here because too many were under way.
+    /// Requests that the client rejected because too many were in flight.
     shed,
-    /// Requests given up because retries were too many.
+    /// Requests abandoned after too many retries under overload.
     budget_exhausted,
     /// Writes that ended with an unknown outcome.
     unknown_outcomes,
-    /// Searches for a leader or an owner.
+    /// Searches for a group's leader or for the ring's groups.
     searches,
-    /// Walks along the ring to the owner of a position that the cache does not know.
+    /// Iterative lookups (ring walks) for the owner of a position whose route is missing or stale.
     walks,
-    /// Nodes asked on walks along the ring.
+    /// Nodes queried during ring walks.
     walk_steps,
-    /// Attempts refused because a group operation held the key's range for a moment.
+    /// Attempts rejected because a group operation had temporarily sealed the key's range.
     sealed,
-    /// Connections that reached another node than the one wanted.
+    /// Connections that reached a different node than expected.
     wrong_node,
 }
 
-/// One count.
 #[derive(Default, Debug)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -83,15 +82,15 @@ impl Counter {
 }
 
 impl ClientMetrics {
-    /// A request ended after so many attempts.
+    /// Records a completed request and its number of attempts.
     pub(crate) fn ended(&self, attempts: u32) {
         let attempts = attempts as usize;
         self.hops[attempts.min(self.hops.len() - 1)].add();
         self.all_hops.add_many(attempts as u64);
     }
 
-    /// How many requests ended after 0, 1, … attempts, those with more than [`MOST_HOPS`] last; and the attempts of all of
-    /// them.
+    /// Returns a histogram of completed requests by number of attempts, and the total number of attempts. The last
+    /// bucket counts requests with more than [`MOST_HOPS`] attempts.
     #[must_use]
     pub fn hops(&self) -> ([u64; MOST_HOPS + 2], u64) {
         let mut counts = [0; MOST_HOPS + 2];
@@ -101,7 +100,7 @@ impl ClientMetrics {
         (counts, self.all_hops.get())
     }
 
-    /// The count of this name.
+    /// Returns the value of the counter called `name`.
     #[must_use]
     pub fn value(&self, name: &str) -> Option<u64> {
         self.values().into_iter().find_map(|(known, _, value)| (known == name).then_some(value))

@@ -1,7 +1,7 @@
-//! Where nodes are reached, and the open connections to them.
+//! The addresses of nodes and the open connections to them.
 //!
-//! A node is its id. Addresses are hints that other nodes gave; the handshake says who really answers. An address that
-//! turns out to belong to another node is not tried again for the one that was wanted until somebody vouches for it anew.
+//! A node is identified by its ID. Addresses are only hints, and the handshake reveals which node actually answers. An
+//! address that reached the wrong node is skipped for [`FOREIGN_FOR`], or until the expected node advertises it itself.
 
 use arc_swap::ArcSwap;
 use futures::StreamExt as _;
@@ -13,46 +13,46 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The most addresses kept for one node.
+/// The maximum number of addresses per node.
 const MAX_ADDRESSES: usize = 4;
 
-/// The most nodes kept; more are not taken in.
+/// The maximum number of known nodes. Further nodes are ignored.
 const MAX_NODES: usize = 1 << 16;
 
-/// How long one address of a node is tried alone before the next is tried beside it: it may swallow all packets, or have a name that
-/// takes long to find.
+/// The delay before a node's next address is tried in parallel. The first address may drop all packets or be slow to
+/// resolve.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// How long an address that reached another node is not tried again for the one that was wanted.
+/// How long an address is skipped after it reached the wrong node.
 const FOREIGN_FOR: Duration = Duration::from_secs(5);
 
-/// A cluster of which nobody was reached for so long may have been given up, and another one founded at the same seeds.
+/// How long the whole cluster must be unreachable before the client accepts a new cluster at the same seeds.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(10);
 
-/// The book of addresses and connections.
+/// The address book and the connections of a client.
 #[derive(Debug)]
 pub(crate) struct Nodes {
     pool: Pool,
     book: Mutex<Book>,
-    /// Connections by the node that answered.
+    /// Connections, keyed by the node ID from the handshake.
     links: ArcSwap<HashMap<NodeId, Connection>>,
 }
 
 #[derive(Default, Debug)]
 struct Book {
-    /// Per node, the addresses to try, the most promising first.
+    /// The addresses of each node, in order of preference.
     addresses: BTreeMap<NodeId, Vec<Arc<str>>>,
-    /// Addresses that reached another node than this one, and when.
+    /// The time at which an address reached the wrong node, keyed by the expected node and the address.
     foreign: HashMap<(NodeId, Arc<str>), Instant>,
-    /// The cluster that the first node belonged to.
+    /// The first cluster ID that any node reported.
     cluster: Option<ClusterId>,
-    /// When a node of it was reached last.
+    /// The time of the last contact with a node of the cluster.
     met: Option<Instant>,
-    /// Nodes that belong to it by now: when their connections were made they may have belonged to none.
+    /// Nodes that have confirmed the cluster ID after their handshake, which may have preceded the bootstrap.
     born: HashSet<NodeId>,
 }
 
-/// Why a node could not be reached. Nothing was sent.
+/// The reason why a node could not be reached or queried.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Unreached {
     #[error("no address is known of node {0}")]
@@ -70,13 +70,13 @@ impl Nodes {
         Self { pool: Pool::new(options), book: Mutex::default(), links: ArcSwap::default() }
     }
 
-    /// The open connection to a node, if there is one. Never waits. A connection that ended meanwhile says so when it is
-    /// used.
+    /// Returns the cached connection to a node without waiting. The connection may have closed, in which case calls on
+    /// it fail.
     pub(crate) fn existing(&self, node: NodeId) -> Option<Connection> {
         self.links.load().get(&node).cloned()
     }
 
-    /// The connection to a node, made if need be.
+    /// Returns the connection to a node, and connects first if necessary.
     pub(crate) async fn connect(&self, node: NodeId) -> Result<Connection, Unreached> {
         if let Some(link) = self.existing(node).filter(|link| !link.is_closed()) {
             return Ok(link);
@@ -86,7 +86,7 @@ impl Nodes {
         let mut attempts = FuturesUnordered::new();
         loop {
             if let Some(address) = addresses.next() {
-                // Whoever waits for this may give up at any moment: others are first the next time, unless it works.
+                // Demote the address first, because this future may be cancelled. A success promotes it again.
                 self.book.lock().demote(node, &address);
                 attempts.push(async move { (self.connect_to(&address).await, address) });
             }
@@ -107,7 +107,7 @@ impl Nodes {
         }
     }
 
-    /// The connection to whoever answers at `address`.
+    /// Returns a connection to the node at `address`, whatever its ID.
     pub(crate) async fn connect_to(&self, address: &str) -> Result<Connection, Unreached> {
         let link = self.pool.connection(address).await.map_err(|error| Unreached::Failed(error.to_string()))?;
         let identity = link.identity();
@@ -116,7 +116,7 @@ impl Nodes {
         }
         let mut book = self.book.lock();
         book.add(identity.node, &identity.peer_address);
-        // What just worked goes before what the node says of itself: an address may be seen differently from outside.
+        // Prefer the address that just worked to the advertised address, which may be unreachable from here.
         book.add(identity.node, address);
         book.foreign.remove(&(identity.node, Arc::from(address)));
         book.born.remove(&identity.node);
@@ -125,13 +125,13 @@ impl Nodes {
         Ok(link)
     }
 
-    /// Forgets the cluster and all its nodes, if none of them has been reached for long. Whether it did.
+    /// Forgets the cluster and its nodes if none was reachable for [`GIVEN_UP_AFTER`]. Returns true if so.
     pub(crate) fn leave_cluster(&self) -> bool {
         let links = self.links.load();
         links.keys().for_each(|node| self.drop_closed(*node));
         let mut book = self.book.lock();
         let alone = book.met.is_none_or(|met| met.elapsed() >= GIVEN_UP_AFTER);
-        // A founder that waits for the others belongs to none, and may come to belong to another one.
+        // Ignore nodes that are waiting to bootstrap: they have no cluster ID and may form a different cluster.
         let belongs =
             |(node, link): (&NodeId, &Connection)| link.identity().cluster.is_some() || book.born.contains(node);
         let leaves = alone && !self.links.load().iter().any(belongs);
@@ -141,8 +141,8 @@ impl Nodes {
         leaves
     }
 
-    /// Whether a node belongs to this cluster by what it says now. If not the connection to it is let go: when it was made the node may have
-    /// belonged to none.
+    /// Returns true if the cluster ID that a node now reports is compatible with the client's, and otherwise drops the
+    /// connection. The check is needed because the node may have had no cluster ID at the handshake.
     pub(crate) fn confirm(&self, node: NodeId, cluster: Option<ClusterId>) -> bool {
         let mut book = self.book.lock();
         let same = book.same_cluster(cluster);
@@ -160,30 +160,30 @@ impl Nodes {
         same
     }
 
-    /// Forgets a node that does not answer and that nobody knows any more.
+    /// Removes the addresses of a node that is unreachable and unknown to all other nodes.
     pub(crate) fn forget(&self, node: NodeId) {
         self.book.lock().addresses.remove(&node);
     }
 
-    /// Notes an address that somebody gave for a node.
+    /// Records an address that another node reported for `node`.
     pub(crate) fn heard(&self, node: NodeId, address: &str) {
         self.book.lock().heard(node, address);
     }
 
-    /// Notes an address that the node itself gives.
+    /// Records an address that `node` itself advertises, even if the address recently reached the wrong node.
     pub(crate) fn vouched(&self, node: NodeId, address: &str) {
         let mut book = self.book.lock();
         book.foreign.remove(&(node, Arc::from(address)));
         book.heard(node, address);
     }
 
-    /// Lets go of a connection that ended.
+    /// Removes the connection to `node` if it has closed.
     pub(crate) fn drop_closed(&self, node: NodeId) {
         let closed = |links: &HashMap<NodeId, Connection>| links.get(&node).is_some_and(Connection::is_closed);
         if !closed(&self.links.load()) {
             return;
         }
-        // Until a moment ago it was there.
+        // The connection was open until recently, which counts as contact with the cluster.
         self.book.lock().met = Some(Instant::now());
         self.links.rcu(|links| {
             let mut links = HashMap::clone(links);
@@ -194,17 +194,17 @@ impl Nodes {
         });
     }
 
-    /// Every node that an address is known of.
+    /// Returns all nodes in the address book.
     pub(crate) fn known(&self) -> Vec<NodeId> {
         self.book.lock().addresses.keys().copied().collect()
     }
 
-    /// The address that is tried first for a node.
+    /// Returns the preferred address of a node.
     pub(crate) fn address(&self, node: NodeId) -> Option<Arc<str>> {
         self.addresses(node).into_iter().next()
     }
 
-    /// Where a node may live, in the order in which it is tried.
+    /// Returns the usable addresses of a node, in order of preference.
     pub(crate) fn addresses(&self, node: NodeId) -> Vec<Arc<str>> {
         let mut book = self.book.lock();
         let now = Instant::now();
@@ -225,7 +225,7 @@ impl Nodes {
         }
     }
 
-    /// Keeps a connection for the node that answered, unless an open one is kept already.
+    /// Stores a connection, unless its node already has an open connection.
     fn register(&self, link: &Connection) {
         let node = link.identity().node;
         self.links.rcu(|links| match links.get(&node) {
@@ -234,7 +234,7 @@ impl Nodes {
         });
     }
 
-    /// Keeps a connection for its node instead of any other.
+    /// Stores a connection, replacing any other connection to its node.
     pub(crate) fn prefer(&self, link: &Connection) {
         self.links.rcu(|links| with(links, link));
     }
@@ -247,7 +247,7 @@ fn with(links: &HashMap<NodeId, Connection>, link: &Connection) -> Arc<HashMap<N
 }
 
 impl Book {
-    /// Puts an address first.
+    /// Inserts an address at the front of the node's list, or moves it there.
     fn add(&mut self, node: NodeId, address: &str) {
         if address.is_empty() || (self.addresses.len() >= MAX_NODES && !self.addresses.contains_key(&node)) {
             return;
@@ -260,7 +260,7 @@ impl Book {
         addresses.truncate(MAX_ADDRESSES);
     }
 
-    /// Adds an address that is not known yet, to be tried before those that are.
+    /// Inserts a new address at the front of the node's list. A known address keeps its position.
     fn heard(&mut self, node: NodeId, address: &str) {
         let known = self.addresses.get(&node).is_some_and(|known| known.iter().any(|known| **known == *address));
         if !known {
@@ -268,7 +268,7 @@ impl Book {
         }
     }
 
-    /// Puts an address last.
+    /// Moves an address to the end of the node's list.
     fn demote(&mut self, node: NodeId, address: &Arc<str>) {
         if let Some(addresses) = self.addresses.get_mut(&node)
             && let Some(index) = addresses.iter().position(|known| known == address)
@@ -358,7 +358,7 @@ mod tests {
         greet_as(listener, Some(1)).await
     }
 
-    /// Greets whoever comes first as node 1.
+    /// Accepts one connection and completes the handshake as node 1.
     async fn greet_as(listener: &TcpListener, cluster: Option<u128>) -> TcpStream {
         let identity = Identity {
             cluster_name: String::new(),

@@ -7,9 +7,9 @@
 //! | zone | not hot | the leader if it is in the zone, otherwise the zone's voters |
 //! | zone | hot | the zone's voters |
 //!
-//! The zone is ignored if it has no usable voter or if the leader reads by lease. The router prefers one candidate,
-//! drawn anew every second, and uses another only if that has fewer full batches of open reads. A small client thus
-//! keeps its reads in one frame, and many small clients still spread evenly.
+//! The zone is ignored if it has no usable voter or if the leader serves lease reads. Every second, the router picks a
+//! preferred candidate at random. Another candidate is used only if it has fewer full batches of reads in flight. A
+//! lightly loaded client thus batches its reads into one frame, and many such clients still spread evenly.
 //!
 //! The router is pure: the caller supplies the time and the randomness.
 
@@ -26,16 +26,16 @@ use tokio::time::Instant;
 /// How long a group stays hot after the last reply that marked it.
 const HOT_FOR: Duration = Duration::from_secs(2);
 
-/// How long a member gets no reads after it refused one or did not answer.
+/// How long a follower gets no reads after a rejection or timeout.
 const AVOID_FOR: Duration = Duration::from_secs(1);
 
-/// The number of reads that are worth a frame of their own. Its socket calls cost a node far more than one read.
+/// The number of reads that justify a separate frame. A frame's system calls cost a node far more than one read.
 const BATCH: usize = 16;
 
 /// The maximum size of each table. A full table is cleared, because all entries are hints that replies restore.
 const MAX_ENTRIES: usize = 1 << 16;
 
-/// Everything that the choice of a voter depends on.
+/// The state from which the voter for a read is chosen.
 #[derive(Default, Debug)]
 pub(crate) struct ReadRouter {
     zone: Option<String>,
@@ -46,18 +46,18 @@ pub(crate) struct ReadRouter {
     open: BTreeMap<NodeId, usize>,
     /// Hot groups, and when each mark expires.
     hot: BTreeMap<GroupId, Instant>,
-    /// Groups whose leader reads by lease. Only a client with a zone tracks them.
+    /// Groups whose leader serves lease reads. Tracked only if the client has a zone.
     leased: BTreeSet<GroupId>,
     /// Members to avoid, in one group or in all (`None`), and until when.
     avoided: BTreeMap<(NodeId, Option<GroupId>), Instant>,
     /// The index of the preferred candidate, modulo the number of candidates.
     preferred: u16,
-    /// When expired entries are removed next, and `preferred` is drawn anew.
+    /// The next time to remove expired entries and to pick a new `preferred`.
     sweep_at: Option<Instant>,
 }
 
 impl ReadRouter {
-    /// True if every read goes to its leader until a reply marks a group hot.
+    /// Returns true if all reads go to leaders, because the client has no zone and no group is hot.
     pub(crate) fn is_idle(&self) -> bool {
         self.zone.is_none() && self.hot.is_empty()
     }
@@ -143,7 +143,7 @@ impl ReadRouter {
         }
     }
 
-    /// Avoids a member for [`AVOID_FOR`]: in one group after a refusal, or in all (`None`) after a timeout.
+    /// Avoids a member for [`AVOID_FOR`]: in one group after a rejection, or in all groups (`None`) after a timeout.
     pub(crate) fn avoid(&mut self, node: NodeId, group: Option<GroupId>, now: Instant) {
         insert_bounded(&mut self.avoided, (node, group), now + AVOID_FOR);
     }
@@ -180,7 +180,7 @@ mod tests {
 
     const GROUP: GroupId = GroupId(7);
 
-    /// Node 1 leads, nodes 2 to 4 vote, and node 5 learns.
+    /// Returns a group with node 1 as leader, nodes 2 to 4 as followers and node 5 as learner.
     fn route() -> Descriptor {
         let member = |node| Member {
             node: NodeId(node),
@@ -207,7 +207,8 @@ mod tests {
         router
     }
 
-    /// All nodes that reads go to over many draws of the preference, without the leader's sample.
+    /// Returns the nodes that the router chooses over many random preferences. Stops before the first read that is
+    /// sampled to the leader.
     fn chosen(router: &mut ReadRouter, now: Instant) -> Vec<u64> {
         let mut rng = SmallRng::seed_from_u64(1);
         router.zone_reads = 0;

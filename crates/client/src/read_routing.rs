@@ -29,7 +29,7 @@ impl Drop for OpenRead<'_> {
 }
 
 impl ReadRouting {
-    /// False while every read goes to its leader.
+    /// Returns false while every read goes to its group's leader.
     pub(crate) fn is_active(&self) -> bool {
         self.active.load(Ordering::Relaxed)
     }

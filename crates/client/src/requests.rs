@@ -1,4 +1,4 @@
-//! Reads, writes and orders: their options, their results, and what each makes of the answers it gets.
+//! The options and results of reads and writes.
 
 use crate::attempts::{Answer, Attempts, Certainty, Step};
 use crate::drive::{Ended, Failure, Verdict, Work};
@@ -11,12 +11,12 @@ use scatter_core::types::{GroupId, Version};
 use scatter_wire::{AdminRequest, ClientBody, Consistency, Epoch, ReadPath, Refusal, ReplyBody};
 use std::time::Duration;
 
-/// How a read is done.
+/// Options for a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadOptions {
-    /// How fresh the value must be.
+    /// The consistency level.
     pub consistency: Consistency,
-    /// How long the read may take, retries included; `None` for the client's own limit.
+    /// The timeout including retries, or `None` for the client's default.
     pub timeout: Option<Duration>,
 }
 
@@ -26,16 +26,17 @@ impl Default for ReadOptions {
     }
 }
 
-/// How a put or a delete is done.
+/// Options for a put or delete.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteOptions {
-    /// What must hold.
+    /// The precondition of the write.
     pub condition: Condition,
-    /// For puts: how long the value lives.
+    /// The time to live of the value. Used only by puts.
     pub ttl: Option<Duration>,
-    /// The user's own key for repeats, with the digest of what the request asks for. The client's retries need none.
+    /// An idempotency key and request digest, for retries by the application. The client's own retries do not need
+    /// this.
     pub idempotency: Option<Idempotency>,
-    /// How long the write may take, retries included; `None` for the client's own limit.
+    /// The timeout including retries, or `None` for the client's default.
     pub timeout: Option<Duration>,
 }
 
@@ -45,54 +46,54 @@ impl Default for WriteOptions {
     }
 }
 
-/// Who served a request.
+/// The group that served a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Served {
-    /// The group.
+    /// The group's ID.
     pub group: GroupId,
-    /// Its versions then.
+    /// The group's epoch at the time of the request.
     pub epoch: Epoch,
 }
 
-/// A read that was served.
+/// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadReply {
     /// The value; `None` if the key does not exist.
     pub found: Option<Found>,
-    /// Who served it.
+    /// The group that served the read.
     pub served: Served,
-    /// How.
+    /// How the read was served.
     pub path: ReadPath,
-    /// How old the answer may be at most: zero for linearizable reads, `None` if the replica cannot tell.
+    /// An upper bound on staleness: zero for linearizable reads, `None` if unknown.
     pub staleness: Option<Duration>,
 }
 
-/// A put that was applied.
+/// The result of a successful put.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Written {
     /// The key's new version.
     pub version: Version,
-    /// The key did not exist before.
+    /// True if the key did not exist before.
     pub created: bool,
-    /// Who applied it.
+    /// The group that applied the put.
     pub served: Served,
 }
 
-/// A delete that was carried out.
+/// The result of a successful delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Deleted {
     /// The version of the delete; `None` if there was no key to delete.
     pub version: Option<Version>,
-    /// Who applied it.
+    /// The group that applied the delete.
     pub served: Served,
 }
 
-/// A batch that was applied.
+/// The result of a successful batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BatchWritten {
-    /// Per write, in order.
+    /// The version of each write, in order.
     pub versions: Vec<Version>,
-    /// Who applied it.
+    /// The group that applied the batch.
     pub served: Served,
 }
 
@@ -130,7 +131,7 @@ impl Work for ReadWork {
     }
 }
 
-/// A write with its lane. The command is encoded once for all attempts of one lane use.
+/// A write and its lane. The command is encoded once per sequence number and reused for retries.
 pub(crate) struct WriteWork {
     command: Command,
     body: ClientBody,
@@ -152,12 +153,12 @@ impl WriteWork {
     }
 }
 
-/// What a group recorded of a write.
+/// The outcome that a group recorded for a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteReply {
-    /// What became of it: applied, not found, a failed condition, or an idempotency key used before.
+    /// The outcome: applied, key not found, condition failed or idempotency key mismatch.
     pub outcome: Outcome,
-    /// Who recorded it.
+    /// The group that recorded the outcome.
     pub served: Served,
 }
 
@@ -181,7 +182,7 @@ impl Work for WriteWork {
                 served = Some(Served { group, epoch });
                 Answer::Outcome(outcome)
             }
-            // An answer to another question tells nothing of this one.
+            // A reply of an unexpected type leaves the outcome unknown.
             Ended::Lost | Ended::Refused(_) | Ended::Reply(_) => Answer::Lost,
         };
         let malformed = answer == Answer::Outcome(Outcome::Malformed);
@@ -206,13 +207,15 @@ impl Work for WriteWork {
     }
 }
 
-/// An operator's order to the leader of a group. It carries no lane. Once it may have arrived it is repeated, to whoever leads then,
-/// only if it names the version of the range or of the members, so that it is carried out once at most, or if it only asks what would be done.
+/// An admin operation for a group's leader.
+///
+/// Admin operations have no lane and are not deduplicated. Once an attempt may have arrived, a retry is allowed only
+/// for a dry run, or if an expected range or configuration version prevents a second execution.
 pub(crate) struct OrderWork {
     request: AdminRequest,
     only_asks: bool,
     names_version: bool,
-    /// Attempts that may have arrived.
+    /// The number of attempts that may have been executed.
     unanswered: u32,
 }
 
@@ -264,7 +267,7 @@ impl Work for OrderWork {
                 self.unanswered = self.unanswered.saturating_sub(1);
                 Verdict::Again
             }
-            // It was tried, and something of it may have been done. What led to that would be no other the next time.
+            // The leader aborted the operation, possibly after partial progress. A retry would fail in the same way.
             Ended::Refused(Refusal::Unavailable { text }) if !self.only_asks => {
                 self.unanswered = self.unanswered.saturating_sub(1);
                 Verdict::Failed(Failure { certainty: self.give_up(), reason: Reason::Unavailable(text) })
@@ -339,27 +342,27 @@ impl WriteReply {
     }
 }
 
-/// What a recorded outcome that is not the operation's success means to the caller.
+/// Converts an unsuccessful outcome to an error.
 fn refused_outcome(outcome: Outcome) -> WriteError {
     match outcome {
         Outcome::ConditionFailed { index, current } => WriteError::ConditionFailed { index, current },
         Outcome::IdempotencyMismatch => WriteError::IdempotencyMismatch,
-        // Something was applied that was not asked for in this form: nothing can be promised.
+        // The outcome belongs to a different type of operation, so the effect of this write is unknown.
         other => WriteError::Unknown { reason: Reason::Unavailable(format!("an odd outcome: {other:?}")) },
     }
 }
 
-/// A time-to-live in whole milliseconds, rounded up.
+/// Converts a time to live to milliseconds, rounding up.
 pub(crate) fn ttl_ms(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_micros().div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
-/// The body of a put.
+/// Builds a put operation.
 pub(crate) fn put(key: Key, value: Bytes, options: &WriteOptions) -> Operation {
     Operation::Put { key, value, ttl_ms: options.ttl.map(ttl_ms), condition: options.condition }
 }
 
-/// The key by which an operation finds its group; `None` for an empty batch.
+/// Returns the key by which an operation is routed, or `None` for an empty batch.
 pub(crate) fn first_key(operation: &Operation) -> Option<&Key> {
     match operation {
         Operation::Put { key, .. } | Operation::Delete { key, .. } => Some(key),

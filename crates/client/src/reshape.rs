@@ -1,4 +1,4 @@
-//! Orders that change groups or reshape the ring: how they are given, and who is asked for a new boundary.
+//! Options for admin operations on groups, and the planning of a repartition (boundary move).
 
 use crate::cache::RingView;
 use crate::error::Reason;
@@ -9,44 +9,43 @@ use scatter_core::types::{ConfigurationVersion, GroupId, RangeVersion};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How an order to reshape the ring is given.
+/// Options for a split, merge or repartition.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReshapeOptions {
-    /// The version that the group's range must have, so that an order given twice is not carried out twice; `None` for
-    /// whatever it is.
+    /// The group's expected range version, or `None` to skip the check. The check keeps a retry from executing twice.
     pub range_version: Option<RangeVersion>,
-    /// Only asks what would happen.
+    /// If true, only reports what would happen.
     pub dry_run: bool,
-    /// How long the order may take; `None` for the client's own limit.
+    /// The timeout, or `None` for the client's default.
     pub timeout: Option<Duration>,
 }
 
-/// How an order to change a group's members is given.
+/// Options for a membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct MembersOptions {
-    /// The version that the group's configuration must have, so that of two who saw the same members only one is heard; `None`
-    /// for whatever it is.
+    /// The group's expected configuration version, or `None` to skip the check. With the check, only one of two
+    /// concurrent changes succeeds.
     pub version: Option<ConfigurationVersion>,
-    /// Only asks what would happen.
+    /// If true, only reports what would happen.
     pub dry_run: bool,
-    /// How long the order may take; `None` for the client's own limit.
+    /// The timeout, or `None` for the client's default.
     pub timeout: Option<Duration>,
 }
 
-/// Who takes over from whom, for a boundary to come to lie where it is wanted.
+/// The range transfer that moves a boundary to a requested position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Shift {
-    /// The group that gains, which is asked.
+    /// The target group, which grows and receives the request.
     pub gainer: GroupId,
-    /// The group that loses.
+    /// The source group, which shrinks.
     pub loser: GroupId,
-    /// On which side of the gainer the loser lies.
+    /// The side of the target on which the source is.
     pub from: Side,
-    /// The gainer's range, as far as is known.
+    /// The cached range version of the target.
     pub range_version: RangeVersion,
 }
 
-/// The other side.
+/// Returns the opposite side.
 #[must_use]
 pub const fn opposite(side: Side) -> Side {
     match side {
@@ -55,7 +54,7 @@ pub const fn opposite(side: Side) -> Side {
     }
 }
 
-/// The neighbour of a group on one side, as far as is known.
+/// Returns the cached neighbour of `group` on `side`.
 #[must_use]
 pub fn neighbour<'v>(view: &'v RingView, group: &Descriptor, side: Side) -> Option<&'v Arc<Descriptor>> {
     match side {
@@ -64,8 +63,8 @@ pub fn neighbour<'v>(view: &'v RingView, group: &Descriptor, side: Side) -> Opti
     }
 }
 
-/// Who takes over from whom if the boundary of `group` on `side` is to lie at `boundary`: beyond the group's range the group
-/// gains, inside it the neighbour does.
+/// Plans the range transfer that moves the boundary of `group` on `side` to `boundary`. The group grows if `boundary`
+/// is outside its range, and shrinks otherwise.
 pub fn shift(view: &RingView, group: GroupId, boundary: &Position, side: Side) -> Result<Shift, Reason> {
     let conflict = |text: String| Err(Reason::Conflict(text));
     let Some(own) = view.group(group) else { return conflict(format!("no group {group} is known")) };
@@ -154,7 +153,7 @@ mod tests {
             (20, Side::Successor),
             (10, Side::Successor),
             (10, Side::Predecessor),
-            // What the neighbour on that side does not have, or all that it has.
+            // These boundaries are outside the neighbour's range or would leave the neighbour empty.
             (5, Side::Successor),
             (0, Side::Successor),
             (30, Side::Predecessor),

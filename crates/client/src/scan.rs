@@ -1,4 +1,4 @@
-//! Scans: one page, or a stream of them.
+//! Scans, as single pages or as a stream of pages.
 
 use crate::attempts::Certainty;
 use crate::client::Client;
@@ -10,16 +10,16 @@ use scatter_core::scan::{PageLimits, Rows, Scan};
 use scatter_wire::{ClientBody, Consistency, ReadPath, ReplyBody};
 use std::time::Duration;
 
-/// How each page of a scan is read.
+/// Options for each page of a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScanOptions {
-    /// The most rows of a page, from 1 to [`MAX_PAGE_ROWS`](crate::MAX_PAGE_ROWS).
+    /// The maximum number of rows per page, from 1 to [`MAX_PAGE_ROWS`](crate::MAX_PAGE_ROWS).
     pub limit: u32,
-    /// Leaves values out.
+    /// If true, values are omitted.
     pub keys_only: bool,
-    /// How fresh a page must be.
+    /// The consistency level of each page.
     pub consistency: Consistency,
-    /// How long a page may take, retries included; `None` for the client's own limit.
+    /// The timeout per page including retries, or `None` for the client's default.
     pub timeout: Option<Duration>,
 }
 
@@ -30,28 +30,28 @@ impl Default for ScanOptions {
     }
 }
 
-/// A page that was served: one read of one group.
+/// A page of a scan. Each page is a single read from one group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PageReply {
-    /// The keys. There may be fewer than the limit, or none, though more follow.
+    /// The rows. A page may be short or empty even if more pages follow.
     pub rows: Rows,
-    /// The scan to go on with; `None` at the end.
+    /// The remainder of the scan, or `None` after the last page.
     pub rest: Option<Scan>,
-    /// Who served it.
+    /// The group that served the page.
     pub served: Served,
-    /// How.
+    /// How the page was served.
     pub path: ReadPath,
-    /// How old it may be at most: zero for linearizable reads, `None` if the replica cannot tell.
+    /// An upper bound on staleness: zero for linearizable reads, `None` if unknown.
     pub staleness: Option<Duration>,
 }
 
-/// A stream of pages broke off. Those before are right.
+/// A scan failed partway. The pages already returned are valid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct ScanInterrupted {
-    /// Why.
+    /// The error of the failed page.
     pub error: ReadError,
-    /// The scan to go on with later.
+    /// The remainder of the scan, for resuming later.
     pub rest: Scan,
 }
 
@@ -66,8 +66,9 @@ impl Client {
         Ok(drive.or_member(self.member_reads).traced(self.trace.as_ref()).run().await?)
     }
 
-    /// All pages of a scan, each read when it is asked for. The stream goes on through splits, merges and changes of leaders, and ends
-    /// with an error only if a page is not to be had within its timeout. A key that is there all the while comes exactly once.
+    /// Returns a stream that reads the pages of a scan on demand. The stream continues across splits, merges and leader
+    /// changes, and fails only if a page cannot be read within its timeout. A key that exists throughout the scan is
+    /// returned exactly once.
     ///
     /// ```no_run
     /// # async fn example(client: scatter_client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -1,5 +1,5 @@
-//! Finding out who leads a group, or what the ring looks like: asks many nodes at once, one search for all requests that
-//! want the same.
+//! Background discovery of leaders and routes. A search queries several nodes in parallel, and is shared by all
+//! requests that need the same information.
 
 use crate::shared::Shared;
 use crate::walk::walk;
@@ -17,23 +17,23 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one search lasts. Whoever still needs an answer begins another.
+/// The timeout of one search. A request that still needs the result starts another search.
 const SEARCH_FOR: Duration = Duration::from_secs(2);
 
-/// The pause between two rounds of questions: it grows to this.
+/// The maximum interval between two rounds of queries.
 const LONGEST_ROUND: Duration = Duration::from_millis(25);
 
-/// How many nodes are asked in a round when any would do.
+/// The number of randomly chosen nodes or seeds that are queried per round.
 const SAMPLE: usize = 8;
 
-/// What is searched for.
+/// The subject of a search. At most one search runs per topic.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Topic {
-    /// Who leads this group.
+    /// The leader of this group.
     Group(GroupId),
-    /// Which groups there are.
+    /// The groups on the ring.
     Ring,
-    /// What one node knows.
+    /// The description of this node.
     Node(NodeId),
     /// The owner of a position that no cached route covers.
     Position(Position),
@@ -41,14 +41,14 @@ pub(crate) enum Topic {
     Range(GroupId),
 }
 
-/// The searches under way.
+/// The set of running searches.
 #[derive(Default, Debug)]
 pub(crate) struct Searches {
     topics: Arc<Mutex<HashSet<Topic>>>,
     leaders: Arc<AtomicUsize>,
 }
 
-/// Ends a search when dropped.
+/// A guard that marks a search as running.
 #[derive(Debug)]
 pub(crate) struct Searching {
     topics: Arc<Mutex<HashSet<Topic>>>,
@@ -66,7 +66,7 @@ impl Drop for Searching {
 }
 
 impl Searches {
-    /// Whether some leader is in doubt. One plain read.
+    /// Returns true if any leader search is running. Takes no lock.
     pub(crate) fn any_leader_in_doubt(&self) -> bool {
         self.leaders.load(Ordering::Relaxed) > 0
     }
@@ -86,7 +86,7 @@ impl Searches {
     }
 }
 
-/// A leader that did not answer in time, or said that it does not lead.
+/// A cached leader that timed out or denied being the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Suspect {
     pub(crate) node: NodeId,
@@ -94,12 +94,12 @@ pub(crate) struct Suspect {
 }
 
 impl Shared {
-    /// Begins a search for a group's leader unless one is under way.
+    /// Starts a search for a group's leader, unless one is running.
     pub(crate) fn search_leader(self: &Arc<Self>, group: GroupId, suspect: Option<Suspect>) {
         self.begin_search(Topic::Group(group), suspect);
     }
 
-    /// Begins a search for the ring's groups unless one is under way.
+    /// Starts a search for the ring's groups, unless one is running.
     pub(crate) fn search_ring(self: &Arc<Self>) {
         self.begin_search(Topic::Ring, None);
     }
@@ -122,7 +122,7 @@ impl Shared {
         });
     }
 
-    /// A node did not answer: who it leads needs another leader, or will be told again that it leads.
+    /// Clears the cached leader and starts a leader search for every group that an unresponsive node leads.
     fn doubt(self: &Arc<Self>, node: NodeId) {
         let view = Arc::clone(&self.cache.view());
         for route in view.routes().iter().filter(|route| route.leader == Some(node)) {
@@ -142,7 +142,6 @@ impl Shared {
     }
 }
 
-/// Whom to ask.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Whom {
     Node(NodeId),
@@ -159,7 +158,7 @@ struct Search {
 impl Search {
     async fn run(mut self) {
         let end = Instant::now() + SEARCH_FOR;
-        // Answers that are slow to come do not hold up the next round; who has not answered is not asked again.
+        // Slow replies do not delay the next round. A node with an outstanding query is not queried again.
         let mut asking: FuturesUnordered<BoxFuture<'static, (Whom, Option<Description>)>> = FuturesUnordered::new();
         let mut waited_for = HashSet::new();
         for round in 0.. {
@@ -172,7 +171,7 @@ impl Search {
             let round_ends = Instant::now() + pause;
             while let Ok(answer) = tokio::time::timeout_at(round_ends, asking.next()).await {
                 let Some((whom, description)) = answer else {
-                    // Everybody has answered; the pause goes on, so that the same nodes are not asked without end.
+                    // All nodes have replied. Wait for the end of the round to avoid a busy loop.
                     tokio::time::sleep_until(round_ends).await;
                     break;
                 };
@@ -198,7 +197,7 @@ impl Search {
         {
             whom.extend(known.configuration.members.iter().map(|member| Whom::Node(member.node)));
         }
-        // When the members do not know, or all have moved away, others may.
+        // Also query other nodes, in case the cached members know no leader or have all been replaced.
         if whom.is_empty() || round >= 4 {
             whom.extend(sample(&shared.nodes.known()).into_iter().map(Whom::Node));
             let seeds: Vec<Arc<str>> = shared.config.seeds.iter().map(|seed| Arc::from(seed.as_str())).collect();
@@ -207,11 +206,11 @@ impl Search {
         whom
     }
 
-    /// Looks at one answer; the cache has it already.
+    /// Checks whether a description, which is already cached, completes the search.
     fn heard(&mut self, description: &Description) {
         match self.topic {
             Topic::Group(group) => {
-                // The suspect itself says that it leads: it is slow, not gone, and asking others is of no use.
+                // If the suspect confirms that it leads, it was only slow and the search can stop.
                 let leads = |role| matches!(role, ReplicaRole::Leader);
                 let replica = description.node.replicas.iter().find(|replica| replica.group == group);
                 self.settled |= self.suspect.is_some_and(|suspect| suspect.node == description.node.node)
@@ -246,13 +245,14 @@ fn sample<T: Clone>(from: &[T]) -> Vec<T> {
     from.choose_multiple(&mut rand::rng(), SAMPLE).cloned().collect()
 }
 
-/// With so many groups more, each question comes later by as much again: every answer tells of all of them.
+/// The refresh interval grows by its base value for each multiple of this many groups, because every reply lists all
+/// known groups.
 const GROUPS_AT_ONCE: usize = 256;
 
-/// The most that questions come later for that.
+/// The maximum factor by which the refresh interval grows.
 const MOST_PATIENT: u32 = 8;
 
-/// Asks a few nodes now and then, so that connections stand and news arrives before it is needed. Ends with the client.
+/// Periodically queries a few nodes to keep connections open and routes fresh. Returns when the client is dropped.
 pub(crate) async fn keep_fresh(client: Weak<Shared>, every: Duration) {
     loop {
         let groups = {

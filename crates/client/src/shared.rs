@@ -1,4 +1,4 @@
-//! What all requests of one client share, and how it learns.
+//! The state that all requests of a client share, and the queries that update its routing information.
 
 use crate::cache::RingCache;
 use crate::config::ClientConfig;
@@ -19,13 +19,13 @@ use scatter_wire::{
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a node may take to describe itself, and at least to be reached for that.
+/// The timeout for a describe or locate request, and the minimum timeout for connecting before such a request.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Says in a request that the node is to refuse what it cannot do itself: the client goes where the refusal points.
+/// The value of the wire field `hops`, which nodes do not read. The client follows redirects itself.
 pub(crate) const NO_FORWARDING: u8 = u8::MAX;
 
-/// The parts of one client.
+/// The state shared by all clones of a client.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: ClientConfig,
@@ -75,7 +75,7 @@ impl Shared {
         }
     }
 
-    /// Takes in descriptors, addresses first, so that whoever wakes at the news knows where to go.
+    /// Caches descriptors. Addresses are stored first, so that requests woken by the cache change can connect.
     pub(crate) fn learn(&self, descriptors: &[Descriptor]) {
         for member in descriptors.iter().flat_map(|descriptor| &descriptor.configuration.members) {
             self.nodes.heard(member.node, &member.address);
@@ -83,7 +83,7 @@ impl Shared {
         self.cache.learn(descriptors);
     }
 
-    /// Takes in what a node tells of itself and others.
+    /// Caches the addresses, zones, routes and leaders in a node's description.
     pub(crate) fn learn_description(&self, description: &Description) {
         self.nodes.vouched(description.node.node, &description.node.peer_address);
         for other in &description.nodes {
@@ -99,7 +99,7 @@ impl Shared {
         }
     }
 
-    /// Takes in the small hints that every good reply carries. Newer versions than the cache's are asked after.
+    /// Records the revision from a successful reply, and refreshes the group's route if the reply has a newer epoch.
     pub(crate) fn learn_epoch(self: &Arc<Self>, node: NodeId, group: GroupId, epoch: Epoch, stamp: Version) {
         self.lanes.heard(stamp);
         let view = self.cache.view();
@@ -112,36 +112,36 @@ impl Shared {
         }
     }
 
-    /// Has a node describe itself in the background, once for all who want it at the same time.
+    /// Fetches a node's description in the background, unless such a fetch is running.
     fn ask_again(self: &Arc<Self>, node: NodeId) {
         let Some(asking) = self.searches.begin_asking(node) else { return };
         let shared = Arc::clone(self);
         tokio::spawn(async move {
             let _asking = asking;
-            // A failure changes nothing; the next reply asks again.
+            // Errors can be ignored, because the next reply triggers another refresh.
             drop(shared.describe_node(node).await);
         });
     }
 
-    /// How long a question waits for a connection. Looking a name up goes on for whoever asks next.
+    /// Returns how long a query waits for a connection. A slower DNS lookup continues for the next query.
     fn reach_timeout(&self) -> Duration {
         DESCRIBE_TIMEOUT.max(self.config.connect_timeout)
     }
 
-    /// Asks a node what it is and knows, and takes that in.
+    /// Fetches and caches a node's description.
     pub(crate) async fn describe_node(&self, node: NodeId) -> Result<Description, Unreached> {
         let link = within(self.reach_timeout(), self.nodes.connect(node)).await?;
         self.describe(&link).await
     }
 
-    /// Asks whoever answers at an address that the settings name what it is and knows, and takes that in.
+    /// Fetches and caches the description of the node at a seed address.
     pub(crate) async fn describe_address(&self, address: &str) -> Result<Description, Unreached> {
         let ask = async || {
             let link = within(self.reach_timeout(), self.nodes.connect_to(address)).await?;
             self.describe(&link).await
         };
         match ask().await {
-            // As after a start: the cluster is the one that is found at the seeds.
+            // Adopt the cluster at the seeds, as a newly started client would.
             Err(Unreached::WrongCluster { .. }) if self.nodes.leave_cluster() => {
                 tracing::warn!(
                     address,
@@ -154,7 +154,7 @@ impl Shared {
         }
     }
 
-    /// Asks a node who owns a position, and takes that in.
+    /// Asks a node for the owner of a position, and caches the returned descriptors.
     pub(crate) async fn locate(&self, node: NodeId, position: &Boundary) -> Result<Vec<Descriptor>, Unreached> {
         let link = within(self.reach_timeout(), self.nodes.connect(node)).await?;
         let ask = async {

@@ -17,14 +17,14 @@ use std::time::Duration;
 /// A value of this size costs more to transfer than a round trip within a zone takes.
 const LARGE_BYTES: usize = 32 << 10;
 
-/// The most keys that are remembered as large.
+/// The maximum number of keys that are tracked as having a large value.
 const LARGE_KEYS: usize = 256;
 
-/// The keys that are being read together. There is at most one entry for each open read.
+/// The keys with shared reads in progress. The number of reads in flight bounds the table's size.
 #[derive(Debug)]
 pub(crate) struct SharedReads {
     queues: Mutex<HashMap<Key, (usize, Arc<Queue>)>>,
-    /// The hashes of keys with large values, each at its hash modulo the length.
+    /// A direct-mapped table of the hashes of keys with large values.
     large: [AtomicU64; LARGE_KEYS],
     hasher: RandomState,
 }
@@ -52,7 +52,7 @@ impl Default for SharedReads {
 }
 
 impl SharedReads {
-    /// Whether the key's value was large at its last read.
+    /// Returns true if the key's value was large at its last read.
     pub(crate) fn is_large(&self, key: &Key) -> bool {
         let hash = self.hasher.hash_one(key);
         self.large[hash as usize % LARGE_KEYS].load(Ordering::Relaxed) == hash
@@ -67,8 +67,9 @@ impl SharedReads {
         }
     }
 
-    /// Returns the reply of a request that began after this call: another read's, or that of `request`, which must not
-    /// begin before it is polled. Failures are not shared, and after `max_wait` the read stops waiting for others.
+    /// Returns the reply to a request that began after this call, either another read's request or `request`. `request`
+    /// must not start before it is polled. Errors are not shared. After `max_wait`, the read stops waiting and sends
+    /// `request`.
     pub(crate) async fn read(
         &self,
         key: &Key,
@@ -119,7 +120,8 @@ mod tests {
         ReadReply { found: None, served, path: ReadPath::Quorum, staleness: None }
     }
 
-    /// The number of the request that answered each of five concurrent reads, if the request `failing` fails.
+    /// Runs five concurrent reads and returns the number of the request that served each. Request number `failing`
+    /// fails.
     async fn five_reads(failing: u64) -> Vec<Option<u64>> {
         let (reads, key, requests) = (SharedReads::default(), Key::new("k").expect("a key"), Cell::new(0));
         let request = async || {

@@ -1,4 +1,4 @@
-//! Asking everybody: what every node that can be found says about itself.
+//! Polls every discoverable node for its description.
 
 use crate::nodes::Unreached;
 use crate::shared::Shared;
@@ -11,25 +11,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many nodes are asked at once.
+/// The maximum number of concurrent queries.
 const CONCURRENCY: usize = 64;
 
-/// The most nodes asked in one survey.
+/// The maximum number of nodes in one poll.
 const MOST_NODES: usize = 10_000;
 
-/// What everybody said.
+/// The result of polling all nodes.
 #[derive(Clone, Default, Debug)]
 pub struct Survey {
-    /// Of each node that answered, what it told.
+    /// The description of each node that replied.
     pub descriptions: BTreeMap<NodeId, Description>,
-    /// Nodes that others told of and that did not answer, with why.
+    /// The error for each known node that did not reply.
     pub unreached: BTreeMap<NodeId, String>,
-    /// Seeds that did not answer and that no node that is known lives at, with why.
+    /// The error for each seed that did not reply and is not the address of a known node.
     pub silent_seeds: BTreeMap<String, String>,
-    /// What others told of each node, of several tales the gravest: of those that did not answer it is all there is, and
-    /// a death that some have heard of will be heard by all.
+    /// Each node as reported by the other nodes, which is the only information about unreachable nodes. If reports
+    /// differ, the worst state wins, because gossip will eventually spread a failure to all nodes.
     pub hearsay: BTreeMap<NodeId, NodeInfo>,
-    /// The time ran out before everybody was asked.
+    /// True if the poll timed out before all nodes were queried.
     pub incomplete: bool,
 }
 
@@ -39,11 +39,11 @@ enum Whom {
     Seed(String),
 }
 
-/// Asks seeds and known nodes, then those that their answers name, until nobody new turns up.
+/// Queries the seeds and known nodes, then the nodes that their replies mention, until no new node appears.
 pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
     let deadline = Instant::now() + limit;
     let mut survey = Survey::default();
-    // Those that matter come first: of the others many may be gone, and each that keeps silent takes its time.
+    // Query seeds and group members first. Many other nodes may be gone, and each of those costs a timeout.
     let mut waiting: VecDeque<Whom> = shared.config.seeds.iter().cloned().map(Whom::Seed).collect();
     waiting.extend(shared.cache.view().members().map(|member| Whom::Node(member.node)));
     waiting.extend(shared.nodes.known().into_iter().map(Whom::Node));
@@ -101,13 +101,13 @@ async fn ask(shared: Arc<Shared>, whom: Whom) -> (Whom, Result<Description, Unre
     (whom, answer)
 }
 
-/// Every node that a description mentions.
+/// Returns every node that a description mentions.
 fn named(description: &Description) -> impl Iterator<Item = NodeId> {
     let members = description.descriptors.iter().flat_map(|descriptor| &descriptor.configuration.members);
     members.map(|member| member.node).chain(description.nodes.iter().map(|node| node.node))
 }
 
-/// How much is wrong with a node.
+/// Ranks node states from healthy (0) to dead (2).
 const fn gravity(state: NodeState) -> u8 {
     match state {
         NodeState::Dead => 2,
@@ -117,7 +117,8 @@ const fn gravity(state: NodeState) -> u8 {
 }
 
 impl Survey {
-    /// Whether something may be lacking without the answer of somebody who was not waited for. Nobody waits for the dead.
+    /// Returns true if the poll is incomplete without a reply from this recipient. Dead nodes are not expected to
+    /// reply.
     fn misses(&self, whom: &Whom) -> bool {
         match whom {
             Whom::Node(node) => self.hearsay.get(node).is_none_or(|info| info.state != NodeState::Dead),
@@ -135,7 +136,8 @@ impl Survey {
         self.descriptions.insert(description.node.node, description);
     }
 
-    /// Drops complaints about nodes and seeds that answered by another way.
+    /// Records a timeout for unanswered queries, and removes the errors of nodes and seeds that replied to another
+    /// query.
     fn tidy(&mut self, asked: &BTreeSet<NodeId>) {
         let addresses: BTreeSet<_> =
             self.descriptions.values().map(|description| description.node.peer_address.as_str()).collect();

@@ -1,4 +1,4 @@
-//! One request that somebody follows: what it tells the nodes, and what its attempts met.
+//! Request tracing: sends a trace context to nodes and records each attempt.
 
 use parking_lot::Mutex;
 use scatter_core::types::{GroupId, NodeId};
@@ -6,10 +6,10 @@ use scatter_wire::{ClientBody, ReplyBody, SpanContext, Times, TraceId, Traced};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The most attempts that are kept; further ones are only counted.
+/// The maximum number of recorded attempts. Further attempts are only counted.
 const MOST_ATTEMPTS: usize = 16;
 
-/// A request that is followed. [`crate::Client::traced`] makes a client whose requests carry it; clones are the same request.
+/// The trace of one request, for use with [`crate::Client::traced`]. Clones share the same trace.
 #[derive(Clone, Debug)]
 pub struct Trace {
     inner: Arc<Inner>,
@@ -28,43 +28,44 @@ struct Attempts {
     count: u32,
 }
 
-/// One attempt of a followed request.
+/// One attempt of a traced request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Attempt {
-    /// Who was asked.
+    /// The node to which the attempt was sent.
     pub node: NodeId,
-    /// As what: the group that it is believed to be a member of.
+    /// The group to which the attempt was routed.
     pub group: GroupId,
-    /// How long after the request began it was sent.
+    /// The time from the start of the request until the attempt was sent.
     pub sent_after: Duration,
-    /// How long the answer took; `None` if there was none.
+    /// The time until the reply arrived, or `None` if there was no reply.
     pub took: Option<Duration>,
-    /// Where the node spent its time, if it was asked and knows how to tell.
+    /// The node's timings, if they were requested and the node supports tracing.
     pub times: Option<Times>,
 }
 
 impl Trace {
-    /// A request of this id, whose time begins here. Nodes put their spans under `span`, if there is one, and with `times` tell where the time
-    /// went.
+    /// Starts the trace of request `id`. If `span` is given, nodes record their spans as its children. If `times` is
+    /// true, nodes include timings in their replies.
     #[must_use]
     pub fn new(id: TraceId, span: Option<SpanContext>, times: bool) -> Self {
         let head = scatter_wire::Trace { id, span, times };
         Self { inner: Arc::new(Inner { head, begun: Instant::now(), attempts: Mutex::default() }) }
     }
 
-    /// How many attempts were made, and the first of them.
+    /// Returns the total number of attempts and the records of the first 16.
     #[must_use]
     pub fn attempts(&self) -> (u32, Vec<Attempt>) {
         let attempts = self.inner.attempts.lock();
         (attempts.count, attempts.kept.clone())
     }
 
-    /// The request as a node gets it that knows traces.
+    /// Wraps `body` with the trace context.
     pub(crate) fn mark(&self, body: ClientBody) -> ClientBody {
         ClientBody::Traced { request: Box::new(Traced { trace: self.inner.head.clone(), body }) }
     }
 
-    /// An attempt was sent. `at` is from before it left: the node may be at work on it, or done, by the time this is called.
+    /// Records an attempt. `at` must be taken before sending, because the node may have finished by the time of this
+    /// call.
     pub(crate) fn sent(&self, node: NodeId, group: GroupId, at: Instant) {
         let mut attempts = self.inner.attempts.lock();
         attempts.count += 1;
@@ -74,14 +75,14 @@ impl Trace {
         }
     }
 
-    /// A node has answered: the reply itself, without the times that may come with it.
+    /// Records a node's reply and its timings. Returns the unwrapped reply.
     pub(crate) fn answered(&self, node: NodeId, reply: ReplyBody) -> ReplyBody {
         let (times, body) = match reply {
             ReplyBody::Timed { reply } => (Some(reply.times), reply.body),
             body => (None, body),
         };
         let mut attempts = self.inner.attempts.lock();
-        // A node has one attempt of a request at a time.
+        // A request has at most one open attempt per node.
         if let Some(attempt) = attempts.kept.iter_mut().rfind(|attempt| attempt.node == node && attempt.took.is_none())
         {
             attempt.took = Some(self.inner.begun.elapsed().saturating_sub(attempt.sent_after));

@@ -1,6 +1,7 @@
-//! Reads and writes that wait for a key: the leader is asked to say when they are worth making, and they are made as
-//! any other ([`scatter_core::wait`]). Dropping one gives its place up, and nothing is written for it afterwards but
-//! what was sent already.
+//! Long polls: reads and writes that wait for a condition on a key ([`scatter_core::wait`]).
+//!
+//! The leader notifies the client when the condition may hold, and the client then sends an ordinary read or write.
+//! Dropping the future leaves the wait queue. After that, only an attempt that was already sent can be applied.
 
 use crate::attempts::Certainty;
 use crate::client::{Client, SHED_RETRY_AFTER};
@@ -19,12 +20,13 @@ use scatter_wire::{ClientBody, Connection, ReplyBody};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most requests of one client that wait at a time. They take none of [`ClientConfig::max_in_flight`](crate::ClientConfig) meanwhile.
+/// The maximum number of concurrent long polls per client. While waiting, they do not count towards
+/// [`ClientConfig::max_in_flight`](crate::ClientConfig).
 pub const MAX_WAITING: usize = 16_384;
 
 impl Client {
-    /// Reads a key as soon as `is_wanted` says so of its version, which is `None` while it is not there, or as it is after `wait`. Either
-    /// way the read is linearizable. `timeout` counts from the end of the wait.
+    /// Waits until `is_wanted` accepts the key's version or `wait` elapses, and returns a linearizable read of the key.
+    /// The version is `None` if the key does not exist. `timeout` counts from the end of the wait.
     pub async fn get_when(
         &self,
         key: &Key,
@@ -33,7 +35,7 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<ReadReply, ReadError> {
         let mut line = InLine::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
-        // The leader ends the wait, so it has already applied the change.
+        // Read from the leader: it sends the notification, so it has already applied the change.
         let leader = self.with_leader_reads();
         loop {
             let is_last = line.is_over();
@@ -47,14 +49,14 @@ impl Client {
             if is_last || is_wanted(seen) {
                 return Ok(reply);
             }
-            // No value is held while it waits.
+            // Free the value before waiting.
             drop(reply);
             line.until(&Until::Differs { seen }).await.map_err(|reason| ReadError { reason })?;
         }
     }
 
-    /// Sets a key as soon as the condition of `options` holds and all who waited for that before have had their turn. After `wait` it is
-    /// tried a last time; the timeout counts from then.
+    /// Sets a key once the condition in `options` holds. Waiters on the same key are served in FIFO order. After
+    /// `wait`, a final attempt is made, and the timeout counts from then.
     pub async fn put_when(
         &self,
         key: Key,
@@ -68,10 +70,13 @@ impl Client {
             .written()
     }
 
-    /// [`Client::put_when`] for a put or a delete, with what the group recorded of it. Under an idempotency key the first attempt is
-    /// the only one, since its outcome is recorded: it fails if another write comes between its turn and itself.
+    /// Like [`Client::put_when`], but accepts a put or a delete and returns the recorded outcome.
     ///
-    /// `stop` ends the wait early, but no attempt that is under way: unlike dropping the call it leaves no doubt of the outcome.
+    /// With an idempotency key the write is tried only once, because its outcome is recorded. The condition then fails
+    /// if another write intervenes between the notification and this write.
+    ///
+    /// `stop` ends the wait early but does not cancel a write in flight. Unlike dropping the future, it leaves the
+    /// outcome known.
     pub async fn execute_when(
         &self,
         operation: Operation,
@@ -102,20 +107,20 @@ impl Client {
     }
 }
 
-/// One request that waits.
+/// The state of one long poll.
 struct InLine<'a> {
     client: &'a Client,
     key: &'a Key,
     waiting: Waiting,
     begun: Instant,
     timeout: Duration,
-    /// When the last attempt must have ended.
+    /// The deadline of the final attempt.
     deadline: Instant,
-    /// The way to the node where it may have a place.
+    /// The connection to the node whose wait queue may contain this request.
     asked: Option<Connection>,
-    /// When it was last told to go ahead.
+    /// The time of the last notification from the leader.
     woken: Option<Instant>,
-    /// How often in a row something came to nothing at once.
+    /// The number of consecutive quick failures or spurious notifications, which determines the backoff.
     vain: u32,
     _admitted: Admitted,
 }
@@ -141,14 +146,14 @@ impl<'a> InLine<'a> {
         self.waiting.left(self.now()).is_zero()
     }
 
-    /// The time for a read or write that begins now.
+    /// Returns the timeout for a read or write that starts now.
     fn left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Whether the wait goes on after a refusal; then a moment has passed.
+    /// Returns true, after a backoff, if the long poll should continue despite this failure.
     async fn outlasts(&mut self, reason: &Reason) -> bool {
-        // Overload is not final: one change wakes many, who all read at once.
+        // Overload is transient: one change wakes many waiters, which all read at once.
         let is_final = matches!(reason, Reason::DiskFull | Reason::Unavailable(_));
         if is_final || !reason.is_retryable() || self.is_over() {
             return false;
@@ -162,17 +167,17 @@ impl<'a> InLine<'a> {
         tokio::time::sleep(backoff(self.vain).min(self.waiting.left(self.now()))).await;
     }
 
-    /// Returns when the request is worth making, or the time is over.
+    /// Waits until the condition may hold or the long poll expires.
     async fn until(&mut self, until: &Until) -> Result<(), Reason> {
         while let Some(ask) = self.waiting.ask(until, self.now()) {
             let (sent, patience) = (Instant::now(), Duration::from_millis(ask.patience_ms.into()));
-            // A leader that is silent does not keep the last word waiting.
+            // An unresponsive leader must not delay the final attempt.
             let deadline = sent + (patience + self.timeout).min(self.waiting.left(self.now()));
             let (client, work) = (self.client, AskWork { ask, asked: &mut self.asked });
             let drive = Drive::new(&client.shared, Place::Key(self.key), Aim::Leader, deadline, work);
             match drive.run().await {
                 Ok(woken) if self.waiting.hear(woken) => {
-                    // A new leader that has yet to catch up says so again and again.
+                    // Back off on rapid notifications, which a new leader sends until it has caught up.
                     match self.woken.replace(Instant::now()) {
                         Some(before) if before.elapsed() < SHED_RETRY_AFTER && self.vain > 1 => self.pause().await,
                         Some(before) if before.elapsed() < SHED_RETRY_AFTER => self.vain += 1,
@@ -181,7 +186,7 @@ impl<'a> InLine<'a> {
                     return Ok(());
                 }
                 Ok(_) => {}
-                // The leader has no place for it.
+                // The leader's wait queue is full.
                 Err(Failure { reason: reason @ Reason::Overloaded { .. }, .. }) => return Err(reason),
                 Err(failure) if self.outlasts(&failure.reason).await || self.is_over() => {}
                 Err(failure) => return Err(failure.reason),
@@ -193,7 +198,7 @@ impl<'a> InLine<'a> {
 
 impl Drop for InLine<'_> {
     fn drop(&mut self) {
-        // Nobody waits for the answer: if this is lost, the place ends by itself.
+        // Leaving is best effort: if the message is lost, the queue entry expires.
         if let Some(link) = self.asked.take() {
             leave(&link, self.waiting.waiter());
         }
@@ -233,7 +238,7 @@ impl Work for AskWork<'_> {
         match ended {
             Ended::NotSent | Ended::Lost | Ended::Refused(_) => Verdict::Again,
             Ended::Reply(ReplyBody::Woken { woken }) => {
-                // Only writers keep a place once they are answered.
+                // Only writers stay in the wait queue after a reply.
                 self.asked.take_if(|_| matches!(self.ask.until, Until::Differs { .. }));
                 Verdict::Done(woken)
             }

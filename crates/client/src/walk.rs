@@ -1,15 +1,14 @@
-//! Walking along the ring to the owner of a position.
+//! Ring walks: iterative lookups for the owner of a position.
 //!
 //! ```text
-//! client                              nodes
-//!   | who is known to start closest before p?
-//!   |-- who owns p? ---------------->  hosts A: not A; its successor B starts closer to p
-//!   |-- who owns p? ---------------->  hosts B: not B; its successor C holds p
-//!   |-- who owns p? ---------------->  hosts C: here, and this node leads it
+//! client (starts at the cached group closest before p)
+//!   |-- locate p -->  member of A: successor B is closer to p
+//!   |-- locate p -->  member of B: successor C owns p
+//!   |-- locate p -->  member of C: C owns p, and this node is its leader
 //! ```
 //!
-//! The cache usually knows the owner. When it does not, or the node that it names refuses, a walk finds the owner. The
-//! core's [`Search`] decides which node to ask and when to stop; this module adds the network and the timeout.
+//! A walk is needed only if the cache has no owner or the cached owner rejects the request. The core's [`Search`]
+//! decides which node to query and when to stop. This module adds the network and the timeout.
 
 use crate::cache::RingView;
 use crate::shared::Shared;
@@ -23,7 +22,7 @@ use tokio::time::Instant;
 /// The timeout of one walk. A request that still needs an owner starts another.
 const WALK_FOR: Duration = Duration::from_secs(2);
 
-/// Asks along the ring until the owner of `goal` and its leader are known, or nobody is left to ask.
+/// Queries nodes until the owner of `goal` and its leader are known, no candidate remains, or the walk times out.
 pub(crate) async fn walk(shared: &Arc<Shared>, goal: &Boundary) {
     let end = Instant::now() + WALK_FOR;
     let mut search = Search::new(goal.position().clone());
@@ -43,7 +42,7 @@ pub(crate) async fn walk(shared: &Arc<Shared>, goal: &Boundary) {
     }
 }
 
-/// Offers the cached routes to the search, beginning with the one that starts closest before the position.
+/// Returns the next node to query. Cached routes are tried backwards around the ring from the searched position.
 fn next(search: &mut Search, view: &RingView) -> Option<NodeId> {
     let routes = view.routes();
     let (before, after) = routes.split_at(routes.partition_point(|route| route.range.start <= *search.position()));
@@ -63,7 +62,7 @@ mod tests {
         if byte == 0 { Position::first() } else { Position(Bytes::copy_from_slice(&[byte])) }
     }
 
-    /// A group of one member, whose node has the same number.
+    /// Returns a group with a single member whose node ID equals the group ID.
     fn descriptor(group: u64, start: u8, end: u8) -> Descriptor {
         let member =
             Member { node: NodeId(group), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
@@ -80,7 +79,7 @@ mod tests {
     #[test]
     fn the_group_that_starts_closest_before_is_asked_first_and_nobody_twice() {
         let cache = RingCache::default();
-        // Of five groups these are known; who owns 60 is not.
+        // The owner of position 60 is not cached.
         cache.learn(&[descriptor(1, 0, 10), descriptor(2, 10, 20), descriptor(3, 30, 50), descriptor(5, 80, 0)]);
         let order = |cache: &RingCache, goal| -> Vec<u64> {
             let mut search = Search::new(position(goal));

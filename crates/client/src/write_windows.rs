@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Writes up to this size bypass the windows.
 const SMALL_WRITE_BYTES: usize = 16 << 10;
 
-/// The size of a window. A larger write takes all of it.
+/// The size of a window. A larger write occupies the whole window.
 const WINDOW_BYTES: usize = 4 << 20;
 
 /// The windows of the groups that have large writes in flight or waiting.
@@ -21,7 +21,8 @@ const WINDOW_BYTES: usize = 4 << 20;
 pub(crate) struct WriteWindows(Mutex<HashMap<Option<GroupId>, Weak<Semaphore>>>);
 
 impl WriteWindows {
-    /// Waits for room for `bytes`, which stays reserved until the result is dropped. `group` is `None` if not known.
+    /// Waits until `bytes` fit into the group's window, and reserves them until the permit is dropped. `group` is
+    /// `None` if the key's owner is unknown.
     pub(crate) async fn reserve(&self, group: Option<GroupId>, bytes: usize) -> Option<OwnedSemaphorePermit> {
         self.window(group).acquire_many_owned(bytes.min(WINDOW_BYTES) as u32).await.ok()
     }
@@ -37,7 +38,7 @@ impl WriteWindows {
     }
 }
 
-/// The bytes of an operation's values, if it needs room in a window.
+/// Returns the total size of an operation's values, or `None` if the operation is small enough to bypass the window.
 pub(crate) fn large_bytes(operation: &Operation) -> Option<usize> {
     let of_write = |write: &Write| match write {
         Write::Put { value, .. } => value.len(),

@@ -1,5 +1,5 @@
-//! The client against pretended nodes: leaders that change, refuse, vanish and freeze, connections that break at the worst
-//! moment, addresses that change hands.
+//! Tests the client against fake nodes: leader changes, rejections, crashes, frozen nodes, lost connections and reused
+//! addresses.
 
 mod fake;
 
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Long enough that no healthy run ends by it.
+/// A timeout that a passing test never reaches.
 const PATIENT: Duration = Duration::from_secs(30);
 
 fn config(seeds: Vec<String>) -> ClientConfig {
@@ -67,7 +67,7 @@ fn trace(times: bool) -> Trace {
 #[tokio::test]
 async fn a_traced_request_tells_who_it_is_and_learns_of_its_attempts() {
     let (cluster, client) = start().await;
-    // The client still believes that the first one leads.
+    // The client still has node 1 cached as the leader.
     cluster.elect(3);
     let trace = trace(true);
     put(&client.traced(&trace), "a").await.expect("written");
@@ -78,7 +78,7 @@ async fn a_traced_request_tells_who_it_is_and_learns_of_its_attempts() {
     assert!(attempts.iter().all(|attempt| attempt.took.is_some() && attempt.times == Some(TIMES)));
     let ids: Vec<String> = cluster.traces.lock().iter().map(|trace| trace.id.to_string()).collect();
     assert_eq!(ids, ["r-1", "r-1"]);
-    // Others of the same client are none of its business.
+    // The trace does not record the client's other requests.
     put(&client, "a").await.expect("written");
     assert_eq!((trace.attempts().0, cluster.traces.lock().len()), (2, 2));
 }
@@ -111,7 +111,7 @@ async fn many_requests_share_lanes_and_each_is_applied_once() {
     assert!(group.applied.iter().all(|(lane, _)| lane.lane < 4));
 }
 
-/// Else a group that has lost its majority would keep all lanes from the others.
+/// Without shedding, writes to a group that has lost its majority would occupy all lanes.
 #[tokio::test]
 async fn requests_to_a_group_that_nobody_leads_give_way_when_places_are_few() {
     let cluster = Cluster::start(3).await;
@@ -123,12 +123,12 @@ async fn requests_to_a_group_that_nobody_leads_give_way_when_places_are_few() {
     for _ in 1..20 {
         assert_eq!(writes.next().await, Some(Err(WriteError::NotApplied { reason: Reason::NoLeader })));
     }
-    // The last one is in nobody's way.
+    // The last write is not shed, because enough lanes are free again.
     cluster.elect(2);
     writes.next().await.expect("one is left").expect("written at the new leader");
 }
 
-/// Its last leader is gone with the majority, and whoever is left goes on naming it.
+/// The leader has failed together with the majority, and the surviving nodes still report it as leader.
 #[tokio::test]
 async fn requests_to_a_leader_that_is_gone_give_way_too() {
     let cluster = Cluster::start(3).await;
@@ -278,7 +278,7 @@ async fn leaves_a_frozen_leader_soon_after_another_is_elected() {
         let client = client.clone();
         async move { (put(&client, "a").await, Instant::now()) }
     });
-    // The write sits at the frozen leader; only then does another take over.
+    // Elect a new leader only after the write has been sent to the frozen leader.
     while client.lanes_in_use() == 0 {
         tokio::task::yield_now().await;
     }
@@ -286,7 +286,7 @@ async fn leaves_a_frozen_leader_soon_after_another_is_elected() {
     let elected = Instant::now();
     let (result, moment) = stuck.await.expect("no panic");
     result.expect("written at the new leader");
-    // Far above what it takes and far below the deadline: what is told is that nobody waits for the frozen node.
+    // The bound is generous but far below the deadline, which shows that the client did not wait for the frozen node.
     assert!(moment - elected < Duration::from_secs(10));
     put(&client, "a").await.expect("later writes go straight there");
     cluster.freeze(1, false);
@@ -297,7 +297,7 @@ async fn leaves_a_frozen_leader_soon_after_another_is_elected() {
 #[tokio::test]
 async fn requests_in_a_hurry_find_the_next_leader_too() {
     let cluster = Cluster::start(3).await;
-    // So patient, and so seldom asking by itself, that only the requests' own deadlines can make the client look around.
+    // With a long hedge delay and refresh interval, only request deadlines can trigger a leader search.
     let patient = ClientConfig { patience: PATIENT, refresh: PATIENT, ..config(vec![cluster.address(2)]) };
     let client = Client::connect(patient).await.expect("a ring");
     put(&client, "a").await.expect("written");
@@ -356,7 +356,7 @@ async fn a_bounded_read_goes_to_the_leader_when_a_follower_cannot_serve_it() {
 async fn an_address_that_changed_hands_reaches_nobody_else() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
-    // Node 9, which is no member, comes to live where the leader was; the leader comes back elsewhere.
+    // Node 9, which is not a member, takes over the leader's address. The leader restarts at a new address.
     let address = cluster.kill(1).await;
     cluster.run_node(NodeId(9), &address).await;
     let moved = cluster.run_node(NodeId(1), &format!("{}:0", cluster.host)).await;
@@ -433,7 +433,7 @@ async fn an_order_waits_for_a_leader_that_is_behind() {
     assert_eq!(cluster.group.lock().orders.len(), 1);
 }
 
-/// Each attempt may cost the group something, and would end as the last one did.
+/// Each attempt may be expensive for the group, and a retry would fail in the same way.
 #[tokio::test]
 async fn an_order_that_was_tried_and_given_up_is_not_given_again() {
     let (cluster, client) = start().await;
@@ -503,7 +503,7 @@ async fn an_order_that_names_the_version_goes_to_the_next_leader_if_the_first_is
     done.expect("carried out by the next leader");
     assert_eq!(cluster.group.lock().orders.len(), 1);
 
-    // Without it, it might be carried out twice.
+    // Without an expected version, a retry could execute the split twice.
     cluster.freeze(2, true);
     let options = ReshapeOptions { timeout: Some(Duration::from_millis(600)), ..ReshapeOptions::default() };
     let split = client.split(GROUP, None, options);
@@ -537,7 +537,7 @@ async fn orders_that_reshape_the_ring_say_what_is_wanted() {
         },
     ];
     assert_eq!(cluster.group.lock().orders, expected);
-    // The whole ring has no boundary that could move, and nobody is asked.
+    // A group that owns the whole ring has no boundary to move, so the client sends no request.
     let refused = client.repartition(GROUP, at.position().clone(), Side::Successor, ReshapeOptions::default()).await;
     assert!(matches!(refused, Err(AdminError::Refused { reason: Reason::Conflict(_) })), "{refused:?}");
     let long = Position(vec![0; 5000].into());

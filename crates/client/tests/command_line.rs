@@ -1,4 +1,4 @@
-//! `scatterctl` as a process, against a made-up server that answers what each test tells it to.
+//! Tests the `scatterctl` binary against a mock HTTP server with scripted responses.
 
 #[path = "command_line/bulk.rs"]
 mod bulk;
@@ -14,10 +14,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
-/// One request as the server saw it: method, path with query, chosen headers, body.
+/// A request that the server received: method, path with query, headers and body.
 type Seen = (String, String, Vec<(String, String)>, Bytes);
 
-/// One answer.
+/// A scripted response.
 struct Answer {
     status: u16,
     headers: Vec<(&'static str, String)>,
@@ -41,7 +41,7 @@ impl Server {
         server
     }
 
-    /// The next answer, as Scatter gives it: a value or the word of a write with an `ETag`, a document, or a refusal.
+    /// Queues a response with the headers that Scatter would send for this status and `ETag`.
     fn next(&self, status: u16, etag: &'static str, body: impl Into<Bytes>) {
         let headers: &[_] = match (status, etag) {
             (204, _) => &[("scatter-group", "1")],
@@ -52,7 +52,7 @@ impl Server {
         self.next_of_anybody(status, headers, body);
     }
 
-    /// The next answer, as somebody else may give it.
+    /// Queues a response with arbitrary headers.
     fn next_of_anybody(&self, status: u16, headers: &[(&'static str, &str)], body: impl Into<Bytes>) {
         let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
         self.answers.lock().push(Answer { status, headers, body: body.into() });
@@ -68,7 +68,7 @@ impl Server {
     }
 }
 
-/// What may send requests elsewhere.
+/// The environment variables that configure a proxy.
 const PROXY_VARIABLES: [&str; 5] = ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY", "no_proxy"];
 
 async fn scatterctl(variables: &[(&str, &str)], line: &[&str], input: &[u8]) -> Output {
@@ -80,7 +80,7 @@ async fn scatterctl(variables: &[(&str, &str)], line: &[&str], input: &[u8]) -> 
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("it starts");
     let mut stdin = child.stdin.take().expect("piped");
-    // A command that reads nothing may have ended already.
+    // A command that does not read standard input may already have exited.
     let _ = stdin.write_all(input).await;
     drop(stdin);
     child.wait_with_output().await.expect("it ends")
@@ -153,7 +153,7 @@ async fn trace_asks_for_times_and_tells_them_beside_the_value() {
     let run = server.run(&["put", "a", "b", "--trace", "-o", "json"], b"").await;
     let document: serde_json::Value = serde_json::from_slice(&run.stdout).expect("JSON");
     assert_eq!((&document["version"], &document["trace"]["node"]), (&7.into(), &"7f".into()), "{document}");
-    // A refusal can be found by its id too.
+    // The request ID is also printed on failure.
     server.next(503, "", r#"{"type":"urn:scatter:problem:unavailable","detail":"nobody leads"}"#);
     let run = server.run(&["get", "a", "--trace"], b"").await;
     assert!(text(&run.stderr).starts_with("request "), "{run:?}");
@@ -287,7 +287,7 @@ async fn members_are_changed_only_after_a_yes() {
     let seen = server.last();
     assert_eq!((seen.0.as_str(), seen.1.as_str()), ("POST", "/v1/groups/abc/members"));
     let body: serde_json::Value = serde_json::from_slice(&seen.3).expect("JSON");
-    // Of the members as they were shown.
+    // The request includes the configuration version from the dry run.
     assert_eq!(body, serde_json::json!({ "add": ["4"], "remove": ["2"], "configuration_version": 7 }));
 
     server.next(200, "", r#"{"group":"abc","to":"3"}"#);
@@ -376,10 +376,10 @@ async fn operations_are_listed() {
     assert!(!shown.contains('9'), "who decided is not whom it concerns: {shown}");
 }
 
-/// Status, headers and body of an answer, and how it is told.
+/// The status, headers and body of a response, and its expected description in the error message.
 type Foreign = (u16, &'static [(&'static str, &'static str)], &'static str, &'static str);
 
-/// What others answer that may be at the address or on the way: a web server, a portal, a balancer, a store.
+/// Responses from servers other than Scatter: web servers, captive portals, load balancers and file stores.
 const STRANGERS: [Foreign; 7] = [
     (
         404,
@@ -410,7 +410,7 @@ async fn an_answer_counts_only_if_it_is_scatters() {
         for (status, headers, body, told) in STRANGERS {
             server.next_of_anybody(status, headers, body);
             let run = server.run(line, b"").await;
-            // Who reads may try again where a balancer finds nobody.
+            // A load balancer's 503 is retryable for reads.
             let expected = if status == 503 && expected == 1 { 6 } else { expected };
             assert_eq!(run.status.code(), Some(expected), "{line:?}: {run:?}");
             let start = format!("scatterctl: {} answers, but is no Scatter {name}: {told}; ", server.url);
@@ -435,14 +435,14 @@ async fn redirects_are_not_followed() {
     assert!(elsewhere.seen.lock().is_empty());
 }
 
-/// Answers one request with these bytes, then closes the connection.
+/// Starts a server that answers one request with `bytes` and closes the connection. Returns its URL.
 async fn answer_once(bytes: &'static str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         let (mut request, mut buffer) = (Vec::new(), [0; 4096]);
-        // All requests of these tests end with the head or with this body.
+        // Every request in these tests has either no body or the body `{}`.
         while !request.ends_with(b"\r\n\r\n") && !request.ends_with(b"{}") {
             let read = stream.read(&mut buffer).await.expect("a request");
             request.extend_from_slice(&buffer[..read]);
@@ -537,7 +537,7 @@ async fn keys_arrive_as_they_are_or_not_at_all() {
     assert_eq!(server.seen.lock().len(), asked);
 }
 
-/// Runs a line of the shell in which `$SCATTERCTL` is the program, and `$SCATTER_GATEWAY` this server.
+/// Runs a shell script with `$SCATTERCTL` set to the binary and `$SCATTER_GATEWAY` set to the server.
 async fn shell(server: &Server, script: &str) -> Output {
     let program = env!("CARGO_BIN_EXE_scatterctl");
     let variables = [("SCATTERCTL", program), ("SCATTER_GATEWAY", &server.url)];

@@ -1,4 +1,4 @@
-//! Where the client sends linearizable reads: zones, hot groups, old nodes, and members that fail.
+//! Tests the routing of linearizable reads with zones, hot groups, old nodes and failing followers.
 
 mod fake;
 
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// No healthy run reaches this limit.
+/// A timeout that a passing test never reaches.
 const LONG: Duration = Duration::from_secs(600);
 
 const LEADER: NodeId = NodeId(1);
@@ -120,8 +120,8 @@ async fn the_leader_answers_for_a_member_that_is_stopped_or_dead() {
     assert_eq!(readers(&cluster, &patient, 5).await, [LEADER]);
 }
 
-/// Starts a read that gets no reply, and lets three periods of patience pass in which the same node answers others.
-/// The clock advances only by hand, and does not auto-advance while the blocking task runs.
+/// Starts a read that gets no reply, and lets three hedge delays pass while the same node replies to other reads. The
+/// blocking task keeps tokio's paused clock from auto-advancing.
 async fn outlast_patience_while_busy(cluster: &Cluster, client: &Client, patience: Duration) {
     cluster.group.lock().holds_slow = true;
     let (_keep, blocked) = std::sync::mpsc::channel::<()>();

@@ -1,4 +1,4 @@
-//! `scatterctl drain` and `scatterctl doctor` as processes, against a made-up admin program.
+//! Tests `scatterctl drain` and `scatterctl doctor` against a mock admin server.
 
 use axum::Router;
 use axum::body::Body;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
-/// A node: its id, its host, its state, and for how many looks it goes on hosting something once it is told to empty.
+/// A mock node. `looks` is the number of polls of `/v1/nodes` that its drain takes.
 #[derive(Clone)]
 struct Node {
     id: &'static str,
@@ -27,13 +27,13 @@ struct Cluster {
     /// Members of the only group.
     members: Vec<&'static str>,
     problems: Vec<Value>,
-    /// What `/v1/health` says of nodes; nothing as in an earlier release.
+    /// The nodes in `/v1/health`, or `None` to mimic an older release without that route.
     health: Option<Value>,
     /// Further fields of nodes in `/v1/nodes`, by id.
     loads: BTreeMap<&'static str, Value>,
-    /// Refusals, by the path of the order.
+    /// The error message for each path whose admin operation is rejected.
     refusals: BTreeMap<String, &'static str>,
-    /// Paths and bodies, but for dry runs.
+    /// The executed admin operations and their request bodies, excluding dry runs.
     orders: Vec<(String, Value)>,
 }
 
@@ -110,7 +110,7 @@ impl Cluster {
         (200, "json", json!({ "node": id, "groups": ["abc"] }))
     }
 
-    /// The nodes as they are shown, and time goes on.
+    /// Advances all drains by one step and returns the body of `/v1/nodes`.
     fn look(&mut self) -> Value {
         for node in self.nodes.iter_mut().filter(|node| node.state == "draining") {
             match node.looks.checked_sub(1) {
@@ -161,7 +161,7 @@ async fn the_last_pods_are_drained_until_they_are_empty() {
     let states: Vec<_> = printed["nodes"].as_array().expect("a list").iter().map(|node| &node["state"]).collect();
     assert_eq!(states, ["drained", "drained"]);
     assert!(text(&run.stderr).contains("scatter-2"), "the progress is told: {run:?}");
-    // Nothing is left to do, and nothing is ordered of those that stay.
+    // With all pods kept, no node is drained.
     let run = admin.run(&["drain", "--pods", "scatter", "--keep", "4", "--wait"]).await;
     assert_eq!((run.status.code(), admin.orders()), (Some(0), Vec::new()), "{run:?}");
 }
@@ -186,7 +186,7 @@ async fn what_is_in_the_way_is_named_when_the_time_is_over() {
     assert_eq!(run.status.code(), Some(5), "it goes on: {run:?}");
     let told = text(&run.stderr);
     assert!(told.contains("node 3 on scatter-2") && told.contains("abc") && told.contains("no node fits"), "{told}");
-    // Who is gone with something that others count on is in the way too.
+    // A dead node that is still a group member also blocks the drain.
     admin.cluster.lock().nodes[2].state = "dead";
     let run = admin.run(&drain(&["--wait", "--timeout", "1s"])).await;
     assert!(text(&run.stderr).contains("scatterctl remove-node 3"), "{run:?}");
@@ -304,7 +304,7 @@ async fn the_doctor_says_what_it_could_not_look_at() {
     assert_eq!((run.status.code(), &printed["findings"][0]["kind"]), (Some(1), &json!("no_admin")), "{run:?}");
 }
 
-/// The fields of a node at this CPU load.
+/// Returns the JSON fields of a node with this CPU load.
 fn loaded(permille: u32) -> Value {
     let load = json!({
         "permille": permille, "resource": "cpu", "cpu_permille": permille, "disk_time_permille": 120,
@@ -318,7 +318,7 @@ impl Admin {
         self.cluster.lock().loads = ["1", "2", "3", "4"].into_iter().zip(loads).collect();
     }
 
-    /// The doctor's exit code, the kinds of its notes, and its text.
+    /// Runs `doctor` and returns its exit code, the kinds of its notes and its text output.
     async fn notes(&self) -> (Option<i32>, Vec<String>, String) {
         let run = self.run(&["doctor", "-o", "json"]).await;
         let printed: Value = serde_json::from_slice(&run.stdout).expect("JSON");

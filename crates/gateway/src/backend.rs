@@ -1,4 +1,4 @@
-//! The data API's backend: the client library.
+//! Implements the data API's [`Backend`] with the client library.
 
 use crate::follow::Asker;
 use scatter_api::{
@@ -12,20 +12,20 @@ use scatter_client::{
 };
 use std::time::{Duration, Instant};
 
-/// Answers the data API through a client.
+/// A backend that forwards data API requests to the cluster through a [`Client`].
 #[derive(Clone, Debug)]
 pub struct ClientBackend {
     client: Client,
 }
 
 impl ClientBackend {
-    /// A backend over `client`.
+    /// Creates a backend that uses `client`.
     #[must_use]
     pub const fn new(client: Client) -> Self {
         Self { client }
     }
 
-    /// A backend over the same client that sends all linearizable reads to the leader.
+    /// Returns a backend that shares this client but sends all linearizable reads to the leader.
     #[must_use]
     pub fn with_leader_reads(&self) -> Self {
         Self::new(self.client.with_leader_reads())
@@ -110,17 +110,17 @@ fn written(reply: Result<scatter_client::WriteReply, WriteError>) -> Result<Writ
         }
         Err(WriteError::Unknown { reason }) => {
             tracing::debug!(%reason, "an unknown outcome");
-            // The API says so; nobody knows which group has the answer.
+            // The API turns `Outcome::Unknown` into an error reply. The group and epoch are not known.
             Ok(WriteReply { outcome: Outcome::Unknown, group: GroupId::default(), epoch: Epoch::default() })
         }
         Err(error @ (WriteError::ConditionFailed { .. } | WriteError::IdempotencyMismatch)) => {
-            // These come as recorded outcomes above.
+            // Not expected: `Client::execute` returns these cases as `Ok` outcomes.
             Err(Failure::refused(Reason::Internal, error.to_string()))
         }
     }
 }
 
-/// How long it is until a wait ends, and from then until the request does.
+/// Returns the remaining duration of a long poll, and the time from its end to the request's deadline.
 fn wait_and_timeout(until: Instant, deadline: Instant) -> (Duration, Option<Duration>) {
     let now = Instant::now();
     (until.saturating_duration_since(now), Some(deadline.saturating_duration_since(until.max(now))))
@@ -130,7 +130,7 @@ fn left(deadline: Instant) -> Option<Duration> {
     Some(deadline.saturating_duration_since(Instant::now()))
 }
 
-/// What the data API calls the way a read was answered.
+/// Converts the client library's read path to the data API's type.
 #[must_use]
 pub const fn read_path(path: scatter_client::ReadPath) -> ReadPath {
     match path {
@@ -140,7 +140,7 @@ pub const fn read_path(path: scatter_client::ReadPath) -> ReadPath {
     }
 }
 
-/// What a client request calls what the data API asks for.
+/// Converts the data API's consistency level to the client library's type.
 #[must_use]
 pub fn consistency(asked: Consistency) -> scatter_client::Consistency {
     match asked {
@@ -152,13 +152,13 @@ pub fn consistency(asked: Consistency) -> scatter_client::Consistency {
     }
 }
 
-/// The versions of a group, as the data API tells them.
+/// Converts the client library's epoch to the data API's type.
 #[must_use]
 pub const fn epoch(epoch: scatter_client::Epoch) -> Epoch {
     Epoch { configuration: epoch.configuration, range: epoch.range }
 }
 
-/// What a request that certainly did nothing is told.
+/// Returns the API error for a request that was definitely not applied.
 fn refused(reason: ClientReason) -> Failure {
     if let Some(text) = reason.forbidden() {
         return Failure::refused(Reason::Forbidden, format!("a node refuses this program: {text}"));

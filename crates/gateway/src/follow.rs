@@ -1,11 +1,11 @@
-//! Requests that are followed: from HTTP into the client library, and what that learned back into the reply.
+//! Propagates the trace context of an HTTP request to the client library, and reports the timings in the reply.
 
 use scatter_client::{Client, SpanContext, Trace, TraceId};
 use scatter_service::trace::{self, Call, Context, Followed, Note};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The client that asks for the request which a task answers. If that is followed, nodes hear of it.
+/// The client for one HTTP request. If the request is traced, this client sends the trace context to the nodes.
 pub(crate) struct Asker<'a> {
     client: &'a Client,
     followed: Option<Following>,
@@ -20,7 +20,7 @@ struct Following {
 }
 
 impl<'a> Asker<'a> {
-    /// Asks through `client` for the request that this task answers.
+    /// Wraps `client` for the HTTP request that the current task is handling.
     pub(crate) fn new(client: &'a Client) -> Self {
         let followed = trace::followed().and_then(|request| {
             let id = TraceId::new(request.id().to_owned().into())?;
@@ -37,7 +37,7 @@ impl<'a> Asker<'a> {
         self.followed.as_ref().map_or(self.client, |followed| &followed.client)
     }
 
-    /// There is an answer, or none to be had.
+    /// Records the timings of a traced request. Call this after the request has succeeded or failed.
     pub(crate) fn end(self) {
         if let Some(Following { request, trace, begun, .. }) = self.followed {
             tell(&request, &trace, begun.elapsed());
@@ -45,7 +45,7 @@ impl<'a> Asker<'a> {
     }
 }
 
-/// Tells who answered and where the time went: on the last attempt that was answered, and before it.
+/// Records the node, group and timings of the last attempt that got a reply, and the time before that attempt.
 fn tell(request: &Followed, trace: &Trace, took: Duration) {
     let (count, attempts) = trace.attempts();
     request.note("attempts", Note::Is(count.to_string()));

@@ -1,5 +1,5 @@
-//! The gateway: the REST data API over the client library. It keeps nothing that outlives it, so any number of gateways
-//! may stand side by side.
+//! The gateway, which serves the REST data API using the client library. Gateways are stateless, so any number of them
+//! can run in parallel.
 
 mod backend;
 mod follow;
@@ -16,7 +16,7 @@ use scatter_service::http::{Readiness, ServerMetrics, Site, bind, serve};
 use scatter_service::{Flag, Guard, Process, Program};
 use std::sync::Arc;
 
-/// Who the program is.
+/// The program's name, version and flags.
 pub const PROGRAM: Program = Program {
     name: "scatter-gateway",
     about: "Serves Scatter's REST data API and routes each request to the nodes that own its key",
@@ -52,7 +52,8 @@ pub async fn run(settings: GatewaySettings, process: Process) -> Result<(), Box<
     Ok(())
 }
 
-/// Ready while some group is known with a leader: with part of the ring down, the rest is still served.
+/// Reports ready while any group has a known leader, because the gateway can serve part of the ring if the rest is
+/// down.
 fn readiness(client: Client, settings: &GatewaySettings) -> Readiness {
     let ClusterSettings { name, seeds } = &settings.cluster;
     let seeds: Vec<String> = seeds.iter().map(ToString::to_string).collect();

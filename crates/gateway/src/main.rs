@@ -1,8 +1,8 @@
-//! The gateway's program.
+//! The `scatter-gateway` binary.
 
 use std::process::ExitCode;
 
-/// Small allocations on many threads are most of what a gateway does beside moving bytes.
+/// Apart from I/O, a gateway spends most of its time on small allocations across many threads, which suit mimalloc.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

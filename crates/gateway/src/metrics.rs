@@ -1,10 +1,10 @@
-//! The client library's counts, as metrics.
+//! Exports the client library's counters as Prometheus metrics.
 
 use scatter_client::{Client, ConnectionMetrics};
 use scatter_service::metrics::{Reading, Sampled, Spread};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Registers the metrics of the client that a program asks nodes with.
+/// Registers the request and connection metrics of `client`.
 pub fn register_client(registry: &prometheus::Registry, client: &Client) -> prometheus::Result<()> {
     let mut readings = requests(client);
     readings.extend(connections());
@@ -12,7 +12,7 @@ pub fn register_client(registry: &prometheus::Registry, client: &Client) -> prom
     Sampled::register(registry, readings, move || client.clone())
 }
 
-/// What the client counts of requests.
+/// Returns the request metrics.
 fn requests(client: &Client) -> Vec<Reading<Client>> {
     let mut readings: Vec<Reading<Client>> = client.metrics().values().into_iter().map(counted).collect();
     readings.extend([
@@ -38,14 +38,14 @@ fn requests(client: &Client) -> Vec<Reading<Client>> {
     readings
 }
 
-/// A count of the client under its own name.
+/// Exports a client counter as `scatter_client_<name>_total`.
 fn counted((name, help, _): (&'static str, &'static str, u64)) -> Reading<Client> {
     Reading::counter(format!("scatter_client_{name}_total"), help.trim(), move |client: &Client| {
         client.metrics().value(name).unwrap_or_default() as f64
     })
 }
 
-/// What the client's connections count.
+/// Returns the connection metrics.
 fn connections() -> Vec<Reading<Client>> {
     type Pick = fn(&ConnectionMetrics) -> &AtomicU64;
     let counters: [(&str, &str, Pick); 8] = [

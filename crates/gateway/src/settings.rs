@@ -1,4 +1,4 @@
-//! The gateway's settings: `scatter-gateway.sample.toml` says what each key means.
+//! The gateway's settings. `scatter-gateway.sample.toml` documents each key.
 
 use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
@@ -9,7 +9,7 @@ use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
 
-/// All sections.
+/// All sections of the gateway's settings.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the sample file explains each key")]
@@ -83,13 +83,13 @@ impl scatter_service::Settings for GatewaySettings {
 }
 
 impl GatewaySettings {
-    /// The settings of its guard.
+    /// Returns the settings for TLS and authentication.
     #[must_use]
     pub fn guarded(&self) -> Guarded<'_> {
         Guarded { tls: &self.tls, auth: &self.auth, cluster: &self.cluster.name, http: &self.http.listen, peer: None }
     }
 
-    /// The client library's settings.
+    /// Returns the configuration of the client library.
     #[must_use]
     pub fn client_config(&self) -> ClientConfig {
         ClientConfig {

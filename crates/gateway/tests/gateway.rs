@@ -1,4 +1,4 @@
-//! The gateway over pretended nodes: what a browser or curl sees.
+//! Tests the gateway's HTTP behaviour against fake nodes.
 
 #[path = "../../client/tests/fake/mod.rs"]
 mod fake;

@@ -1,9 +1,9 @@
-//! The client's end of a connection: many callers share it, requests that wait go out together, replies find their
-//! callers by id.
+//! The client side of a multiplexed connection. Requests are batched, and replies are matched to them by ID.
 //!
-//! A caller appends its request to the batch under construction. If nobody else is waiting for a reply, and few were lately,
-//! it writes the batch itself, which saves waking anybody; otherwise the connection's task writes it once every caller that was ready to run
-//! has run, so that a busy connection makes few large writes and an idle one has no delay.
+//! A caller appends its request to the current batch. If no other request is in flight and concurrency was low
+//! recently, the caller writes the batch itself, which avoids a task wake-up. Otherwise the connection's task writes
+//! the batch after all runnable callers have run. A busy connection thus makes few large writes, and an idle connection
+//! adds no delay.
 
 mod waiters;
 
@@ -31,29 +31,29 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use waiters::{Ticket, Waiters};
 
-/// Up to so many requests under way at once a caller that finds none writes its own at once.
+/// The highest recent concurrency at which a caller that finds the connection idle writes its request directly.
 const FEW: usize = 3;
 
-/// How a client connects.
+/// Options for a client connection.
 #[derive(Clone, Debug)]
 pub struct ConnectionOptions {
     /// The configured name of the cluster.
     pub cluster_name: String,
-    /// What program this is, for the node's logs.
+    /// The name and version of this program, for the node's logs.
     pub agent: String,
-    /// The most bytes of one frame, and so of one request or reply.
+    /// The maximum size of a frame in bytes, which also bounds a single request or reply.
     pub frame_limit: usize,
-    /// How long connecting to one address may take, handshake included. Finding the addresses of a name takes its own time.
+    /// The timeout for connecting to one address, including the handshake but not the DNS lookup.
     pub connect_timeout: Duration,
     /// How long a write may make no progress before the connection counts as dead.
     pub stall_timeout: Duration,
-    /// The most requests that wait for a reply; one more is refused as [`CallError::Busy`].
+    /// The maximum number of requests awaiting a reply. Further requests fail with [`CallError::Busy`].
     pub max_in_flight: usize,
-    /// The most bytes of requests that wait to be written; past it a request is refused as [`CallError::Busy`].
+    /// The maximum size of the write queue in bytes. Further requests fail with [`CallError::Busy`].
     pub max_queued_bytes: usize,
-    /// Where traffic is counted. Connections may share it.
+    /// Traffic counters, which several connections may share.
     pub metrics: Arc<ConnectionMetrics>,
-    /// Finds the way to names.
+    /// Resolves host names and opens sockets.
     pub dialler: Dialler,
 }
 
@@ -73,93 +73,92 @@ impl Default for ConnectionOptions {
     }
 }
 
-/// Counts of a client's traffic.
+/// Counters of a client's traffic.
 #[derive(Default, Debug)]
 pub struct ConnectionMetrics {
-    /// Connections that stood.
+    /// Connections established.
     pub connected: AtomicU64,
-    /// Connections that ended.
+    /// Connections closed.
     pub closed: AtomicU64,
     /// Requests sent.
     pub requests: AtomicU64,
     /// Replies received.
     pub replies: AtomicU64,
-    /// Writes handed to a socket. Requests over writes is the mean batch.
+    /// Socket writes. `requests / writes` is the mean batch size.
     pub writes: AtomicU64,
     /// Bytes written.
     pub bytes_sent: AtomicU64,
     /// Bytes read.
     pub bytes_received: AtomicU64,
-    /// Requests refused as [`CallError::Busy`].
+    /// Requests rejected with [`CallError::Busy`].
     pub busy: AtomicU64,
 }
 
-/// Adds to a counter that orders nothing.
 pub(crate) fn count(counter: &AtomicU64, by: usize) {
     counter.fetch_add(by as u64, Ordering::Relaxed);
 }
 
-/// Why no connection came to be.
+/// An error while establishing a connection.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The address could not be reached in time.
     #[error("no connection to {address} within {timeout_ms} ms")]
     Timeout {
-        /// The address.
+        /// The dialled address.
         address: String,
-        /// The limit.
+        /// The connect timeout in milliseconds.
         timeout_ms: u64,
     },
     /// Connecting failed.
     #[error("no connection to {address}: {error}")]
     Io {
-        /// The address.
+        /// The dialled address.
         address: String,
-        /// Why.
+        /// The underlying error.
         error: io::Error,
     },
-    /// Somebody answered, but not as we need.
+    /// The socket connected, but the handshake failed.
     #[error("{address}: {error}")]
     Handshake {
-        /// The address.
+        /// The dialled address.
         address: String,
-        /// Why.
+        /// The underlying error.
         error: HandshakeError,
     },
-    /// The last attempt failed so short a while ago that no new one was made.
+    /// No attempt was made, because the backoff after the last failure has not elapsed.
     #[error("{last}")]
     BackingOff {
-        /// The address.
+        /// The dialled address.
         address: String,
-        /// What the last attempt said.
+        /// The error message of the last attempt.
         last: String,
     },
 }
 
-/// Why a call brought no reply.
+/// The reason why a request got no reply.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
-    /// As many requests as allowed are waiting. Definitely not sent.
+    /// The limit on requests in flight or on queued bytes is reached. The request was not sent.
     #[error("too many requests are waiting on the connection")]
     Busy,
-    /// The request is over the frame limit. Definitely not sent.
+    /// The request exceeds the frame limit and was not sent.
     #[error("a request of {length} bytes is over the limit of {limit}")]
     TooLarge {
-        /// Its size.
+        /// The size of the request in bytes.
         length: usize,
-        /// The limit.
+        /// The frame limit in bytes.
         limit: usize,
     },
-    /// The connection ended before any byte of the request was written. Definitely not sent.
+    /// The connection closed before any byte of the request was written.
     #[error("the connection ended before the request was sent: {0}")]
     NotSent(String),
-    /// The connection ended after the request may have been sent: nobody knows what became of it.
+    /// The connection closed after the request may have been sent, so the outcome is unknown.
     #[error("the connection was lost: {0}")]
     Lost(String),
 }
 
 impl CallError {
-    /// Whether the node definitely never saw the request.
+    /// Returns true if the node definitely did not receive the request.
     #[must_use]
     pub const fn is_definite(&self) -> bool {
         match self {
@@ -169,39 +168,38 @@ impl CallError {
     }
 }
 
-/// A node in the same process: requests to it go through no socket.
+/// A node in the same process, which is called directly instead of through a socket.
 pub trait LocalNode: std::fmt::Debug + Send + Sync + 'static {
-    /// What it says of itself.
+    /// Returns the identity that the node would send in a handshake.
     fn identity(&self) -> &Identity;
 
-    /// Takes a request. The reply may be sent from any thread; dropping `reply` says that nobody knows what became of it.
+    /// Handles a request. The reply may be sent from any thread. Dropping `reply` reports an unknown outcome.
     fn serve(&self, body: ClientBody, budget_ms: u32, reply: LocalReply);
 }
 
-/// Takes a local node's reply.
+/// The channel for the reply of a [`LocalNode`].
 pub type LocalReply = oneshot::Sender<Result<ReplyBody, CallError>>;
 
-/// A connection to one node. Clones share it; it closes when the last one is dropped.
+/// A connection to one node. Clones share the socket, which closes when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Connection {
     place: Place,
 }
 
-/// Where the node is.
 #[derive(Clone, Debug)]
 enum Place {
-    /// At the other end of a socket.
+    /// A node that is reached over TCP.
     Remote(Arc<Handle>),
-    /// In this process.
+    /// A node in this process.
     Local(Arc<dyn LocalNode>),
 }
 
-/// Closes the connection when the last [`Connection`] goes.
+/// Closes the socket when the last [`Connection`] is dropped.
 #[derive(Debug)]
 struct Handle {
     shared: Arc<Shared>,
     identity: Identity,
-    /// The wire version both speak.
+    /// The negotiated wire version.
     version: u16,
 }
 
@@ -215,9 +213,9 @@ impl Drop for Handle {
 #[derive(Debug)]
 struct Shared {
     state: Mutex<State>,
-    /// Tells the connection's task that something waits to be written, or that the connection is to end.
+    /// Wakes the connection's task when there are bytes to write or the connection must close.
     wake: Notify,
-    /// Frames of replies received so far.
+    /// The number of reply frames received.
     frames: AtomicU64,
     stream: Stream,
     options: ConnectionOptions,
@@ -225,26 +223,26 @@ struct Shared {
 
 #[derive(Debug)]
 struct State {
-    /// Requests that nobody has begun to write.
+    /// Requests of which no byte has been written yet.
     batch: FrameBatch,
-    /// What is left of a batch that the socket did not take at once. It goes before `batch`.
+    /// The remainder of a partial write, which must be sent before `batch`.
     rest: BytesMut,
-    /// The connection's task is writing: nobody else may.
+    /// True while the connection's task is writing. Callers must not write meanwhile.
     writing: bool,
     waiters: Waiters,
-    /// The most requests that were under way at once since there was none.
+    /// The peak number of requests in flight since the connection was last idle.
     crowd: usize,
-    /// Requests appended so far; each waiter knows its own number.
+    /// The number of requests appended so far, which is also the sequence number of the latest request.
     appended: u64,
-    /// Requests up to this number may have reached the socket.
+    /// Requests up to this sequence number may have reached the socket.
     taken: u64,
-    /// Why the connection is over.
+    /// The reason why the connection closed, or `None` while it is open.
     closed: Option<String>,
 }
 
 impl Connection {
-    /// Connects to `address` (host:port) and introduces itself as a client. Must be called inside a tokio runtime, which
-    /// then runs the connection's task.
+    /// Connects to `address` (host:port) and performs the client handshake. Must be called inside a tokio runtime,
+    /// which runs the connection's task.
     pub async fn connect(address: &str, options: ConnectionOptions) -> Result<Self, ConnectError> {
         let (dialler, limit) = (options.dialler.clone(), options.connect_timeout);
         dialler.connect(address, limit, |stream| Self::greet(stream, address, options)).await
@@ -281,13 +279,13 @@ impl Connection {
         Ok(Self { place: Place::Remote(Arc::new(Handle { shared, identity: welcomed.identity, version })) })
     }
 
-    /// The connection to a node in the same process. It never closes.
+    /// Returns a connection to a node in the same process. Such a connection never closes.
     #[must_use]
     pub fn local(node: Arc<dyn LocalNode>) -> Self {
         Self { place: Place::Local(node) }
     }
 
-    /// Who answered when the connection was made.
+    /// Returns the identity that the node sent in the handshake.
     #[must_use]
     pub fn identity(&self) -> &Identity {
         match &self.place {
@@ -296,13 +294,13 @@ impl Connection {
         }
     }
 
-    /// Whether the node knows [`ClientBody::Traced`]. It must not be sent to others: they would end the connection.
+    /// Returns true if the node supports [`ClientBody::Traced`]. An older node closes the connection on such a request.
     #[must_use]
     pub fn knows_traces(&self) -> bool {
         self.speaks(trace::SINCE)
     }
 
-    /// Whether the node knows all that a wire version has ([`ClientBody::since`]).
+    /// Returns true if the node supports wire version `version`. See [`ClientBody::since`].
     #[must_use]
     pub fn speaks(&self, version: u16) -> bool {
         match &self.place {
@@ -311,7 +309,7 @@ impl Connection {
         }
     }
 
-    /// Whether the connection has ended: every call is refused.
+    /// Returns true if the connection has closed. All further calls then fail.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         match &self.place {
@@ -320,7 +318,7 @@ impl Connection {
         }
     }
 
-    /// How many requests wait for a reply; of a local node nobody counts them here.
+    /// Returns the number of requests awaiting a reply. Always 0 for a local node.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         match &self.place {
@@ -329,8 +327,10 @@ impl Connection {
         }
     }
 
-    /// Sends a request. `budget_ms` tells the node how long the caller waits; this side does not watch it: a caller that
-    /// gives up drops the [`Call`], and the reply is ignored.
+    /// Sends a request. See [`ClientRequest`] for `budget_ms` and `hops`.
+    ///
+    /// The connection does not enforce `budget_ms`. A caller that times out drops the [`Call`], and a late reply is
+    /// ignored.
     pub fn call(&self, body: ClientBody, budget_ms: u32, hops: u8) -> Result<Call, CallError> {
         match &self.place {
             Place::Remote(handle) => {
@@ -346,16 +346,16 @@ impl Connection {
         }
     }
 
-    /// [`Connection::call`], awaited.
+    /// Sends a request like [`Connection::call`] and waits for the reply.
     pub async fn request(&self, body: ClientBody, budget_ms: u32, hops: u8) -> Result<ReplyBody, CallError> {
         self.call(body, budget_ms, hops)?.await
     }
 }
 
-/// A request under way. Resolves to the reply; dropping it forgets the request.
+/// A future for the reply to a request in flight. If the future is dropped, the reply is ignored.
 #[derive(Debug)]
 pub struct Call {
-    /// Where the reply is waited for, if it comes over a socket.
+    /// The connection and the waiter's ticket, or `None` for a local node.
     remote: Option<(Arc<Shared>, Ticket)>,
     receiver: oneshot::Receiver<Result<ReplyBody, CallError>>,
     /// The connection's count of frames when the request was sent, or at the last [`Call::take_progress`].
@@ -363,8 +363,8 @@ pub struct Call {
 }
 
 impl Call {
-    /// Whether the node has answered any request on this connection since this one was sent, or since the previous
-    /// call of this method. This distinguishes a busy node from a stopped one. Always false for a local node.
+    /// Returns true if any reply has arrived on this connection since the request was sent, or since the previous call
+    /// of this method. This distinguishes a busy node from a stopped node. Always false for a local node.
     pub fn take_progress(&mut self) -> bool {
         let Some((shared, _)) = &self.remote else { return false };
         let frames = shared.frames.load(Ordering::Relaxed);
@@ -384,7 +384,7 @@ impl Future for Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        // After a reply there is nothing to remove, and the lock is spared.
+        // A reply has already removed the waiter, so the lock is not needed in that case.
         if let Some((shared, ticket)) = &self.remote
             && !self.receiver.is_terminated()
         {
@@ -411,7 +411,7 @@ impl Shared {
             count(&self.options.metrics.busy, 1);
             return Err(CallError::Busy);
         }
-        // Where many came at once the last time, others are about to follow and share the write.
+        // If the last burst was large, more requests will probably follow and can share one write.
         let alone = state.waiters.len() == 0 && state.crowd <= FEW;
         let (sender, receiver) = oneshot::channel();
         state.crowd = if state.waiters.len() == 0 { 1 } else { state.crowd.max(state.waiters.len() + 1) };
@@ -435,8 +435,7 @@ impl Shared {
         Ok((ticket, receiver))
     }
 
-    /// Writes the batch on the caller's own thread; what the socket does not take is left to the connection's task, and
-    /// so is every error.
+    /// Writes the batch on the caller's thread. The connection's task handles partial writes and errors.
     fn write_here(&self, state: &mut State) {
         let mut bytes = state.batch.take();
         state.taken = state.appended;
@@ -450,11 +449,12 @@ impl Shared {
         }
     }
 
-    /// What the connection's task is to write next; `None` when nothing waits or the connection is over.
+    /// Takes the next bytes for the connection's task to write. Returns `None` if there are none or the connection is
+    /// closed.
     fn take(&self) -> Option<BytesMut> {
         let mut state = self.state.lock();
         if state.closed.is_some() {
-            // Callers were told that the rest was not sent.
+            // The queued requests have already failed with `NotSent`, so they must not be written.
             return None;
         }
         let bytes = if state.rest.is_empty() {
@@ -463,7 +463,7 @@ impl Shared {
         } else {
             std::mem::take(&mut state.rest)
         };
-        // A write of nothing sends what TLS has taken and the socket has not.
+        // An empty write flushes the bytes that the TLS layer still buffers.
         state.writing = !bytes.is_empty() || self.stream.has_unsent();
         state.writing.then_some(bytes)
     }
@@ -473,7 +473,7 @@ impl Shared {
         count(&self.options.metrics.bytes_sent, written);
     }
 
-    /// Hands replies to their callers. Replies nobody waits for are dropped: their callers gave up.
+    /// Passes replies to their callers, and drops replies to cancelled calls.
     fn deliver(&self, replies: Vec<ClientReply>) {
         count(&self.options.metrics.replies, replies.len());
         count(&self.frames, 1);
@@ -487,12 +487,12 @@ impl Shared {
             }
         }
         for (sender, body) in found {
-            // A caller that gave up in this very moment needs no reply.
+            // Sending fails only if the call was just cancelled.
             drop(sender.send(Ok(body)));
         }
     }
 
-    /// Ends the connection: every waiter hears why, and so does every later caller. The first reason stays.
+    /// Closes the connection and fails all current and future calls with `reason`. Does nothing if already closed.
     fn close(&self, reason: &str) {
         let mut state = self.state.lock();
         if state.closed.is_some() {
@@ -502,7 +502,8 @@ impl Shared {
         let taken = state.taken;
         let waiters = state.waiters.drain();
         drop(state);
-        // The descriptor lives as long as somebody holds a `Connection`; the node is told now. It may know already.
+        // The file descriptor stays open while any `Connection` exists, so shut the socket down to notify the node now.
+        // An error means that the socket is already disconnected.
         drop(SockRef::from(self.stream.socket()).shutdown(Shutdown::Both));
         count(&self.options.metrics.closed, 1);
         for (number, sender) in waiters {
@@ -517,7 +518,7 @@ impl Shared {
     }
 }
 
-/// The connection's task.
+/// Runs the connection's background task.
 async fn run(shared: Arc<Shared>, mut buffer: FrameBuffer) {
     let reason = match serve(&shared, &mut buffer).await {
         Ok(()) => "the node closed the connection".to_owned(),
@@ -526,8 +527,8 @@ async fn run(shared: Arc<Shared>, mut buffer: FrameBuffer) {
     shared.close(&reason);
 }
 
-/// Reads and writes until the connection ends. Reading never waits for writing, so two full sockets cannot wait for each
-/// other.
+/// Reads and writes until the connection closes. Reads never wait for writes, so full socket buffers in both directions
+/// cannot deadlock.
 async fn serve(shared: &Shared, buffer: &mut FrameBuffer) -> io::Result<()> {
     let mut writing: Option<BytesMut> = None;
     let mut stalled_at = Instant::now();
@@ -546,7 +547,7 @@ async fn serve(shared: &Shared, buffer: &mut FrameBuffer) -> io::Result<()> {
                 count(&shared.options.metrics.bytes_received, read);
             }
             () = shared.wake.notified(), if writing.is_none() => {
-                // Callers that are ready to run add their requests first.
+                // Yield, so that runnable callers can add their requests to this batch.
                 tokio::task::yield_now().await;
                 if shared.is_closed() {
                     return Ok(());

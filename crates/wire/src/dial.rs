@@ -1,13 +1,13 @@
-//! From an address as people write it to a connection that stands: the one way in which nodes and clients connect.
+//! Opens connections for nodes and clients: DNS resolution, Happy Eyeballs (RFC 8305) and TLS.
 //!
 //! ```text
-//!   name ──► look-up, one for all who ask meanwhile ──► addresses ──► one after the other, each with a head start
-//!              │ it takes long: what the last one found                  └─ the first that connects is greeted
-//!              └────────────────────────────────────────► addresses
+//!   host name ──► DNS lookup, shared by concurrent callers ──► addresses ──► staggered connection attempts
+//!                   │                                              ▲           └─ handshake on the first to connect
+//!                   └─ if slow: the previous lookup's result ──────┘
 //! ```
 //!
-//! A system whose first name server is dead takes seconds for every look-up. So a limit on connecting covers none of it: it is
-//! about one address, from the first packet to the end of the handshake.
+//! If the first name server is down, every lookup takes seconds. The connect timeout therefore excludes the lookup. The
+//! timeout applies to each address, from the first packet to the end of the handshake.
 
 mod names;
 
@@ -25,25 +25,26 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long the first look-up of a name is waited for. A system with several name servers asks the next one after some seconds.
+/// The timeout for resolving a name without cached addresses. The value allows for the seconds that the system resolver
+/// takes to fail over to another name server.
 pub const LOOK_UP_LIMIT: Duration = Duration::from_secs(30);
 
-/// How long a look-up may take before what the last one found is tried instead.
+/// How long to wait for a DNS lookup before using the cached addresses.
 const LOOK_UP_HEAD_START: Duration = Duration::from_millis(50);
 
-/// How long one address of a name is tried alone before the next is tried beside it (RFC 8305).
+/// The delay before the next address of a name is tried in parallel (RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// The look-up of one name, under way.
+/// A pending DNS lookup.
 pub type LookUp = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
-/// Finds the addresses of names.
+/// Resolves host names to socket addresses.
 pub trait Resolver: fmt::Debug + Send + Sync + 'static {
-    /// Looks `address` (host:port) up. Called inside a tokio runtime.
+    /// Resolves `address` (host:port). Called inside a tokio runtime.
     fn look_up(&self, address: String) -> LookUp;
 }
 
-/// The system's own way, with its files and name servers.
+/// The operating system's resolver.
 #[derive(Debug)]
 struct System;
 
@@ -53,7 +54,7 @@ impl Resolver for System {
     }
 }
 
-/// Connects to addresses. Clones share what is known of names.
+/// Opens connections. Clones share a DNS cache.
 #[derive(Clone, Debug)]
 pub struct Dialler {
     names: Arc<Names>,
@@ -61,36 +62,36 @@ pub struct Dialler {
 }
 
 impl Default for Dialler {
-    /// The one that this process shares: it asks the system for addresses.
+    /// Returns the process-wide dialler, which uses the system resolver.
     fn default() -> Self {
         static SHARED: LazyLock<Dialler> = LazyLock::new(|| Dialler::new(Arc::new(System)));
         SHARED.clone()
     }
 }
 
-/// A connection that nobody has greeted yet.
+/// A TCP connection before the handshake.
 struct Reached {
     stream: TcpStream,
     socket: SocketAddr,
-    /// When the limit of its address is over.
+    /// The deadline for the handshake.
     until: Instant,
 }
 
 impl Dialler {
-    /// One that asks `resolver` for addresses.
+    /// Creates a dialler that uses `resolver`.
     #[must_use]
     pub fn new(resolver: Arc<dyn Resolver>) -> Self {
         Self { names: Arc::new(Names::new(resolver)), tls: Tls::default() }
     }
 
-    /// The same one, dialling as `tls.peers` says.
+    /// Makes the dialler use TLS according to the setting `tls.peers`.
     #[must_use]
     pub fn with_tls(self, tls: Tls) -> Self {
         Self { tls, ..self }
     }
 
-    /// Connects to `address` (host:port) and has `greet` find out whether the right one answers. `limit` is what one address may
-    /// take for both. An address that was not greeted well is the last to be tried the next time.
+    /// Connects to `address` (host:port) and runs the handshake `greet`. `limit` is the timeout per address for both
+    /// steps. An address whose handshake fails is tried last on the next call.
     pub async fn connect<T, F>(
         &self,
         address: &str,
@@ -103,7 +104,7 @@ impl Dialler {
         self.connect_with_hint(address, None, limit, greet).await
     }
 
-    /// Like [`Self::connect`], but tries `hint` first, with a head start. Only one connection is greeted.
+    /// Like [`Self::connect`], but tries `hint` first, with a head start. The handshake runs on only one connection.
     pub async fn connect_with_hint<T, F>(
         &self,
         address: &str,
@@ -144,7 +145,7 @@ impl Dialler {
         Ok((race(&name, candidates, limit).await?, Some(name)))
     }
 
-    /// The sockets that `address` (host:port) stands for, the most promising first; never none.
+    /// Resolves `address` (host:port) to a non-empty list of socket addresses, in order of preference.
     pub async fn sockets(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         match address.parse() {
             Ok(socket) => Ok(vec![socket]),
@@ -152,13 +153,13 @@ impl Dialler {
         }
     }
 
-    /// The addresses of a name, the most promising first.
+    /// Returns the cache entry of a host name and its addresses, in order of preference.
     async fn look_up(&self, address: &str) -> io::Result<(Arc<Name>, Vec<SocketAddr>)> {
         let (name, patience, in_time) = loop {
             let (name, mut look_up) = self.names.look_up(address);
             let patience = if name.addresses().is_empty() { LOOK_UP_LIMIT } else { LOOK_UP_HEAD_START };
             match timeout(patience, look_up.changed()).await {
-                // It went with the runtime of whoever asked first: it is begun again on this one.
+                // The runtime that ran the shared lookup has shut down. Restart the lookup on this runtime.
                 Ok(Err(_)) => {}
                 ended => break (name, patience, ended.is_ok()),
             }
@@ -193,15 +194,15 @@ async fn prefer<T>(
     if result.is_ok() { result } else { second.await }
 }
 
-/// Connects to the first of several addresses of a name that answers. Each has a head start before the next, so that one that
-/// swallows all packets does not hide the others.
+/// Connects to the first of `candidates` that accepts. The attempts are staggered and overlap, so an address that drops
+/// all packets does not block the others.
 async fn race(name: &Name, candidates: Vec<SocketAddr>, limit: Duration) -> io::Result<Reached> {
     let mut candidates = candidates.into_iter();
     let mut attempts = JoinSet::new();
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
     loop {
         if let Some(socket) = candidates.next() {
-            // Noted before anything else: whoever waits for this may give up at any moment.
+            // Record the attempt first, because this future may be cancelled at any time.
             name.tries(socket);
             attempts.spawn(reach(socket, limit));
         }

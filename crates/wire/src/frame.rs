@@ -1,86 +1,86 @@
-//! Frames: byte strings behind a little-endian `u32` length, and the preamble in front of the first one.
+//! Length-prefixed framing (a little-endian `u32`), and the preamble that precedes the first frame.
 //!
-//! A length is compared with the limit before anything is allocated for it, and a buffer grows with the bytes that really
-//! arrive, so that announcing a large frame costs the other side nothing.
+//! A frame's length is checked against the limit before any allocation. By default the receive buffer grows only as
+//! bytes arrive, so a peer cannot exhaust memory by announcing large frames.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use scatter_core::codec::{Decode, DecodeError, Encode};
 
-/// The most bytes of one frame unless a setting says otherwise.
+/// The default maximum size of a frame in bytes.
 pub const DEFAULT_FRAME_LIMIT: usize = 32 << 20;
 
-/// The most bytes of one frame during the handshake, before the other side has said who it is.
+/// The maximum size of a frame in bytes during the handshake, before the peer has identified itself.
 pub const HANDSHAKE_FRAME_LIMIT: usize = 16 << 10;
 
 /// The first bytes of every connection, in both directions.
 pub const MAGIC: [u8; 8] = *b"SCATTER\n";
 
-/// Bytes of a frame's length.
+/// The size of a frame's length prefix in bytes.
 pub const HEADER_BYTES: usize = 4;
 
-/// Bytes of the preamble: magic, lowest and highest version.
+/// The size of the preamble in bytes: the magic, then the lowest and highest supported version.
 pub const PREAMBLE_BYTES: usize = MAGIC.len() + 4;
 
-/// The most requests or replies in one frame.
+/// The maximum number of requests or replies in one frame.
 pub const MAX_BATCH_ITEMS: usize = 16 << 10;
 
-/// Where a batch goes on in another frame, so that a reader can begin before all of it has arrived.
+/// The size at which a batch continues in a new frame, so that the receiver can start before the whole batch arrives.
 const SOFT_BATCH_BYTES: usize = 256 << 10;
 
-/// From this size on, bytes are kept from being copied once more.
+/// The payload size from which extra copies are avoided.
 pub(crate) const LARGE_BYTES: usize = 64 << 10;
 
-/// What a read asks for at first, and at most.
+/// The initial and maximum size of a socket read.
 const READ_BYTES: std::ops::RangeInclusive<usize> = 16 << 10..=256 << 10;
 
-/// Why a connection's bytes are not frames of ours.
+/// A violation of the framing protocol.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
     /// The connection does not begin with [`MAGIC`].
     #[error("not a Scatter connection: it begins with \"{0}\"")]
     NotScatter(String),
-    /// A frame is over the limit.
+    /// A frame exceeds the size limit.
     #[error("a frame of {length} bytes is over the limit of {limit}")]
     TooLong {
-        /// The length announced.
+        /// The frame's length in bytes.
         length: usize,
-        /// The most allowed.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// The two sides share no version.
+    /// The two sides have no wire version in common.
     #[error("no version in common: theirs are {theirs}, ours {ours}")]
     Version {
-        /// What the other side speaks.
+        /// The versions that the peer supports.
         theirs: Versions,
-        /// What this side speaks.
+        /// The versions that this side supports.
         ours: Versions,
     },
-    /// A frame does not decode.
+    /// A frame cannot be decoded.
     #[error("a malformed frame: {0}")]
     Malformed(#[from] DecodeError),
 }
 
-/// Who speaks otherwise than agreed sends invalid data, whatever reads it.
+/// Maps every protocol violation to `InvalidData`.
 impl From<FrameError> for std::io::Error {
     fn from(error: FrameError) -> Self {
         Self::new(std::io::ErrorKind::InvalidData, error)
     }
 }
 
-/// The wire versions a program speaks.
+/// The range of wire versions that a program supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
-    /// The lowest.
+    /// The lowest supported version.
     pub lowest: u16,
-    /// The highest.
+    /// The highest supported version.
     pub highest: u16,
 }
 
 impl Versions {
-    /// What this build speaks.
+    /// The versions that this build supports.
     pub const OURS: Self = Self { lowest: 1, highest: 4 };
 
-    /// The highest version both speak.
+    /// Returns the highest version that both sides support.
     pub fn agree(self, theirs: Self) -> Result<u16, FrameError> {
         let version = self.highest.min(theirs.highest);
         if version < self.lowest.max(theirs.lowest) {
@@ -89,7 +89,7 @@ impl Versions {
         Ok(version)
     }
 
-    /// The preamble that announces them.
+    /// Returns the preamble that announces these versions.
     #[must_use]
     pub fn preamble(self) -> [u8; PREAMBLE_BYTES] {
         let mut bytes = [0; PREAMBLE_BYTES];
@@ -106,7 +106,7 @@ impl std::fmt::Display for Versions {
     }
 }
 
-/// One frame ready to be written, length in front. Cloning shares the bytes.
+/// An encoded frame, including its length prefix. Clones share the bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
     head: Bytes,
@@ -114,17 +114,18 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// Frames the byte form of `value`.
+    /// Encodes `value` as a frame.
     #[must_use]
     pub fn encode(value: &impl Encode) -> Self {
         Self::build(|out| value.encode(out))
     }
 
-    /// Frames the byte form of a value whose last field, a byte string, is `tail`, and in `rest` empty. `tail` is not copied.
+    /// Encodes a value whose last field is the byte string `tail`, without copying `tail`. `rest` is the value with
+    /// that field left empty.
     ///
     /// # Panics
     ///
-    /// If the byte form of `rest` ends otherwise.
+    /// Panics if the encoding of `rest` does not end in an empty byte string.
     #[must_use]
     pub fn encode_with_tail(rest: &impl Encode, tail: Bytes) -> Self {
         let mut out = BytesMut::with_capacity(256);
@@ -139,7 +140,7 @@ impl Frame {
         Self { head: out.freeze(), tail }
     }
 
-    /// Frames whatever `write` appends.
+    /// Builds a frame from the payload that `write` appends.
     #[must_use]
     pub fn build(write: impl FnOnce(&mut BytesMut)) -> Self {
         let mut out = BytesMut::with_capacity(256);
@@ -150,97 +151,97 @@ impl Frame {
         Self { head: out.freeze(), tail: Bytes::new() }
     }
 
-    /// The frame as it goes over the wire, in two parts of which the second may be empty.
+    /// Returns the frame's bytes as two buffers for a vectored write. The second buffer may be empty.
     #[must_use]
     pub fn parts(&self) -> [&Bytes; 2] {
         [&self.head, &self.tail]
     }
 
-    /// The whole frame in one piece.
+    /// Returns the frame's bytes as one contiguous buffer.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         if self.tail.is_empty() { self.head.clone() } else { [&self.head[..], &self.tail[..]].concat().into() }
     }
 
-    /// All its bytes, length in front included, that were not [passed over](Self::advance).
+    /// Returns the number of bytes that [`Self::advance`] has not consumed, including the length prefix.
     #[must_use]
     pub fn len(&self) -> usize {
         self.head.len() + self.tail.len()
     }
 
-    /// Whether all of it was passed over.
+    /// Returns true if all bytes have been consumed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Passes over what was written.
+    /// Consumes the first `written` bytes.
     ///
     /// # Panics
     ///
-    /// If that is more than there is.
+    /// Panics if `written` exceeds [`Self::len`].
     pub fn advance(&mut self, written: usize) {
         let of_head = written.min(self.head.len());
         self.head.advance(of_head);
         self.tail.advance(written - of_head);
     }
 
-    /// Bytes of what is inside.
+    /// Returns the size of the payload in bytes.
     #[must_use]
     pub fn payload_len(&self) -> usize {
         self.len() - HEADER_BYTES
     }
 
-    /// What is inside.
+    /// Returns the payload.
     #[must_use]
     pub fn payload(&self) -> Bytes {
         self.to_bytes().slice(HEADER_BYTES..)
     }
 }
 
-/// Writes the length of the frame that lies at `start..end`.
+/// Fills in the length prefix of the frame at `start..end`.
 fn seal(out: &mut BytesMut, start: usize, end: usize) {
     let length = end - start - HEADER_BYTES;
-    // A length that does not fit is sent as the largest, which every reader refuses.
+    // A length that overflows is sent as `u32::MAX`, which every receiver rejects.
     let length = u32::try_from(length).unwrap_or(u32::MAX);
     out[start..start + HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
 }
 
-/// What has been read of a connection and not yet taken.
+/// A connection's receive buffer, which splits the byte stream into frames.
 #[derive(Debug)]
 pub struct FrameBuffer {
     bytes: BytesMut,
     limit: usize,
     read_bytes: usize,
-    /// Room is made for all of a frame once its length is known.
+    /// True if space for a whole frame is allocated as soon as its length is known.
     trusts: bool,
 }
 
 impl FrameBuffer {
-    /// An empty buffer that refuses frames of more than `limit` bytes.
+    /// Creates an empty buffer that rejects frames of more than `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self { bytes: BytesMut::new(), limit, read_bytes: *READ_BYTES.start(), trusts: false }
     }
 
-    /// Changes the limit for frames that were not yet taken.
+    /// Changes the size limit for all frames that have not been returned yet.
     pub fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }
 
-    /// From now on makes room for all of a frame once its length is known, which saves copying what comes first to ever larger
-    /// places: for those who are believed to send what they announce.
+    /// Makes the buffer allocate space for a whole frame as soon as its length is known, which avoids reallocations.
+    /// Use this only for peers that are trusted to send the bytes they announce.
     pub fn trust(&mut self) {
         self.trusts = true;
     }
 
-    /// Whether the connection may end here without cutting anything in two.
+    /// Returns true if no bytes are buffered, so that closing the connection would not truncate a frame.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// Takes the preamble, if all of it is there. Refuses as soon as the bytes cannot become one.
+    /// Consumes the preamble if it is complete. Fails at the first byte that differs from [`MAGIC`].
     pub fn preamble(&mut self) -> Result<Option<Versions>, FrameError> {
         let common = self.bytes.len().min(MAGIC.len());
         if self.bytes[..common] != MAGIC[..common] {
@@ -254,13 +255,13 @@ impl FrameBuffer {
         Ok(Some(Versions { lowest: self.bytes.get_u16_le(), highest: self.bytes.get_u16_le() }))
     }
 
-    /// Whether [`Self::next_frame`] has something to tell.
+    /// Returns true if [`Self::next_frame`] would return a frame or an error.
     #[must_use]
     pub fn has_frame(&self) -> bool {
         self.announced().map_or(true, |length| length.is_some_and(|length| self.bytes.len() >= HEADER_BYTES + length))
     }
 
-    /// Takes the next frame's content, if all of it is there.
+    /// Consumes the next frame and returns its payload, or returns `None` if the frame is incomplete.
     pub fn next_frame(&mut self) -> Result<Option<Bytes>, FrameError> {
         let Some(length) = self.announced()? else { return Ok(None) };
         if self.bytes.len() < HEADER_BYTES + length {
@@ -270,7 +271,7 @@ impl FrameBuffer {
         Ok(Some(self.bytes.split_to(length).freeze()))
     }
 
-    /// The length of the frame at the front, once its header is there.
+    /// Returns the length of the next frame if its length prefix has arrived.
     fn announced(&self) -> Result<Option<usize>, FrameError> {
         let Some(header) = self.bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
         let length = u32::from_le_bytes(*header) as usize;
@@ -280,15 +281,15 @@ impl FrameBuffer {
         Ok(Some(length))
     }
 
-    /// Room for the next read, to be appended to. It is at most as large as what has arrived of the frame at the front,
-    /// or one read, whichever is more, unless what is announced is [trusted](Self::trust).
+    /// Returns the buffer for the next read to append to. Unless the peer is [trusted](Self::trust), this reserves at
+    /// most the size of one read or the bytes already received of the next frame, whichever is larger.
     pub fn space(&mut self) -> &mut BytesMut {
         let missing = match self.announced() {
             Ok(Some(length)) => (HEADER_BYTES + length).saturating_sub(self.bytes.len()),
             Ok(None) | Err(_) => 0,
         };
         let wanted = match self.trusts {
-            // Little beyond a large frame: the beginning of the next one would have to be moved.
+            // Reserve little beyond a large frame, because the start of the next frame would have to be copied.
             true if missing > 0 && self.bytes.len() + missing >= LARGE_BYTES => missing + READ_BYTES.start(),
             true => missing.max(self.read_bytes),
             false => missing.min(self.bytes.len()).max(self.read_bytes),
@@ -300,7 +301,7 @@ impl FrameBuffer {
         &mut self.bytes
     }
 
-    /// Tells how much the last read brought, so that the next one asks for more where much comes.
+    /// Records the size of the last read, and adapts the size of the next read to it.
     pub fn filled(&mut self, read: usize) {
         if read >= self.read_bytes {
             self.read_bytes = (self.read_bytes * 2).min(*READ_BYTES.end());
@@ -310,36 +311,36 @@ impl FrameBuffer {
     }
 }
 
-/// Items on their way out, gathered into as few frames as their sizes allow.
+/// A send buffer that packs items into as few frames as their sizes allow.
 #[derive(Debug)]
 pub struct FrameBatch {
     bytes: BytesMut,
-    /// Where the frame under construction starts.
+    /// The offset of the unfinished frame in `bytes`.
     open: Option<usize>,
     items_in_open: usize,
     limit: usize,
 }
 
 impl FrameBatch {
-    /// An empty batch whose frames have at most `limit` bytes.
+    /// Creates an empty batch whose frames have at most `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self { bytes: BytesMut::new(), open: None, items_in_open: 0, limit }
     }
 
-    /// Bytes gathered so far.
+    /// Returns the number of buffered bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether nothing was gathered.
+    /// Returns true if no bytes are buffered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// Adds an item. One that is over the limit by itself is refused and leaves no trace.
+    /// Adds an item. If the item alone exceeds the limit, returns an error and leaves the batch unchanged.
     pub fn push(&mut self, item: &impl Encode) -> Result<(), FrameError> {
         let start = match self.open {
             Some(start) => start,
@@ -378,7 +379,7 @@ impl FrameBatch {
         start
     }
 
-    /// Ends the open frame before `item_start` and lets the item there begin the next one.
+    /// Finishes the current frame before `item_start`, and moves the item at that offset into a new frame.
     fn reframe(&mut self, start: usize, item_start: usize) {
         let end = self.bytes.len();
         self.bytes.put_u32_le(0);
@@ -388,7 +389,7 @@ impl FrameBatch {
         self.items_in_open = 1;
     }
 
-    /// Takes everything gathered, as whole frames.
+    /// Takes all buffered items as complete frames.
     pub fn take(&mut self) -> BytesMut {
         if let Some(start) = self.open.take() {
             let end = self.bytes.len();
@@ -399,7 +400,7 @@ impl FrameBatch {
     }
 }
 
-/// Reads the items of one frame of a [`FrameBatch`].
+/// Decodes the items in one frame of a [`FrameBatch`].
 pub fn decode_batch<T: Decode>(mut frame: Bytes) -> Result<Vec<T>, FrameError> {
     let mut items = Vec::with_capacity(16);
     while frame.has_remaining() {

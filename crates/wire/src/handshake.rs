@@ -1,4 +1,4 @@
-//! The handshake over any byte stream. Time limits are the caller's.
+//! The connection handshake, over any byte stream. The caller must apply a timeout.
 
 use crate::frame::{Frame, FrameBuffer, FrameError, HANDSHAKE_FRAME_LIMIT, Versions};
 use crate::hello::{Answer, Hello, Identity, Refused, RefusedReason, decode_open};
@@ -7,43 +7,43 @@ use scatter_core::codec::Encode;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Why a handshake did not succeed.
+/// An error during the handshake.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    /// The connection failed or ended.
+    /// The connection failed or closed.
     #[error("the connection failed during the handshake: {0}")]
     Io(#[from] io::Error),
-    /// What came is not our protocol.
+    /// The peer violated the protocol or has no wire version in common with this side.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The other side refused.
+    /// The peer rejected the connection.
     #[error("refused: {0}")]
     Refused(Refused),
 }
 
-/// A handshake that stands.
+/// The result of a successful handshake, on the connecting side.
 #[derive(Debug)]
 pub struct Welcomed {
-    /// Who answered.
+    /// The identity of the accepting node.
     pub identity: Identity,
-    /// The wire version both speak.
+    /// The negotiated wire version.
     pub version: u16,
-    /// What was read beyond the handshake.
+    /// Any bytes received after the handshake.
     pub buffer: FrameBuffer,
 }
 
-/// A connection that said who it is and waits for an answer.
+/// An incoming handshake that has yet to be accepted or rejected.
 #[derive(Debug)]
 pub struct Introduced {
-    /// Who connects.
+    /// The first frame from the connecting side.
     pub hello: Hello,
-    /// The wire version both speak.
+    /// The negotiated wire version.
     pub version: u16,
-    /// What was read beyond the hello.
+    /// Any bytes received after the hello.
     pub buffer: FrameBuffer,
 }
 
-/// Introduces this side to the one that accepted the connection.
+/// Performs the handshake on the connecting side: sends `hello` and reads the reply.
 pub async fn connect<S>(stream: &mut S, hello: &Hello) -> Result<Welcomed, HandshakeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -58,8 +58,8 @@ where
     }
 }
 
-/// Reads who connects. What is not our protocol is dropped without an answer; a version not shared, or a first frame that
-/// is no hello, is answered with the reason.
+/// Reads the preamble and hello of an incoming connection. A peer that sends the wrong magic gets no reply. An
+/// unsupported version or a malformed hello is rejected with the reason.
 pub async fn accept<S>(stream: &mut S) -> Result<Introduced, HandshakeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -81,7 +81,7 @@ where
     }
 }
 
-/// Says yes.
+/// Accepts the connection by sending this node's identity.
 pub async fn welcome<S>(stream: &mut S, identity: Identity) -> io::Result<()>
 where
     S: AsyncWrite + Unpin,
@@ -90,8 +90,8 @@ where
     stream.flush().await
 }
 
-/// Says no, and waits until the other side has hung up or sent more than it should, so that closing does not destroy the
-/// answer on its way.
+/// Rejects the connection, then reads until the peer disconnects or has sent too much. Closing a socket with unread
+/// data would reset the connection and could discard the rejection.
 pub async fn refuse<S>(stream: &mut S, refused: Refused) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -109,7 +109,7 @@ where
     Ok(())
 }
 
-/// Preamble and first frame together: one write.
+/// Concatenates the preamble and the first frame, so that they take one write.
 fn opening(versions: Versions, first: &impl Encode) -> Bytes {
     let mut bytes = BytesMut::from(&versions.preamble()[..]);
     bytes.extend_from_slice(&Frame::encode(first).to_bytes());

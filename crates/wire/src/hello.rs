@@ -1,53 +1,53 @@
-//! Who connects, and what the answering side says to that.
+//! The messages of the connection handshake.
 
 use scatter_core::codec::{Decode, DecodeError, Encode};
 use scatter_core::types::{ClusterId, NodeId};
 use scatter_core::{codec_enum, codec_struct};
 
-/// What a node says about itself in every handshake.
+/// The identity that a node sends in every handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The configured name of its cluster.
+    /// The configured cluster name.
     pub cluster_name: String,
-    /// Its cluster, once it belongs to one.
+    /// The cluster ID, or `None` until the node belongs to a cluster.
     pub cluster: Option<ClusterId>,
-    /// Its id.
+    /// The node's ID.
     pub node: NodeId,
-    /// How often its data directory was opened; durable, rises with every boot.
+    /// The persistent boot counter, incremented each time the data directory is opened.
     pub boot: u64,
-    /// Drawn at boot: the same boot counter with another nonce is another copy of the disk.
+    /// A random number drawn at boot. The same boot counter with a different nonce reveals a cloned disk.
     pub nonce: u64,
-    /// The nonces of the boots before, newest first.
+    /// The nonces of earlier boots, newest first.
     pub earlier: Vec<u64>,
-    /// Where it listens for peers.
+    /// The address of the node's peer port.
     pub peer_address: String,
-    /// Where it serves HTTP.
+    /// The address of the node's HTTP port.
     pub http_address: String,
-    /// Its zone.
+    /// The node's zone.
     pub zone: String,
 }
 
 codec_struct!(Identity { cluster_name, cluster, node, boot, nonce, earlier, peer_address, http_address, zone });
 
-/// Which of the connections between two nodes this is. They never wait for each other.
+/// The traffic class of a connection between two nodes. Separate connections avoid head-of-line blocking.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Channel {
-    /// Consensus messages: small, urgent, lossy.
+    /// Consensus messages, which are small, latency-sensitive and may be dropped.
     Control,
-    /// Snapshots and long catch-up: large, patient.
+    /// Snapshots and log catch-up, which are large and tolerate delay.
     Bulk,
 }
 
 codec_enum!(Channel { 1 => Control, 2 => Bulk });
 
-/// A node introduces itself to another.
+/// The hello that one node sends to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerHello {
-    /// Who connects.
+    /// The identity of the connecting node.
     pub from: Identity,
-    /// Whom it believes it is talking to; `None` asks who is there.
+    /// The node that is expected at this address, or `None` to discover which node is there.
     pub to: Option<NodeId>,
-    /// What the connection is for.
+    /// The traffic class of the connection.
     pub channel: Channel,
 }
 
@@ -56,38 +56,38 @@ codec_struct!(PeerHello { from, to, channel });
 /// The first frame of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Hello {
-    /// A node.
+    /// The connecting side is a node.
     Peer {
-        /// Its introduction.
+        /// The node's identity, target and channel.
         hello: PeerHello,
     },
-    /// A client: gateway, command line, or a node that forwards requests.
+    /// The connecting side is a client, such as a gateway, `scatterctl` or a node that forwards requests.
     Client {
-        /// The configured name of the cluster it wants.
+        /// The name of the cluster that the client expects.
         cluster_name: String,
-        /// What program it is, for logs.
+        /// The name and version of the client program, for logs.
         agent: String,
     },
 }
 
 codec_enum!(Hello { 1 => Peer { hello }, 2 => Client { cluster_name, agent } });
 
-/// Why a connection was refused.
+/// The reason why a connection was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum RefusedReason {
-    /// The two belong to different clusters.
+    /// The two sides belong to different clusters.
     OtherCluster,
-    /// Another node than the one asked for lives at this address.
+    /// The node at this address is not the expected node.
     OtherNode,
-    /// The connecting node showed a lower boot counter than before: its disk was rolled back.
+    /// The connecting node sent a lower boot counter than before, so its disk was rolled back.
     OldBoot,
-    /// The connecting node showed a known boot counter with another nonce: its disk was copied.
+    /// The connecting node sent a known boot counter with a different nonce, so its disk was cloned.
     ClonedDisk,
-    /// The connecting node's id belongs to a node that is gone for good.
+    /// The connecting node's ID is permanently fenced.
     Condemned,
-    /// No wire version in common.
+    /// The two sides have no wire version in common.
     Version,
-    /// As many connections as allowed are open.
+    /// The connection limit is reached.
     Busy,
     /// The first frame was not a hello.
     Malformed,
@@ -98,7 +98,8 @@ codec_enum!(RefusedReason {
 });
 
 impl RefusedReason {
-    /// Whether the refused node must durably give up its id: it can no longer keep the promises made under it.
+    /// Returns true if the rejected node must permanently stop using its ID, because it can no longer keep the Paxos
+    /// promises made under that ID.
     #[must_use]
     pub const fn gives_up_id(self) -> bool {
         match self {
@@ -108,43 +109,43 @@ impl RefusedReason {
     }
 }
 
-/// A refusal, with a sentence for a person.
+/// The rejection of a connection.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct Refused {
-    /// The reason.
+    /// The machine-readable reason.
     pub reason: RefusedReason,
-    /// The sentence.
+    /// The human-readable message.
     pub text: String,
 }
 
 codec_struct!(Refused { reason, text });
 
 impl Refused {
-    /// A refusal for `reason`, explained by `text`.
+    /// Creates a rejection with a reason and a message.
     pub fn new(reason: RefusedReason, text: impl Into<String>) -> Self {
         Self { reason, text: text.into() }
     }
 }
 
-/// What the answering side says to a [`Hello`].
+/// The reply to a [`Hello`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// The connection stands.
+    /// The connection is accepted.
     Welcome {
-        /// Who answers.
+        /// The identity of the accepting node.
         identity: Identity,
     },
-    /// The connection is about to be closed.
+    /// The connection is rejected and will be closed.
     Refused {
-        /// Why.
+        /// The reason and message.
         refused: Refused,
     },
 }
 
 codec_enum!(Answer { 1 => Welcome { identity }, 2 => Refused { refused } });
 
-/// Reads a frame of the handshake. What a later version appended is ignored.
+/// Decodes a handshake frame. Trailing bytes are ignored, because a later version may append fields.
 pub(crate) fn decode_open<T: Decode + Encode>(mut frame: bytes::Bytes) -> Result<T, DecodeError> {
     T::decode(&mut frame)
 }

@@ -1,36 +1,37 @@
-//! What Scatter's programs say to each other over TCP.
+//! Scatter's TCP wire protocol: framing, the handshake, client messages and client connections.
 //!
-//! A connection to a node's peer port opens the same way whoever connects:
+//! Every connection to a node's peer port starts with the same handshake:
 //!
 //! ```text
-//! connecting side                                   answering side
-//!   magic, versions it speaks    ------------------>
+//! connecting side                                   accepting side
+//!   magic, supported versions    ------------------>
 //!   frame: Hello                 ------------------>
-//!                                <------------------   magic, versions it speaks
+//!                                <------------------   magic, supported versions
 //!                                <------------------   frame: Answer (Welcome or Refused)
 //! ```
 //!
-//! All of it may lie inside TLS, which changes no byte of it. Then both speak the highest version they share. After `Hello::Peer` the connecting node sends consensus messages, one
-//! in each frame, and the other side is silent (it opens its own connections for what it has to say). After
-//! `Hello::Client` every frame of the client holds a batch of [`ClientRequest`]s and every frame of the node a batch of
-//! [`ClientReply`]s, in any order; ids pair them.
+//! The protocol is the same with and without TLS. After the handshake, both sides use their highest common version.
 //!
-//! The layout of everything after the handshake belongs to the wire version; it never changes within one. The handshake's
-//! own frames only ever grow at the end, and a reader ignores what it does not know there.
+//! After `Hello::Peer`, the connecting node sends one consensus message per frame. The accepting node sends nothing
+//! back, and opens its own connections instead. After `Hello::Client`, each frame holds a batch of [`ClientRequest`]s
+//! or [`ClientReply`]s. Replies may arrive in any order and are matched to requests by ID.
 //!
-//! | version | has |
+//! The encoding of messages never changes within a wire version. Handshake frames may only be extended at the end, and
+//! receivers ignore trailing bytes in them.
+//!
+//! | version | adds |
 //! | --- | --- |
-//! | 1, since f889bf5 | all that is not named below |
-//! | 2, since d1cb03c | `ClientBody::Traced` and `ReplyBody::Timed`: requests that somebody follows ([`trace`]) |
+//! | 1, since f889bf5 | all messages not listed below |
+//! | 2, since d1cb03c | `ClientBody::Traced` and `ReplyBody::Timed`, for request tracing ([`trace`]) |
 //! | 3, since d1cb03c | `ClientBody::Scan`, `Wait` and `Leave`, and their replies |
 //! | 4, since b409e51 | `ClientBody::MemberRead` and `MemberScan`; the hot and member variants of [`ReadSource`] |
 //!
-//! * [`frame`]: lengths, limits, buffers.
-//! * [`hello`] and [`handshake`]: who is there.
-//! * [`request`] and [`reply`]: the client protocol.
-//! * [`trace`]: requests that somebody follows.
-//! * [`dial`]: from an address to a connection, for all who connect.
-//! * [`connection`] and [`pool`]: the client's end, shared by gateway, command line and nodes that forward.
+//! * [`frame`]: length-prefixed frames and their buffers.
+//! * [`hello`] and [`handshake`]: identification and version negotiation.
+//! * [`request`] and [`reply`]: the messages of the client protocol.
+//! * [`trace`]: request tracing.
+//! * [`dial`]: DNS resolution and connection setup.
+//! * [`connection`] and [`pool`]: client connections, used by gateways, `scatterctl` and nodes that forward requests.
 
 pub mod connection;
 pub mod dial;

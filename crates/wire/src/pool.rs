@@ -1,4 +1,4 @@
-//! Connections by address, made when they are needed.
+//! A pool of lazily opened connections, keyed by address.
 
 use crate::connection::{ConnectError, Connection, ConnectionOptions};
 use parking_lot::Mutex;
@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The pause after a first failed attempt; it doubles up to [`LONGEST_PAUSE`].
+/// The backoff after the first failed attempt. Each further failure doubles it, up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 
-/// The longest pause between attempts.
+/// The maximum backoff between connection attempts.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// The most addresses remembered. Past it, those without a living connection are forgotten.
+/// The maximum number of addresses. At the limit, all addresses without an open connection are evicted.
 const MAX_ADDRESSES: usize = 4096;
 
-/// One connection for each address. Callers who need the same one at the same time share the attempt; after a failed one
-/// callers hear so at once until a short, growing pause is over.
+/// Holds one connection per address. Concurrent callers share a connection attempt. After a failed attempt, callers
+/// fail immediately until an exponential backoff has elapsed.
 #[derive(Clone, Debug)]
 pub struct Pool {
     inner: Arc<Inner>,
@@ -32,7 +32,7 @@ struct Inner {
 #[derive(Default, Debug)]
 struct Address {
     current: Mutex<Option<Connection>>,
-    /// Held while connecting.
+    /// Locked for the duration of a connection attempt.
     attempt: tokio::sync::Mutex<Attempts>,
 }
 
@@ -44,20 +44,20 @@ struct Attempts {
 }
 
 impl Pool {
-    /// An empty pool.
+    /// Creates an empty pool.
     #[must_use]
     pub fn new(options: ConnectionOptions) -> Self {
         Self { inner: Arc::new(Inner { options, addresses: Mutex::default() }) }
     }
 
-    /// The living connection to `address`, if there is one. Never waits.
+    /// Returns the open connection to `address`, if there is one. Never waits.
     #[must_use]
     pub fn existing(&self, address: &str) -> Option<Connection> {
         let entry = self.inner.addresses.lock().get(address).map(Arc::clone)?;
         entry.living()
     }
 
-    /// The connection to `address`, made if need be.
+    /// Returns the connection to `address`, and connects first if necessary.
     pub async fn connection(&self, address: &str) -> Result<Connection, ConnectError> {
         let entry = self.entry(address);
         if let Some(connection) = entry.living() {
@@ -83,7 +83,8 @@ impl Pool {
         }
     }
 
-    /// Lets go of the connection to `address`. It ends, with the calls under way, once nobody else holds it.
+    /// Removes the connection to `address` from the pool. When its last clone is dropped, the connection closes and its
+    /// pending calls fail.
     pub fn forget(&self, address: &str) {
         self.inner.addresses.lock().remove(address);
     }
@@ -116,7 +117,7 @@ impl Attempts {
     fn failed(&mut self, error: &ConnectError) {
         let pause = FIRST_PAUSE.saturating_mul(1 << self.failures.min(10)).min(LONGEST_PAUSE);
         self.failures += 1;
-        // Somewhere in the upper half of the pause, so that clients of a node that comes back do not come all at once.
+        // Add jitter, so that the clients of a restarted node do not all reconnect at once.
         self.not_before = Some(Instant::now() + pause.mul_f64(rand::random_range(0.5..1.0)));
         self.last = error.to_string();
     }

@@ -1,5 +1,5 @@
-//! Replies on their way to one client. Small ones are gathered into frames; large pages and values are sent without a
-//! copy.
+//! The send buffer for replies to one client. Small replies are batched into frames. Large pages and values are sent
+//! without a copy.
 
 use crate::frame::{FrameBatch, FrameError, HEADER_BYTES, LARGE_BYTES};
 use crate::reply::{ClientReply, ReplyBody};
@@ -8,38 +8,38 @@ use scatter_core::codec::Encode;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-/// Where the rows of a page begin in its frame: after the request's id, the reply's tag, `keys_only` and their length.
+/// The offset of a page's rows in the frame: after the request ID, the reply's tag, `keys_only` and the rows' length.
 const ROWS_AT: usize = HEADER_BYTES + 8 + 1 + 1 + 4;
 
-/// Where a value begins in its frame: after the request's id, two tags, version, time and the value's length.
+/// The offset of a value in the frame: after the request ID, two tags, the version, the time and the value's length.
 const VALUE_AT: usize = HEADER_BYTES + 8 + 1 + 1 + 8 + 8 + 4;
 
-/// The most parts of one write.
+/// The maximum number of buffers in one vectored write.
 const MOST_SLICES: usize = 16;
 
-/// Replies that wait for the next write, in their order.
+/// Encoded replies that are queued for the next write.
 #[derive(Debug)]
 pub struct Replies {
-    /// All that goes before `batch`.
+    /// Complete frames that must be sent before `batch`.
     earlier: Unsent,
     batch: FrameBatch,
     limit: usize,
 }
 
 impl Replies {
-    /// None yet. Frames have at most `limit` bytes.
+    /// Creates an empty queue whose frames have at most `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self { earlier: Unsent::default(), batch: FrameBatch::new(limit), limit }
     }
 
-    /// Bytes gathered so far.
+    /// Returns the number of queued bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.earlier.bytes() + self.batch.len()
     }
 
-    /// Adds a reply. One that is over the limit by itself is refused and leaves no trace.
+    /// Adds a reply. If the reply alone exceeds the limit, returns an error and leaves the queue unchanged.
     pub fn push(&mut self, mut reply: ClientReply) -> Result<(), FrameError> {
         let (large, at) = match &mut reply.body {
             ReplyBody::Page { page, .. } if page.rows.bytes() >= LARGE_BYTES => (page.rows.take_packed(), ROWS_AT),
@@ -63,29 +63,29 @@ impl Replies {
         Ok(())
     }
 
-    /// Takes everything gathered, as whole frames.
+    /// Takes all queued replies as complete frames.
     pub fn take(&mut self) -> Unsent {
         Unsent { last: self.batch.take(), ..std::mem::take(&mut self.earlier) }
     }
 }
 
-/// Bytes that are to be written.
+/// A chain of buffers that have yet to be written to the socket.
 #[derive(Debug, Default)]
 pub struct Unsent {
-    /// None of them is empty.
+    /// The buffers before `last`. None is empty.
     parts: VecDeque<Bytes>,
     part_bytes: usize,
     last: BytesMut,
 }
 
 impl Unsent {
-    /// How many there are.
+    /// Returns the number of unwritten bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.part_bytes + self.last.len()
     }
 
-    /// Offers the first of them to `write`, and passes over as many as that has taken.
+    /// Passes the first buffers to `write`, and consumes the bytes that it reports as written.
     pub fn write(&mut self, write: impl FnOnce(&[IoSlice<'_>]) -> std::io::Result<usize>) -> std::io::Result<usize> {
         let mut slices = [IoSlice::new(&[]); MOST_SLICES];
         let parts = self.parts.iter().map(|part| &part[..]).chain([&self.last[..]]);

@@ -1,4 +1,4 @@
-//! What a node answers to clients.
+//! The replies that a node sends to clients.
 
 use crate::trace::Timed;
 use scatter_core::command::{Found, Outcome};
@@ -13,23 +13,23 @@ use scatter_core::wait::Woken;
 use scatter_core::{codec_enum, codec_struct};
 use std::fmt;
 
-/// One reply. Several travel in a frame, in any order.
+/// A reply to a client request. One frame may carry several replies, in any order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientReply {
-    /// The request it answers.
+    /// The ID of the request.
     pub id: RequestId,
-    /// The answer.
+    /// The content of the reply.
     pub body: ReplyBody,
 }
 
 codec_struct!(ClientReply { id, body });
 
-/// The versions of a group's members and range when it answered.
+/// A group's configuration version and range version at the time of a reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Epoch {
-    /// Of its members.
+    /// The version of the group's membership.
     pub configuration: ConfigurationVersion,
-    /// Of its range.
+    /// The version of the group's key range.
     pub range: RangeVersion,
 }
 
@@ -38,11 +38,11 @@ codec_struct!(Epoch { configuration, range });
 /// How a read was served.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ReadPath {
-    /// By the leader, under its lease.
+    /// The leader served the read under its lease.
     Lease,
-    /// By the leader or another voter, after a majority confirmed the leader.
+    /// A voter served the read after a majority had confirmed the leader (ReadIndex).
     Quorum,
-    /// By any replica, from what it had.
+    /// A replica served the read from its local state, which may be stale.
     Stale,
 }
 
@@ -52,19 +52,19 @@ codec_enum!(ReadPath { 1 => Lease, 2 => Quorum, 3 => Stale });
 /// encoding of [`ReadPath`]; the others need wire version [`ReadSource::HINTS_SINCE`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ReadSource {
-    /// By the leader, under its lease.
+    /// The leader served the read under its lease.
     Lease,
-    /// By the leader, after a round of heartbeats.
+    /// The leader served the read after a ReadIndex round.
     Quorum,
-    /// By any replica, from the data it had.
+    /// A replica served the read from its local state, which may be stale.
     Stale,
-    /// As [`ReadSource::Lease`], and the group is hot: the client should spread its reads over all voters.
+    /// Like [`ReadSource::Lease`], but the group is hot, so the client should spread its reads over all voters.
     HotLease,
-    /// As [`ReadSource::Quorum`], and the group is hot.
+    /// Like [`ReadSource::Quorum`], but the group is hot.
     HotQuorum,
-    /// By a voting follower, after the leader vouched for it.
+    /// A follower served the read after a ReadIndex request to the leader.
     Member,
-    /// As [`ReadSource::Member`], on a node that is configured for leases: the leader needs no message for a read.
+    /// Like [`ReadSource::Member`], but leases are enabled, so the leader could serve reads without any messages.
     MemberInLeaseMode,
 }
 
@@ -73,10 +73,10 @@ codec_enum!(ReadSource {
 });
 
 impl ReadSource {
-    /// The first wire version with member reads and the hot mark.
+    /// The first wire version with member reads (follower reads) and the hint that a group is hot.
     pub const HINTS_SINCE: u16 = 4;
 
-    /// The path without the hints.
+    /// Returns the read path without the routing hints.
     #[must_use]
     pub const fn path(self) -> ReadPath {
         match self {
@@ -86,13 +86,13 @@ impl ReadSource {
         }
     }
 
-    /// Whether the leader marked the group hot.
+    /// Returns true if the leader marked the group as hot.
     #[must_use]
     pub const fn is_hot(self) -> bool {
         matches!(self, Self::HotLease | Self::HotQuorum)
     }
 
-    /// Adds the hot mark if `hot` is true and the leader served the read.
+    /// Marks the group as hot if `hot` is true and the leader served the read.
     #[must_use]
     pub const fn marked(self, hot: bool) -> Self {
         match self {
@@ -113,85 +113,85 @@ impl From<ReadPath> for ReadSource {
     }
 }
 
-/// The answer.
+/// The content of a reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReplyBody {
-    /// A read was served.
+    /// The result of a read.
     Value {
-        /// What the key holds; `None` if it does not exist.
+        /// The value and its metadata, or `None` if the key does not exist.
         found: Option<Found>,
-        /// The group that served it.
+        /// The group that served the read.
         group: GroupId,
-        /// The group's versions then.
+        /// The group's epoch at the time of the read.
         epoch: Epoch,
-        /// How it was served.
+        /// How the read was served.
         path: ReadSource,
-        /// How old the answer may be at most, in milliseconds: 0 for linearizable reads, `None` if the replica cannot tell.
+        /// An upper bound on staleness in milliseconds: 0 for linearizable reads, `None` if unknown.
         staleness_ms: Option<u64>,
-        /// The group's stamp then: what a client may carry into its next write's lane.
+        /// The group's revision, which the client may attach to its next write for deduplication.
         stamp: Version,
     },
-    /// A command was decided and applied, or found to be a repeat.
+    /// The result of a write that was decided and then applied or recognised as a retry.
     Outcome {
-        /// What became of it.
+        /// The outcome of the command.
         outcome: Outcome,
-        /// The group that applied it.
+        /// The group that applied the command.
         group: GroupId,
-        /// The group's versions then.
+        /// The group's epoch at the time of the write.
         epoch: Epoch,
-        /// The group's stamp then.
+        /// The group's revision at the time of the write.
         stamp: Version,
     },
-    /// The node did not do it, or cannot say.
+    /// The node rejected the request or does not know its outcome.
     Refused {
-        /// Why.
+        /// The reason for the rejection.
         refusal: Refusal,
-        /// When to try again, in milliseconds; 0 says at once (elsewhere).
+        /// The delay before a retry in milliseconds. With 0, the client may try another node immediately.
         retry_after_ms: u32,
-        /// The best descriptors the node has of groups that may own the key.
+        /// The node's best routing hints: descriptors of groups that may own the key.
         descriptors: Vec<Descriptor>,
-        /// The highest stamp the node knows of; 0 if none.
+        /// The highest revision that the node knows, or 0.
         stamp: Version,
     },
-    /// To [`crate::request::ClientBody::Describe`].
+    /// The reply to [`crate::request::ClientBody::Describe`].
     Description {
-        /// What the node tells.
+        /// The node's state and its view of the cluster.
         description: Description,
     },
-    /// To [`crate::request::ClientBody::Administer`]: done, or under way.
+    /// The reply to [`crate::request::ClientBody::Administer`]: the operation has completed or started.
     Administered {
-        /// A JSON document.
+        /// The result as a JSON document.
         json: String,
     },
-    /// To [`crate::request::ClientBody::Locate`].
+    /// The reply to [`crate::request::ClientBody::Locate`].
     Located {
-        /// The groups here and their neighbours that own the position or lie next to it, the likeliest first. Only a few.
+        /// Descriptors of a few groups that own the position or are close to it, the most likely owner first.
         descriptors: Vec<Descriptor>,
     },
-    /// To a [`crate::request::ClientBody::Traced`] that asked for times.
+    /// The reply to a [`crate::request::ClientBody::Traced`] that requested timings.
     Timed {
-        /// One of the others, and where the time went.
+        /// The wrapped reply and its timings.
         reply: Box<Timed>,
     },
-    /// To [`crate::request::ClientBody::Scan`].
+    /// The reply to [`crate::request::ClientBody::Scan`].
     Page {
-        /// The keys, and what is left of the scan.
+        /// The rows and the remainder of the scan.
         page: Page,
-        /// The group that served it.
+        /// The group that served the page.
         group: GroupId,
-        /// The group's versions then.
+        /// The group's epoch at the time of the read.
         epoch: Epoch,
-        /// How it was served.
+        /// How the page was served.
         path: ReadSource,
-        /// As of a [`ReplyBody::Value`].
+        /// An upper bound on staleness, as in [`ReplyBody::Value`].
         staleness_ms: Option<u64>,
     },
-    /// To [`crate::request::ClientBody::Wait`].
+    /// The reply to [`crate::request::ClientBody::Wait`].
     Woken {
-        /// Whether the request is worth making, and its place in the line.
+        /// Whether the awaited condition may now hold, and the request's ticket in the wait queue.
         woken: Woken,
     },
-    /// To [`crate::request::ClientBody::Leave`].
+    /// The reply to [`crate::request::ClientBody::Leave`].
     Left,
 }
 
@@ -208,11 +208,12 @@ codec_enum!(ReplyBody {
     10 => Left,
 });
 
-/// The beginning of the text of a [`Refusal::Malformed`] by which a node refuses what the client's certificate does not allow. Every wire version can carry it.
+/// The text prefix that marks a [`Refusal::Malformed`] as an authorization failure: the client's certificate does not
+/// permit the request. Unlike a new variant, a prefix works in every wire version.
 pub const FORBIDDEN: &str = "forbidden: ";
 
 impl ReplyBody {
-    /// A refusal that carries nothing but its reason.
+    /// Creates a rejection without a retry delay or hints.
     #[must_use]
     pub const fn refused(refusal: Refusal) -> Self {
         Self::Refused { refusal, retry_after_ms: 0, descriptors: Vec::new(), stamp: Version(0) }
@@ -235,46 +236,48 @@ impl ReplyBody {
     }
 }
 
-/// Why a node did not do what was asked. [`Refusal::is_definite`] tells which refusals promise that *this attempt* changed
-/// nothing, now or later; earlier attempts of the same request are another matter.
+/// The reason why a node rejected a request.
+///
+/// Every variant except [`Refusal::Unknown`] guarantees that *this attempt* was not applied and never will be. An
+/// earlier attempt of the same request may still have been applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// The group lives here but another node leads it. Definitely not applied.
+    /// This node hosts a replica of the group, but another node is the leader.
     NotLeader,
-    /// The group lives here and nobody is known to lead it. Definitely not applied.
+    /// This node hosts a replica of the group and knows no leader.
     NoLeader,
-    /// No group on this node owns the key. Definitely not applied.
+    /// No group on this node owns the key.
     NotOwner,
-    /// Too much work is waiting. Definitely not applied.
+    /// The node has too much queued work.
     Overloaded,
-    /// A group operation holds the key's range. Definitely not applied.
+    /// The key's range is temporarily sealed by a group operation, such as a merge.
     Sealed,
-    /// The disk has no room for writes. Definitely not applied.
+    /// There is no free disk space for writes.
     DiskFull,
-    /// The node is about to stop. Definitely not applied.
+    /// The node is about to stop.
     Draining,
-    /// The request does not make sense. Definitely not applied, and never will be.
+    /// The request is invalid. A retry cannot succeed.
     Malformed {
-        /// What is wrong with it.
+        /// The error message.
         text: String,
     },
-    /// The request is over a limit. Definitely not applied, and never will be.
+    /// The request exceeds a size limit. A retry cannot succeed.
     TooLarge {
         /// The limit in bytes.
         limit: u64,
     },
-    /// The budget ran out before the request was proposed. Definitely not applied.
+    /// The request timed out before it was proposed.
     Deadline,
-    /// The node cannot serve at all at the moment. Definitely not applied.
+    /// The node currently cannot serve requests.
     Unavailable {
-        /// Why.
+        /// The error message.
         text: String,
     },
-    /// The attempt was proposed, and the node cannot say what became of it. It may be applied, even later.
+    /// The attempt was proposed and its outcome is unknown. It may have been applied, or may be applied later.
     Unknown,
-    /// An administrative order conflicts with the state of the group. Nothing was done.
+    /// An admin operation conflicts with the state of the group.
     Conflict {
-        /// With what.
+        /// A description of the conflict.
         text: String,
     },
 }
@@ -296,7 +299,7 @@ codec_enum!(Refusal {
 });
 
 impl Refusal {
-    /// Whether this attempt definitely changed nothing and never will.
+    /// Returns true if this attempt was not applied and never will be.
     #[must_use]
     pub const fn is_definite(&self) -> bool {
         !matches!(self, Self::Unknown)
@@ -309,100 +312,100 @@ impl Refusal {
     }
 }
 
-/// What a node tells about itself and what it knows. All of it hints.
+/// A node's state and its view of the cluster. All fields are hints and may be stale.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Description {
-    /// The configured name of its cluster.
+    /// The configured cluster name.
     pub cluster_name: String,
-    /// Its cluster, once it belongs to one.
+    /// The cluster ID, or `None` until the node belongs to a cluster.
     pub cluster: Option<ClusterId>,
-    /// The node itself.
+    /// The reporting node.
     pub node: NodeInfo,
-    /// The groups it hosts or knows.
+    /// The groups that the node hosts or knows.
     pub descriptors: Vec<Descriptor>,
-    /// The other nodes it knows, without their replicas. A node that advertises a host name may have a second, later
-    /// entry with its current IP address.
+    /// The other known nodes, without their replicas. A node that advertises a host name may have a second, later entry
+    /// with its current IP address.
     pub nodes: Vec<NodeInfo>,
 }
 
 codec_struct!(Description { cluster_name, cluster, node, descriptors, nodes });
 
-/// What state a node is in, as its teller sees it.
+/// The state of a node, as seen by the reporting node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum NodeState {
-    /// It has no cluster yet.
+    /// The node does not belong to a cluster yet.
     Joining,
-    /// It serves.
+    /// The node is serving requests.
     Alive,
-    /// It was not heard from lately.
+    /// The node has not responded recently and is suspected to have failed.
     Suspect,
-    /// It was not heard from for long.
+    /// The node has not responded for long enough to be considered failed.
     Dead,
-    /// Its replicas are moving away.
+    /// The node's replicas are moving to other nodes.
     Draining,
-    /// It hosts nothing and may stop.
+    /// The node hosts no replicas and can be stopped.
     Drained,
 }
 
 codec_enum!(NodeState { 1 => Joining, 2 => Alive, 3 => Suspect, 4 => Dead, 5 => Draining, 6 => Drained });
 
-/// One node.
+/// The addresses and state of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeInfo {
-    /// Its id.
+    /// The node's ID.
     pub node: NodeId,
-    /// Where it listens for peers and clients.
+    /// The address on which the node accepts peers and native clients.
     pub peer_address: String,
-    /// Where it serves HTTP.
+    /// The address of the node's HTTP port.
     pub http_address: String,
-    /// Its zone.
+    /// The node's zone.
     pub zone: String,
-    /// Its state.
+    /// The node's state.
     pub state: NodeState,
-    /// Its replicas, if it is the teller itself.
+    /// The node's replicas. Empty unless this is the reporting node.
     pub replicas: Vec<ReplicaInfo>,
 }
 
 codec_struct!(NodeInfo { node, peer_address, http_address, zone, state, replicas });
 
-/// What a replica does in its group.
+/// The role of a replica in its group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ReplicaRole {
-    /// It proposes.
+    /// The replica leads the group.
     Leader,
-    /// It votes.
+    /// The replica is a voter but not the leader.
     Follower,
-    /// It only receives.
+    /// The replica receives the log but does not vote.
     Learner,
-    /// It holds nothing yet.
+    /// The replica has no state yet.
     Joining,
-    /// Its group was merged into another; it is kept until every member has what it held.
+    /// The group was merged into another. The replica is kept until all members have imported its data.
     Merged,
 }
 
 codec_enum!(ReplicaRole { 1 => Leader, 2 => Follower, 3 => Learner, 4 => Joining, 5 => Merged });
 
-/// The group operation that holds a group, as one of its replicas sees it.
+/// A group's pending merge or repartition, as seen by one replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PendingInfo {
-    /// Which operation.
+    /// The ID of the operation.
     pub operation: OperationId,
-    /// Whether the group is the one that gains.
+    /// True if this group is the target of the range transfer, false if it is the source.
     pub gains: bool,
-    /// The group on the other side.
+    /// The other group in the operation.
     pub other: GroupId,
-    /// Whether the loser ends.
+    /// True for a merge, which removes the source group.
     pub merge: bool,
-    /// What moves.
+    /// The key range that is being transferred.
     pub moving: KeyRange,
-    /// How long this replica has known of it, in milliseconds.
+    /// The time since this replica learned of the operation, in milliseconds.
     pub age_ms: u64,
 }
 
 codec_struct!(PendingInfo { operation, gains, other, merge, moving, age_ms });
 
 impl PendingInfo {
-    /// `merge` or `repartition`.
+    /// Returns `"merge"` or `"repartition"`.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         if self.merge { "merge" } else { "repartition" }
@@ -416,30 +419,30 @@ impl fmt::Display for PendingInfo {
     }
 }
 
-/// One replica.
+/// The status of a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaInfo {
-    /// Its group.
+    /// The replica's group.
     pub group: GroupId,
-    /// The configuration that added it.
+    /// The version of the configuration that added the replica.
     pub incarnation: Incarnation,
-    /// What it does.
+    /// The replica's role.
     pub role: ReplicaRole,
-    /// The ballot it has promised.
+    /// The ballot that the replica has promised.
     pub ballot: Ballot,
-    /// Every slot up to here is decided.
+    /// The slot through which the log is decided.
     pub decided: Slot,
-    /// Every slot up to here is applied.
+    /// The slot through which the log is applied.
     pub applied: Slot,
-    /// User keys in the group.
+    /// The number of user keys in the group.
     pub keys: u64,
-    /// Bytes of user keys and values in the group.
+    /// The size of the group's user keys and values in bytes.
     pub bytes: u64,
-    /// Client operations in each second, lately.
+    /// The recent rate of client operations.
     pub operations_per_second: u64,
-    /// The group operation that holds the group.
+    /// The group's pending merge or repartition.
     pub pending: Option<PendingInfo>,
-    /// The version of the group's range that it has applied; zero if it holds nothing.
+    /// The range version that the replica has applied, or 0 if the replica has no state.
     pub range_version: RangeVersion,
 }
 

@@ -1,4 +1,4 @@
-//! What clients ask of a node.
+//! The requests that clients send to a node.
 
 use crate::trace::Traced;
 use bytes::{Bytes, BytesMut};
@@ -12,82 +12,84 @@ use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion, R
 use scatter_core::wait::Ask;
 use scatter_core::{codec_enum, codec_struct};
 
-/// One request. Several travel in a frame.
+/// A client request. One frame may carry several requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientRequest {
-    /// Pairs the reply with it; unique among the open requests of its connection.
+    /// The ID that the reply echoes. Must be unique among the connection's requests in flight.
     pub id: RequestId,
-    /// What is left of the caller's deadline, in milliseconds. After it nobody waits for the reply.
+    /// The time until the client's deadline, in milliseconds. The node derives its own deadline for the request from
+    /// this value.
     pub budget_ms: u32,
-    /// How many nodes have forwarded it already. A node that is not to forward any further refuses instead.
+    /// Sent but not read, because nodes never forward requests of this protocol. Removing the field would change the
+    /// wire format.
     pub hops: u8,
-    /// What is asked.
+    /// The content of the request.
     pub body: ClientBody,
 }
 
 codec_struct!(ClientRequest { id, budget_ms, hops, body });
 
-/// What is asked.
+/// The content of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClientBody {
-    /// The value of a key.
+    /// Reads the value of a key.
     Read {
-        /// The key.
+        /// The key to read.
         key: Key,
-        /// How fresh the value must be.
+        /// The consistency level of the read.
         consistency: Consistency,
     },
-    /// A change of data.
+    /// Executes a put, delete or batch.
     Write {
         /// An encoded [`Command`]; the node decodes it once, to check it and find its group.
         command: Bytes,
     },
-    /// What the node is, hosts and knows: see [`crate::reply::Description`].
+    /// Requests the node's [`crate::reply::Description`].
     Describe,
-    /// An operator's order or question.
+    /// Executes an admin operation or status query.
     Administer {
-        /// Which.
+        /// The operation or query.
         request: AdminRequest,
     },
-    /// Who owns a position, as far as the node knows: see [`crate::reply::ReplyBody::Located`].
+    /// Asks which group owns a ring position. The reply is [`crate::reply::ReplyBody::Located`].
     Locate {
-        /// Where.
+        /// The position to locate.
         position: Boundary,
     },
-    /// One of the others that somebody follows. Only for nodes that speak wire version [`crate::trace::SINCE`].
+    /// Wraps another request with a trace context. Requires wire version [`crate::trace::SINCE`].
     Traced {
-        /// What is asked, and what it tells of itself.
+        /// The wrapped request and its trace context.
         request: Box<Traced>,
     },
-    /// The first page of a scan.
+    /// Reads the first page of a scan.
     Scan {
-        /// The keys that are yet to be listed.
+        /// The keys that remain to be listed.
         scan: Scan,
-        /// How many of them.
+        /// The size limits of the page.
         limits: PageLimits,
-        /// How fresh they must be.
+        /// The consistency level of the read.
         consistency: Consistency,
     },
-    /// Asks the leader to say when a request that waits is worth making.
+    /// Long-polls the leader until a condition on a key may hold.
     Wait {
-        /// For which key, and how long.
+        /// The key, the condition and the timeout.
         ask: Ask,
     },
-    /// A request waits no more.
+    /// Removes a long poll from its wait queue.
     Leave {
-        /// Its number, as in [`Ask::waiter`].
+        /// The ID that was sent as [`Ask::waiter`].
         waiter: u64,
     },
-    /// A linearizable read that any voter may serve. A follower refuses a linearizable [`ClientBody::Read`].
+    /// A linearizable read that any voter may serve. A follower rejects a linearizable [`ClientBody::Read`].
     MemberRead {
-        /// The key.
+        /// The key to read.
         key: Key,
     },
     /// The first page of a linearizable scan that any voter may serve.
     MemberScan {
-        /// The keys that are yet to be listed.
+        /// The keys that remain to be listed.
         scan: Scan,
-        /// How many of them.
+        /// The size limits of the page.
         limits: PageLimits,
     },
 }
@@ -107,13 +109,13 @@ codec_enum!(ClientBody {
 });
 
 impl ClientBody {
-    /// A write of `command`.
+    /// Creates a write request for `command`.
     #[must_use]
     pub fn write(command: &Command) -> Self {
         Self::Write { command: command.to_bytes() }
     }
 
-    /// The command of a write, decoded; `None` for anything else.
+    /// Decodes the command of a write. Returns `None` for other requests.
     pub fn command(&self) -> Option<Result<Command, scatter_core::codec::DecodeError>> {
         match self {
             Self::Write { command } => Some(Command::from_all(command.clone())),
@@ -130,7 +132,7 @@ impl ClientBody {
         }
     }
 
-    /// The first wire version that has it. A node that speaks an earlier one would end the connection.
+    /// Returns the first wire version that supports this request. An older node would close the connection.
     #[must_use]
     pub fn since(&self) -> u16 {
         match self {
@@ -144,43 +146,43 @@ impl ClientBody {
     }
 }
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
-    /// It sees every write acknowledged before it began.
+    /// The read sees every write that was acknowledged before the read began.
     Linearizable,
-    /// It sees every write acknowledged longer ago than this.
+    /// The read sees every write that was acknowledged more than `max_staleness_ms` ago.
     Bounded {
-        /// Milliseconds.
+        /// The maximum staleness in milliseconds.
         max_staleness_ms: u64,
     },
-    /// Whatever the node has.
+    /// The read returns a replica's local state, however stale.
     Any,
 }
 
 codec_enum!(Consistency { 1 => Linearizable, 2 => Bounded { max_staleness_ms }, 3 => Any });
 
-/// The longest position of which anybody speaks: 8 bytes of hash and the longest key.
+/// The maximum length of a ring position in bytes: an 8-byte hash plus the longest key.
 pub const MAX_BOUNDARY_BYTES: usize = MAX_POSITION_BYTES;
 
-/// A position of bounded length: where an arc begins or ends, or what is looked for.
+/// A ring position of validated length, used as a range boundary or as the target of a lookup.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Boundary(Position);
 
 impl Boundary {
-    /// Checks the length; `None` if it is over [`MAX_BOUNDARY_BYTES`].
+    /// Returns `None` if `position` is longer than [`MAX_BOUNDARY_BYTES`].
     #[must_use]
     pub fn new(position: Position) -> Option<Self> {
         (position.0.len() <= MAX_BOUNDARY_BYTES).then_some(Self(position))
     }
 
-    /// Where a key lies: never too long.
+    /// Returns the position of `key`, which is always within the length limit.
     #[must_use]
     pub fn of(key: &Key) -> Self {
         Self(key.position())
     }
 
-    /// The position.
+    /// Returns the ring position.
     #[must_use]
     pub fn position(&self) -> &Position {
         &self.0
@@ -208,105 +210,107 @@ impl Decode for Boundary {
 /// A node to be added to a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewMember {
-    /// Its id.
+    /// The node's ID.
     pub node: NodeId,
-    /// Where it listens for peers.
+    /// The address of the node's peer port.
     pub address: String,
 }
 
 codec_struct!(NewMember { node, address });
 
-/// An operator's order or question.
+/// An admin operation or status query.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AdminRequest {
-    /// The node's status as JSON.
+    /// Requests the node's status as JSON.
     Status,
-    /// Changes a group's members: newcomers learn first, then one entry changes the set.
+    /// Changes a group's membership. New members catch up as learners, and then one entry switches the configuration.
     ChangeMembers {
-        /// The group.
+        /// The group to change.
         group: GroupId,
-        /// Who comes.
+        /// The nodes to add.
         add: Vec<NewMember>,
-        /// Who goes.
+        /// The nodes to remove.
         remove: Vec<NodeId>,
-        /// The version that the group's configuration must have; `None` for whatever it is.
+        /// The expected configuration version, or `None` to skip the check.
         version: Option<ConfigurationVersion>,
-        /// Only says what would happen.
+        /// If true, only reports what would happen.
         dry_run: bool,
     },
-    /// Hands a group's leadership over.
+    /// Transfers the leadership of a group.
     TransferLeader {
-        /// The group.
+        /// The group whose leader changes.
         group: GroupId,
-        /// To whom; `None` lets the leader choose.
+        /// The transferee, or `None` to let the leader choose.
         to: Option<NodeId>,
-        /// Only says what would happen.
+        /// If true, only reports what would happen.
         dry_run: bool,
     },
-    /// Gives the upper part of a group's range to a new group.
+    /// Moves the upper part of a group's range to a new group.
     Split {
-        /// The group.
+        /// The group to split.
         group: GroupId,
-        /// The first position of the new group; `None` for the middle of what the group holds.
+        /// The first position of the new group, or `None` to split in the middle of the data.
         at: Option<Boundary>,
-        /// The version that the group's range must have; `None` for whatever it is.
+        /// The expected range version, or `None` to skip the check.
         range_version: Option<RangeVersion>,
-        /// Only says what would happen.
+        /// If true, only reports what would happen.
         dry_run: bool,
     },
-    /// Has a group take over positions of a neighbour.
+    /// Transfers part (repartition) or all (merge) of a neighbour's range to a group.
     TakeOver {
-        /// The group that gains.
+        /// The target group.
         group: GroupId,
-        /// Which neighbour loses.
+        /// The neighbour that is the source of the transfer.
         from: Side,
-        /// The new boundary between the two; `None` for all that the neighbour has: a merge.
+        /// The new boundary between the two groups, or `None` for a merge.
         boundary: Option<Boundary>,
-        /// The version that the gaining group's range must have; `None` for whatever it is.
+        /// The expected range version of the target group, or `None` to skip the check.
         range_version: Option<RangeVersion>,
-        /// Only says what would happen.
+        /// If true, only reports what would happen.
         dry_run: bool,
     },
-    /// Has the node emptied: what it leads goes to others at once, its replicas as there is room elsewhere.
+    /// Drains the node. Leaderships move immediately, and replicas move as other nodes have capacity.
     Drain {
-        /// Whether; `false` takes it back.
+        /// True to start draining, false to cancel.
         on: bool,
     },
-    /// The same until the node is started again. Earlier releases do not know it: a node that tells no `version` in its status must not be
-    /// asked, for it would end the connection.
+    /// Drains the node until its next restart. Send this only to nodes whose status has a `version` field, because
+    /// older nodes close the connection.
     DrainUntilRestart,
-    /// Has a group that has lost its majority for good go on with these members alone, as another group. Unsafe.
+    /// Recovers a group that has permanently lost its majority: the survivors continue as a new group. Acknowledged
+    /// writes may be lost.
     Recover {
-        /// The group.
+        /// The group to recover.
         group: GroupId,
-        /// The nodes of the voters that are left, the one that is asked among them.
+        /// The surviving voters, including the node that receives this request.
         survivors: Vec<NodeId>,
     },
-    /// The same where others may know more of the ring than the survivors: what groups own, or owned, by a later word than theirs stays
-    /// with them. Like [`AdminRequest::DrainUntilRestart`] it is not known to earlier releases.
+    /// Like [`AdminRequest::Recover`], but includes other nodes' knowledge of the ring. Ranges that other groups have
+    /// claimed with a newer version stay with those groups. Has the same version requirement as
+    /// [`AdminRequest::DrainUntilRestart`].
     RecoverBeside {
-        /// The group.
+        /// The group to recover.
         group: GroupId,
-        /// With whom, and what others know.
+        /// The survivors, and the range claims that other nodes know.
         order: RecoveryOrder,
     },
-    /// Has a group take over all that a neighbour has, if that is the one that was shown. Like [`AdminRequest::DrainUntilRestart`] it is not known to
-    /// earlier releases.
+    /// Merges a neighbour into a group, but only if the neighbour has the expected ID and range version. Has the same
+    /// version requirement as [`AdminRequest::DrainUntilRestart`].
     MergeWith {
-        /// The group that gains.
+        /// The target group.
         group: GroupId,
-        /// On which side the other one lies.
+        /// The side of the target on which the source group is.
         from: Side,
-        /// As for [`AdminRequest::TakeOver`].
+        /// The expected range version of the target group, or `None` to skip the check.
         range_version: Option<RangeVersion>,
-        /// The group that ends.
+        /// The expected source group, which the merge removes.
         loser: GroupId,
-        /// The version that its range must have.
+        /// The expected range version of the source group.
         loser_version: RangeVersion,
     },
-    /// Has the node listen to these nodes no more, for groups go on without them.
+    /// Fences nodes that an unsafe recovery excludes: the receiver permanently ignores their messages.
     Condemn {
-        /// The nodes.
+        /// The nodes to fence.
         nodes: Vec<NodeId>,
     },
 }

@@ -1,12 +1,12 @@
-//! What every connection's socket is told.
+//! TCP socket options and statistics.
 
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// Sends small writes at once, and lets the kernel notice within about `dead_after` that nobody is at the other end,
-/// whether data waits for an acknowledgement or the connection is silent.
+/// Sets `TCP_NODELAY`, keepalive and `TCP_USER_TIMEOUT`. The kernel then detects a dead peer within about `dead_after`,
+/// whether the connection is idle or has unacknowledged data.
 pub fn prepare(stream: &TcpStream, dead_after: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
@@ -17,12 +17,12 @@ pub fn prepare(stream: &TcpStream, dead_after: Duration) -> io::Result<()> {
     Ok(())
 }
 
-/// The kernel's smoothed round-trip time of a connection, where the kernel tells.
+/// Returns the kernel's smoothed round-trip time for a connection, if available.
 #[must_use]
 #[cfg(target_os = "linux")]
 pub fn round_trip(stream: &TcpStream) -> Option<Duration> {
     use std::os::fd::AsRawFd;
-    // SAFETY: `tcp_info` is plain numbers, for which all zeroes is a value.
+    // SAFETY: `tcp_info` contains only integers, so all zeroes is a valid value.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
     // SAFETY: the descriptor is open as long as `stream` is borrowed, and the kernel writes at most `length` bytes.
@@ -32,7 +32,7 @@ pub fn round_trip(stream: &TcpStream) -> Option<Duration> {
     (result == 0 && info.tcpi_rtt > 0).then(|| Duration::from_micros(u64::from(info.tcpi_rtt)))
 }
 
-/// The kernel's smoothed round-trip time of a connection, where the kernel tells.
+/// Returns `None`, because the round-trip time is only available on Linux.
 #[must_use]
 #[cfg(not(target_os = "linux"))]
 pub fn round_trip(_: &TcpStream) -> Option<Duration> {

@@ -1,7 +1,7 @@
-//! Requests that somebody follows: what a request tells of itself, and where a node spent its time.
+//! Request tracing: the trace context of a request, and the timings in its reply.
 //!
-//! A traced request is an ordinary one inside [`ClientBody::Traced`], and its reply, if times were asked for, one inside
-//! [`ReplyBody::Timed`]. Both belong to wire version [`SINCE`]: whoever speaks an earlier one is asked without them.
+//! A traced request is wrapped in [`ClientBody::Traced`]. If it requests timings, the reply is wrapped in
+//! [`ReplyBody::Timed`]. Both wrappers require wire version [`SINCE`], so older nodes get the plain request.
 
 use crate::reply::ReplyBody;
 use crate::request::ClientBody;
@@ -11,32 +11,32 @@ use scatter_core::codec_struct;
 use std::fmt;
 use std::time::Duration;
 
-/// The wire version that has traced requests.
+/// The first wire version with traced requests.
 pub const SINCE: u16 = 2;
 
-/// The most bytes of a [`TraceId`].
+/// The maximum length of a [`TraceId`] in bytes.
 pub const MAX_ID_BYTES: usize = 128;
 
-/// The tags of [`ClientBody::Traced`] and [`ReplyBody::Timed`], which never lie within another one of theirs.
+/// The tags of [`ClientBody::Traced`] and [`ReplyBody::Timed`], used to detect nested wrappers.
 const TRACED: u8 = 6;
 const TIMED: u8 = 7;
 
-/// The id under which logs, spans and replies name a request: 1 to [`MAX_ID_BYTES`] visible characters of ASCII, so that it can stand in
-/// any of them.
+/// The ID of a request in logs, spans and replies. An ID has 1 to [`MAX_ID_BYTES`] visible ASCII characters, so it is
+/// safe to embed in all three.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TraceId(Bytes);
 
 impl TraceId {
-    /// Checks length and characters.
+    /// Returns `None` if `id` has an invalid length or character.
     #[must_use]
     pub fn new(id: Bytes) -> Option<Self> {
         ((1..=MAX_ID_BYTES).contains(&id.len()) && id.iter().all(u8::is_ascii_graphic)).then_some(Self(id))
     }
 
-    /// The id as text.
+    /// Returns the ID as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        // It is ASCII by construction.
+        // `new` has checked that the ID is ASCII.
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
 }
@@ -60,25 +60,25 @@ impl Decode for TraceId {
     }
 }
 
-/// The span, in the sense of OpenTelemetry, in which a request was sent.
+/// The OpenTelemetry span in which a request was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SpanContext {
-    /// The id of the trace.
+    /// The trace ID.
     pub trace: u128,
-    /// The id of the span.
+    /// The span ID.
     pub span: u64,
 }
 
 codec_struct!(SpanContext { trace, span });
 
-/// What a traced request tells of itself.
+/// The trace context of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trace {
-    /// Its id, the same on every attempt.
+    /// The request's ID, which is the same for every attempt.
     pub id: TraceId,
-    /// The span that spans of it belong under; `None` if there are to be none.
+    /// The parent of the node's spans, or `None` if the node should record no spans.
     pub span: Option<SpanContext>,
-    /// Whether the reply is to tell where the time went.
+    /// True if the reply should include timings.
     pub times: bool,
 }
 
@@ -87,9 +87,9 @@ codec_struct!(Trace { id, span, times });
 /// A traced request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Traced {
-    /// What it tells of itself.
+    /// The trace context.
     pub trace: Trace,
-    /// What is asked. Never traced in turn.
+    /// The wrapped request, which must not be another traced request.
     pub body: ClientBody,
 }
 
@@ -108,34 +108,34 @@ impl Decode for Box<Traced> {
     }
 }
 
-/// Where a node spent its time on a request, step after step. What did not happen took none.
+/// The time that a node spent in each consecutive step of a request. Skipped steps are zero.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Times {
-    /// Until the request was handed to the protocol: for writes, until the log could take more.
+    /// The time until the request reached the consensus layer. For writes this includes backpressure from the log.
     pub queue: Duration,
-    /// Until the node's own disk had the entry; none if a majority of others was faster.
+    /// The time until the node had fsynced the entry, or zero if a majority of other nodes was faster.
     pub sync: Duration,
-    /// Until a majority had it, or for reads until one had confirmed who leads.
+    /// The time until a majority had accepted the entry or, for reads, confirmed the leader.
     pub agree: Duration,
-    /// Until it was applied, or the value read, and the answer given.
+    /// The time to apply the entry or read the value, and to reply.
     pub apply: Duration,
 }
 
 impl Times {
-    /// All of them.
+    /// Returns the sum of all steps.
     #[must_use]
     pub fn total(&self) -> Duration {
         self.queue + self.sync + self.agree + self.apply
     }
 
-    /// Each step with its name, in order.
+    /// Returns the name and duration of each step, in order.
     #[must_use]
     pub const fn steps(&self) -> [(&'static str, Duration); 4] {
         [("queue", self.queue), ("sync", self.sync), ("agree", self.agree), ("apply", self.apply)]
     }
 }
 
-/// Microseconds, each in a `u32`: an hour and more.
+/// Encodes each step as a `u32` of microseconds, which saturates at about 71 minutes.
 impl Encode for Times {
     fn encode(&self, out: &mut BytesMut) {
         for (_, took) in self.steps() {
@@ -151,12 +151,12 @@ impl Decode for Times {
     }
 }
 
-/// A reply with the node's times.
+/// A reply with the node's timings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timed {
-    /// Where the time went.
+    /// The time spent in each step.
     pub times: Times,
-    /// The reply. Never timed in turn.
+    /// The wrapped reply, which must not be another timed reply.
     pub body: ReplyBody,
 }
 
@@ -175,7 +175,7 @@ impl Decode for Box<Timed> {
     }
 }
 
-/// Refuses what is wrapped twice: whoever nests it deeper and deeper would have the reader run out of stack.
+/// Rejects nested wrappers, because deep nesting would overflow the decoder's stack.
 fn refuse(tag: u8, from: &Bytes) -> Result<(), DecodeError> {
     if from.first() == Some(&tag) { Err(DecodeError::Invalid("a traced message within another")) } else { Ok(()) }
 }

@@ -1,4 +1,4 @@
-//! The client's end against a node made of a few lines, over real sockets.
+//! Tests client connections against a minimal fake node, over real sockets.
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -45,7 +45,7 @@ async fn listen() -> (TcpListener, String) {
     (listener, address)
 }
 
-/// A node's end of one client connection.
+/// The node's side of one client connection.
 struct Served {
     stream: TcpStream,
     buffer: FrameBuffer,
@@ -61,7 +61,7 @@ impl Served {
         Self { stream, buffer }
     }
 
-    /// The next frame of requests; `None` once the client has closed.
+    /// Reads the next frame of requests. Returns `None` once the client has disconnected.
     async fn requests(&mut self) -> Option<Vec<ClientRequest>> {
         loop {
             if let Some(frame) = self.buffer.next_frame().expect("frames") {
@@ -114,7 +114,7 @@ async fn thousands_of_callers_share_a_connection() {
         let mut frames = 0;
         while let Some(mut requests) = served.requests().await {
             frames += 1;
-            // Out of order, so that only ids can pair them.
+            // Reply out of order, so that the client must match replies by ID.
             requests.reverse();
             served.reply(requests.iter().map(|request| (request.id, text(&request.body)))).await;
         }
@@ -173,7 +173,7 @@ async fn everyone_who_waits_hears_of_a_lost_connection() {
         while seen < 3 {
             seen += served.requests().await.expect("requests").len();
         }
-        // A frame cut in the middle, then the end.
+        // Send a truncated frame and close the connection.
         served.stream.write_all(&[200, 0, 0, 0, 1, 2, 3]).await.expect("written");
     });
     let connection = Connection::connect(&address, options()).await.expect("connected");
@@ -197,7 +197,7 @@ async fn a_node_that_talks_nonsense_is_left() {
         let call = connection.call(write("hello"), 1000, 0).expect("sent");
         served.stream.write_all(&nonsense).await.expect("written");
         assert!(matches!(call.await, Err(CallError::Lost(_))));
-        // The client has hung up.
+        // Wait until the client closes the connection.
         while served.stream.read(&mut [0; 100]).await.is_ok_and(|read| read > 0) {}
     }
 }
@@ -245,7 +245,7 @@ async fn a_node_that_takes_no_bytes_is_left() {
     let impatient = ConnectionOptions { stall_timeout: Duration::from_millis(100), ..options() };
     let (_served, connection) = tokio::join!(Served::accept(&listener), Connection::connect(&address, impatient));
     let connection = connection.expect("connected");
-    // More than the buffers of both sockets hold.
+    // Send more than both socket buffers can hold.
     let calls: Vec<_> = (0..4).map(|_| connection.call(write("z".repeat(16 << 20)), 1000, 0).expect("taken")).collect();
     let results = join_all(calls).await;
     assert!(matches!(results[0], Err(CallError::Lost(_))), "{:?}", results[0]);
@@ -328,7 +328,7 @@ async fn a_pool_shares_connections_and_remembers_failures() {
     let (first, second) = (first.expect("connected"), second.expect("shared"));
     let call = first.call(write("hello"), 1000, 0).expect("sent");
     assert_eq!(second.in_flight(), 1);
-    // The node goes away, and nobody listens any more.
+    // Stop the node and close its port.
     drop((served, listener));
     assert!(matches!(call.await, Err(CallError::Lost(_))));
     assert!(pool.existing(&address).is_none());

@@ -1,4 +1,4 @@
-//! Names that take long to find, change, or have addresses at which nobody answers.
+//! Tests dialling with slow DNS lookups, changing DNS records and unresponsive addresses.
 
 use scatter_wire::{ConnectError, Dialler, LookUp, Resolver};
 use std::io;
@@ -12,15 +12,15 @@ use tokio::sync::{Semaphore, watch};
 
 const NAME: &str = "node-1.example:7000";
 
-/// So long that no test is decided by it.
+/// A timeout that a passing test never reaches.
 const PATIENT: Duration = Duration::from_secs(60);
 
-/// Answers with whatever it holds, once for each permit.
+/// The state of a fake resolver. Each lookup consumes a permit from `answers` and returns `found`.
 #[derive(Debug)]
 struct Names {
     found: watch::Sender<Vec<SocketAddr>>,
     answers: Semaphore,
-    /// How long each answer takes beside that.
+    /// The delay of each lookup after it has acquired a permit.
     slowness: Duration,
     asked: AtomicUsize,
 }
@@ -52,7 +52,7 @@ fn names(found: &[SocketAddr], answers: usize, slowness: Duration) -> (Arc<Names
     (Arc::clone(&names), Dialler::new(Arc::new(Handle(names))))
 }
 
-/// Somebody who says a word to all who connect.
+/// Starts a server that sends one byte on every connection.
 async fn speaker(word: u8) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound");
@@ -73,7 +73,7 @@ async fn heard(dialler: &Dialler, limit: Duration) -> Result<u8, ConnectError> {
     dialler.connect(NAME, limit, listen).await
 }
 
-/// An address that swallows all packets of those who connect: its queue is full, and nobody accepts.
+/// Returns an address that drops all SYN packets, because its accept queue is full.
 async fn swallower() -> (SocketAddr, TcpListener, Vec<tokio::task::JoinHandle<()>>) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
@@ -97,7 +97,7 @@ async fn swallower() -> (SocketAddr, TcpListener, Vec<tokio::task::JoinHandle<()
 async fn the_limit_on_connecting_does_not_cover_the_look_up() {
     let limit = Duration::from_millis(50);
     let (_, dialler) = names(&[speaker(b'a').await], Semaphore::MAX_PERMITS, limit * 5);
-    // However slow this machine is, one attempt ends well.
+    // Retry, because a slow host may exceed the short timeout for other reasons.
     while heard(&dialler, limit).await.is_err() {}
 }
 
@@ -145,7 +145,7 @@ fn a_look_up_outlives_the_runtime_of_who_asked_first() {
 async fn without_an_answer_what_was_found_last_is_tried() {
     let (names, dialler) = names(&[speaker(b'a').await], 1, Duration::ZERO);
     assert_eq!(heard(&dialler, PATIENT).await.expect("found"), b'a');
-    // No name server answers any more, then all say that there is no such name.
+    // First the name servers stop responding. Then they report that the name does not exist.
     assert_eq!(heard(&dialler, PATIENT).await.expect("known"), b'a');
     names.found.send_replace(Vec::new());
     names.answers.add_permits(Semaphore::MAX_PERMITS / 2);
@@ -158,7 +158,7 @@ async fn a_name_that_moved_is_found_again() {
     let (names, dialler) = names(&[speaker(b'a').await], Semaphore::MAX_PERMITS, Duration::ZERO);
     assert_eq!(heard(&dialler, PATIENT).await.expect("found"), b'a');
     names.found.send_replace(vec![speaker(b'b').await]);
-    // The old place still answers, but it is no longer the name's; a look-up that takes long is heeded by the next attempt.
+    // The old address still accepts connections. Retry, because a slow lookup only affects the next attempt.
     while heard(&dialler, PATIENT).await.expect("somebody answers") != b'b' {}
 }
 
@@ -174,7 +174,7 @@ async fn who_connects_and_says_nothing_is_the_last_to_be_tried_again() {
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let addresses = [silent.local_addr().expect("bound"), speaker(b'b').await];
     let (_, dialler) = names(&addresses, Semaphore::MAX_PERMITS, Duration::ZERO);
-    // Whoever wants to connect gives up before any limit is over.
+    // The caller cancels the attempt before the connect timeout.
     let impatient = || tokio::time::timeout(Duration::from_millis(50), heard(&dialler, PATIENT));
     impatient().await.expect_err("silence");
     while impatient().await.is_err() {}

@@ -1,4 +1,4 @@
-//! Every message reads back as it was written, and bytes that are no message are refused without harm.
+//! Tests that every message round-trips through the codec, and that invalid bytes are rejected safely.
 
 use bytes::{Bytes, BytesMut};
 use proptest::option;
@@ -401,7 +401,7 @@ fn reply() -> impl Strategy<Value = ClientReply> {
     })
 }
 
-/// `value` reads back; cut short anywhere it is refused.
+/// Checks that `value` round-trips, and that its encoding is rejected when truncated at `cut`.
 fn check<T: Encode + Decode + PartialEq + std::fmt::Debug>(value: &T, cut: usize) -> Result<(), TestCaseError> {
     let bytes = value.to_bytes();
     prop_assert_eq!(&T::from_all(bytes.clone()).expect("reads back"), value);
@@ -409,7 +409,7 @@ fn check<T: Encode + Decode + PartialEq + std::fmt::Debug>(value: &T, cut: usize
     Ok(())
 }
 
-/// Every decoder looks at `bytes`. Nothing is to panic, and nothing is to take memory that a length only claims.
+/// Runs every decoder on `bytes`. No decoder may panic or allocate memory based on an unchecked length.
 fn decode_everything(bytes: &Bytes) {
     drop(Hello::from_all(bytes.clone()));
     drop(Answer::from_all(bytes.clone()));

@@ -1,4 +1,4 @@
-//! The first attempt of a linearizable read, when it goes to a member instead of the leader.
+//! Member reads (follower reads): sends the first attempt of a linearizable read to a follower.
 //!
 //! A read makes at most one such attempt. If the attempt fails, the read continues like any request to the leader. The
 //! failure says nothing about the leader, so it starts no search, costs no backoff and spends no retry budget.
@@ -8,7 +8,8 @@ use scatter_core::group::Descriptor;
 use scatter_core::types::GroupId;
 
 impl<W: Work> Drive<'_, W> {
-    /// Sends the first attempt to the voter that the router chooses. Returns false if the leader is to be asked.
+    /// Sends the first attempt to the follower that the router chooses. Returns false if the read should go to the
+    /// leader.
     pub(super) fn send_to_member(&mut self) -> bool {
         let shared = self.shared;
         if !self.may_use_member || !shared.reads.is_active() {
@@ -30,21 +31,21 @@ impl<W: Work> Drive<'_, W> {
         true
     }
 
-    /// Avoids the member, in one group or in all, and asks the leader. An open attempt stays open and may still win.
-    /// Does nothing if the read has already turned to the leader.
+    /// Sends the read to the leader, and avoids the follower in the group `avoid_in` or in all groups. The open attempt
+    /// at the follower may still succeed. Does nothing if the read has already fallen back.
     pub(super) fn fall_back_to_leader(&mut self, avoid_in: Option<GroupId>) {
         let Some(member) = self.member.take() else { return };
         self.shared.reads.avoid(member.node, avoid_in);
         self.shared.metrics.member_fallbacks.add();
-        // A handshake with a distant member takes longer than the patience. Later reads use the connection.
+        // A handshake with a distant follower can outlast the hedge delay. Finish it in the background for later reads.
         if let Some((_, dial)) = self.connecting.take() {
             tokio::spawn(dial);
         }
         self.send();
     }
 
-    /// Learns the routes in a member's refusal, except a claim that the member's group has no leader: a member that
-    /// restarted or is partitioned knows none.
+    /// Caches the routes in a follower's rejection, and falls back to the leader. A report that the group has no leader
+    /// is ignored, because a restarted or partitioned follower does not know the leader.
     pub(super) fn on_member_refused(&mut self, member: Target, mut descriptors: Vec<Descriptor>) {
         descriptors.retain(|descriptor| descriptor.group != member.group || descriptor.leader.is_some());
         self.shared.learn(&descriptors);

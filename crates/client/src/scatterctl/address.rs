@@ -1,24 +1,25 @@
-//! Where a server is, as a person says it.
+//! Parses the server URLs that users supply.
 
 use reqwest::Url;
 use std::net::IpAddr;
 
-/// The first part of every path of the interfaces.
+/// The first segment of every API path.
 const FIRST_SEGMENT: &str = "v1";
 
 /// The address of a server.
 #[derive(Clone, Debug)]
 pub(crate) struct Address {
-    /// What every path is put behind.
+    /// The base URL to which API paths are appended.
     pub(crate) base: String,
-    /// The same for people: without a password.
+    /// The base URL without credentials, for display.
     pub(crate) shown: String,
-    /// It is this machine. A proxy would look for it on its own.
+    /// True for the local host. Such requests must bypass proxies, which would connect to their own host.
     pub(crate) is_here: bool,
 }
 
 impl Address {
-    /// Reads `http://host:port` or `https://host:port`, also without the scheme, and with the path under which a proxy has the server.
+    /// Parses `http://host:port` or `https://host:port`. The scheme is optional, and a reverse proxy's path prefix is
+    /// allowed.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let whole = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
@@ -26,19 +27,19 @@ impl Address {
         if !["http", "https"].contains(&url.scheme()) || url.query().is_some() || url.fragment().is_some() {
             return Err(format!("`{text}` is not of the form http://host:port or https://host:port"));
         }
-        // Behind such a path a key would be taken for another.
+        // With `/v1/kv` in the base URL, the appended API path would become part of the key.
         if url.path_segments().is_some_and(|mut segments| segments.any(|segment| segment == FIRST_SEGMENT)) {
             return Err(format!("`{text}` names a path of the interface; leave out /{FIRST_SEGMENT} and what follows"));
         }
         let is_here = url.host_str().is_some_and(is_here);
         let base = url.as_str().trim_end_matches('/').to_owned();
-        // Neither fails for a URL with a host.
+        // Neither call can fail for a URL with a host.
         let _ = url.set_username("").and_then(|()| url.set_password(None));
         Ok(Self { base, shown: url.as_str().trim_end_matches('/').to_owned(), is_here })
     }
 }
 
-/// Whether a URL's host is the machine that asks.
+/// Returns true if a URL's host refers to the local host.
 fn is_here(host: &str) -> bool {
     match host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
         Ok(address) => address.to_canonical().is_loopback() || address.is_unspecified(),

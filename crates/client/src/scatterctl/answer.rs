@@ -1,5 +1,7 @@
-//! Whose answer an answer is. On the way to a server there may be proxies, balancers and portals, and somebody else may listen
-//! at its address: a status alone says nothing about a key.
+//! Checks that an HTTP response comes from Scatter, and maps errors to exit codes.
+//!
+//! A proxy, load balancer, captive portal or unrelated server may respond instead. The status code alone therefore says
+//! nothing about a key.
 
 use crate::remote::{Effect, Server, header};
 use crate::{Exit, Failure};
@@ -8,19 +10,19 @@ use reqwest::StatusCode;
 use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderMap, LOCATION, SERVER};
 use serde::Deserialize;
 
-/// The media type of a refusal.
+/// The media type of error responses.
 const PROBLEM: &str = "application/problem+json";
 
-/// How the type of every refusal begins.
+/// The prefix of every Scatter problem type.
 const TYPES: &str = "urn:scatter:problem:";
 
-/// How the type of a refusal ends for a path that the server does not have.
+/// The problem type, without the prefix, for an unknown route.
 const UNKNOWN_PATH: &str = "unknown-path";
 
-/// What the names of the headers begin with that every answered request for a key has.
+/// The prefix of the headers that every successful key request returns.
 const OWN_HEADERS: &str = "scatter-";
 
-/// A whole answer.
+/// A fully received HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
@@ -28,7 +30,7 @@ pub(crate) struct Answer {
     pub(crate) body: Bytes,
 }
 
-/// The members of a problem document that matter here.
+/// The fields of a problem document that `scatterctl` uses.
 #[derive(Deserialize, Default)]
 #[serde(default)]
 pub(crate) struct Problem {
@@ -39,7 +41,7 @@ pub(crate) struct Problem {
     outcome: Option<String>,
 }
 
-/// Whether the head of an answer is one that the server gives.
+/// Returns true if the status and headers match a response from this kind of Scatter server.
 pub(crate) fn is_own(server: Server, status: StatusCode, headers: &HeaderMap) -> bool {
     let known = headers.keys().any(|name| name.as_str().starts_with(OWN_HEADERS));
     match (server, status) {
@@ -50,22 +52,22 @@ pub(crate) fn is_own(server: Server, status: StatusCode, headers: &HeaderMap) ->
     }
 }
 
-/// Whether it is the head of a page of keys.
+/// Returns true if the status and headers match a scan page.
 pub(crate) fn is_page(status: StatusCode, headers: &HeaderMap) -> bool {
     status == StatusCode::OK && headers.contains_key("scatter-group") && media_type(headers) == Some("application/json")
 }
 
-/// What the body is encoded as, if it is not as the server wrote it.
+/// Returns the body's `Content-Encoding`, unless it is `identity`.
 pub(crate) fn encoding(headers: &HeaderMap) -> Option<&str> {
     header(headers, &CONTENT_ENCODING).filter(|encoding| !encoding.eq_ignore_ascii_case("identity"))
 }
 
-/// The version in an `ETag`. A proxy may have made the tag a weak one.
+/// Parses the version from the `ETag`. Weak tags are accepted, because a proxy may weaken the tag.
 pub(crate) fn version(headers: &HeaderMap) -> Option<u64> {
     header(headers, &ETAG)?.trim_start_matches("W/").trim_matches('"').parse().ok()
 }
 
-/// The answer of somebody else: its status, and what it says of itself.
+/// Describes a response that is not from Scatter by its status, redirect target or media type, and `Server` header.
 pub(crate) fn description(status: StatusCode, headers: &HeaderMap) -> String {
     let mut text = status.as_u16().to_string();
     match header(headers, &LOCATION).filter(|_| status.is_redirection()) {
@@ -76,14 +78,14 @@ pub(crate) fn description(status: StatusCode, headers: &HeaderMap) -> String {
     text
 }
 
-/// What the answer of somebody else means.
+/// Returns the exit code for a response that is not from Scatter.
 pub(crate) fn foreign_exit(status: StatusCode, effect: Effect) -> Exit {
     match (status, effect) {
-        // Who wants to know first who asks has passed nothing on.
+        // A proxy that demands authentication has not forwarded the request.
         (StatusCode::PROXY_AUTHENTICATION_REQUIRED | StatusCode::NETWORK_AUTHENTICATION_REQUIRED, _) => {
             Exit::Unavailable
         }
-        // It may have been passed on, and the server's own answer lost or replaced.
+        // The write may have been forwarded, and Scatter's response lost or replaced.
         (_, Effect::Writes) => Exit::Unknown,
         (
             StatusCode::TOO_MANY_REQUESTS
@@ -97,12 +99,12 @@ pub(crate) fn foreign_exit(status: StatusCode, effect: Effect) -> Exit {
 }
 
 impl Problem {
-    /// The problem that a refusal's body tells, if it is the server's own.
+    /// Parses an error body. Returns `None` unless it is a Scatter problem document.
     pub(crate) fn read(body: &[u8]) -> Option<Self> {
         serde_json::from_slice(body).ok().filter(|problem: &Self| problem.kind.starts_with(TYPES))
     }
 
-    /// The server has no such path: it is another of Scatter's programs.
+    /// Returns true if the server lacks the route, which suggests that it is a different Scatter program.
     pub(crate) fn is_unknown_path(&self) -> bool {
         self.kind.strip_prefix(TYPES) == Some(UNKNOWN_PATH)
     }
@@ -139,7 +141,7 @@ impl Problem {
     }
 }
 
-/// The type of a body, without its parameters.
+/// Returns the `Content-Type` without its parameters.
 fn media_type(headers: &HeaderMap) -> Option<&str> {
     header(headers, &CONTENT_TYPE)?.split(';').next().map(str::trim)
 }

@@ -1,4 +1,4 @@
-//! The command line's shape.
+//! The clap definitions of the commands and their arguments. Doc comments in this module become `--help` texts.
 
 use crate::address::Address;
 use crate::remote::{Remote, Server};
@@ -21,13 +21,13 @@ Exit codes:
   7  the order conflicts with how the group is at the moment; nothing was done
   8  the caller is not known, or may not; nothing was done";
 
-/// Reads and writes keys, shows the ring and gives orders to its groups.
+/// Reads and writes keys, and inspects and administers a Scatter cluster.
 #[derive(Parser, Debug)]
 #[command(name = "scatterctl", version, after_help = EXIT_CODES, max_term_width = 100)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) connections: Connections,
-    /// How to write what is found
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table, global = true,
         help_heading = "Options of every command")]
     pub(crate) output: Format,
@@ -35,17 +35,17 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
 }
 
-/// Whom to ask.
+/// The global options for connecting to servers.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Options of every command")]
 pub(crate) struct Connections {
-    /// The gateway (or a node), for data [default: $SCATTER_GATEWAY or http://127.0.0.1:8080]
+    /// Gateway or node for data commands [default: $SCATTER_GATEWAY or http://127.0.0.1:8080]
     #[arg(long, value_name = "URL", global = true)]
     gateway: Option<String>,
-    /// The admin program, for the ring [default: $SCATTER_ADMIN or http://127.0.0.1:8081]
+    /// Admin server for cluster commands [default: $SCATTER_ADMIN or http://127.0.0.1:8081]
     #[arg(long, value_name = "URL", global = true)]
     admin: Option<String>,
-    /// How long a request may take, such as 500ms, 5s or 2m [default: 5s, for orders 90s]
+    /// Request timeout, such as 500ms, 5s or 2m [default: 5s, or 90s for admin operations]
     #[arg(long, value_name = "TIME", value_parser = duration, global = true)]
     timeout: Option<Duration>,
     #[command(flatten)]
@@ -61,18 +61,19 @@ impl Connections {
         self.remote(Server::Admin)
     }
 
-    /// The admin program for a command that asks again and again: what `--timeout` says is for all of it, and returned.
+    /// Returns an admin client with default timeouts, and the value of `--timeout`. Commands that poll apply that value
+    /// to the whole command.
     pub(crate) fn admin_for_long(&self) -> Result<(Remote, Option<Duration>), Failure> {
         let each = Self { timeout: None, ..self.clone() };
         Ok((each.admin()?, self.timeout))
     }
 
-    /// What a command line for the same admin program begins with.
+    /// Returns the start of a suggested command that uses the same admin server.
     pub(crate) fn same_admin(&self) -> String {
         self.admin.as_ref().map_or_else(|| "scatterctl".to_owned(), |url| format!("scatterctl --admin {url}"))
     }
 
-    /// The place of a server, if a flag or a variable says it.
+    /// Returns a server's URL if a flag or an environment variable sets it.
     pub(crate) fn url(&self, server: Server) -> Option<String> {
         let flag = if server == Server::Gateway { &self.gateway } else { &self.admin };
         flag.clone().or_else(|| std::env::var(server.variable()).ok())
@@ -92,80 +93,80 @@ impl Connections {
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Format {
-    /// For people
+    /// Human-readable text
     Table,
-    /// For programs
+    /// Machine-readable JSON
     Json,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Sets a key
+    /// Sets the value of a key
     Put(Put),
-    /// Reads a key; its bytes go to standard output as they are
+    /// Writes the raw value of a key to standard output
     Get(Get),
-    /// Removes a key, or all that begin with --prefix
+    /// Deletes a key, or all keys that start with --prefix
     Delete(Delete),
     /// Lists keys
     Scan(Scan),
-    /// Writes keys with their values as JSON lines
+    /// Exports keys and values as JSON lines
     Export(Export),
-    /// Sets the keys that an export has written
+    /// Imports keys and values from an export
     Import(Import),
-    /// Shows the ring and what is wrong with it
+    /// Shows the ring's groups and any problems
     Ring(Ring),
-    /// Shows all groups, or one with its replicas
+    /// Shows all groups, or one group with its replicas
     Groups(Groups),
     /// Shows all nodes
     Nodes(Nodes),
-    /// Shows where a key lies
+    /// Shows the ring position of a key and the group that owns it
     Lookup(Lookup),
-    /// Gives the upper part of a group's range to a new group
+    /// Splits a group, moving the upper part of its range to a new group
     Split(Split),
-    /// Has a group take over all that its neighbour has
+    /// Merges a neighbouring group into a group
     Merge(Merge),
     /// Moves the boundary between a group and its neighbour
     Repartition(Repartition),
     /// Moves a group's replicas from some nodes to others, and shows the progress
     Migrate(Migrate),
-    /// Empties a node: what it leads goes to others at once, its replicas as there is room elsewhere
+    /// Drains a node: transfers its leaderships immediately, and moves its replicas as capacity allows
     Drain(Drain),
-    /// Takes a drain back
+    /// Cancels the drain of a node
     Undrain(NodeOrder),
-    /// Takes a node that is dead or empty out of every group
+    /// Removes a dead or drained node from all groups
     RemoveNode(NodeOrder),
-    /// Has a group that has lost its majority for good go on with its survivors: what only the others had is lost
+    /// Recovers a group that has permanently lost its majority; writes that no survivor has are lost
     Recover(Recover),
-    /// Shows what was ordered and seen lately, and what came of it
+    /// Shows recent admin and automatic operations with their results
     Operations,
-    /// Says what is wrong with the cluster, why it matters, and what to do; ends with 1 if anything is
+    /// Diagnoses cluster problems and suggests fixes; exits with 1 if there are problems
     Doctor,
-    /// Adds members to a group and removes others, in one step
+    /// Adds and removes members of a group in one step
     Members(Members),
-    /// Hands a group's leadership to another member
+    /// Transfers a group's leadership to another member
     TransferLeader(TransferLeader),
-    /// Keeps a token for the gateway and the admin program; reads it from standard input, unless --token-file names it
+    /// Saves a token for the gateway and the admin server, read from --token-file or standard input
     Login,
-    /// Forgets the tokens that were kept
+    /// Deletes all saved tokens
     Logout,
-    /// Makes tokens, and checks and explains the auth file
+    /// Creates tokens, and validates and explains the auth file
     #[command(subcommand)]
     Auth(AuthCommand),
-    /// Makes, signs, revokes and shows certificates
+    /// Creates, signs, revokes and shows certificates
     #[command(subcommand)]
     Certs(CertsCommand),
-    /// Measures reads and writes in a closed loop
+    /// Runs a closed-loop benchmark of reads and writes
     Bench(Bench),
-    /// Runs a cluster on this machine until Ctrl-C: nodes, a gateway and the admin page
+    /// Runs a local cluster with nodes, a gateway and the admin page until Ctrl-C
     Dev(Dev),
     /// Writes a completion script for a shell
     Completions {
-        /// Which shell
+        /// The shell to generate completions for
         shell: clap_complete::Shell,
     },
-    /// Writes the manual pages into a folder
+    /// Writes the man pages into a directory
     Manual {
-        /// Which folder
+        /// The output directory
         folder: PathBuf,
     },
 }
@@ -174,53 +175,53 @@ pub(crate) enum Command {
 pub(crate) struct Put {
     /// The key: 1 to 4096 bytes
     pub(crate) key: OsString,
-    /// The value; without it and --file it is read from standard input
+    /// The value [default: read from --file or standard input]
     #[arg(conflicts_with = "file")]
     pub(crate) value: Option<OsString>,
     /// Reads the value from this file; - is standard input
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
-    /// How long the value lives, such as 30s, 2h30m or 1d
+    /// Time to live, such as 30s, 2h30m or 1d
     #[arg(long, value_name = "TIME", value_parser = time_to_live)]
     pub(crate) ttl: Option<Duration>,
-    /// Only if the key has exactly this version
+    /// Writes only if the key has this version
     #[arg(long, value_name = "VERSION", conflicts_with = "create")]
     pub(crate) if_version: Option<u64>,
-    /// Only if the key does not exist
+    /// Writes only if the key does not exist
     #[arg(long)]
     pub(crate) create: bool,
-    /// Makes the write safe to repeat from anywhere under the same text
+    /// Makes the write safe to retry from any client that uses the same idempotency key
     #[arg(long, value_name = "TEXT")]
     pub(crate) idempotency_key: Option<String>,
-    /// Tells where the time went
+    /// Shows a latency breakdown of the request
     #[arg(long)]
     pub(crate) trace: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Get {
-    /// The key
+    /// The key to read
     pub(crate) key: OsString,
     #[command(flatten)]
     pub(crate) freshness: Freshness,
-    /// Tells where the time went
+    /// Shows a latency breakdown of the request
     #[arg(long)]
     pub(crate) trace: bool,
 }
 
-/// How fresh a read must be.
+/// The consistency options of a read.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Freshness {
-    /// How fresh the answer must be
+    /// Consistency level of the read
     #[arg(long, value_enum, default_value_t = Consistency::Linearizable)]
     consistency: Consistency,
-    /// For bounded reads: how old the answer may be
+    /// Maximum staleness, for --consistency bounded
     #[arg(long, value_name = "TIME", value_parser = duration, required_if_eq("consistency", "bounded"))]
     max_staleness: Option<Duration>,
 }
 
 impl Freshness {
-    /// The parameters that ask for it.
+    /// Returns the query parameters for these options.
     pub(crate) fn query(self) -> Vec<(&'static str, String)> {
         let staleness = ("max_staleness", format!("{}ms", self.max_staleness.unwrap_or_default().as_millis()));
         match self.consistency {
@@ -233,27 +234,27 @@ impl Freshness {
 
 #[derive(Args, Debug)]
 pub(crate) struct Scan {
-    /// Only keys that begin so. With a slash in it they come in order; without, all keys are looked through
+    /// Key prefix. If it contains a slash, keys are listed in order; otherwise the whole ring is scanned
     pub(crate) prefix: Option<OsString>,
-    /// Only keys of this one's partition, from it on
+    /// Lists keys from this key (inclusive), within its partition
     #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
     pub(crate) start: Option<OsString>,
-    /// Only keys of this one's partition, below it
+    /// Lists keys up to this key (exclusive), within its partition
     #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
     pub(crate) end: Option<OsString>,
-    /// The last key first
+    /// Lists keys in reverse order
     #[arg(long)]
     pub(crate) reverse: bool,
-    /// Leaves values out
+    /// Omits values
     #[arg(long)]
     pub(crate) keys_only: bool,
-    /// At most so many keys
+    /// Maximum number of keys
     #[arg(long, value_name = "KEYS", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) limit: u64,
-    /// All keys, however many
+    /// Lists all matching keys, without a limit
     #[arg(long, conflicts_with = "limit")]
     pub(crate) all: bool,
-    /// Goes on where the same scan ended before
+    /// Continues the same scan from the cursor that it printed
     #[arg(long)]
     pub(crate) cursor: Option<String>,
     #[command(flatten)]
@@ -262,12 +263,12 @@ pub(crate) struct Scan {
 
 #[derive(Args, Debug)]
 pub(crate) struct Export {
-    /// Only keys that begin so
+    /// Exports only keys with this prefix
     pub(crate) prefix: Option<OsString>,
-    /// Writes into this file, which is there only once it is whole [default: standard output]
+    /// Output file, which appears only when the export is complete [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
-    /// Goes on with an export into this file that broke off
+    /// Resumes an interrupted export to --file
     #[arg(long, requires = "file")]
     pub(crate) resume: bool,
     #[command(flatten)]
@@ -276,71 +277,72 @@ pub(crate) struct Export {
 
 #[derive(Args, Debug)]
 pub(crate) struct Import {
-    /// JSON lines, each with key and value and perhaps ttl_ms; all are checked before one is written [default: standard input]
+    /// File of JSON lines with key, value and optional ttl_ms; a file is validated before the first write [default:
+    /// standard input]
     pub(crate) file: Option<PathBuf>,
-    /// Leaves keys that exist as they are
+    /// Skips keys that already exist
     #[arg(long)]
     pub(crate) create: bool,
     /// Accepts an export without its last line, such as one that was filtered or split
     #[arg(long)]
     pub(crate) allow_incomplete: bool,
-    /// Goes on with an import of this file that broke off
+    /// Resumes an interrupted import of the same file
     #[arg(long, requires = "file")]
     pub(crate) resume: bool,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Consistency {
-    /// Sees every write that was acknowledged before
+    /// Sees every write acknowledged before the read
     Linearizable,
-    /// Sees every write acknowledged longer ago than --max-staleness
+    /// Sees every write acknowledged more than --max-staleness ago
     Bounded,
-    /// Whatever the nearest replica has
+    /// Reads any replica's local state, however stale
     Any,
 }
 
 #[derive(Args, Debug)]
 #[command(group = clap::ArgGroup::new("which").required(true).args(["key", "prefix"]))]
 pub(crate) struct Delete {
-    /// The key
+    /// The key to delete
     pub(crate) key: Option<OsString>,
-    /// All keys that begin so, one by one; tells how many they are, and asks
+    /// Deletes all keys with this prefix one by one, after showing their number and asking for confirmation
     #[arg(long, conflicts_with_all = ["if_version", "idempotency_key"])]
     pub(crate) prefix: Option<OsString>,
-    /// Does not ask
+    /// Skips the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
-    /// Only if the key has exactly this version
+    /// Deletes only if the key has this version
     #[arg(long, value_name = "VERSION")]
     pub(crate) if_version: Option<u64>,
-    /// Makes the delete safe to repeat from anywhere under the same text
+    /// Makes the delete safe to retry from any client that uses the same idempotency key
     #[arg(long, value_name = "TEXT")]
     pub(crate) idempotency_key: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Ring {
-    /// Ends with exit code 1 if anything is wrong, other than ports that are unprotected
+    /// Exits with 1 if there is any problem other than unprotected ports
     #[arg(long)]
     pub(crate) check: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Groups {
-    /// One group's id
+    /// ID of the group to show in detail
     pub(crate) group: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Lookup {
-    /// The key
+    /// The key to look up
     pub(crate) key: OsString,
 }
 
 #[derive(Args, Debug)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["add", "remove"]))]
 pub(crate) struct Members {
-    /// The group's id
+    /// ID of the group
     pub(crate) group: String,
     /// A node to add; may be repeated
     #[arg(long, value_name = "NODE")]
@@ -348,27 +350,27 @@ pub(crate) struct Members {
     /// A node to remove; may be repeated
     #[arg(long, value_name = "NODE")]
     pub(crate) remove: Vec<String>,
-    /// Only if the group's configuration has this version
+    /// Proceeds only if the group has this configuration version
     #[arg(long, value_name = "VERSION")]
     pub(crate) configuration_version: Option<u64>,
     /// Only shows what would be done
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Does not ask
+    /// Skips the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
 
-/// What every order that reshapes the ring takes.
+/// The options that split, merge and repartition share.
 #[derive(Args, Debug)]
 pub(crate) struct Order {
-    /// Only if the group's range has this version
+    /// Proceeds only if the group has this range version
     #[arg(long, value_name = "VERSION")]
     pub(crate) range_version: Option<u64>,
     /// Only shows what would be done
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Does not ask
+    /// Skips the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
@@ -376,25 +378,25 @@ pub(crate) struct Order {
 /// A position on the ring.
 #[derive(Args, Debug)]
 pub(crate) struct Place {
-    /// The position, in hexadecimal
+    /// Ring position of the new boundary, in hexadecimal
     #[arg(long, visible_alias = "boundary", value_name = "HEX", conflicts_with = "key")]
     pub(crate) at: Option<String>,
-    /// The position of this key
+    /// Places the new boundary at the position of this key
     #[arg(long)]
     pub(crate) key: Option<OsString>,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Side {
-    /// The group whose range begins where this one's ends
+    /// The next group on the ring
     Successor,
-    /// The group whose range ends where this one's begins
+    /// The previous group on the ring
     Predecessor,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Split {
-    /// The group's id
+    /// ID of the group
     pub(crate) group: String,
     #[command(flatten)]
     pub(crate) place: Place,
@@ -404,9 +406,9 @@ pub(crate) struct Split {
 
 #[derive(Args, Debug)]
 pub(crate) struct Merge {
-    /// The id of the group that takes over
+    /// ID of the target group, which remains after the merge
     pub(crate) group: String,
-    /// Which neighbour ends [default: successor]
+    /// The neighbour to merge into the group [default: successor]
     #[arg(long, value_enum)]
     pub(crate) side: Option<Side>,
     #[command(flatten)]
@@ -416,7 +418,7 @@ pub(crate) struct Merge {
 #[derive(Args, Debug)]
 #[command(group = clap::ArgGroup::new("where").required(true).args(["at", "key"]))]
 pub(crate) struct Repartition {
-    /// The group's id
+    /// ID of the group
     pub(crate) group: String,
     #[command(flatten)]
     pub(crate) place: Place,
@@ -430,33 +432,33 @@ pub(crate) struct Repartition {
 #[derive(Args, Debug)]
 #[command(group = clap::ArgGroup::new("move").required(true).multiple(true).args(["add", "remove"]))]
 pub(crate) struct Migrate {
-    /// The group's id
+    /// ID of the group
     pub(crate) group: String,
-    /// A node to move to; may be repeated
+    /// A node that receives a replica; may be repeated
     #[arg(long, value_name = "NODE")]
     pub(crate) add: Vec<String>,
-    /// A node to move away from; may be repeated
+    /// A node that gives up its replica; may be repeated
     #[arg(long, value_name = "NODE")]
     pub(crate) remove: Vec<String>,
-    /// Only if the group's configuration has this version
+    /// Proceeds only if the group has this configuration version
     #[arg(long, value_name = "VERSION")]
     pub(crate) configuration_version: Option<u64>,
     /// Only shows what would be done
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Does not ask
+    /// Skips the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct NodeOrder {
-    /// The node's id
+    /// ID of the node
     pub(crate) node: String,
     /// Only shows what would be done
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Does not ask
+    /// Skips the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
@@ -464,27 +466,27 @@ pub(crate) struct NodeOrder {
 #[derive(Args, Debug)]
 #[command(group = clap::ArgGroup::new("whom").required(true).args(["node", "pods"]))]
 pub(crate) struct Drain {
-    /// The node's id
+    /// ID of the node
     pub(crate) node: Option<String>,
-    /// Only until the node is started again
+    /// Ends the drain when the node restarts
     #[arg(long)]
     pub(crate) until_restart: bool,
-    /// All nodes on hosts called NAME-i from i = --keep on, until they are started again; does not ask
+    /// Drains the nodes on all pods NAME-i with i >= --keep until they restart, without confirmation
     #[arg(long, value_name = "NAME", requires = "keep")]
     pub(crate) pods: Option<String>,
-    /// How many of the --pods stay
+    /// Number of pods to keep
     #[arg(long, value_name = "N", requires = "pods", conflicts_with = "node")]
     pub(crate) keep: Option<u64>,
-    /// Waits until they are empty, at most for --timeout [default: 10m]
+    /// Waits until the nodes are drained, for at most --timeout [default: 10m]
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) wait: bool,
-    /// Ends well, with a warning, if nobody answers
+    /// Succeeds with a warning if the cluster is unreachable
     #[arg(long, requires = "pods", conflicts_with = "node")]
     pub(crate) if_reachable: bool,
     /// Only shows what would be done
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Does not ask
+    /// Skips the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
@@ -496,24 +498,24 @@ pub(crate) struct Nodes {
     pub(crate) load: bool,
 }
 
-/// The most nodes on one machine, so that their ports do not meet those of others.
+/// The maximum number of nodes in a local cluster, which keeps the peer and HTTP port ranges apart.
 pub(crate) const MOST_NODES: u16 = 99;
 
 #[derive(Args, Debug)]
 pub(crate) struct Dev {
-    /// How many nodes [default: as many as --data has, or 3]
+    /// Number of nodes [default: the number found in --data, or 3]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_NODES)))]
     pub(crate) nodes: Option<u16>,
-    /// Where data, logs and pids go; the next run finds the data there
+    /// Directory for data, logs and PID files; the next run reuses the data
     #[arg(long, value_name = "FOLDER", default_value = "data")]
     pub(crate) data: PathBuf,
-    /// Added to every port, for a second cluster beside the first
+    /// Offset added to every port, for running a second cluster
     #[arg(long, value_name = "OFFSET", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=50_000))]
     pub(crate) ports: u16,
-    /// Turns TLS and callers on, with certificates and tokens that it makes in FOLDER/security
+    /// Enables TLS and authentication, with certificates and tokens generated in DIR/security
     #[arg(long)]
     pub(crate) secure: bool,
-    /// Runs this node alone, in the foreground: to start one again that has ended
+    /// Runs only this node in the foreground, to restart a node that has exited
     #[arg(long, value_name = "NUMBER", conflicts_with = "nodes", value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_NODES)))]
     pub(crate) only: Option<u16>,
     /// Adds this many nodes to the cluster that runs on --data, and returns when they are ready
@@ -524,27 +526,27 @@ pub(crate) struct Dev {
 
 #[derive(Args, Debug)]
 pub(crate) struct Recover {
-    /// The group's id
+    /// ID of the group
     pub(crate) group: String,
-    /// A node that is left; all of them must be named, or none for all voters that answer
+    /// A surviving node; repeat for every survivor [default: all reachable voters]
     #[arg(long)]
     pub(crate) survivor: Vec<String>,
-    /// Says that you know that acknowledged writes may be lost
+    /// Confirms that acknowledged writes may be lost
     #[arg(long = "unsafe")]
     pub(crate) is_unsafe: bool,
     /// Only shows what would be done, and what may be lost
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Does not ask
+    /// Skips the confirmation prompt
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct TransferLeader {
-    /// The group's id
+    /// ID of the group
     pub(crate) group: String,
-    /// The member that is to lead; without it the leader chooses
+    /// The new leader [default: chosen by the current leader]
     #[arg(long, value_name = "NODE")]
     pub(crate) to: Option<String>,
     /// Only shows what would be done
@@ -554,7 +556,7 @@ pub(crate) struct TransferLeader {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Bench {
-    /// Requests under way at any time
+    /// Number of concurrent requests
     #[arg(short, long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(crate) concurrency: u32,
     /// How long to measure
@@ -563,19 +565,19 @@ pub(crate) struct Bench {
     /// How long to run before measuring
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1s")]
     pub(crate) warm_up: Duration,
-    /// What share of the requests are reads, in percent
+    /// Percentage of requests that are reads
     #[arg(short, long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) reads: u8,
-    /// How many keys, all under --prefix; they stay afterwards
+    /// Number of distinct keys under --prefix; the keys are not deleted afterwards
     #[arg(short, long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub(crate) keys: u64,
-    /// Bytes of a value
+    /// Size of each value in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=8_388_608))]
     pub(crate) value_bytes: u32,
-    /// What the keys begin with
+    /// Prefix of the keys
     #[arg(long, default_value = "scatterctl-bench-")]
     pub(crate) prefix: String,
-    /// Talks to the nodes' peer ports instead of the gateway, through these addresses
+    /// Bypasses the gateway and uses the native protocol, with these peer addresses as seeds
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) native: Vec<String>,
     /// The cluster's name, for --native
@@ -583,25 +585,25 @@ pub(crate) struct Bench {
     pub(crate) cluster: String,
 }
 
-/// How long a program may be told to wait.
+/// The maximum duration other than a time to live: about 49 days.
 const LONGEST_MS: u64 = u32::MAX as u64;
 
-/// The longest time that a value may be told to live, as the data API has it: a hundred years.
+/// The maximum time to live that the data API accepts: 100 years.
 pub(crate) const LONGEST_TTL_MS: u64 = 36_500 * 86_400_000;
 
-/// Reads `500ms`, `5s`, `2m`, `1h`, `1d`, `1w`, or several of them: `2h30m`.
+/// Parses a duration such as `500ms`, `5s`, `2m`, `1h`, `1d`, `1w` or `2h30m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let ms = milliseconds(text)?.filter(|ms| (1..=LONGEST_MS).contains(ms));
     ms.map(Duration::from_millis).ok_or_else(|| "a time is at least 1ms and at most 49 days".to_owned())
 }
 
-/// The same for how long a value lives.
+/// Parses a time to live, which has the syntax of [`duration`] and a higher limit.
 pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
     let ms = milliseconds(text)?.filter(|ms| (1..=LONGEST_TTL_MS).contains(ms));
     ms.map(Duration::from_millis).ok_or_else(|| "a value lives for at least 1ms and at most 36500d".to_owned())
 }
 
-/// The sum of all that is named; `None` if it is too much for a number.
+/// Parses a duration into milliseconds. Returns `Ok(None)` on overflow.
 fn milliseconds(text: &str) -> Result<Option<u64>, String> {
     let wrong = || {
         "a time is whole numbers with the units ms, s, m, h, d or w, the largest first: 500ms, 30s, 2h30m, 1d"
@@ -624,7 +626,7 @@ fn milliseconds(text: &str) -> Result<Option<u64>, String> {
         if digits == 0 || unit_ms >= last {
             return Err(wrong());
         }
-        // Only digits are left, so what does not parse is too large a number.
+        // `number` contains only digits, so a parse error means overflow.
         let part = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_ms));
         sum = sum.zip(part).and_then(|(sum, part)| sum.checked_add(part));
         (rest, last) = (&behind[letters..], unit_ms);

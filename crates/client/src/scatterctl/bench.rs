@@ -1,4 +1,4 @@
-//! A closed loop: so many workers, each with one request under way, for so long.
+//! `scatterctl bench`: a closed-loop benchmark in which each worker has one request in flight.
 
 use crate::arguments::{Bench, Connections};
 use crate::output::{Output, talk};
@@ -18,27 +18,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Latencies are kept to three digits, up to two minutes.
+/// Histograms record latencies of up to two minutes, with three significant digits.
 const HIGHEST_MICROS: u64 = 120_000_000;
 const DIGITS: u8 = 3;
 
 const PERCENTILES: [(&str, f64); 5] = [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.9), ("p99.99", 99.99)];
 
-/// Whom the workers ask.
+/// The client through which workers send requests.
 #[derive(Clone)]
 enum Target {
     Http(Remote),
     Native(Client),
 }
 
-/// What is counted while the loop runs, for the progress bar.
+/// Live counters for the progress bar.
 #[derive(Default)]
 struct Progress {
     done: AtomicU64,
     failed: AtomicU64,
 }
 
-/// What one worker measured.
+/// The measurements of one worker, or their sum over all workers.
 struct Measured {
     reads: Histogram<u64>,
     writes: Histogram<u64>,
@@ -78,7 +78,7 @@ pub(crate) async fn bench(connections: &Connections, output: &Output, bench: Ben
 async fn target(connections: &Connections, bench: &Bench) -> Result<Target, Failure> {
     if bench.native.is_empty() {
         let remote = connections.gateway()?;
-        // Nobody wants to wait for the end to hear that there is no gateway.
+        // Probe the gateway first, so that a wrong address fails immediately.
         match remote.send(remote.data(Method::GET, OsStr::new(&format!("{}0", bench.prefix)))?, Effect::Reads).await {
             Err(failure) if failure.exit != Exit::NotFound => return Err(failure),
             Ok(_) | Err(_) => return Ok(Target::Http(remote)),
@@ -130,7 +130,7 @@ impl Worker {
                     progress.failed.fetch_add(1, Ordering::Relaxed);
                     measured.failed += u64::from(counts);
                     measured.last_failure = Some(text);
-                    // A server that refuses at once is not to be asked in a tight loop.
+                    // Avoid a busy loop if the server rejects requests immediately.
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             }
@@ -165,7 +165,7 @@ impl Worker {
             request = request.body(body);
         }
         match remote.send(request, effect).await {
-            // A key that nobody wrote yet is an answer like any other.
+            // Reading a key that does not exist yet counts as a success.
             Err(failure) if failure.exit != Exit::NotFound => Err(failure.text),
             Ok(_) | Err(_) => Ok(()),
         }

@@ -1,4 +1,4 @@
-//! put, get, delete.
+//! `scatterctl put`, `get` and `delete`.
 
 use crate::answer::{Answer, version};
 use crate::arguments::{Delete, Get, Put};
@@ -15,7 +15,8 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// The most bytes of a value that are read before the server is asked: its own limit is lower and names its setting.
+/// The maximum size of a value read from a file or standard input. The server enforces its own lower limit, with an
+/// error that names the setting.
 const MOST_VALUE_BYTES: u64 = 64 << 20;
 
 pub(crate) async fn put(remote: &Remote, output: &Output, put: Put) -> Result<(), Failure> {
@@ -52,7 +53,7 @@ pub(crate) async fn put(remote: &Remote, output: &Output, put: Put) -> Result<()
     Ok(())
 }
 
-/// Tells a person where the time went; programs have read it in the document.
+/// Prints the latency breakdown to standard error, unless the JSON output already contains it.
 fn talk_of(told: Option<Told>, output: &Output) {
     if let Some(told) = told.filter(|_| !output.is_json()) {
         crate::output::talk(told.text().trim_end());
@@ -105,7 +106,7 @@ pub(crate) async fn get(remote: &Remote, output: &Output, get: Get) -> Result<()
     });
     match std::str::from_utf8(&value) {
         Ok(text) => document["value"] = text.into(),
-        // JSON has no bytes.
+        // JSON strings cannot hold arbitrary bytes.
         Err(_) => document["value_hex"] = value.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into(),
     }
     if let Some(told) = told {

@@ -1,8 +1,8 @@
-//! A cluster on this machine: nodes, a gateway and the admin program, each a process of its own on 127.0.0.1.
+//! `scatterctl dev`: runs nodes, a gateway and the admin server as separate processes on 127.0.0.1.
 //!
-//! Node i listens on 7000+i for peers and on 7100+i for HTTP, the gateway on 8080, the admin program on 8081. Data, logs and pids are in
-//! one folder; the next run finds the data again. A process that ends is reported, not restarted. Settings come from the environment, as
-//! always.
+//! Node i listens on port 7000+i for peers and on 7100+i for HTTP. The gateway uses port 8080 and the admin
+//! server 8081. Data, logs and PID files are in one directory, which the next run reuses. A process that exits is
+//! reported but not restarted. The processes inherit settings from the environment.
 
 mod folder;
 mod grow;
@@ -22,15 +22,15 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
-/// How long the whole cluster may take to become ready, and all processes to end.
+/// The timeouts for the cluster to become ready and to stop.
 const READY_LIMIT: Duration = Duration::from_secs(120);
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 
-/// How often the processes are looked at, and how often a person hears what is waited for.
+/// The intervals for polling the processes and for printing progress.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
-/// How often to look for processes that somebody started again by hand.
+/// The polling interval when only manually restarted processes remain.
 const OTHERS_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> {
@@ -42,7 +42,7 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
         return grow::add(&folder, output, count).await;
     }
     let _lock = folder.lock()?;
-    // A request to an earlier run must not grow this one.
+    // Discard any `--add` request that is left over from an earlier run.
     grow::requested(&folder);
     let layout = Layout::settle(&folder, arguments.nodes, arguments.ports)?;
     if arguments.secure {
@@ -70,7 +70,7 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
     ended.and(stopped)
 }
 
-/// One node in the place of this process.
+/// Replaces this process with one node, using `exec`.
 fn run_alone(folder: &Folder, arguments: &Dev, number: u16) -> Result<(), Failure> {
     let layout = Layout::known(folder, arguments.ports)?;
     let name = layout::node_name(number);
@@ -87,7 +87,7 @@ fn run_alone(folder: &Folder, arguments: &Dev, number: u16) -> Result<(), Failur
     Err(Failure::from(command.exec()))
 }
 
-/// What ends the cluster: Ctrl-C, SIGTERM, a closed terminal.
+/// The signals that stop the cluster: SIGINT, SIGTERM and SIGHUP.
 struct Signals([Signal; 3]);
 
 impl Signals {
@@ -113,7 +113,7 @@ struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    /// Starts everything and looks after it until nothing is left running, which is a failure.
+    /// Starts and monitors all processes. Returns an error when none is left running.
     async fn serve(&mut self, output: &Output, arguments: &Dev) -> Result<(), Failure> {
         for member in &self.members {
             self.running.push(Running::start(self.folder, member)?);
@@ -155,7 +155,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Where everything is.
+    /// Prints the cluster's addresses and example commands.
     fn tell(&self, output: &Output, arguments: &Dev) -> Result<(), Failure> {
         let url = Member::url;
         let pid = |member: &Member| living(self.folder, &member.name);
@@ -224,7 +224,7 @@ impl Cluster<'_> {
             {
                 talk(&format!("cannot reply to `scatterctl dev --add`: {error}"));
             }
-            // None of this program's own may be left; nodes started again by hand may be.
+            // Manually restarted nodes may still be running after all child processes have exited.
             let is_over = self.running.is_empty()
                 && !self.members.iter().any(|member| living(self.folder, &member.name).is_some());
             if is_over {
@@ -234,11 +234,11 @@ impl Cluster<'_> {
         }
     }
 
-    /// Ends everything, also what was started again by hand.
+    /// Stops all processes, including manually restarted nodes.
     async fn stop(&mut self, signals: &mut Signals) -> Result<(), Failure> {
         let folder = self.folder;
         let alive = |cluster: &mut Self| -> Vec<String> {
-            // Who was waited for is no process any more.
+            // Reap the children that have exited.
             cluster.running.iter_mut().for_each(|running| drop(running.ended()));
             let names = cluster.members.iter().map(|member| &member.name);
             names.filter(|name| living(folder, name).is_some()).cloned().collect()
@@ -258,7 +258,7 @@ impl Cluster<'_> {
             }
             tokio::select! {
                 () = tokio::time::sleep(LOOK_EVERY) => {}
-                // A second SIGTERM ends the programs at once.
+                // A second SIGTERM makes the programs exit immediately.
                 () = signals.next() => end(&left, libc::SIGTERM),
             }
             left = alive(self);
@@ -273,7 +273,7 @@ impl Cluster<'_> {
     }
 }
 
-/// The command that starts a node of this cluster again.
+/// Returns the command that restarts a node of this cluster.
 fn again(arguments: &Dev, number: u16) -> String {
     let mut command = std::env::args().next().unwrap_or_else(|| "scatterctl".to_owned());
     command.push_str(&format!(" dev --only {number} --data {}", arguments.data.display()));

@@ -1,4 +1,4 @@
-//! What is wrong with the whole cluster, why it matters, and what to do next.
+//! `scatterctl doctor`: diagnoses cluster problems and suggests fixes.
 
 mod advice;
 mod load;
@@ -12,36 +12,36 @@ use advice::{Advice, advice};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many things of one kind are told to a person.
+/// The maximum number of problems of one kind in the text output.
 const MOST_TOLD: usize = 5;
 
-/// A disk is nearly full with less than this part of it free.
+/// A disk is nearly full if less than `1 / LOW_PART` of it is free.
 const LOW_PART: u64 = 10;
 
-/// By how much two clocks may differ before that is worth a word.
+/// The maximum clock skew between two nodes that is not reported.
 const MOST_APART_MS: i64 = 1000;
 
-/// How many voters a group should have where no node says it.
+/// The minimum number of voters per group, if no node reports its setting.
 const USUAL_VOTERS: u64 = 3;
 
 /// A node that starts or restarts can be unreachable for this long, DNS caches included.
 const START_MS: u64 = 60_000;
 
-/// The kinds of trouble that a starting node causes.
+/// The kinds of problem that a starting node can cause.
 const KINDS_OF_A_START: [&str; 7] =
     ["no_ring", "gap", "no_majority", "dead_node", "unreachable", "under_replicated", "silent_seed"];
 
-/// One kind of trouble, with all that has it.
+/// All problems of one kind, with the affected groups and nodes.
 #[derive(Default)]
 struct Finding {
     what: Vec<String>,
     groups: Vec<String>,
     nodes: Vec<String>,
-    /// How long the admin program has known the oldest case, if a starting node can be the cause.
+    /// The age of the oldest problem, if a starting node can cause this kind.
     age_ms: Option<u64>,
 }
 
-/// By kind.
+/// Findings, keyed by the kind of problem.
 #[derive(Default)]
 struct Findings(BTreeMap<String, Finding>);
 
@@ -60,7 +60,7 @@ impl Findings {
             .any(|finding| finding.groups.iter().any(|known| known == group))
     }
 
-    /// The gravest first.
+    /// Returns the findings with their advice, the most severe first.
     fn in_order(self) -> Vec<(Advice, String, Finding)> {
         let mut all: Vec<_> = self.0.into_iter().map(|(kind, finding)| (advice(&kind), kind, finding)).collect();
         all.sort_by_key(|(advice, _, _)| advice.rank);
@@ -86,7 +86,7 @@ pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result
     }
 }
 
-/// Looks at everything; then how much there was to look at, in words.
+/// Runs all checks. Returns a summary such as "3 nodes, 1 group".
 async fn examine(remote: &Remote, findings: &mut Findings, notes: &mut Findings) -> Result<String, Failure> {
     let ring = ask(remote, remote.question("/v1/ring"), "groups").await?;
     let nodes = ask(remote, remote.question("/v1/nodes"), "nodes").await?;
@@ -126,14 +126,14 @@ fn answers(node: &Value) -> bool {
     node["state"] != "dead" && node["state"] != "unreachable"
 }
 
-/// Describes the node that answers at the address of a silent one, if there is any.
+/// Returns a message if another node now responds at the address of the unreachable node `id`.
 fn successor(id: &str, nodes: &[Value]) -> Option<String> {
     let address = nodes.iter().find(|node| node["id"] == id)?["peer"].as_str()?;
     let other = nodes.iter().find(|node| node["id"] != id && node["peer"] == address && answers(node))?;
     Some(format!("node {id} is gone from {address}: node {} answers there now", cell(&other["id"])))
 }
 
-/// What the admin program itself finds wrong.
+/// Adds the problems that the admin server reports.
 fn problems(ring: &Value, nodes: &[Value], now_ms: Option<u64>, findings: &mut Findings) {
     let is_dead = |id: &str| nodes.iter().any(|node| node["id"] == id && node["state"] == "dead");
     for problem in list(ring, "problems") {
@@ -162,7 +162,7 @@ fn unready(nodes: &[Value], findings: &mut Findings) {
     }
 }
 
-/// What nodes wait for where there is no ring.
+/// Adds each node's reason why the cluster has no groups yet.
 fn waits(nodes: &[Value], findings: &mut Findings) {
     for node in nodes {
         if let (id, Some(problem)) = (cell(&node["id"]), node["problem"].as_str()) {
@@ -210,7 +210,7 @@ fn releases(nodes: &[Value], findings: &mut Findings) {
     }
 }
 
-/// Two clocks differ for sure if they do with all that the way of the answers may have taken off.
+/// Reports clock skew, but only if network delay cannot explain the difference.
 fn clocks(nodes: &[Value], findings: &mut Findings) {
     let read = |node: &Value| {
         let (ahead, within) = (node["clock"]["ahead_ms"].as_i64()?, node["clock"]["within_ms"].as_i64()?);
@@ -227,7 +227,7 @@ fn clocks(nodes: &[Value], findings: &mut Findings) {
     }
 }
 
-/// Groups with too few voters, for which there is no node either: of the others the admin program tells.
+/// Reports groups that have too few voters and no spare node. The admin server reports other under-replicated groups.
 fn sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings) {
     let wanted = nodes.iter().filter_map(|node| node["min_size"].as_u64()).max().unwrap_or(USUAL_VOTERS);
     for group in groups {
@@ -235,7 +235,7 @@ fn sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings) {
         let learners = members.iter().filter(|member| member["role"] == "learner").count();
         let voters = (members.len() - learners) as u64;
         let is_told = findings.has(&["under_replicated", "no_majority"], &id);
-        // Who learns will be a voter soon.
+        // Skip groups with a learner, which will soon become a voter.
         if voters < wanted && learners == 0 && !is_told {
             let text = format!("group {id} has {voters} of {wanted} voters, and there are no nodes for more");
             findings.add("below_target", text, Some(&id), None);
@@ -288,7 +288,7 @@ fn paragraphs(findings: &[(Advice, String, Finding)], scatterctl: &str) -> Strin
     text
 }
 
-/// The next step. For trouble that a starting node explains, the first step is to wait.
+/// Returns the suggested next step. If a starting node could explain the problem, the first step is to wait.
 fn next(advice: &Advice, finding: &Finding) -> String {
     let Some(age_ms) = finding.age_ms.filter(|age_ms| *age_ms < START_MS) else { return advice.next.to_owned() };
     format!(
@@ -302,7 +302,7 @@ fn distinct(ids: &[String]) -> BTreeSet<&String> {
     ids.iter().collect()
 }
 
-/// What to run next, about the first that has the trouble.
+/// Returns the suggested command for the first affected group or node.
 fn command(advice: &Advice, finding: &Finding, scatterctl: &str) -> String {
     let first = |ids: &[String]| ids.first().cloned().unwrap_or_default();
     let command = advice.command.replace("{group}", &first(&finding.groups)).replace("{node}", &first(&finding.nodes));
@@ -312,7 +312,7 @@ fn command(advice: &Advice, finding: &Finding, scatterctl: &str) -> String {
     }
 }
 
-/// The text with a capital letter and a full stop.
+/// Capitalises `text` and ends it with a full stop.
 fn sentence(text: &str) -> String {
     let mut letters = text.chars();
     let first: String = letters.next().into_iter().flat_map(char::to_uppercase).collect();

@@ -1,4 +1,4 @@
-//! Emptying nodes: one by its id, or those on the hosts of a set that is to become smaller.
+//! `scatterctl drain`: drains one node, or the nodes on the pods that a StatefulSet scale-down will remove.
 
 use crate::arguments::{Connections, Drain, NodeOrder};
 use crate::output::{Output, cell, talk};
@@ -9,38 +9,38 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long to wait for nodes to become empty, unless `--timeout` says so.
+/// The default timeout for `--wait`.
 const WAIT_LIMIT: Duration = Duration::from_secs(600);
 
-/// How long nobody must have answered before that is believed: a name server or a balancer may stumble.
+/// How long to retry before the cluster counts as unreachable, because DNS or a load balancer may fail briefly.
 const REACH_LIMIT: Duration = Duration::from_secs(15);
 
-/// How often the nodes are looked at.
+/// The interval between polls of the nodes' states.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// How many groups are named where a person is told of them.
+/// The maximum number of groups or hosts listed in a message.
 const MOST_NAMED: usize = 5;
 
 /// The variable in which the Helm chart passes the deployed number of `--pods`.
 const CURRENT_PODS: &str = "SCATTER_CURRENT_PODS";
 
-/// Which nodes are meant.
+/// Selects the nodes to drain.
 enum Whom {
     Node(String),
-    /// Those on hosts `name-i`, from one `i` on.
+    /// The nodes on the hosts `name-i` with `i >= from`.
     Pods {
         name: String,
         from: u64,
     },
 }
 
-/// A node that is to be emptied.
+/// A node to be drained.
 #[derive(Clone)]
 struct Leaving {
     id: String,
     host: String,
     state: String,
-    /// The groups that count it as a member.
+    /// The groups of which the node is a member.
     groups: Vec<String>,
 }
 
@@ -63,7 +63,7 @@ pub(crate) async fn drain(connections: &Connections, output: &Output, arguments:
     output.done(&done, "done: the node is empty")
 }
 
-/// The body of an order that the node's next start ends.
+/// Returns the request body for a drain that ends when the node restarts.
 fn until_restart() -> Value {
     json!({ "until_restart": true })
 }
@@ -107,15 +107,15 @@ fn current_pods() -> Result<Option<u64>, Failure> {
     text.parse().map(Some).map_err(invalid)
 }
 
-/// True if `--if-reachable` ignores this failure to list the nodes. They are listed even if no pod is expected to be
-/// removed, because `kubectl scale` adds pods that the chart does not know of.
+/// Returns true if `--if-reachable` ignores this failure to list the nodes. The nodes are listed even if no pod is
+/// expected to be removed, because `kubectl scale` adds pods that the chart does not know of.
 fn may_skip(removes_pods: Option<bool>, failure: &Failure) -> bool {
     removes_pods.map_or(failure.exit == Exit::Unavailable, |removes| !removes)
 }
 
-/// Shows the nodes, and in words what became of them.
+/// Prints the nodes and a summary of their status.
 fn tell(output: &Output, nodes: &[Leaving], what: &str) -> Result<(), Failure> {
-    // Who went earlier is of no interest.
+    // Omit nodes that are already empty and stopped.
     let nodes: Vec<&Leaving> = nodes.iter().filter(|node| node.answers() || !node.is_empty()).collect();
     if output.is_json() {
         let shown = nodes
@@ -133,7 +133,7 @@ fn tell(output: &Output, nodes: &[Leaving], what: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The nodes that are meant, as soon as any node answers the admin program.
+/// Fetches the selected nodes, retrying for [`REACH_LIMIT`] while the cluster is unreachable.
 async fn reach(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Leaving>, Failure> {
     let patience = deadline.min(Instant::now() + REACH_LIMIT);
     loop {
@@ -145,7 +145,7 @@ async fn reach(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Le
     }
 }
 
-/// The nodes that are meant, as they are at the moment.
+/// Fetches the current state of the selected nodes.
 async fn look(remote: &Remote, whom: &Whom) -> Result<Vec<Leaving>, Failure> {
     let nodes = ask(remote, remote.question("/v1/nodes"), "nodes").await?;
     let ring = ask(remote, remote.question("/v1/ring"), "groups").await?;
@@ -164,7 +164,7 @@ async fn look(remote: &Remote, whom: &Whom) -> Result<Vec<Leaving>, Failure> {
     if !nodes.iter().any(Leaving::answers) {
         return Err(Failure::new(Exit::Unavailable, "no node answers the admin program"));
     }
-    // A name that fits nobody would have every node go without being emptied.
+    // Reject a name that matches no host. Otherwise a typo would let pods be removed without a drain.
     if let Whom::Pods { name, .. } = whom
         && !nodes.iter().any(|node| number(&node.host, name).is_some())
     {
@@ -184,19 +184,20 @@ impl Whom {
     }
 }
 
-/// The number of a host `name-i` or `name-i.domain`.
+/// Returns the ordinal `i` of a host called `name-i` or `name-i.domain`.
 fn number(host: &str, name: &str) -> Option<u64> {
     let digits = host.split('.').next()?.strip_prefix(name)?.strip_prefix('-')?;
     if digits.bytes().all(|byte| byte.is_ascii_digit()) { digits.parse().ok() } else { None }
 }
 
 impl Leaving {
-    /// Whether it answers the admin program.
+    /// Returns true if the admin server can reach the node.
     fn answers(&self) -> bool {
         !matches!(self.state.as_str(), "unreachable" | "dead")
     }
 
-    /// Whether nothing is lost if it goes. A node that does not answer is missed only by those who count on it.
+    /// Returns true if the node can be removed safely. An unreachable node qualifies if it is not a member of any
+    /// group.
     fn is_empty(&self) -> bool {
         match self.state.as_str() {
             "drained" | "joining" => true,
@@ -205,7 +206,7 @@ impl Leaving {
         }
     }
 
-    /// What is in the way.
+    /// Describes why the node cannot be removed yet.
     fn in_words(&self) -> String {
         let named = self.groups.iter().take(MOST_NAMED).map(String::as_str).collect::<Vec<_>>().join(", ");
         let more = if self.groups.len() > MOST_NAMED { " …" } else { "" };
@@ -220,7 +221,7 @@ impl Leaving {
     }
 }
 
-/// Orders it of every node that answers. If one of them cannot be spared, those that had not been told before are taken back.
+/// Starts draining every reachable node. If one request fails, cancels the drains that this call has started.
 async fn order_all(remote: &Remote, nodes: &[Leaving]) -> Result<(), Failure> {
     let mut told: Vec<&Leaving> = Vec::new();
     for node in nodes.iter().filter(|node| node.answers() && node.state != "joining") {
@@ -244,7 +245,8 @@ async fn give(remote: &Remote, node: &Leaving, what: &str, body: &Value) -> Resu
     order(remote, remote.order(&path, body), "node").await
 }
 
-/// Waits until all of them are empty, and shows the progress. On a host that is to go, a node that was started again is told again.
+/// Waits until all selected nodes are drained, and prints the progress. With `--pods`, a node that restarts is drained
+/// again.
 async fn wait(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Leaving>, Failure> {
     let (mut waiting, mut shown) = (Vec::new(), String::new());
     loop {
@@ -282,7 +284,7 @@ fn progress(waiting: &[Leaving], shown: String) -> String {
     say(waiting.iter().map(Leaving::in_words).collect::<Vec<_>>().join("\n"), shown)
 }
 
-/// Tells what was not told before.
+/// Prints `text` if it differs from `before`, and returns it.
 fn say(text: String, before: String) -> String {
     if text != before {
         talk(&text);
@@ -290,9 +292,9 @@ fn say(text: String, before: String) -> String {
     text
 }
 
-/// What the policies wait for before these nodes' groups can go elsewhere, in words.
+/// Describes why the placement policies cannot move these nodes' replicas yet.
 async fn held_back(remote: &Remote, nodes: &[Leaving]) -> String {
-    // It only explains: without an answer there is less to say.
+    // Ignore errors, because the result only adds detail to a message.
     let Ok(found) = ask(remote, remote.question("/v1/operations"), "operations").await else { return String::new() };
     let concerns = |entry: &&Value| {
         entry["state"] == "waiting"

@@ -2,23 +2,24 @@
 
 use std::borrow::Cow;
 
-/// True for control characters, line separators and the marks that reorder bidirectional text.
+/// Returns true for control characters, line separators and the marks that reorder bidirectional text.
 pub(crate) fn is_control(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Text that must stay on one line.
+/// Escapes all control characters, so that the text stays on one line.
 pub(crate) fn inline(text: &str) -> String {
     replace(text, &[], |control| control.escape_default().to_string())
 }
 
-/// Text that keeps its line feeds and tabs.
+/// Escapes control characters other than line feeds and tabs.
 pub(crate) fn multiline(text: &str) -> String {
     replace(text, &['\n', '\t'], |control| control.escape_default().to_string())
 }
 
-/// Serialized JSON with the same meaning. The serializer escapes only the characters below U+0020.
+/// Escapes control characters in serialized JSON without changing its value. The serializer escapes only the characters
+/// below U+0020.
 pub(crate) fn json(text: &str) -> Cow<'_, str> {
     if text.is_ascii() && !text.contains('\x7f') {
         return text.into();

@@ -1,4 +1,4 @@
-//! Commands over many keys, and their shared parts: pages of a scan, rows and progress bars.
+//! The bulk commands (`scan`, `export`, `import` and `delete --prefix`) and their shared helpers.
 
 mod bookmark;
 mod delete;
@@ -28,10 +28,10 @@ use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-/// Writes under way at a time.
+/// The maximum number of writes in flight.
 const WRITES_AT_ONCE: usize = 64;
 
-/// One key as scans list it and exports write it.
+/// A key with its value and metadata, in the JSON format of scans and exports.
 #[derive(Serialize, Deserialize, Default, Debug)]
 struct Row {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -57,7 +57,7 @@ impl Row {
         bytes_of("value", &self.value, &self.value_base64)
     }
 
-    /// Appends it as JSON.
+    /// Appends the row to `out` as JSON.
     fn write(&self, out: &mut Vec<u8>) {
         // Strings and numbers always serialize.
         out.extend_from_slice(escape::json(&serde_json::to_string(self).unwrap_or_default()).as_bytes());
@@ -79,11 +79,11 @@ struct Page {
     cursor: Option<String>,
 }
 
-/// The pages of one scan.
+/// Fetches the pages of one scan.
 struct Pages<'a> {
     pacer: &'a Pacer<'a>,
     query: String,
-    /// Where the next page begins, empty for the first; `None` at the end.
+    /// The cursor of the next page: empty for the first page, and `None` after the last.
     cursor: Option<String>,
 }
 
@@ -92,7 +92,7 @@ impl<'a> Pages<'a> {
         Self { pacer, query: String::new(), cursor: Some(String::new()) }
     }
 
-    /// With one more parameter, if it has a value.
+    /// Adds a query parameter if `value` is set.
     fn with(mut self, name: &str, value: Option<impl AsRef<OsStr>>) -> Self {
         self.query.extend(value.map(|value| format!("&{name}={}", encoded(value.as_ref().as_bytes()))));
         self
@@ -102,7 +102,7 @@ impl<'a> Pages<'a> {
         parameters.into_iter().fold(self, |pages, (name, value)| pages.with(name, Some(value)))
     }
 
-    /// The next page, of at most so many keys. It may be empty.
+    /// Fetches the next page, which has at most `most` keys and may be empty. Returns `None` after the last page.
     async fn next(&mut self, most: u64) -> Result<Option<Vec<Row>>, Failure> {
         let Some(cursor) = &self.cursor else { return Ok(None) };
         let limit = most.min(MAX_PAGE_ROWS.into());
@@ -116,7 +116,7 @@ impl<'a> Pages<'a> {
     }
 }
 
-/// Counts keys on a terminal, with a bar if it is known how many there are.
+/// Creates a progress bar if the number of keys is known, and a spinner otherwise.
 fn progress(doing: &'static str, keys: Option<u64>) -> ProgressBar {
     let (bar, template) = match keys {
         Some(keys) => (ProgressBar::new(keys), "{msg} {bar:40} {human_pos} of {human_len} keys, {eta} left"),
@@ -128,7 +128,7 @@ fn progress(doing: &'static str, keys: Option<u64>) -> ProgressBar {
     bar.with_message(doing).with_finish(indicatif::ProgressFinish::AndClear)
 }
 
-/// Bytes for a person, on one line: what a terminal would not show as it is, is escaped.
+/// Formats bytes on one line, escaping unprintable characters and invalid UTF-8.
 fn printable(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -151,7 +151,8 @@ fn damaged(text: String) -> Failure {
     Failure::new(Exit::Error, format!("the server lists a key that makes no sense: {text}"))
 }
 
-/// The exit code of many writes, of which one ended with `exit`: others may have been applied.
+/// Returns the exit code of a bulk command after one write failed with `exit`. `Unavailable` becomes `Unknown`, because
+/// other writes may have been applied.
 fn of_many(exit: Exit) -> Exit {
     if exit == Exit::Unavailable { Exit::Unknown } else { exit }
 }

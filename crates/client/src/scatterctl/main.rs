@@ -1,7 +1,6 @@
-//! `scatterctl`: Scatter's command line. Data goes through a gateway, questions about the ring through the admin
-//! program.
+//! `scatterctl`, Scatter's command-line tool. Data commands use a gateway, and cluster commands use the admin server.
 //!
-//! Data is on standard output, everything else on standard error. The exit code says what happened: see [`Exit`].
+//! Results go to standard output and all other messages to standard error. [`Exit`] lists the exit codes.
 
 mod address;
 mod answer;
@@ -27,29 +26,29 @@ use clap::{CommandFactory as _, Parser as _};
 use output::Output;
 use std::process::ExitCode;
 
-/// What a run of the program ends with.
+/// The exit code of a failed command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 enum Exit {
-    /// Something failed in a way that no other code names.
+    /// An error that no other code covers.
     Error = 1,
-    /// The command line does not make sense. (`clap` ends with it by itself.)
+    /// The arguments are invalid. `clap` uses the same code.
     Usage = 2,
     /// The key, group or node does not exist.
     NotFound = 3,
     /// A condition does not hold; nothing changed.
     ConditionFailed = 4,
-    /// The write or the order may have happened, or may still.
+    /// The write or admin operation may have been applied, or may be applied later.
     Unknown = 5,
-    /// Nobody could serve the request in time; a write was not applied. Trying again may help.
+    /// The cluster could not serve the request in time. Nothing changed, and a retry may succeed.
     Unavailable = 6,
-    /// The order conflicts with how the group is at the moment; nothing was done.
+    /// The admin operation conflicts with the group's current state; nothing changed.
     Conflict = 7,
-    /// The caller is not known, or may not; nothing was done.
+    /// Authentication or authorization failed; nothing changed.
     Refused = 8,
 }
 
-/// Why a command failed.
+/// The exit code and error message of a failed command.
 #[derive(Debug)]
 struct Failure {
     exit: Exit,
@@ -83,9 +82,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Writes what the command line leads to by itself: help, the version, or what is wrong with it.
+/// Prints clap's help, version or usage error, and returns the exit code.
 fn tell(told: &clap::Error) -> ExitCode {
-    // The parser quotes a wrong argument unescaped.
+    // clap echoes an invalid argument without escaping control characters.
     if told.use_stderr() && std::env::args_os().any(|argument| argument.to_string_lossy().contains(escape::is_control))
     {
         output::talk(told.to_string().trim_end());

@@ -1,4 +1,4 @@
-//! The manual pages, from the command line's own definition: `scatterctl(1)`, and one for each command.
+//! Generates `scatterctl(1)` and one man page per command from the clap definitions.
 
 use crate::arguments::EXIT_CODES;
 use clap::Command;
@@ -7,7 +7,7 @@ use clap_mangen::roff::{Roff, bold, roman};
 use std::io;
 use std::path::Path;
 
-/// Writes every page into `folder`, which is made if it is missing.
+/// Writes all man pages into a directory, creating it if necessary.
 pub(crate) fn write(command: Command, folder: &Path) -> io::Result<()> {
     std::fs::create_dir_all(folder)?;
     let mut command = command.disable_help_subcommand(true);
@@ -27,7 +27,7 @@ pub(crate) fn write(command: Command, folder: &Path) -> io::Result<()> {
     std::fs::write(folder.join(man.get_filename()), page)
 }
 
-/// What `--help` says of them, as a list of its own.
+/// Renders the exit codes from `--help` as an EXIT STATUS section.
 fn exit_codes() -> Roff {
     let mut roff = Roff::new();
     roff.control("SH", ["EXIT STATUS"]);

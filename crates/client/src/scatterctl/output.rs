@@ -1,11 +1,11 @@
-//! What goes to standard output.
+//! Terminal output: text, tables, JSON and the confirmation prompt.
 
 use crate::arguments::Format;
 use crate::{Exit, Failure, escape};
 use serde_json::Value;
 use std::io::{self, IsTerminal as _, Write as _};
 
-/// Writes in the format that was asked for.
+/// Writes to standard output in the format selected by `--output`.
 pub(crate) struct Output {
     format: Format,
 }
@@ -19,12 +19,12 @@ impl Output {
         self.format == Format::Json
     }
 
-    /// Bytes as they are. That the reader has gone, as `head` does once it has enough, is no failure.
+    /// Writes bytes unchanged. A broken pipe, as caused by `head`, is not an error.
     pub(crate) fn raw(&self, bytes: &[u8]) -> Result<(), Failure> {
         self.offer(bytes).map(drop)
     }
 
-    /// The same, and tells whether the reader is still there.
+    /// Like [`Self::raw`], but returns false if the reader has closed the pipe.
     pub(crate) fn offer(&self, bytes: &[u8]) -> Result<bool, Failure> {
         let mut out = io::stdout().lock();
         match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -52,14 +52,14 @@ impl Output {
         self.raw(escape::json(&format!("{value:#}\n")).as_bytes())
     }
 
-    /// Tells that a write or an order was carried out: the server's document, or what it means in words. If that cannot be told,
-    /// the failure says that it was.
+    /// Prints the result of a successful write or admin operation as JSON or text. If printing fails, the error states
+    /// that the operation itself succeeded.
     pub(crate) fn done(&self, document: &Value, words: &str) -> Result<(), Failure> {
         let told = if self.is_json() { self.json(document) } else { self.line(words) };
         told.map_err(|failure| Failure::new(failure.exit, format!("it is done, but {}", failure.text)))
     }
 
-    /// Rows under a head, in columns as wide as they need to be.
+    /// Prints a table with a header and aligned columns.
     pub(crate) fn table(&self, head: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
         self.raw(table(head, rows).as_bytes())
     }
@@ -69,13 +69,13 @@ pub(crate) fn unwritten(error: &io::Error) -> Failure {
     Failure::new(Exit::Error, format!("cannot write to standard output: {error}"))
 }
 
-/// Writes to a person.
+/// Prints a message to standard error.
 pub(crate) fn talk(text: &str) {
-    // Nobody is left to tell if this fails.
+    // There is nowhere to report a failure to write to standard error.
     let _ = writeln!(io::stderr(), "{}", escape::multiline(text));
 }
 
-/// Rows under a head, as text.
+/// Formats a table with a header and aligned columns.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|name| name.to_uppercase()).collect();
     let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| escape::inline(cell)).collect()).collect();
@@ -96,7 +96,7 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// A member of a JSON document as a cell: text on one line, nothing as a dash.
+/// Formats a JSON value as a single-line table cell. Null and the empty string become a dash.
 pub(crate) fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".into(),

@@ -1,4 +1,4 @@
-//! Talking HTTP: one request, one answer, and what its failure means for the exit code.
+//! The HTTP client for the gateway and the admin server, which maps failed requests to exit codes.
 
 use crate::address::Address;
 use crate::answer::{self, Answer, Problem};
@@ -14,19 +14,19 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
-/// What a key's bytes are encoded as in a path: everything but letters, digits and what never needs it.
+/// The bytes of a key that are percent-encoded in a path: all except unreserved characters and the slash.
 const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~').remove(b'.').remove(b'/');
 
-/// How much longer than the server this side waits, so that it is the server who says what became of a write.
+/// Added to the server's timeout, so that the server times out first and reports the outcome of a write.
 const GRACE: Duration = Duration::from_secs(2);
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The variables that may name a proxy on the way to a server.
+/// The environment variables that configure a proxy.
 const PROXIES: [&str; 6] = ["http_proxy", "HTTP_PROXY", "https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
 
-/// What kind of server is asked.
+/// The kind of server that a request is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Server {
     Gateway,
@@ -41,7 +41,7 @@ impl Server {
         }
     }
 
-    /// The variable that says where it is.
+    /// Returns the environment variable that holds the server's URL.
     pub(crate) const fn variable(self) -> &'static str {
         match self {
             Self::Gateway => "SCATTER_GATEWAY",
@@ -49,7 +49,7 @@ impl Server {
         }
     }
 
-    /// How a person changes where it is.
+    /// Returns a hint on how to set the server's URL.
     fn hint(self) -> String {
         let flag = match self {
             Self::Gateway => "--gateway",
@@ -59,7 +59,7 @@ impl Server {
     }
 }
 
-/// One server.
+/// An HTTP client for one server.
 #[derive(Clone, Debug)]
 pub(crate) struct Remote {
     server: Server,
@@ -68,7 +68,7 @@ pub(crate) struct Remote {
     timeout: Option<Duration>,
 }
 
-/// What a failed request may have done.
+/// Whether a request changes state, which determines if a failure can leave its outcome unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
     Reads,
@@ -84,8 +84,8 @@ impl Remote {
     ) -> Result<Self, Failure> {
         let usage = |text: String| Failure::new(Exit::Usage, text);
         let is_tls = address.base.starts_with("https:");
-        // Who is sent elsewhere is to hear where, and a redirected write would become a read. What comes is to be shown as the
-        // server wrote it.
+        // Redirects are reported instead of followed, because a redirect can turn a write into a GET. Compression is
+        // disabled, so that values are printed as the server sent them.
         let mut headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))]);
         if let Some(token) = &proof.token {
             if !is_tls && !address.is_here {
@@ -103,13 +103,13 @@ impl Remote {
         Ok(Self { server, http: http.build().map_err(|error| usage(error.to_string()))?, address, timeout })
     }
 
-    /// The server's word on the caller. All programs answer it as the admin program answers questions.
+    /// Fetches the current user's identity and roles from `/v1/auth`, which all Scatter servers serve as plain JSON.
     pub(crate) async fn own_rights(&self) -> Result<serde_json::Value, Failure> {
         let answer = self.send(self.question("/v1/auth"), Effect::Reads).await?;
         serde_json::from_slice(&answer.body).map_err(|_| self.foreign(answer.status, &answer.headers, Effect::Reads))
     }
 
-    /// A request to the data API.
+    /// Builds a data API request for a key from the command line.
     pub(crate) fn data(&self, method: Method, key: &OsStr) -> Result<RequestBuilder, Failure> {
         let key = Key::new(key.as_bytes().to_vec()).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
         let path = encoded_key(key.bytes())
@@ -117,36 +117,37 @@ impl Remote {
         Ok(self.data_at(method, &format!("/{path}")))
     }
 
-    /// The same for any key that a scan lists, those too that no path can name.
+    /// Builds a data API request for any key, including `.` and `..`, which a path cannot express.
     pub(crate) fn data_of(&self, method: Method, key: &[u8]) -> RequestBuilder {
         self.data_at(method, &format!("/{}", encoded_key(key).unwrap_or_else(|| format!("?key={}", encoded(key)))))
     }
 
-    /// A request whose address goes on with `rest` behind that of all keys.
+    /// Builds a request for `/v1/kv` followed by `rest`.
     pub(crate) fn data_at(&self, method: Method, rest: &str) -> RequestBuilder {
         let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT);
         let request = self.http.request(method, format!("{}/v1/kv{rest}", self.address.base)).timeout(timeout + GRACE);
         request.header("Request-Timeout", format!("{}ms", timeout.as_millis()))
     }
 
-    /// A question to the admin program.
+    /// Builds a GET request to the admin server.
     pub(crate) fn question(&self, path: &str) -> RequestBuilder {
         let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT) + GRACE;
         self.http.get(format!("{}{path}", self.address.base)).timeout(timeout)
     }
 
-    /// An order to the admin program.
+    /// Builds a POST request for an admin operation.
     pub(crate) fn order(&self, path: &str, body: &serde_json::Value) -> RequestBuilder {
         let timeout = self.timeout.unwrap_or(ORDER_TIMEOUT) + GRACE;
         self.http.post(format!("{}{path}", self.address.base)).timeout(timeout).json(body)
     }
 
-    /// Sends a request and takes the whole answer. Anything but success is a failure with the right exit code.
+    /// Sends a request and reads the whole response. An unsuccessful response becomes an error with the matching exit
+    /// code.
     pub(crate) async fn send(&self, request: RequestBuilder, effect: Effect) -> Result<Answer, Failure> {
         self.finish(self.begin(request, effect).await?, effect).await
     }
 
-    /// The first half of [`Self::send`]: returns once the response's head has arrived.
+    /// The first half of [`Self::send`]: returns once the response headers have arrived.
     pub(crate) async fn begin(&self, request: RequestBuilder, effect: Effect) -> Result<Response, Failure> {
         request.send().await.map_err(|error| self.unsent(&error, effect))
     }
@@ -179,7 +180,7 @@ impl Remote {
         Err(problem.failure(status, effect))
     }
 
-    /// What it means that somebody else answered.
+    /// Returns the error for a response that is not from Scatter.
     pub(crate) fn foreign(&self, status: StatusCode, headers: &HeaderMap, effect: Effect) -> Failure {
         let (name, told) = (self.server.name(), answer::description(status, headers));
         let text = format!("{} answers, but is no Scatter {name}: {told}; {}", self.address.shown, self.hint());
@@ -187,7 +188,7 @@ impl Remote {
         if exit == Exit::Unknown { self.unheard(text, effect, exit) } else { Failure::new(exit, text) }
     }
 
-    /// What a request that brought no reply means.
+    /// Returns the error for a request that got no response.
     fn unsent(&self, error: &reqwest::Error, effect: Effect) -> Failure {
         let (name, cause, place) = (self.server.name(), cause(error), &self.address.shown);
         if error.is_builder() {
@@ -195,20 +196,20 @@ impl Remote {
         }
         if error.is_connect() {
             let text = format!("cannot reach the {name} at {place}: {cause}; {}", self.hint());
-            // Somebody is there, and trying again will not help.
+            // A TLS mismatch is a usage error, because a retry cannot fix it.
             return Failure::new(if client::is_mismatch(error) { Exit::Usage } else { Exit::Unavailable }, text);
         }
         self.unheard(format!("no answer from the {name} at {place}: {cause}"), effect, Exit::Unavailable)
     }
 
-    /// What an answer means whose end is missing.
+    /// Returns the error for a truncated response.
     fn broken_off(&self, error: &reqwest::Error, effect: Effect) -> Failure {
         let text =
             format!("the answer of the {} at {} breaks off: {}", self.server.name(), self.address.shown, cause(error));
         self.unheard(text, effect, Exit::Unavailable)
     }
 
-    /// The server's own word is missing: what was to be written may be. A read ends with `otherwise`.
+    /// Returns the error for a missing or unusable response: an unknown outcome for writes, and `otherwise` for reads.
     fn unheard(&self, text: String, effect: Effect, otherwise: Exit) -> Failure {
         match effect {
             Effect::Reads => Failure::new(otherwise, text),
@@ -216,7 +217,7 @@ impl Remote {
         }
     }
 
-    /// How a person changes who is asked.
+    /// Returns a hint on how to set the server's URL, which mentions any proxy in use.
     fn hint(&self) -> String {
         let hint = self.server.hint();
         let is_set = |name: &&&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
@@ -231,13 +232,15 @@ fn is_key(url: &reqwest::Url) -> bool {
     url.path().contains("/v1/kv/")
 }
 
-/// The last cause: what a person can do something about. Those above it name libraries.
+/// Returns the root cause of an error. The outer errors only describe library layers.
 fn cause(error: &reqwest::Error) -> String {
     client::cause(error, "the file of --authority or $SCATTER_AUTHORITY")
 }
 
-/// A key as it stands in a path; `None` for the two keys that no URL can name. A segment of one or two dots, encoded or
-/// not, is a step in the path and not a name, so slashes beside one are encoded and it becomes part of a longer segment.
+/// Percent-encodes a key for a URL path. Returns `None` for the keys `.` and `..`.
+///
+/// URL normalisation removes the segments `.` and `..`, even if they are encoded. If a key contains such a segment, its
+/// slashes are encoded too, so that the whole key is one segment.
 pub(crate) fn encoded_key(key: &[u8]) -> Option<String> {
     if key == b"." || key == b".." {
         return None;
@@ -247,7 +250,7 @@ pub(crate) fn encoded_key(key: &[u8]) -> Option<String> {
     Some(if steps { text.replace('/', "%2F") } else { text })
 }
 
-/// Any text as it stands in a query or in one segment of a path.
+/// Percent-encodes a query value or a single path segment.
 pub(crate) fn encoded(text: &[u8]) -> String {
     percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

@@ -1,4 +1,4 @@
-//! split, merge, repartition and migrate; operations.
+//! `scatterctl split`, `merge` and `repartition`.
 
 use crate::arguments::{Merge, Migrate, Order, Place, Repartition, Side, Split};
 use crate::output::{Output, cell};
@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
-/// How often the progress of a migration is looked at.
+/// The interval between polls of a migration's progress.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 pub(crate) async fn split(remote: &Remote, output: &Output, arguments: Split) -> Result<(), Failure> {
     let at = arguments.place.position()?;
     let body = body(&arguments.order, [("at", at.map(Value::String))]);
     let path = path(&arguments.group, "split");
-    // Nothing is lost by a split, and a merge undoes it: nobody is asked.
+    // A split needs no confirmation, because it loses nothing and a merge undoes it.
     if arguments.order.dry_run {
         let plan = ask(remote, remote.order(&format!("{path}?dry_run=true"), &body), "group").await?;
         return show(output, &plan, &in_words(&plan));
@@ -38,7 +38,7 @@ pub(crate) async fn repartition(remote: &Remote, output: &Output, arguments: Rep
     reshape(remote, output, &path(&arguments.group, "repartition"), body, &arguments.order).await
 }
 
-/// Shows what an order would do, asks, and gives it.
+/// Runs a merge or repartition. Without `--yes`, first shows the plan and asks for confirmation.
 async fn reshape(
     remote: &Remote,
     output: &Output,
@@ -53,7 +53,7 @@ async fn reshape(
         }
         confirm(&format!("This is what would be done: {}.", in_words(&plan)))?;
         body = for_version(body, &plan, "range_version");
-        // Of a merge also the group that was shown to end.
+        // For a merge, also pin the source group that the user confirmed.
         if path.ends_with("/merge") {
             body = for_version(for_version(body, &plan, "loser"), &plan, "loser_version");
         }
@@ -62,16 +62,16 @@ async fn reshape(
     output.done(&done, "done")
 }
 
-/// An order for the group as it was shown: if it has changed meanwhile, nothing is done.
+/// Copies the field `name` from a dry run's plan into the request, so that the request fails if the group has changed.
 pub(crate) fn for_version(mut body: Value, plan: &Value, name: &str) -> Value {
-    // An admin program of an earlier release does not say it.
+    // An older admin server omits the field.
     if let Some(version) = plan.get(name) {
         body[name] = version.clone();
     }
     body
 }
 
-/// The body of an order for other members.
+/// Returns the request body for a membership change.
 pub(crate) fn members_body(add: &[String], remove: &[String], version: Option<u64>) -> Value {
     let mut body = json!({ "add": add, "remove": remove });
     if let Some(version) = version {
@@ -80,7 +80,7 @@ pub(crate) fn members_body(add: &[String], remove: &[String], version: Option<u6
     body
 }
 
-/// Moves replicas of a group from some nodes to others, and shows how far the newcomers are.
+/// Moves a group's replicas to other nodes, and shows how far the new learners have caught up.
 pub(crate) async fn migrate(remote: &Remote, output: &Output, arguments: Migrate) -> Result<(), Failure> {
     let members = path(&arguments.group, "members");
     let body = members_body(&arguments.add, &arguments.remove, arguments.configuration_version);
@@ -113,12 +113,12 @@ fn progress_bar() -> ProgressBar {
     bar
 }
 
-/// Shows how far the newcomer that is furthest behind has come, until nobody asks any more.
+/// Updates the progress bar with the applied slot of the slowest new learner, until the future is dropped.
 async fn watch(remote: &Remote, group: &str, added: &[String], bar: &ProgressBar) -> std::convert::Infallible {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let asked = remote.question(&format!("/v1/groups/{}", encoded(group.as_bytes())));
-        // It only shows: who cannot be asked is asked again.
+        // Ignore errors, because they only affect the progress bar.
         let Ok(found) = ask(remote, asked, "replicas").await else { continue };
         let replicas = list(&found, "replicas");
         let decided = replicas.iter().filter_map(|replica| replica["decided"].as_u64()).max().unwrap_or(0);
@@ -152,10 +152,10 @@ pub(crate) async fn operations(remote: &Remote, output: &Output) -> Result<(), F
     output.table(&["number", "kind", "group", "nodes", "origin", "state", "operation", "reason"], &rows)
 }
 
-/// The nodes that an operation concerns: who comes, who goes, who is to lead, who is drained.
+/// Formats the nodes that an operation adds, removes, makes leader or drains.
 fn nodes_of(entry: &Value) -> String {
     let detail = &entry["detail"];
-    // What a policy decided has its parts one level deeper; beside them stands the node that decided it.
+    // A policy decision nests its fields under `action`. Its `node` is the deciding node, which is not shown.
     let (ordered, own) =
         if detail["action"].is_object() { (&detail["action"], &Value::Null) } else { (detail, &detail["node"]) };
     let all = |name: &str, sign: &str| {
@@ -170,7 +170,7 @@ fn nodes_of(entry: &Value) -> String {
 }
 
 impl Place {
-    /// The position in hexadecimal, if one was given.
+    /// Returns the position in hexadecimal, if `--at` or `--key` was given.
     fn position(&self) -> Result<Option<String>, Failure> {
         let Some(key) = &self.key else { return Ok(self.at.clone()) };
         let key = Key::new(key.as_bytes().to_vec()).map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
@@ -189,14 +189,14 @@ fn path(group: &str, what: &str) -> String {
     format!("/v1/groups/{}/{what}", encoded(group.as_bytes()))
 }
 
-/// The members that were given.
+/// Builds a request body from the fields that are set.
 fn body<const COUNT: usize>(order: &Order, members: [(&str, Option<Value>); COUNT]) -> Value {
     let version = ("range_version", order.range_version.map(Value::from));
     let given = members.into_iter().chain([version]).filter_map(|(name, value)| Some((name.to_owned(), value?)));
     Value::Object(given.collect())
 }
 
-/// What a plan would lead to.
+/// Describes the effect of a dry run's plan.
 fn in_words(plan: &Value) -> String {
     let result = &plan["result"];
     let group = |name: &str| cell(&result[name]);

@@ -1,4 +1,4 @@
-//! ring, groups, nodes, lookup; members and transfer-leader.
+//! The read-only cluster commands: `scatterctl ring`, `groups`, `nodes`, `lookup` and `operations`.
 
 use crate::arguments::{Groups, Lookup, Members, NodeOrder, Nodes, Recover, Ring, TransferLeader};
 use crate::output::{Output, cell, talk};
@@ -24,7 +24,7 @@ pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> R
             talk("nothing is wrong");
         }
     }
-    // Scripts wait for this with clusters that were never secured.
+    // Ignore unprotected ports, because scripts also use `--check` to wait for clusters without TLS.
     let count = problems.iter().filter(|problem| problem["kind"] != "unprotected").count();
     if arguments.check && count > 0 {
         let things = if count == 1 { "1 problem".to_owned() } else { format!("{count} problems") };
@@ -119,7 +119,7 @@ fn show_plan(output: &Output, plan: &Value) -> Result<(), Failure> {
     output.line(&format!("the members would be {}", after.join(" ")))
 }
 
-/// Asks on the terminal. Without one nobody can say yes.
+/// Asks the user for confirmation. Fails if standard input is not a terminal.
 pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::new(Exit::Usage, format!("{what} Give --yes where nobody can be asked")));
@@ -130,7 +130,7 @@ pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
     if matches!(answer.trim(), "y" | "yes") { Ok(()) } else { Err(Failure::new(Exit::Error, "nothing was done")) }
 }
 
-/// An order about a node that takes nothing more.
+/// Runs a node operation that has no further options: `undrain` or `remove`.
 pub(crate) async fn order_node(
     remote: &Remote,
     output: &Output,
@@ -143,7 +143,8 @@ pub(crate) async fn order_node(
     }
 }
 
-/// Shows what an order about a node would do, or asks and gives it; then what the server said.
+/// Runs a node operation after confirmation, and returns the server's reply. For a dry run, prints the plan and returns
+/// `None`.
 pub(crate) async fn give_node_order(
     remote: &Remote,
     output: &Output,
@@ -177,7 +178,7 @@ pub(crate) async fn give_node_order(
     order(remote, remote.order(&path, body), "node").await.map(Some)
 }
 
-/// An unsafe recovery: shows what may be lost, asks, and orders it.
+/// Runs an unsafe recovery, after showing the possible data loss and asking for confirmation.
 pub(crate) async fn recover(remote: &Remote, output: &Output, arguments: Recover) -> Result<(), Failure> {
     if !arguments.is_unsafe && !arguments.dry_run {
         let text = "a recovery may lose acknowledged writes: say --unsafe, or --dry-run to see what may be lost";
@@ -232,12 +233,12 @@ pub(crate) async fn transfer_leader(
     output.done(&done, "done")
 }
 
-/// Asks the admin program something. Its answer is a document with this member.
+/// Sends a read-only request to the admin server. The JSON reply must contain the field `member`.
 pub(crate) async fn ask(remote: &Remote, request: RequestBuilder, member: &str) -> Result<Value, Failure> {
     document(remote, request, Effect::Reads, member).await
 }
 
-/// Orders something of it.
+/// Sends an admin operation to the admin server. The JSON reply must contain the field `member`.
 pub(crate) async fn order(remote: &Remote, request: RequestBuilder, member: &str) -> Result<Value, Failure> {
     document(remote, request, Effect::Writes, member).await
 }
@@ -245,7 +246,7 @@ pub(crate) async fn order(remote: &Remote, request: RequestBuilder, member: &str
 async fn document(remote: &Remote, request: RequestBuilder, effect: Effect, member: &str) -> Result<Value, Failure> {
     let answer = remote.send(request, effect).await?;
     let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    // Others speak JSON too.
+    // An unrelated server may also reply with JSON.
     if document.get(member).is_none() {
         return Err(remote.foreign(answer.status, &answer.headers, effect));
     }

@@ -1,4 +1,4 @@
-//! `--trace`: where the time of one request went.
+//! `--trace`: prints the latency breakdown of one request.
 
 use crate::output;
 use reqwest::RequestBuilder;
@@ -6,7 +6,7 @@ use reqwest::header::HeaderMap;
 use serde_json::{Value, json};
 use std::time::Instant;
 
-/// What each step is, in the order in which a request takes them.
+/// The name and description of each step, in the order in which a request passes through them.
 const STEPS: [(&str, &str); 8] = [
     ("client", "this program, and the way between it and the server"),
     ("server", "the gateway, or the node that was asked"),
@@ -18,20 +18,20 @@ const STEPS: [(&str, &str); 8] = [
     ("apply", "until it was applied, or read"),
 ];
 
-/// A request that is followed, or not.
+/// Traces a request if `--trace` was given, and otherwise does nothing.
 pub(crate) struct Follow(Option<Following>);
 
 struct Following {
-    /// Chosen here, so that it is known even if no answer comes.
+    /// The request ID. The client generates it, so that it is known even without a response.
     id: String,
     begun: Instant,
 }
 
-/// What is learned of a request that was followed.
+/// The timings of a traced request.
 pub(crate) struct Told {
     id: String,
     total: f64,
-    /// What `Server-Timing` says: names with milliseconds or a text.
+    /// The entries of the `Server-Timing` header, each with a duration in milliseconds or a description.
     notes: Vec<(String, Note)>,
 }
 
@@ -46,21 +46,21 @@ impl Follow {
         Self(is_asked.then(|| Following { id: format!("{:032x}", rand::random::<u128>()), begun: Instant::now() }))
     }
 
-    /// Asks the server for times.
+    /// Adds the headers that request timings, and starts the timer.
     pub(crate) fn mark(&mut self, request: RequestBuilder) -> RequestBuilder {
         let Some(following) = &mut self.0 else { return request };
         following.begun = Instant::now();
         request.header("X-Request-Id", &following.id).header("Scatter-Trace", "times")
     }
 
-    /// There is no answer, or a refusal: its id finds the request in the logs.
+    /// Prints the ID of a failed request, so that the user can find it in the logs.
     pub(crate) fn failed(&self) {
         if let Some(following) = &self.0 {
             output::talk(&format!("request {}", following.id));
         }
     }
 
-    /// What the answer's head tells of it.
+    /// Reads the timings from the response headers.
     pub(crate) fn told(self, headers: &HeaderMap) -> Option<Told> {
         let Following { id, begun } = self.0?;
         let total = begun.elapsed().as_secs_f64() * 1000.0;
@@ -69,7 +69,7 @@ impl Follow {
     }
 }
 
-/// Reads one `Server-Timing`: `name;dur=1.5, name;desc="text"`.
+/// Parses a `Server-Timing` header such as `name;dur=1.5, name;desc="text"`.
 fn notes(value: &str) -> impl Iterator<Item = (String, Note)> {
     value.split(',').filter_map(|entry| {
         let (name, told) = entry.trim().split_once(';')?;
@@ -97,7 +97,7 @@ impl Told {
         })
     }
 
-    /// Each step that took place, with its milliseconds. An older server tells none.
+    /// Returns the name, milliseconds and description of each reported step. An older server reports no steps.
     fn steps(&self) -> Vec<(&'static str, f64, &'static str)> {
         let Some(server) = self.took("total") else { return Vec::new() };
         let beyond: f64 = STEPS.iter().filter_map(|(name, _)| self.took(name)).sum();
@@ -137,7 +137,7 @@ impl Told {
     }
 }
 
-/// To microseconds.
+/// Rounds milliseconds to three decimal places.
 fn rounded(milliseconds: f64) -> f64 {
     (milliseconds * 1000.0).round() / 1000.0
 }

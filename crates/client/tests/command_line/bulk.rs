@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 const PROBLEM: &str = r#"{"type":"urn:scatter:problem:some","detail":"D","outcome":"not_applied"}"#;
 
-/// A line as the first release exported it.
+/// Returns a row in the export format of the first release.
 fn row(key: char) -> String {
     format!(r#"{{"key":"{key}","version":1,"modified":"2026-01-01T00:00:00Z","bytes":2,"ttl_ms":null,"value":"é"}}"#)
 }
@@ -35,7 +35,7 @@ impl Server {
         (0..writes).for_each(|_| self.next(201, "\"1\"", ""));
     }
 
-    /// Runs a command, checks its exit code and drops unused answers. Returns standard output and standard error.
+    /// Runs a command, checks its exit code and drops unused responses. Returns standard output and standard error.
     async fn expect(&self, code: i32, line: &[&str], input: impl AsRef<[u8]>) -> (String, String) {
         let run = self.run(line, input.as_ref()).await;
         assert_eq!(run.status.code(), Some(code), "{line:?} < {:?}: {run:?}", text(input.as_ref()));
@@ -69,7 +69,7 @@ async fn every_bulk_command_outlasts_a_rate_limit_and_empty_pages() {
     server.next(204, "", "");
     server.page("", None);
     assert_eq!(server.expect(0, &["delete", "--prefix", "a", "--yes"], "").await.0, "deleted 1 key\n");
-    // More refusals than the window has permits.
+    // Reject more requests than the concurrency window has permits.
     server.refuse(429, "0", 70);
     server.accept(10);
     let lines: Vec<_> = ('0'..='9').map(row).collect();
@@ -161,7 +161,7 @@ async fn an_export_file_is_private_follows_links_and_resumes() {
     }
     assert!(link.is_symlink() && read("other") == "untouched");
 
-    // The files that the first release left behind.
+    // Resume from partial files in the format of the first release.
     fs::set_permissions(&link, fs::Permissions::from_mode(0o644)).expect("a mode");
     fs::write(path("out.partial"), row('a') + "\n").expect("written");
     let bookmark = json!({ "work": "export ", "offset": row('a').len() + 1, "keys": 1, "existing": 0, "cursor": "c1" });
@@ -170,7 +170,7 @@ async fn an_export_file_is_private_follows_links_and_resumes() {
     server.expect(0, &resume, "").await;
     assert_eq!((read("out"), mode(&link)), (format!("{}\n{}\n", row('a'), row('b')), 0o640));
 
-    // A descriptor's link must not lead to replacing the file behind it.
+    // An export to `/proc/PID/fd/N` must not replace the file that the descriptor refers to.
     let open = fs::File::open(&link).expect("the export");
     let descriptor = format!("/proc/{}/fd/{}", std::process::id(), std::os::fd::AsRawFd::as_raw_fd(&open));
     assert!(server.expect(1, &["export", "--file", &descriptor], "").await.1.contains("file descriptor"));

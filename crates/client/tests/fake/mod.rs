@@ -1,5 +1,5 @@
-//! A cluster of pretenders on real sockets: one group, one shared state, nodes that die, stop, refuse and lie on
-//! demand.
+//! A fake cluster on real sockets. All nodes share the state of one group. Tests can kill or freeze nodes and inject
+//! faults.
 
 #![allow(dead_code, reason = "each of the tests that share this uses a part of it")]
 
@@ -35,7 +35,7 @@ use tokio::task::JoinHandle;
 pub(crate) const GROUP: GroupId = GroupId(0xabc);
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
 
-/// Where nodes say that the time went.
+/// The timings that nodes report for traced requests.
 pub(crate) const TIMES: Times = Times {
     queue: Duration::from_micros(1),
     sync: Duration::from_micros(20),
@@ -43,45 +43,45 @@ pub(crate) const TIMES: Times = Times {
     apply: Duration::from_micros(4000),
 };
 
-/// What happens to the next write that a leader receives.
+/// A fault to inject into the next write that the leader receives.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Trick {
-    /// It is applied, and the connection ends before the answer.
+    /// Applies the write, then closes the connection without a reply.
     ApplyThenHangUp,
-    /// The connection ends before anything is applied.
+    /// Closes the connection without applying the write.
     HangUp,
-    /// A clean refusal.
+    /// Rejects the write without applying it.
     Refuse(Refusal),
-    /// The log answers with an outcome that is not recorded.
+    /// Replies with this outcome without applying or recording the write.
     Answer(Outcome),
-    /// It is applied, and the node says that it cannot tell.
+    /// Applies the write, but reports an unknown outcome.
     ApplyThenUnknown,
 }
 
-/// What the group holds.
+/// The state of the fake group.
 #[derive(Default)]
 pub(crate) struct Group {
     pub(crate) data: BTreeMap<Bytes, (Bytes, Version)>,
     pub(crate) lanes: HashMap<(ClientId, u32), (u64, Outcome)>,
     pub(crate) version: u64,
-    /// Every command that changed something, with its lane.
+    /// Every applied command, with its deduplication ID.
     pub(crate) applied: Vec<(LaneUse, Operation)>,
-    /// Every lane use that arrived, refused ones included.
+    /// The deduplication ID of every write that reached the leader, including rejected writes.
     pub(crate) arrived: Vec<LaneUse>,
     pub(crate) tricks: VecDeque<Trick>,
     pub(crate) leader: Option<NodeId>,
     pub(crate) round: u64,
     pub(crate) orders: Vec<AdminRequest>,
-    /// What the next orders hear, each one of them.
+    /// Rejections for the next admin operations, one per attempt.
     pub(crate) refusals: VecDeque<Refusal>,
-    /// The group that took this one over, as soon as an order had come.
+    /// If set, the group appears merged into this target once an admin operation has arrived.
     pub(crate) heir: Option<GroupId>,
     pub(crate) reads_by: Vec<NodeId>,
-    /// Followers serve bounded reads, not only the leader.
+    /// True if followers also serve bounded-staleness reads.
     pub(crate) bounded_anywhere: bool,
-    /// How the leader serves linearizable reads; `None` is by lease.
+    /// How the leader serves linearizable reads. `None` means lease reads.
     pub(crate) leader_source: Option<ReadSource>,
-    /// Nodes that know no leader and refuse member reads.
+    /// Nodes that know no leader and reject member reads.
     pub(crate) cut_off: BTreeSet<NodeId>,
     /// The node that received each member read.
     pub(crate) member_reads: Vec<NodeId>,
@@ -89,17 +89,17 @@ pub(crate) struct Group {
     pub(crate) holds_slow: bool,
 }
 
-/// Another group of the same members, which owns the end of the ring.
+/// A second group on the same nodes, which owns the end of the ring.
 pub(crate) struct Neighbour {
-    /// How often it is still shown to be held, once positions of it were ordered to go.
+    /// The number of descriptions that still show a pending operation after a range transfer was requested.
     pub(crate) held_for: u32,
-    /// All its members vote, also those that only learn in the other group.
+    /// True if all members are voters, including those that are learners in the main group.
     pub(crate) all_vote: bool,
 }
 
 pub(crate) const NEIGHBOUR: GroupId = GroupId(0xabd);
 
-/// Where the neighbour's range begins.
+/// The start of the neighbour's range.
 const NEIGHBOUR_START: u8 = 0xf0;
 
 struct Running {
@@ -111,30 +111,30 @@ struct Running {
 }
 
 pub(crate) struct Cluster {
-    /// A loopback address of its own, so that a port given up is not taken by a stranger before it is bound again.
+    /// A loopback address unique to this cluster, so that no other test takes a port while its node restarts.
     pub(crate) host: String,
     pub(crate) group: Mutex<Group>,
     nodes: Mutex<Vec<Running>>,
     members: Mutex<Vec<Member>>,
-    /// Nodes that others tell of and that are no members.
+    /// Nodes that appear in descriptions but are not members of the group.
     strangers: Mutex<Vec<(NodeId, String)>>,
-    /// Nodes whose state is not that they are alive, by their own word or that of others.
+    /// The reported state of each node. The default is `Alive`.
     states: Mutex<BTreeMap<NodeId, NodeState>>,
-    /// What each node has decided by itself, as in its status.
+    /// The policy decisions in each node's status, as a JSON array.
     pub(crate) decisions: Mutex<BTreeMap<NodeId, String>>,
-    /// What a node's status has beside that: members of a JSON object, each behind a comma.
+    /// Additional JSON fields for each node's status, each preceded by a comma.
     pub(crate) told: Mutex<BTreeMap<NodeId, String>>,
     /// The zones of nodes that are not in zone `a`.
     pub(crate) zones: Mutex<BTreeMap<NodeId, String>>,
     pub(crate) neighbour: Mutex<Option<Neighbour>>,
-    /// The highest wire version that nodes speak to whoever connects from here on.
+    /// The highest wire version that nodes offer on new connections.
     pub(crate) speaks: AtomicU16,
-    /// What traced requests told of themselves.
+    /// The trace contexts that nodes have received.
     pub(crate) traces: Mutex<Vec<Trace>>,
 }
 
 impl Cluster {
-    /// Nodes 1 to `count`, led by node 1.
+    /// Starts nodes 1 to `count`, with node 1 as the leader.
     pub(crate) async fn start(count: u64) -> Arc<Self> {
         let group = Group { leader: Some(NodeId(1)), round: 1, version: 1000, ..Group::default() };
         let cluster = Arc::new(Self {
@@ -163,7 +163,7 @@ impl Cluster {
         cluster
     }
 
-    /// A member is only a learner, as after a change that was given up.
+    /// Demotes a member to a learner, as after an aborted membership change.
     pub(crate) fn only_learns(&self, node: NodeId) {
         for member in self.members.lock().iter_mut().filter(|member| member.node == node) {
             member.role = Role::Learner;
@@ -197,7 +197,7 @@ impl Cluster {
         self.nodes.lock().iter().find(|node| node.id == NodeId(id)).expect("the node runs").address.clone()
     }
 
-    /// Ends a node: its port closes, its connections break.
+    /// Stops a node, closing its port and connections. Returns its address.
     pub(crate) async fn kill(&self, id: u64) -> String {
         let node = {
             let mut nodes = self.nodes.lock();
@@ -209,7 +209,7 @@ impl Cluster {
         node.address
     }
 
-    /// Freezes or thaws a node: it takes connections and requests, and answers nothing while frozen.
+    /// Freezes or unfreezes a node. A frozen node accepts connections and requests but does not reply.
     pub(crate) fn freeze(&self, id: u64, frozen: bool) {
         let nodes = self.nodes.lock();
         nodes.iter().find(|node| node.id == NodeId(id)).expect("the node runs").stopped.send_replace(frozen);
@@ -221,7 +221,7 @@ impl Cluster {
         group.round += 1;
     }
 
-    /// Nobody leads.
+    /// Leaves the group without a leader.
     pub(crate) fn depose(&self) {
         self.group.lock().leader = None;
     }
@@ -230,18 +230,18 @@ impl Cluster {
         self.group.lock().tricks.push_back(trick);
     }
 
-    /// Replaces a member's address in what nodes tell.
+    /// Changes the address that nodes report for a member.
     pub(crate) fn readdress(&self, id: u64, address: &str) {
         let mut members = self.members.lock();
         members.iter_mut().find(|member| member.node == NodeId(id)).expect("a member").address = address.to_owned();
     }
 
-    /// Has the members tell of a node that is none of them.
+    /// Adds a node that is not a member to all descriptions.
     pub(crate) fn introduce(&self, id: u64, address: &str) {
         self.strangers.lock().push((NodeId(id), address.to_owned()));
     }
 
-    /// Has a node, and all others, tell of a state of it.
+    /// Sets the state that all nodes report for node `id`.
     pub(crate) fn set_state(&self, id: u64, state: NodeState) {
         self.states.lock().insert(NodeId(id), state);
     }
@@ -272,7 +272,7 @@ impl Cluster {
         }
     }
 
-    /// The neighbour, and whether it is held at this moment.
+    /// Returns the neighbour's descriptor, and whether the neighbour has a pending operation.
     fn described_neighbour(&self) -> Option<(Descriptor, bool)> {
         let mut own = self.descriptor();
         let takeovers = self.group.lock().takeovers();
@@ -283,7 +283,7 @@ impl Cluster {
         }
         let held = takeovers > 0 && neighbour.held_for > 0;
         neighbour.held_for -= u32::from(held);
-        // Its members hear of its new range before its leader has it.
+        // The descriptor already shows the new range version while the operation is still pending.
         let range_version = RangeVersion(2 + takeovers);
         let range = KeyRange { start: neighbour_start(), end: Position::first() };
         Some((Descriptor { group: NEIGHBOUR, range_version, range, ..own }, held))
@@ -355,7 +355,7 @@ impl Cluster {
         }
     }
 
-    /// The reply, or `None` to hang up.
+    /// Returns the reply to a request, or `None` to close the connection.
     fn answer(&self, id: NodeId, address: &str, request: &ClientRequest) -> Option<ReplyBody> {
         match &request.body {
             ClientBody::Describe => Some(ReplyBody::Description { description: self.describe(id, address) }),
@@ -364,7 +364,7 @@ impl Cluster {
             ClientBody::Locate { .. } => Some(ReplyBody::Located { descriptors: vec![self.descriptor()] }),
             ClientBody::Traced { request: traced } => {
                 if self.speaks.load(Ordering::Relaxed) < trace::SINCE {
-                    // It does not decode.
+                    // An old node cannot decode the request and closes the connection.
                     return None;
                 }
                 self.traces.lock().push(traced.trace.clone());
@@ -599,7 +599,7 @@ impl Cluster {
 }
 
 impl Group {
-    /// How many takeovers were ordered and carried out.
+    /// Returns the number of executed range transfers.
     fn takeovers(&self) -> u64 {
         let is_takeover = |order: &&AdminRequest| matches!(order, AdminRequest::TakeOver { dry_run: false, .. });
         self.orders.iter().filter(is_takeover).count() as u64
@@ -620,7 +620,7 @@ fn identity(cluster_name: String, node: NodeId, peer_address: String) -> Identit
     }
 }
 
-/// A node of the cluster that is asked without a socket.
+/// A node of the fake cluster that is called in-process.
 #[derive(Clone)]
 pub(crate) struct Inside {
     cluster: Arc<Cluster>,
@@ -629,13 +629,13 @@ pub(crate) struct Inside {
 }
 
 impl Inside {
-    /// One whose address leads nowhere.
+    /// Creates a local node that advertises `address`, which need not be reachable.
     pub(crate) fn new(cluster: &Arc<Cluster>, id: u64, address: &str) -> Self {
         let identity = identity(String::new(), NodeId(id), address.to_owned());
         Self { cluster: Arc::clone(cluster), identity, writes: Arc::default() }
     }
 
-    /// How many writes it was asked for.
+    /// Returns the number of writes that the node has received.
     pub(crate) fn writes(&self) -> usize {
         *self.writes.lock()
     }

@@ -1,4 +1,4 @@
-//! Who waits for which reply.
+//! The table of requests that await a reply on one connection.
 
 use crate::connection::CallError;
 use crate::reply::ReplyBody;
@@ -7,8 +7,8 @@ use tokio::sync::oneshot::Sender;
 
 type Reply = Sender<Result<ReplyBody, CallError>>;
 
-/// A place in [`Waiters`]. The generation tells apart those who had the place one after another, so that a late reply to
-/// a caller that gave up never reaches its successor.
+/// A generational index into [`Waiters`]. The generation keeps a late reply to a cancelled call from reaching the next
+/// call that uses the same index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Ticket {
     place: u32,
@@ -16,13 +16,13 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    /// The id under which the request travels.
+    /// Returns the request ID that is sent on the wire.
     pub(super) fn id(self) -> RequestId {
         RequestId(u64::from(self.generation) << 32 | u64::from(self.place))
     }
 
     fn from_id(id: RequestId) -> Self {
-        // Both halves fit by construction.
+        // Each half has 32 bits, so the casts are lossless.
         Self { place: (id.0 & u64::from(u32::MAX)) as u32, generation: (id.0 >> 32) as u32 }
     }
 }
@@ -33,7 +33,7 @@ struct Place {
     waiter: Option<(u64, Reply)>,
 }
 
-/// Open requests by id: a list of places, each used again and again.
+/// A slab of the requests in flight, indexed by request ID.
 #[derive(Default, Debug)]
 pub(super) struct Waiters {
     places: Vec<Place>,
@@ -41,12 +41,11 @@ pub(super) struct Waiters {
 }
 
 impl Waiters {
-    /// How many wait.
     pub(super) fn len(&self) -> usize {
         self.places.len() - self.free.len()
     }
 
-    /// Adds a waiter with its request's number.
+    /// Adds a waiter for the request with sequence number `number`.
     pub(super) fn insert(&mut self, number: u64, sender: Reply) -> Ticket {
         let place = self.free.pop().unwrap_or_else(|| {
             self.places.push(Place::default());
@@ -57,7 +56,7 @@ impl Waiters {
         Ticket { place, generation: slot.generation }
     }
 
-    /// Removes a waiter, if it is still there.
+    /// Removes and returns a waiter, unless the ticket is stale.
     pub(super) fn remove(&mut self, ticket: Ticket) -> Option<Reply> {
         let slot = self.places.get_mut(ticket.place as usize)?;
         if slot.generation != ticket.generation {
@@ -69,12 +68,12 @@ impl Waiters {
         Some(sender)
     }
 
-    /// Removes the waiter that `id` belongs to. Ids nobody waits for, made-up ones too, find nobody.
+    /// Removes and returns the waiter for `id`. Returns `None` for a stale or invalid ID.
     pub(super) fn answer(&mut self, id: RequestId) -> Option<Reply> {
         self.remove(Ticket::from_id(id))
     }
 
-    /// Removes everybody.
+    /// Removes all waiters and returns them with their sequence numbers.
     pub(super) fn drain(&mut self) -> Vec<(u64, Reply)> {
         self.free.clear();
         std::mem::take(&mut self.places).into_iter().filter_map(|place| place.waiter).collect()

@@ -1,4 +1,4 @@
-//! What is known of names, and the look-ups under way.
+//! The DNS cache, which also deduplicates concurrent lookups and ranks each name's addresses.
 
 use super::Resolver;
 use parking_lot::Mutex;
@@ -9,16 +9,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
-/// The most names looked up at once: each takes a thread for as long as the system likes.
+/// The maximum number of concurrent lookups. Each lookup blocks a thread for an unbounded time.
 const MOST_LOOK_UPS: usize = 64;
 
-/// The most names remembered. Past it, those that nobody looks up at the moment are forgotten.
+/// The maximum number of cached names. At the limit, all names that are not in use are evicted.
 const MOST_NAMES: usize = 4096;
 
-/// The most addresses kept of one name.
+/// The maximum number of cached addresses per name.
 const MOST_ADDRESSES: usize = 16;
 
-/// All names that were asked for.
+/// The cache entries of all host names.
 #[derive(Debug)]
 pub(super) struct Names {
     resolver: Arc<dyn Resolver>,
@@ -26,7 +26,7 @@ pub(super) struct Names {
     free: Arc<Semaphore>,
 }
 
-/// One name.
+/// The cache entry of one host name.
 #[derive(Default, Debug)]
 pub(super) struct Name {
     state: Mutex<State>,
@@ -34,13 +34,14 @@ pub(super) struct Name {
 
 #[derive(Default, Debug)]
 struct State {
-    /// What the last look-up found that found anything.
+    /// The addresses from the last lookup that returned any.
     candidates: Vec<Candidate>,
-    /// Attempts so far, by which they are told apart.
+    /// The number of connection attempts, used to order addresses by their last attempt.
     attempts: u64,
-    /// Why the last look-up found nothing.
+    /// The error of the last lookup, if it failed.
     failure: Option<io::Error>,
-    /// Told of the end of the look-up under way, and closed then. Closed without a word if nobody carries it out any more.
+    /// Notified and then closed when the current lookup completes. Closed without a notification if the lookup's task
+    /// is dropped.
     look_up: Option<watch::Receiver<()>>,
 }
 
@@ -51,13 +52,13 @@ struct Candidate {
     standing: Standing,
 }
 
-/// What is known of an address, the most promising first.
+/// The connection history of an address. The variants are in order of preference.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Standing {
-    /// The last that worked.
+    /// The most recent successful connection used this address.
     Worked,
     Untried,
-    /// Tried in this attempt, of which nothing good has been heard.
+    /// The attempt with this number used the address and has not succeeded.
     Tried(u64),
 }
 
@@ -66,8 +67,8 @@ impl Names {
         Self { resolver, known: Mutex::default(), free: Arc::new(Semaphore::new(MOST_LOOK_UPS)) }
     }
 
-    /// Has a name looked up, unless somebody has already. The receiver is told when that has ended; it goes on if nobody waits for
-    /// it, and whoever comes later finds what it found.
+    /// Starts a lookup unless one is running for this name. The receiver is notified when the lookup completes. The
+    /// lookup continues if the caller is cancelled, so later callers can use its result.
     pub(super) fn look_up(&self, address: &str) -> (Arc<Name>, watch::Receiver<()>) {
         let name = self.name(address);
         let mut state = name.state.lock();
@@ -104,12 +105,12 @@ impl Names {
 }
 
 impl Name {
-    /// Its addresses as far as they are known, the most promising first.
+    /// Returns the cached addresses, in order of preference.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         self.state.lock().candidates.iter().map(|candidate| candidate.socket).collect()
     }
 
-    /// Why it has no address.
+    /// Returns the error to report when the name has no address.
     pub(super) fn failure(&self) -> io::Error {
         let state = self.state.lock();
         match &state.failure {
@@ -118,7 +119,7 @@ impl Name {
         }
     }
 
-    /// An address is about to be tried. Until it is said to have worked, others go before it.
+    /// Records a connection attempt. The address ranks last until the attempt is reported as successful.
     pub(super) fn tries(&self, socket: SocketAddr) {
         let mut state = self.state.lock();
         state.attempts += 1;
@@ -126,13 +127,13 @@ impl Name {
         state.judge(socket, standing);
     }
 
-    /// Whoever was wanted answered at an address.
+    /// Records a successful handshake at `socket`.
     pub(super) fn worked(&self, socket: SocketAddr) {
         self.state.lock().judge(socket, Standing::Worked);
     }
 
-    /// Takes in what a look-up brought. Addresses that are still the name's keep their standing; if there is none, the last that
-    /// were found may still be right.
+    /// Stores the result of a lookup. Known addresses keep their rank. After a failed or empty lookup the cached
+    /// addresses stay, because they may still be valid.
     fn found(&self, found: io::Result<Vec<SocketAddr>>) {
         let mut state = self.state.lock();
         match found {
@@ -169,7 +170,8 @@ impl State {
     }
 }
 
-/// The addresses with both families in turn, the first one's first, so that a family that leads nowhere costs one head start.
+/// Deduplicates the addresses and interleaves IPv4 with IPv6, starting with the family of the first address. An
+/// unreachable family then delays the connection by only one head start.
 fn alternate(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let Some(first) = found.first().map(SocketAddr::is_ipv6) else { return found };
     let mut places: Vec<(usize, bool, SocketAddr)> = Vec::with_capacity(found.len());
@@ -209,7 +211,7 @@ mod tests {
         assert_eq!(name.addresses(), sockets(&["1.1.1.3:1", "1.1.1.1:1", "1.1.1.2:1"]));
         name.worked(all[1]);
         assert_eq!(name.addresses(), sockets(&["1.1.1.2:1", "1.1.1.3:1", "1.1.1.1:1"]));
-        // A look-up brings a new address, takes one away, and leaves the others as they are.
+        // The lookup adds one address and removes another. The remaining addresses keep their rank.
         name.found(Ok(sockets(&["1.1.1.1:1", "1.1.1.4:1", "1.1.1.2:1"])));
         assert_eq!(name.addresses(), sockets(&["1.1.1.2:1", "1.1.1.4:1", "1.1.1.1:1"]));
         name.found(Err(io::ErrorKind::NotFound.into()));

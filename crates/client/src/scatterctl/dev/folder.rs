@@ -1,19 +1,19 @@
-//! The folder of a cluster on this machine: data, logs, pids, and who uses it.
+//! The directory of a local cluster: data, logs, PID files and lock files.
 
 use crate::{Exit, Failure};
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
-/// How many of the last lines of a log are shown of a process that ended too early.
+/// The number of log lines shown for a process that exits during startup.
 const LAST_LINES: usize = 15;
 
-/// The file that the process which runs the cluster keeps locked.
+/// The lock file that `scatterctl dev` holds while the cluster runs.
 pub(super) const RUN_LOCK: &str = "run.lock";
 
 pub(super) struct Folder(PathBuf);
 
 impl Folder {
-    /// Makes the folder, if it is not there.
+    /// Opens the directory, creating it if necessary.
     pub(super) fn open(path: &Path) -> Result<Self, Failure> {
         let made = std::fs::create_dir_all(path).and_then(|()| path.canonicalize());
         made.map(Self).map_err(|error| Failure::new(Exit::Error, format!("cannot use {}: {error}", path.display())))
@@ -31,7 +31,7 @@ impl Folder {
         self.0.join(format!("{name}.log"))
     }
 
-    /// A new log; the one before is kept beside it.
+    /// Creates a log file, and keeps the previous log as `NAME.log.1`.
     pub(super) fn new_log(&self, name: &str) -> std::io::Result<File> {
         let path = self.log(name);
         if path.exists() {
@@ -47,13 +47,13 @@ impl Folder {
         lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
     }
 
-    /// One cluster at a time; as long as what is returned is kept.
+    /// Keeps other clusters from using the directory until the returned file is dropped.
     pub(super) fn lock(&self) -> Result<File, Failure> {
         let taken = || Failure::new(Exit::Error, format!("a cluster already runs on {}", self.shown()));
         self.try_lock(RUN_LOCK)?.ok_or_else(taken)
     }
 
-    /// Locks a file of the folder until the result is dropped. Returns `None` if another process holds the lock.
+    /// Locks a file in the directory until the result is dropped. Returns `None` if another process holds the lock.
     pub(super) fn try_lock(&self, name: &str) -> std::io::Result<Option<File>> {
         let file = File::options().create(true).append(true).open(self.path(name))?;
         match file.try_lock() {
@@ -76,7 +76,7 @@ impl Folder {
     }
 
     pub(super) fn forget_pid(&self, name: &str) {
-        // It may never have been written.
+        // The PID file may not exist.
         let _ = std::fs::remove_file(self.pid_file(name));
     }
 }

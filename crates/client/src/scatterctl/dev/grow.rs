@@ -1,7 +1,7 @@
-//! `scatterctl dev --add`: adds nodes to the cluster that runs on a folder.
+//! `scatterctl dev --add`: adds nodes to a running local cluster.
 //!
-//! The command leaves a request in the folder. The process that runs the cluster starts the nodes and writes a reply,
-//! so the new nodes share its ports, security and environment, and stop with it.
+//! The command writes a request file into the cluster's directory. The process that runs the cluster starts the nodes
+//! and writes a reply file. The new nodes thus share its port offset, security and environment, and stop with it.
 
 use super::folder::{Folder, RUN_LOCK};
 use super::layout::Member;
@@ -43,7 +43,7 @@ pub(super) async fn add(folder: &Folder, output: &Output, count: u16) -> Result<
 }
 
 async fn request(folder: &Folder, count: u16) -> Result<Value, Failure> {
-    // An interrupted command may have left its reply.
+    // Discard any reply that is left over from an interrupted command.
     take(folder, REPLY);
     put(folder, REQUEST, &count.into())?;
     let deadline = Instant::now() + REPLY_LIMIT;
@@ -77,7 +77,7 @@ async fn wait_ready(folder: &Folder, node: &Value, deadline: Instant) -> Result<
     }
 }
 
-/// Takes the number of nodes to add, if there is a request.
+/// Consumes a pending request and returns the number of nodes to add.
 pub(super) fn requested(folder: &Folder) -> Option<u16> {
     take(folder, REQUEST)?.as_u64()?.try_into().ok()
 }
@@ -92,7 +92,7 @@ pub(super) fn reply(folder: &Folder, started: Result<&[Member], Failure>) -> std
     put(folder, REPLY, &reply)
 }
 
-/// Writes a message by renaming, so that the reader never sees a part of it.
+/// Writes a message file atomically, by renaming a temporary file.
 fn put(folder: &Folder, name: &str, message: &Value) -> std::io::Result<()> {
     let draft = folder.path(&format!("{name}.new"));
     std::fs::write(&draft, message.to_string())?;

@@ -1,4 +1,4 @@
-//! Which programs make up a cluster on this machine, and what each is told.
+//! The programs of a local cluster, with their ports and settings.
 
 use super::folder::Folder;
 use crate::arguments::MOST_NODES;
@@ -12,16 +12,17 @@ pub(super) const ADMIN: &str = "admin";
 
 const ZONES: [&str; 3] = ["a", "b", "c"];
 
-/// How many nodes found a cluster, unless there are fewer; the others join it.
+/// The maximum number of initial members that bootstrap the cluster. Further nodes join afterwards.
 const MOST_FOUNDERS: u16 = 3;
 
-/// The file that says how many nodes founded the cluster: later ones join, however many are asked for.
+/// The file that stores the number of initial members, which must not change when a later run has more nodes.
 const FOUNDERS: &str = "founders";
 
-/// The memory that each node shares out.
+/// The memory budget of each node (1 GiB).
 const MEMORY_BYTES: &str = "1073741824";
 
-/// The machine's cores are shared among at least this many nodes, so that three more can be added without a restart.
+/// The host's cores are divided among at least this many nodes, so that the default cluster can grow by three nodes
+/// without a restart.
 const PLANNED_NODES: u16 = 6;
 
 /// The nodes share this much of each core. The rest is for the gateway, a load generator and other programs.
@@ -33,7 +34,7 @@ const MOST_MILLICORES: usize = 500;
 /// The smallest CPU share of a node. With less, an idle node could count as busy.
 const LEAST_MILLICORES: usize = 100;
 
-/// How many nodes there are, who founded the cluster, and where all listen.
+/// The number of nodes, the number of initial members and the port offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Layout {
     pub(super) nodes: u16,
@@ -41,12 +42,12 @@ pub(super) struct Layout {
     offset: u16,
 }
 
-/// One program.
+/// One program of the local cluster.
 pub(super) struct Member {
     pub(super) name: String,
-    /// Of HTTP.
+    /// The HTTP port.
     pub(super) port: u16,
-    /// Where a node listens to peers.
+    /// The peer address, if the program is a node.
     pub(super) peer: Option<String>,
     pub(super) is_secure: bool,
     program: &'static str,
@@ -61,14 +62,15 @@ pub(super) fn node_number(name: &str) -> Option<u16> {
     name.strip_prefix("node-")?.parse().ok()
 }
 
-/// The CPU that each of `nodes` nodes counts as its own. The node measures its load against it and is not throttled.
+/// Returns the CPU share of each node. A node measures its load against this share but is not throttled.
 fn cpu_millicores(cores: usize, nodes: u16) -> usize {
     let shares = usize::from(nodes.max(PLANNED_NODES));
     (cores * MILLICORES_PER_CORE / shares).clamp(LEAST_MILLICORES, MOST_MILLICORES)
 }
 
 impl Layout {
-    /// A cluster of so many nodes, or of as many as the folder has.
+    /// Returns the layout for `wanted` nodes, or for the nodes found in the directory. For a new cluster, also stores
+    /// the number of initial members.
     pub(super) fn settle(folder: &Folder, wanted: Option<u16>, offset: u16) -> Result<Self, Failure> {
         let known = Self::known(folder, offset)?;
         let layout = Self { nodes: wanted.unwrap_or(known.nodes), ..known };
@@ -80,7 +82,7 @@ impl Layout {
         Ok(layout)
     }
 
-    /// What the folder has; three nodes if it is empty.
+    /// Reads the layout from the directory. An empty directory yields three nodes.
     pub(super) fn known(folder: &Folder, offset: u16) -> Result<Self, Failure> {
         let nodes = (1..).take_while(|number| folder.path(&node_name(*number)).exists()).last();
         let path = folder.path(FOUNDERS);
@@ -93,7 +95,7 @@ impl Layout {
                     )
                 })?
             }
-            // Clusters of earlier releases have no such file, and three founders.
+            // Clusters of earlier releases lack this file and have three initial members.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => MOST_FOUNDERS,
             Err(error) => return Err(error.into()),
         };
@@ -111,7 +113,7 @@ impl Layout {
         Ok((before + 1..=after).map(|number| Member { is_secure, ..self.node(number) }).collect())
     }
 
-    /// Every program of the cluster, nodes first.
+    /// Returns all programs of the cluster, nodes first.
     pub(super) fn members(&self, is_secure: bool) -> Vec<Member> {
         let nodes = (1..=self.nodes).map(|number| self.node(number));
         let others = [self.other(GATEWAY, "scatter-gateway", 8080), self.other(ADMIN, "scatter-admin", 8081)];
@@ -136,7 +138,7 @@ impl Layout {
             ("cluster.seeds", self.peers(self.founders)),
         ];
         if std::env::var_os("SCATTER_NODE__MEMORY_BYTES").is_none() {
-            // By itself each node would count on all of the machine's memory.
+            // By default each node would size its memory use for the whole host.
             settings.push(("node.memory_bytes", MEMORY_BYTES.into()));
         }
         if std::env::var_os("SCATTER_NODE__CPU_MILLICORES").is_none() {
@@ -169,7 +171,7 @@ impl Member {
         format!("{}://127.0.0.1:{}", if self.is_secure { "https" } else { "http" }, self.port)
     }
 
-    /// The command that starts it, with a node's data in `folder`.
+    /// Returns the command that starts this program.
     pub(super) fn command(&self, folder: &Folder) -> Result<Command, Failure> {
         let mut command = Command::new(find(self.program)?);
         if self.peer.is_some() {
@@ -188,7 +190,7 @@ impl Member {
     }
 }
 
-/// A program beside this one, or else on PATH.
+/// Finds a program in the directory of this executable, or else on `PATH`.
 fn find(program: &str) -> Result<PathBuf, Failure> {
     let own = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.to_owned()));
     let path = std::env::var_os("PATH").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The processes of a cluster on this machine.
+//! Starts, probes and signals the processes of a local cluster.
 
 use super::folder::Folder;
 use super::layout::Member;
@@ -9,17 +9,17 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// How long a program may take to say whether it is ready, and the most bytes that are read of that.
+/// The timeout and the maximum response size of a readiness probe.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const ANSWER_BYTES: u64 = 4096;
 
-/// Where the number of threads stands in `/proc/PID/stat`, counted from behind the name.
+/// The index of the thread count in `/proc/PID/stat`, counted from the field after the command name.
 const THREADS_FIELD: usize = 17;
 
-/// What the names of the programs begin with.
+/// The common prefix of the names of Scatter's server binaries.
 const PROGRAMS: &str = "scatter-";
 
-/// A process that this one started.
+/// A child process.
 pub(super) struct Running {
     pub(super) name: String,
     child: Child,
@@ -29,7 +29,7 @@ impl Running {
     pub(super) fn start(folder: &Folder, member: &Member) -> Result<Self, Failure> {
         let log = folder.new_log(&member.name)?;
         let mut command = member.command(folder)?;
-        // A group of its own: Ctrl-C must reach this process alone, which then ends the others in order.
+        // Use a separate process group, so that Ctrl-C reaches only `scatterctl`, which then stops its children.
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let started = command.spawn();
         let child =
@@ -38,9 +38,9 @@ impl Running {
         Ok(Self { name: member.name.clone(), child })
     }
 
-    /// The name, and how the process ended, if it has.
+    /// Returns the name and exit status of the process if it has exited.
     pub(super) fn ended(&mut self) -> Option<(String, String)> {
-        // It fails for nobody's child only.
+        // `try_wait` fails only for a process that is not a child of this process.
         let status = self.child.try_wait().ok().flatten()?;
         Some((self.name.clone(), in_words(status)))
     }
@@ -54,11 +54,11 @@ fn in_words(status: ExitStatus) -> String {
     }
 }
 
-/// The process of that name, if it lives: the one that was started here or by hand. A pid that went to another program does not
-/// count, nor does a process that has ended and was not waited for.
+/// Returns the PID of the named process if it is running, even if it was restarted manually. Zombies and PIDs reused by
+/// other programs do not count.
 pub(super) fn living(folder: &Folder, name: &str) -> Option<u32> {
     let pid = folder.pid(name)?;
-    // One that is ending has no link to its program any more, but holds its files until its last thread has gone.
+    // Use `stat`, not `exe`: an exiting process loses its `exe` link but holds its files until its last thread exits.
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (program, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
     let threads: u32 = rest.split(' ').nth(THREADS_FIELD)?.parse().ok()?;
@@ -66,14 +66,14 @@ pub(super) fn living(folder: &Folder, name: &str) -> Option<u32> {
     (program.starts_with(PROGRAMS) && !ended).then_some(pid)
 }
 
-/// Sends a signal to the process of that name, if it lives.
+/// Sends a signal to the named process if it is running.
 pub(super) fn terminate(folder: &Folder, name: &str, signal: libc::c_int) {
     let Some(pid) = living(folder, name).and_then(|pid| libc::pid_t::try_from(pid).ok()) else { return };
-    // SAFETY: kill takes two numbers. If the process has ended meanwhile there is nobody to be told.
+    // SAFETY: `kill` takes only integers. The call fails harmlessly if the process has just exited.
     unsafe { libc::kill(pid, signal) };
 }
 
-/// Asks a program whether it can serve; else why not.
+/// Probes `/readyz`. The error contains the reason why the program is not ready.
 pub(super) async fn is_ready(port: u16) -> Result<(), String> {
     let asked = async {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;

@@ -1,4 +1,4 @@
-//! Certificates and tokens of a cluster on this machine.
+//! The certificates and tokens of a local cluster.
 
 use super::folder::Folder;
 use crate::Failure;
@@ -13,7 +13,7 @@ pub(super) fn folder(folder: &Folder) -> PathBuf {
     folder.path("security")
 }
 
-/// Makes the files that an earlier run has not.
+/// Creates the certificates and tokens, unless they exist from an earlier run.
 pub(super) fn prepare(data: &Folder) -> Result<(), Failure> {
     let folder = folder(data);
     if !folder.join(issue::AUTHORITY).exists() {
@@ -26,7 +26,7 @@ pub(super) fn prepare(data: &Folder) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The settings that turn all on for `node`, `gateway` or `admin`.
+/// Returns the settings that enable TLS and authentication for `node`, `gateway` or `admin`.
 pub(super) fn settings(data: &Folder, program: &str) -> Vec<(&'static str, OsString)> {
     let file = |name: &str| folder(data).join(name).into_os_string();
     vec![

@@ -1,17 +1,17 @@
-//! Why each kind of trouble matters, and what to do about it.
+//! The impact and the suggested fix for each kind of problem.
 
-/// What a person is told of a kind of trouble.
+/// The advice for one kind of problem.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Advice {
-    /// The gravest is the least.
+    /// The severity rank, where 0 is the most severe.
     pub(super) rank: usize,
     pub(super) why: &'static str,
     pub(super) next: &'static str,
-    /// To be run next; `{group}` and `{node}` are the first that has the trouble.
+    /// The suggested command. `{group}` and `{node}` stand for the first affected group and node.
     pub(super) command: &'static str,
 }
 
-/// Kind, why, what next, and the command; the gravest first.
+/// The kind, impact, next step and command of each problem, the most severe first.
 const ALL: [(&str, &str, &str, &str); 31] = [
     (
         "no_admin",
@@ -201,7 +201,7 @@ const ALL: [(&str, &str, &str, &str); 31] = [
     ),
 ];
 
-/// The advice for a kind. A later admin program may tell of others.
+/// Returns the advice for a kind of problem. Unknown kinds from a newer admin server get generic advice.
 pub(super) fn advice(kind: &str) -> Advice {
     let unknown = ("", "This release of scatterctl does not know the kind.", "See the ring:", "scatterctl ring");
     let rank = ALL.iter().position(|(known, ..)| *known == kind);

@@ -85,7 +85,7 @@ fn note_hot_spot(node: &Value, notes: &mut Findings) -> bool {
     true
 }
 
-/// The reason why a node that is not busy cannot take load.
+/// Returns the reason why a node with spare capacity cannot take load, if there is one.
 fn obstacle(node: &Value, health: Option<&Value>) -> Option<String> {
     if node["state"] != "alive" {
         Some(format!("it is {}", cell(&node["state"])))

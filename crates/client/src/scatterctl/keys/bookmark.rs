@@ -1,4 +1,4 @@
-//! How far an export or an import has come, in a small file beside the large one.
+//! The checkpoint file from which an interrupted export or import resumes.
 
 use crate::{Exit, Failure};
 use serde::{Deserialize, Serialize};
@@ -10,24 +10,24 @@ use std::path::{Path, PathBuf};
 /// The mode of files that contain keys or values.
 pub(super) const PRIVATE: u32 = 0o600;
 
-/// Everything before this place in the large file is done.
+/// A checkpoint. The data file has been processed up to `offset`.
 #[derive(Serialize, Deserialize, Clone, Default, Debug)]
 pub(super) struct Bookmark {
-    /// Tells this piece of work from others with the same file.
+    /// Identifies the job, so that a different job on the same file does not resume from this checkpoint.
     pub(super) work: String,
     pub(super) offset: u64,
-    /// Keys before it.
+    /// The number of keys before `offset`.
     pub(super) keys: u64,
-    /// Of an import: those among them that were there already.
+    /// For an import: the number of keys that were skipped because they existed.
     pub(super) existing: u64,
-    /// Of an export: where the scan goes on; `None` if it is through.
+    /// For an export: the cursor of the next page, or `None` if the scan is complete.
     pub(super) cursor: Option<String>,
-    /// Of an export: whether its ends are marked. An export that an earlier release began has no marks.
+    /// For an export: true if the first and last lines are marked. Exports started by an earlier release have no marks.
     #[serde(default)]
     pub(super) has_marks: bool,
 }
 
-/// The path with more letters at its end.
+/// Appends a suffix to a path.
 pub(super) fn beside(file: &Path, ending: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(ending);
@@ -47,7 +47,7 @@ pub(super) fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Failure 
 }
 
 impl Bookmark {
-    /// The one at `path`, which must be of this work.
+    /// Reads the checkpoint at `path`, and checks that it belongs to the job `work`.
     pub(super) fn read(path: &Path, work: &str) -> Result<Self, Failure> {
         let refused = |why: &str| {
             Failure::new(Exit::Error, format!("cannot resume: {} {why}; begin anew without --resume", path.display()))
@@ -60,7 +60,7 @@ impl Bookmark {
         if bookmark.work == work { Ok(bookmark) } else { Err(refused("is of another file, prefix or option")) }
     }
 
-    /// Takes the place of the last one in one step.
+    /// Atomically replaces the checkpoint at `path`.
     pub(super) fn write(&self, path: &Path) -> io::Result<()> {
         let new = beside(path, ".new");
         create_private(&new)?.write_all(&serde_json::to_vec(self)?)?;

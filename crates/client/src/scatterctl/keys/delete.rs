@@ -1,4 +1,4 @@
-//! delete --prefix.
+//! `scatterctl delete --prefix`.
 
 use super::{Pacer, Pages, Row, WRITES_AT_ONCE, counted, damaged, of_many, printable, progress};
 use crate::output::{self, Output};
@@ -11,10 +11,10 @@ use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
-/// Counts the keys, asks, and then removes those that there are by then.
+/// Counts the keys with the prefix, asks for confirmation, and then scans again and deletes the keys found.
 pub(crate) async fn delete_all(remote: &Remote, output: &Output, prefix: &OsStr, is_sure: bool) -> Result<(), Failure> {
     if prefix.is_empty() {
-        // More likely a variable that is not set than a wish.
+        // An empty prefix most likely comes from an unset shell variable.
         return Err(Failure::new(Exit::Usage, "--prefix is empty, which would be every key"));
     }
     let pacer = &Pacer::new(remote);

@@ -1,4 +1,4 @@
-//! export. Each page is of one moment, the whole is not.
+//! `scatterctl export`. Each page is consistent, but the export as a whole is not a snapshot.
 
 use super::bookmark::{Bookmark, beside, failed};
 use super::export_file::{self, PartialFile};
@@ -23,7 +23,7 @@ pub(crate) async fn export(remote: &Remote, output: &Output, export: Export) -> 
         return output.done(&json!({ "file": file.to_string_lossy(), "exported": keys }), &words);
     }
     let Some(keys) = to_standard_output(pages, output).await? else { return Ok(()) };
-    // Import takes a file in that place.
+    // The user may have passed a file name as the prefix, because `import` takes a file in that position.
     let mistaken = export.prefix.filter(|_| keys == 0).map(|prefix| printable(prefix.as_bytes()));
     let hint = mistaken.map(|prefix| format!(": none begins with `{prefix}`; a file is named by --file"));
     output::talk(&format!("exported {}{}", counted(keys), hint.unwrap_or_default()));
@@ -33,10 +33,10 @@ pub(crate) async fn export(remote: &Remote, output: &Output, export: Export) -> 
 /// Returns the number of keys, or `None` if the reader has closed the pipe.
 async fn to_standard_output(mut pages: Pages<'_>, output: &Output) -> Result<Option<u64>, Failure> {
     let is_terminal = std::io::stdout().is_terminal();
-    // On the same terminal the bar would overwrite the open line.
+    // On a terminal, the progress bar would overwrite the unfinished last line of the output.
     let bar = if is_terminal { ProgressBar::hidden() } else { progress("exporting", None) };
     let break_off = |_: &Failure| match (is_terminal, bar.position()) {
-        // Empty output would pass for a complete export of no keys.
+        // Write invalid JSON, because empty output would look like a complete export of no keys.
         (false, 0) => drop(output.raw(framing::LINE_START)),
         (true, 1..) => drop(output.raw(b"\n")),
         _ => {}
@@ -53,7 +53,7 @@ async fn to_standard_output(mut pages: Pages<'_>, output: &Output) -> Result<Opt
     Ok(output.offer(&framing::ending(keys))?.then_some(keys))
 }
 
-/// Writes `FILE.partial` with a bookmark after each page, and renames it at the end. Returns the number of keys.
+/// Writes `FILE.partial` with a checkpoint after each page, and renames it at the end. Returns the number of keys.
 async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: bool) -> Result<u64, Failure> {
     let target = export_file::resolve(file)?;
     let marked = beside(&target, ".partial.resume");
@@ -62,7 +62,7 @@ async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: boo
     bookmark.has_marks |= bookmark.keys == 0;
     let mut out = PartialFile::open(&target, resumes)?;
     bookmark.write(&marked).map_err(failed("write", &marked))?;
-    // The bookmark counts the open line as closed, so that it means the same in all releases.
+    // For compatibility with earlier releases, the checkpoint's offset includes the unwritten end of the last line.
     let unwritten = framing::LINE_END.len() as u64;
     let mut length = bookmark.offset.saturating_sub(unwritten);
     out.truncate(length)?;

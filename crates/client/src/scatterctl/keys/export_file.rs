@@ -1,4 +1,4 @@
-//! The file of an export: private to its owner, and under its final name only once it is complete.
+//! The output file of an export. Only its owner can read it, and it gets its final name only when complete.
 
 use super::bookmark::{PRIVATE, beside, create_private, failed};
 use crate::{Exit, Failure};
@@ -15,7 +15,7 @@ pub(super) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
                 format!("{} is no plain file; without --file the export goes to standard output", path.display());
             return Err(Failure::new(Exit::Usage, text));
         }
-        // This includes loops, and links that the kernel refuses to follow.
+        // These errors include symlink loops and links that the kernel refuses to follow.
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("write", path)(error)),
         Ok(_) | Err(_) => {}
     }
@@ -35,7 +35,7 @@ impl PartialFile {
             let existing = File::options().append(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&path);
             if resumes {
                 let file = lock(existing?, &path)?;
-                // Earlier releases created it readable by all. Some file systems have no modes.
+                // Earlier releases made the file world-readable. Ignore errors: some file systems have no modes.
                 let _ = file.set_permissions(Permissions::from_mode(PRIVATE));
                 return Ok(file);
             }
@@ -46,7 +46,7 @@ impl PartialFile {
         Ok(Self { file, path })
     }
 
-    /// Discards the bytes that were written after the last bookmark.
+    /// Discards the bytes that were written after the last checkpoint.
     pub(super) fn truncate(&self, length: u64) -> Result<(), Failure> {
         if self.file.metadata().map_err(failed("read", &self.path))?.len() < length {
             let text =

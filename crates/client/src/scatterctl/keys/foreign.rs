@@ -1,6 +1,6 @@
-//! Names the formats that `import` does not read.
+//! Detects input formats that `import` does not support, to give a helpful error message.
 
-/// The bytes of an invalid line that are examined.
+/// The maximum number of bytes that are examined in an invalid line.
 pub(super) const SAMPLE_BYTES: usize = 8 << 10;
 
 pub(super) const EXPECTED: &str = r#"each line must be one JSON object, such as {"key":"users/1","value":"Ada"}"#;

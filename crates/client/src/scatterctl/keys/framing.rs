@@ -1,21 +1,21 @@
-//! Marks the first and last line of an export, so that a truncated export can be told from a complete one.
+//! Marks the first and last line of an export, so that `import` can detect truncation.
 //!
-//! The marks are spaces before the closing brace. Released versions of `import` reject any extra field or line, and
-//! white space is the one addition that no JSON parser sees.
+//! The marks are spaces before the closing brace. Released versions of `import` reject any extra field or line, but all
+//! JSON parsers ignore white space.
 //!
-//! A line stays open until the next row or the end of the scan is known. The output of an export that fails or is
+//! A line's closing brace is withheld until the next row or the end of the scan is known. An export that fails or is
 //! killed between two pages therefore ends in invalid JSON, which also stops readers that ignore the marks.
 
 use super::Row;
 
 const FIRST_MARK: &[u8] = b"  ";
 const LAST_MARK: &[u8] = b"    ";
-/// The bytes that an open line lacks.
+/// The bytes that complete an unfinished line.
 pub(super) const LINE_END: &[u8] = b"}\n";
 /// The start of every line.
 pub(super) const LINE_START: &[u8] = b"{\"key";
 
-/// Encodes rows that follow `written` earlier ones, and leaves the last line open.
+/// Encodes rows that follow `written` earlier rows, and leaves the last line unfinished.
 pub(super) fn encode(rows: &[Row], written: u64) -> Vec<u8> {
     let mut text = Vec::new();
     for (index, row) in (written..).zip(rows) {
@@ -31,12 +31,12 @@ pub(super) fn encode(rows: &[Row], written: u64) -> Vec<u8> {
     text
 }
 
-/// The bytes that complete an export of `written` rows.
+/// Returns the bytes that complete an export of `written` rows.
 pub(super) fn ending(written: u64) -> Vec<u8> {
     if written == 0 { Vec::new() } else { [LAST_MARK, LINE_END].concat() }
 }
 
-/// Counts first lines against last lines. Their order is ignored, so exports may be concatenated and sorted.
+/// Counts the marks of first and last lines. Their order is ignored, so exports may be concatenated and sorted.
 #[derive(Default)]
 pub(super) struct Marks {
     first: u64,
@@ -44,7 +44,7 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    /// Takes a valid line without the white space around it.
+    /// Counts the mark in `line`, if any. The line must be valid and trimmed.
     pub(super) fn note(&mut self, line: &str) {
         let open = line.strip_suffix('}').unwrap_or(line);
         let count = match &open.as_bytes()[open.trim_ascii_end().len()..] {

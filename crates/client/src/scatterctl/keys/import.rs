@@ -1,4 +1,4 @@
-//! import: a write for each line, many at a time, those of one key in their order.
+//! `scatterctl import`: sends one put per line. Puts run concurrently, but puts to the same key keep their order.
 
 use super::bookmark::{Bookmark, beside, failed};
 use super::lines::{Lines, Put};
@@ -18,10 +18,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The most keys, and about the most bytes, between two bookmarks.
+/// The maximum number of keys, and the approximate maximum number of bytes, between two checkpoints.
 const BATCH_KEYS: usize = 2_048;
 const BATCH_BYTES: u64 = 32 << 20;
-/// The interval between bookmarks within a slow batch.
+/// The interval between checkpoints within a slow batch.
 const MARK_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> Result<(), Failure> {
@@ -54,12 +54,12 @@ struct Importing<'a> {
     pacer: &'a Pacer<'a>,
     creates: bool,
     done: Bookmark,
-    /// Where the bookmark is kept, if anywhere.
+    /// The path of the checkpoint, or `None` if the import cannot be resumed.
     marked: Option<PathBuf>,
 }
 
 impl Importing<'_> {
-    /// Checks every line of a file first, and keeps a bookmark beside it.
+    /// Validates every line of a file, and then imports the file with checkpoints.
     async fn file(&mut self, path: &Path, resumes: bool, allows_incomplete: bool) -> Result<(), Failure> {
         let (found, marked) = (path.metadata().map_err(failed("read", path))?, beside(path, ".resume"));
         let work = format!("import {} {}.{} {}", found.len(), found.mtime(), found.mtime_nsec(), self.creates);
@@ -82,7 +82,7 @@ impl Importing<'_> {
         self.marked.as_deref().map_or(Ok(()), |marked| std::fs::remove_file(marked).map_err(failed("remove", marked)))
     }
 
-    /// A folder that cannot be written is no reason not to import.
+    /// Saves the checkpoint. On failure, such as in a read-only directory, the import continues without checkpoints.
     fn mark(&mut self) {
         if let Some(marked) = &self.marked
             && let Err(error) = self.done.write(marked)
@@ -120,7 +120,7 @@ impl Importing<'_> {
         let (pacer, creates) = (self.pacer, self.creates);
         let send = async |(index, put)| (index, Self::put(pacer, put, creates).await);
         let mut puts = futures::stream::iter(batch.iter().enumerate()).map(&send).buffer_unordered(WRITES_AT_ONCE);
-        // Writes finish in any order. The bookmark stops at the first one that has not.
+        // Writes finish in any order. The checkpoint advances only up to the first unfinished write.
         let (mut existed, mut next, mut marked_at) = (vec![None; batch.len()], 0, Instant::now());
         while let Some((index, result)) = puts.next().await {
             existed[index] = Some(result.inspect_err(|_| self.mark())?);
@@ -139,7 +139,7 @@ impl Importing<'_> {
         Ok(())
     }
 
-    /// Whether the key was left as it was.
+    /// Writes one key. Returns true if the key was skipped because it already existed.
     async fn put(pacer: &Pacer<'_>, put: &Put, creates: bool) -> Result<bool, Failure> {
         let request = || {
             let request = pacer.remote.data_of(Method::PUT, put.key.bytes());

@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read as _};
 use std::path::Path;
 
-/// The most bytes of a line: the largest value that any server takes, each of its bytes escaped.
+/// The maximum length of a line, which fits the largest allowed value with every byte escaped.
 const MOST_LINE_BYTES: u64 = 64 << 20;
 
 /// The last line of a scan that was requested with `end_marker`.
@@ -24,7 +24,7 @@ const TORN_LINE: &str =
 const NO_LAST_LINE: &str =
     "the export was cut off: its last line is missing (if lines were removed on purpose, pass --allow-incomplete)";
 
-/// One line as it is written. A misspelt field is refused: it might be the one that makes a key expire.
+/// The JSON format of a line. Unknown fields are rejected, because a misspelt `ttl_ms` would keep a key from expiring.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
@@ -41,17 +41,17 @@ struct Line {
     _bytes: IgnoredAny,
 }
 
-/// One line, understood.
+/// A validated line.
 pub(super) struct Put {
     pub(super) line: u64,
     pub(super) key: Key,
     pub(super) value: Bytes,
     pub(super) ttl_ms: Option<u64>,
-    /// Where the next line begins.
+    /// The byte offset of the next line.
     pub(super) end: u64,
 }
 
-/// JSON lines, as programs write them and editors save them.
+/// A reader of JSON lines that tolerates byte order marks, CRLF and blank lines.
 pub(super) struct Lines {
     input: Box<dyn BufRead>,
     name: String,
@@ -93,7 +93,8 @@ impl Lines {
         }
     }
 
-    /// Names the format of an invalid line if it is a known one, and otherwise reports `why`.
+    /// Returns the error for an invalid line. The error names the input's format if recognised, and otherwise gives
+    /// `why`.
     fn explain(&mut self, line: &[u8], why: &str) -> Failure {
         let mut sample = line[..line.len().min(foreign::SAMPLE_BYTES)].to_vec();
         if matches!(line, b"[" | b"{") {

@@ -1,4 +1,4 @@
-//! Retries and concurrency of the requests of a bulk command.
+//! Retries and adaptive concurrency for the requests of bulk commands.
 
 use super::WRITES_AT_ONCE;
 use crate::answer::Answer;
@@ -10,9 +10,10 @@ use std::cell::Cell;
 use std::time::{Duration, SystemTime};
 use tokio::sync::Semaphore;
 
-/// The shortest pauses between the attempts at a request while the cluster is unavailable, in milliseconds.
+/// The minimum backoff before each retry while the cluster is unavailable, in milliseconds.
 const BACKOFF_MS: [u64; 5] = [100, 300, 600, 1_000, 2_000];
-/// The most retries of one request after a 429: at least ten minutes with Scatter's `Retry-After`.
+/// The maximum number of retries of one request after a 429. With Scatter's `Retry-After` they last at least 10
+/// minutes.
 const MAX_THROTTLED_RETRIES: usize = 600;
 /// The pause after a 429 without `Retry-After`, and the bounds on that header.
 const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
@@ -21,7 +22,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(3600);
 /// The window grows by one request after this many have been served.
 const GROW_EVERY: u64 = 16;
 
-/// Sends requests within a window that each refusal shrinks by one, so that they do not starve each other at a limit.
+/// Sends requests within a concurrency window. Each rejection shrinks the window by one, so that requests do not starve
+/// each other under a rate limit.
 pub(super) struct Pacer<'a> {
     pub(super) remote: &'a Remote,
     permits: Semaphore,
@@ -60,7 +62,7 @@ impl<'a> Pacer<'a> {
             let pause = if is_throttled {
                 throttled.next().map(|_| asked.unwrap_or(DEFAULT_PAUSE))
             } else if effect == Effect::Reads && asked.is_none() && self.served.get() == 0 {
-                // A wrong address is reported at once.
+                // Do not retry the first read, so that a wrong address is reported immediately.
                 None
             } else {
                 backoff.next().map(|pause| pause.max(asked.unwrap_or_default()))

@@ -1,4 +1,4 @@
-//! scan.
+//! `scatterctl scan`.
 
 use super::{Pacer, Pages, Row, damaged, printable};
 use crate::Failure;
@@ -6,10 +6,10 @@ use crate::arguments::Scan;
 use crate::output::{self, Output};
 use crate::remote::Remote;
 
-/// The most characters of a value in a table.
+/// The maximum number of characters of a value that a table shows.
 const VALUE_SHOWN: usize = 60;
 
-/// The most rows that are gathered for the widths of a table's columns; further ones are written as they come.
+/// The number of rows that are buffered to compute column widths before they are printed.
 const ROWS_ALIGNED: usize = 1_000;
 
 pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result<(), Failure> {
@@ -28,7 +28,7 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
                 left = left.saturating_sub(rows.len() as u64);
                 listing.gathered.extend(rows);
                 if listing.gathered.len() >= if output.is_json() { 1 } else { ROWS_ALIGNED } || listing.is_heavy() {
-                    // Whoever reads has enough.
+                    // Stop if the reader has closed the pipe.
                     if !listing.write()? {
                         return Ok(());
                     }
@@ -45,7 +45,7 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
     listing.end(pages.cursor.as_deref())?;
     match (failure, pages.cursor) {
         (Some(failure), Some(cursor)) => {
-            // JSON has the cursor, and in a list of bare keys this line would be taken for a key.
+            // Only tables get this line: JSON output has the cursor, and with `--keys-only` it would look like a key.
             if !output.is_json() && !scan.keys_only {
                 output.line("(incomplete: the scan failed here)")?;
             }
@@ -59,7 +59,7 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
     }
 }
 
-/// Keys on their way to standard output: a table, bare keys, or one JSON document like a page.
+/// Buffers rows and prints them as a table, as bare keys, or as one JSON document in the format of a page.
 struct Listing<'a> {
     output: &'a Output,
     keys_only: bool,
@@ -68,12 +68,12 @@ struct Listing<'a> {
 }
 
 impl Listing<'_> {
-    /// Whether the values that are gathered take more than a few pages do.
+    /// Returns true if the buffered values exceed 16 MiB.
     fn is_heavy(&self) -> bool {
         !self.keys_only && self.gathered.iter().filter_map(|row| row.bytes).sum::<u64>() > 16 << 20
     }
 
-    /// Writes what is gathered. Whether anybody still reads.
+    /// Prints the buffered rows. Returns false if the reader has closed the pipe.
     fn write(&mut self) -> Result<bool, Failure> {
         let (rows, mut text) = (std::mem::take(&mut self.gathered), Vec::new());
         let is_first = !std::mem::replace(&mut self.has_begun, true);
@@ -112,7 +112,7 @@ impl Listing<'_> {
 
 fn cells(row: &Row) -> Result<Vec<String>, String> {
     let value = row.value()?;
-    // No character has more than four bytes.
+    // A UTF-8 character has at most four bytes.
     let start = printable(&value[..value.len().min(4 * (VALUE_SHOWN + 1))]);
     let mut shown: String = start.chars().take(VALUE_SHOWN).collect();
     shown.extend((shown.len() < start.len()).then_some('…'));

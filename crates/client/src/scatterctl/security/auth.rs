@@ -16,34 +16,35 @@ use std::path::{Path, PathBuf};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum AuthCommand {
-    /// Writes a first auth file, and tokens for an operator, an application and Prometheus
+    /// Creates an initial auth file, with tokens for an operator, an application and Prometheus
     New {
-        /// The folder for them
+        /// The output directory
         #[arg(long, value_name = "FOLDER", default_value = "security")]
         dir: PathBuf,
-        /// The life of the tokens
+        /// Validity of the tokens in days
         #[arg(long, default_value_t = token::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
-    /// Makes a token, tells it once, and tells its line for the auth file
+    /// Generates a token and prints it once, together with its entry for the auth file
     Token {
-        /// Its life
+        /// Validity of the token in days
         #[arg(long, default_value_t = token::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
-    /// Reads an auth file as the programs do, and lists its callers
+    /// Validates an auth file and lists its users
     Check {
-        /// The file
+        /// The auth file
         file: PathBuf,
     },
-    /// Judges by an auth file, and ends with 8 for no; without one, the gateway tells you about yourself
+    /// Checks whether an auth file permits an action, and exits with 8 if not; without arguments, shows your identity
+    /// and roles at the gateway
     Explain {
-        /// The name behind `who.`
+        /// The user's name, as in `[who.NAME]`
         #[arg(requires_all = ["action", "file"])]
         caller: Option<String>,
-        /// The thing to do
+        /// The action to check; `order` means an admin operation
         action: Option<Action>,
-        /// The key, the prefix or the order
+        /// The key, prefix or name of the admin operation
         #[arg(required_if_eq_any = [("action", "read"), ("action", "write"), ("action", "order")])]
         object: Option<OsString>,
         /// The auth file
@@ -136,7 +137,7 @@ fn in_words(own: &Value) -> String {
     )
 }
 
-/// Keeps a token for those of gateway and admin program that take it.
+/// Tries a token at the gateway and the admin server, and saves it for each server that accepts it.
 pub(crate) async fn login(connections: &Connections, output: &Output) -> Result<(), Failure> {
     let given = connections.credentials.given()?;
     let token = given.token.map_or_else(ask_for_token, Ok)?;
@@ -163,22 +164,22 @@ pub(crate) async fn login(connections: &Connections, output: &Output) -> Result<
     output.done(&taken.into(), &words)
 }
 
-/// Forgets all logins.
+/// Deletes all saved logins.
 pub(crate) fn logout(output: &Output) -> Result<(), Failure> {
     let count = Logins::read().map_or(0, |logins| logins.0.len());
     Logins::default().write()?;
     output.done(&json!({ "forgotten": count }), "no token is kept any more")
 }
 
-/// Reads a line of standard input, which a terminal does not show.
+/// Reads a token from standard input, with terminal echo disabled.
 fn ask_for_token() -> Result<String, Failure> {
-    // SAFETY: `termios` is plain numbers, for which all zeroes is a value.
+    // SAFETY: `termios` contains only integers, so all zeroes is a valid value.
     let mut before: libc::termios = unsafe { std::mem::zeroed() };
-    // SAFETY: the call fills in what it is pointed to.
+    // SAFETY: `before` is a valid `termios` for `tcgetattr` to write to.
     let is_terminal =
         std::io::stdin().is_terminal() && unsafe { libc::tcgetattr(libc::STDIN_FILENO, &raw mut before) } == 0;
     let set = |state: &libc::termios| {
-        // SAFETY: the call reads what it is pointed to.
+        // SAFETY: `state` is a valid `termios`, which `tcsetattr` only reads.
         is_terminal.then(|| unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, state) })
     };
     if set(&libc::termios { c_lflag: before.c_lflag & !libc::ECHO, ..before }).is_some() {
@@ -192,7 +193,8 @@ fn ask_for_token() -> Result<String, Failure> {
 }
 
 impl Connections {
-    /// The servers whose place is said, or else both: a token is not to be tried on whoever listens at a default.
+    /// Returns the explicitly configured servers, or both if neither is configured. This keeps a token for a configured
+    /// server from being sent to an unknown listener on a default port.
     fn named_servers(&self) -> Vec<Server> {
         let both = [Server::Gateway, Server::Admin];
         let named: Vec<_> = both.into_iter().filter(|server| self.url(*server).is_some()).collect();

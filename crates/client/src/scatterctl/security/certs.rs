@@ -1,4 +1,4 @@
-//! `scatterctl certs`: an authority in a folder.
+//! `scatterctl certs`: a certificate authority (CA) stored in a directory.
 
 use crate::output::{Output, talk};
 use crate::{Exit, Failure};
@@ -11,46 +11,46 @@ use std::time::SystemTime;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum CertsCommand {
-    /// Makes a root, an empty revocation list, and a certificate each for nodes, gateways and the admin program
+    /// Creates a root CA, an empty revocation list, and certificates for nodes, gateways and the admin server
     New {
         #[command(flatten)]
         folder: Folder,
         /// The cluster's name
         #[arg(long, default_value = "scatter")]
         cluster: String,
-        /// A name or address by which HTTP clients reach the programs, beside localhost; may be repeated
+        /// A host name or IP address that HTTP clients use, in addition to localhost; may be repeated
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
     },
-    /// Makes a key and a certificate, in the place of any of that file name, whose hosts it keeps unless --host is given
+    /// Issues a key and a certificate; a replaced certificate's hosts are kept unless --host is given
     Sign {
-        /// node, gateway or admin; or a caller's DNS name or URI, as `certificate` has it in the auth file
+        /// node, gateway or admin; or a user's DNS name or URI, as in the auth file's `certificate` field
         name: String,
         #[command(flatten)]
         folder: Folder,
         /// Writes STEM.pem and STEM.key [default: the name]
         #[arg(long, value_name = "STEM")]
         out: Option<String>,
-        /// The cluster's name [default: the one that the root was made for]
+        /// The cluster's name [default: the name in the root CA]
         #[arg(long)]
         cluster: Option<String>,
-        /// A name or address by which HTTP clients reach it, for a program beside localhost; may be repeated
+        /// A host name or IP address that HTTP clients use (servers always get localhost); may be repeated
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
-        /// It ends on the first Wednesday after so many days
+        /// Validity in days, rounded up to the next Wednesday
         #[arg(long, default_value_t = issue::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
-    /// Adds a certificate to revoked.pem, which every program is then to be given
+    /// Adds a certificate to revoked.pem, which must then be distributed to every server
     Revoke {
-        /// Its PEM file
+        /// PEM file of the certificate to revoke
         file: PathBuf,
         #[command(flatten)]
         folder: Folder,
     },
     /// Shows the certificates of PEM files
     Show {
-        /// The files
+        /// The PEM files
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
@@ -58,7 +58,7 @@ pub(crate) enum CertsCommand {
 
 #[derive(Args, Debug)]
 pub(crate) struct Folder {
-    /// The authority's folder
+    /// The CA's directory
     #[arg(long, value_name = "FOLDER", default_value = "security")]
     dir: PathBuf,
 }
@@ -104,7 +104,8 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
     }
 }
 
-/// Keeps a copy of a certificate that is about to be replaced, by which it can be revoked. Returns the names for the new one.
+/// Backs up a certificate before it is replaced, so that it can still be revoked. Returns the names for the new
+/// certificate.
 fn replace(path: &Path, names: Vec<String>, keeps_hosts: bool) -> Result<Vec<String>, Failure> {
     let old = Summary::read(path)?.swap_remove(0);
     if old.is_authority {

@@ -1,4 +1,4 @@
-//! The proof that `scatterctl` shows to a server, and the roots by which it knows one. A token is never an argument, which others could see.
+//! Client credentials and trusted root CAs. Tokens are never passed as arguments, which other users could see.
 
 use crate::address::Address;
 use crate::output::talk;
@@ -13,16 +13,16 @@ use std::path::{Path, PathBuf};
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Options of every command")]
 pub(crate) struct Credentials {
-    /// PEM file of the roots that sign https servers [default: $SCATTER_AUTHORITY, that of the login, or the system's]
+    /// PEM file of trusted root CAs [default: $SCATTER_AUTHORITY, the saved login, or the system's CAs]
     #[arg(long, value_name = "FILE", global = true)]
     authority: Option<PathBuf>,
-    /// File with a token or JWT [default: $SCATTER_TOKEN_FILE, $SCATTER_TOKEN itself, or that of the login]
+    /// File with a token or JWT [default: $SCATTER_TOKEN_FILE, the token in $SCATTER_TOKEN, or the saved login]
     #[arg(long, value_name = "FILE", global = true)]
     token_file: Option<PathBuf>,
-    /// PEM file of a certificate to show
+    /// PEM file of a client certificate
     #[arg(long, value_name = "FILE", global = true, requires = "client_key")]
     client_certificate: Option<PathBuf>,
-    /// PEM file of its key
+    /// PEM file of the client certificate's private key
     #[arg(long, value_name = "FILE", global = true, requires = "client_certificate")]
     client_key: Option<PathBuf>,
 }
@@ -41,7 +41,7 @@ fn variable(name: &str) -> Option<std::ffi::OsString> {
 }
 
 impl Credentials {
-    /// Those that flags and variables give.
+    /// Returns the credentials from flags and environment variables.
     pub(crate) fn given(&self) -> Result<Proof, Failure> {
         let token = match self.token_file.clone().or_else(|| variable("SCATTER_TOKEN_FILE").map(PathBuf::from)) {
             Some(path) => Some(token_in(&read_secret(&path)?, &path.display().to_string())?),
@@ -53,7 +53,7 @@ impl Credentials {
         Ok(Proof { token, authority, identity: self.client_certificate.clone().zip(self.client_key.clone()) })
     }
 
-    /// The same, and for the rest those of a login at this very server.
+    /// Returns the credentials from flags and environment variables, falling back to the saved login for `address`.
     pub(crate) fn for_server(&self, address: &Address) -> Result<Proof, Failure> {
         let Proof { token, authority, identity } = self.given()?;
         let login = Logins::read()?.0.remove(&address.shown).unwrap_or_default();
@@ -70,7 +70,7 @@ fn read_secret(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(FileError::read(None, path)?)
 }
 
-/// The token in a text, also where that is a header for curl.
+/// Parses a bare token, or an `Authorization` header as stored for curl.
 pub(super) fn token_in(text: &[u8], origin: &str) -> Result<String, Failure> {
     let text = std::str::from_utf8(text).unwrap_or_default().trim_start_matches('\u{feff}').trim();
     let token = text.strip_prefix("Authorization: Bearer ").unwrap_or(text);
@@ -80,7 +80,7 @@ pub(super) fn token_in(text: &[u8], origin: &str) -> Result<String, Failure> {
     Ok(token.to_owned())
 }
 
-/// The credentials that `login` has kept, by the URL of their server.
+/// The credentials that `login` has saved, keyed by server URL.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Logins(pub(super) BTreeMap<String, Proof>);
 
