@@ -286,10 +286,10 @@ mod tests {
         let (led, lost) = (descriptor(1, (0, 0), 1_001), descriptor(2, (50, 100), 1_002));
         cache.learn([&lost, &led]);
         cache.uncover(led.group, &[]);
-        assert_eq!(owner(&cache, 50), Some(2), "it has a leader");
+        assert_eq!(owner(&cache, 50), Some(2), "a group with a leader is kept");
         cache.distrust_leader(lost.group, NodeId(1), lost.ballot);
         cache.uncover(led.group, std::slice::from_ref(&lost));
-        assert_eq!(owner(&cache, 50), Some(2), "the node knows of it");
+        assert_eq!(owner(&cache, 50), Some(2), "a group that the leader knows is kept");
         cache.uncover(led.group, &[]);
         assert_eq!((owner(&cache, 0), owner(&cache, 50)), (Some(1), Some(1)));
     }
@@ -314,10 +314,10 @@ mod tests {
         cache.learn(std::slice::from_ref(&whole));
         cache.learn(&[descriptor(2, (100, 0), 2)]);
         assert_eq!(owner(&cache, 150), Some(2));
-        assert_eq!(owner(&cache, 50), None, "the parent's old claim overlaps and falls");
+        assert_eq!(owner(&cache, 50), None, "the parent's old range is superseded");
         cache.learn(&[descriptor(1, (0, 100), 2)]);
         assert_eq!(owner(&cache, 50), Some(1));
-        assert!(!cache.learn(&[whole]), "an older range is no news");
+        assert!(!cache.learn(&[whole]), "an older range is ignored");
         assert_eq!(owner(&cache, 150), Some(2));
     }
 
@@ -354,7 +354,7 @@ mod tests {
         assert_eq!(cache.view().group(GroupId(1)).and_then(|known| known.leader), Some(NodeId(1)));
         cache.distrust_leader(GroupId(1), NodeId(1), ballot(4));
         assert_eq!(cache.view().group(GroupId(1)).and_then(|known| known.leader), None);
-        assert!(cache.learn(&[heard]), "who names the leader under the same ballot is believed again");
+        assert!(cache.learn(&[heard]), "a descriptor with the same ballot restores the leader");
     }
 
     #[test]
@@ -368,15 +368,15 @@ mod tests {
         promised.leader = None;
         cache.learn(std::slice::from_ref(&promised));
         assert_eq!(leader(&cache), None);
-        assert!(!cache.learn(&[descriptor(1, (0, 0), 1)]), "hearsay under the lower ballot is not believed");
+        assert!(!cache.learn(&[descriptor(1, (0, 0), 1)]), "a descriptor with a lower ballot is ignored");
         cache.leader_says(GroupId(1), NodeId(1));
         assert_eq!(leader(&cache), Some(NodeId(1)));
-        assert!(!cache.learn(std::slice::from_ref(&promised)), "the same promise is no news");
+        assert!(!cache.learn(std::slice::from_ref(&promised)), "a repeated descriptor changes nothing");
         // Node 2 wins the election after all.
         cache.learn(&[Descriptor { leader: Some(NodeId(2)), ..promised }]);
         assert_eq!(leader(&cache), Some(NodeId(2)));
         cache.leader_says(GroupId(1), NodeId(1));
-        assert_eq!(leader(&cache), Some(NodeId(2)), "who is deposed and does not know it is not believed");
+        assert_eq!(leader(&cache), Some(NodeId(2)), "a deposed leader's report is ignored");
     }
 
     #[test]
@@ -389,7 +389,7 @@ mod tests {
         }
         cache.learn(&[descriptor(100, (64, 0), 40)]);
         assert!(cache.view().groups().count() <= 32);
-        assert_eq!(owner(&cache, 200), Some(100), "what was heard last is known");
+        assert_eq!(owner(&cache, 200), Some(100), "the newest group is kept");
         // Each new group owns the whole ring and supersedes all earlier groups.
         cache.learn(&[descriptor(101, (0, 0), 50)]);
         for group in 200..300 {
@@ -400,20 +400,20 @@ mod tests {
         let many: Vec<Descriptor> =
             (0..100).map(|byte| descriptor(1000 + u64::from(byte), (byte, byte + 1), 900)).collect();
         cache.learn(&many);
-        assert_eq!(cache.view().groups().count(), 32, "also of what comes at once");
+        assert_eq!(cache.view().groups().count(), 32, "the limit also applies to a single update");
     }
 
     #[tokio::test]
     async fn changes_are_told() {
         let cache = RingCache::default();
         let mut changes = cache.changes();
-        assert!(!changes.has_changed().expect("the sender lives"));
+        assert!(!changes.has_changed().expect("the sender is alive"));
         cache.learn(&[descriptor(1, (0, 0), 1)]);
-        changes.changed().await.expect("the sender lives");
+        changes.changed().await.expect("the sender is alive");
         cache.learn(&[descriptor(1, (0, 0), 1)]);
-        assert!(!changes.has_changed().expect("the sender lives"), "no news, no change");
+        assert!(!changes.has_changed().expect("the sender is alive"), "a repeated descriptor does not notify");
         cache.forget(GroupId(1));
-        assert!(changes.has_changed().expect("the sender lives"));
+        assert!(changes.has_changed().expect("the sender is alive"));
         assert_eq!(owner(&cache, 3), None);
     }
 

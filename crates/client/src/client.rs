@@ -123,7 +123,7 @@ impl Client {
         let asked = async {
             loop {
                 last = match self.shared.describe_address(seed).await {
-                    Ok(_) => format!("{seed} answers, but knows of no group"),
+                    Ok(_) => format!("{seed} responds but knows no group"),
                     Err(error) => error.to_string(),
                 };
                 tokio::time::sleep(ASK_AGAIN).await;
@@ -206,7 +206,7 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<WriteReply, WriteError> {
         let Some(key) = first_key(&operation).cloned() else {
-            let reason = Reason::Malformed("a batch has at least one condition or write".into());
+            let reason = Reason::Malformed("a batch must have at least one condition or write".into());
             return Err(WriteError::NotApplied { reason });
         };
         let shared = &self.shared;
@@ -439,7 +439,7 @@ impl Client {
                     Err(AdminError::Unknown { reason: refusal_of(Refusal::Unknown) })
                 }
                 Ok(ReplyBody::Refused { refusal, .. }) => Err(AdminError::Refused { reason: refusal_of(refusal) }),
-                Ok(other) => Err(failed(Reason::Unavailable(format!("node {node} answers something else: {other:?}")))),
+                Ok(other) => Err(failed(Reason::Unavailable(format!("node {node} sent an unexpected reply: {other:?}")))),
                 Err(error) if error.is_definite() => Err(unreached(error.to_string())),
                 Err(error) => Err(failed(Reason::Unreachable(error.to_string()))),
             }
@@ -523,12 +523,12 @@ fn refusal_of(refusal: Refusal) -> Reason {
         Refusal::DiskFull => Reason::DiskFull,
         // The node is busy with another operation, so a retry may succeed.
         Refusal::Sealed => Reason::Sealed { retry_after: Duration::ZERO },
-        other => Reason::Unavailable(format!("it refuses: {other:?}")),
+        other => Reason::Unavailable(format!("the request was rejected: {other:?}")),
     }
 }
 
 /// Validates the length of a position.
 fn bounded(position: Position) -> Result<Boundary, AdminError> {
-    let text = || format!("a position has at most {MAX_BOUNDARY_BYTES} bytes");
+    let text = || format!("a position must have at most {MAX_BOUNDARY_BYTES} bytes");
     Boundary::new(position).ok_or_else(|| AdminError::Refused { reason: Reason::Malformed(text()) })
 }

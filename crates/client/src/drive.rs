@@ -363,7 +363,7 @@ impl<'a, W: Work> Drive<'a, W> {
             if target.is_member {
                 return self.fall_back_to_leader(None);
             }
-            let text = format!("node {} runs a release that knows no scans and waits; upgrade it", target.node);
+            let text = format!("node {} runs a release without scans and long polls; upgrade it", target.node);
             self.closed = Some(Reason::Unavailable(text));
             return;
         }
@@ -595,7 +595,7 @@ impl<'a, W: Work> Drive<'a, W> {
             Refusal::Draining | Refusal::Unavailable { .. } => {
                 self.last = Some(match refusal {
                     Refusal::Unavailable { text } => Reason::Unavailable(text.clone()),
-                    _ => Reason::Unavailable("it is about to stop".into()),
+                    _ => Reason::Unavailable("the server is shutting down".into()),
                 });
                 self.pace_redirected(target, retry_after)
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Reason {
     /// No node has replied yet, or no node knows the group that owns the key.
-    #[error("no group is known that owns the key")]
+    #[error("no known group owns the key")]
     NoOwner,
     /// No leader was found for the group.
     #[error("the group has no leader at the moment")]
@@ -16,13 +16,13 @@ pub enum Reason {
     #[error("no connection: {0}")]
     Unreachable(String),
     /// The client or the node has too many requests in flight.
-    #[error("too many requests are under way")]
+    #[error("too many requests are in flight")]
     Overloaded {
         /// The suggested delay before a retry.
         retry_after: Duration,
     },
     /// The key's range is temporarily sealed by a group operation, such as a merge.
-    #[error("a group operation holds the key's range for a moment")]
+    #[error("the key's range is temporarily sealed by a group operation")]
     Sealed {
         /// The suggested delay before a retry.
         retry_after: Duration,
@@ -31,16 +31,16 @@ pub enum Reason {
     #[error("there is no disk space for writes")]
     DiskFull,
     /// The node cannot serve the request.
-    #[error("the node cannot serve: {0}")]
+    #[error("the node is unavailable: {0}")]
     Unavailable(String),
     /// The request timed out while an attempt was in flight.
-    #[error("the time given ran out")]
+    #[error("the request timed out")]
     Deadline,
     /// The request is invalid or not permitted. See [`Reason::forbidden`].
     #[error("malformed: {0}")]
     Malformed(String),
     /// The request exceeds a size limit.
-    #[error("the request is over the limit of {limit} bytes")]
+    #[error("the request exceeds the limit of {limit} bytes")]
     TooLarge {
         /// The limit in bytes.
         limit: u64,
@@ -49,13 +49,13 @@ pub enum Reason {
     #[error("{0}")]
     Conflict(String),
     /// The group was merged into another group.
-    #[error("the group is no more: group {heir} has its positions")]
+    #[error("the group was merged into group {heir}")]
     Gone {
         /// The group that now owns the range.
         heir: GroupId,
     },
     /// The group or the node cannot determine the outcome of an earlier attempt.
-    #[error("the group cannot tell what became of an earlier attempt")]
+    #[error("the group cannot determine the outcome of an earlier attempt")]
     Forgotten,
 }
 
@@ -110,7 +110,7 @@ pub enum StartError {
     #[error("{0}")]
     Settings(&'static str),
     /// No seed returned a route before the timeout.
-    #[error("no seed told of the ring within {waited:?}: {last}")]
+    #[error("no seed reported a group within {waited:?}: {last}")]
     NoRing {
         /// The timeout that elapsed.
         waited: Duration,
@@ -129,7 +129,7 @@ pub enum AdminError {
         reason: Reason,
     },
     /// The operation was sent, and its outcome is unknown.
-    #[error("it is not known whether the order was carried out: {reason}")]
+    #[error("it is not known whether the admin operation was executed: {reason}")]
     Unknown {
         /// The cause of the failure.
         reason: Reason,

@@ -61,7 +61,7 @@ impl Lanes {
     }
 
     fn open_with(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> OpenLane {
-        let mut lane = self.free.lock().pop().expect("a permit stands for a lane");
+        let mut lane = self.free.lock().pop().expect("each permit has a free lane");
         lane.sequence = next(lane.sequence);
         let stamp = Version(self.stamp.load(Ordering::Relaxed));
         OpenLane { lanes: Arc::clone(self), lane, stamp, _permit: permit }
@@ -165,7 +165,7 @@ mod tests {
             .collect();
         let mut seen = HashSet::new();
         for task in tasks {
-            assert!(seen.insert(task.await.expect("the task ends")), "a lane use was handed out twice");
+            assert!(seen.insert(task.await.expect("the task ends")), "a sequence number was used twice");
         }
         assert_eq!(seen.len(), 200);
     }
@@ -178,7 +178,7 @@ mod tests {
         let mut open = lanes.open().await;
         assert_eq!(open.lane_use().stamp, Version(5));
         lanes.heard(Version(9));
-        assert_eq!(open.lane_use().stamp, Version(5), "a repeat carries the same stamp");
+        assert_eq!(open.lane_use().stamp, Version(5), "a retry carries the same revision");
         let before = open.lane_use().sequence;
         open.renew(Version(4));
         assert_eq!(open.lane_use().stamp, Version(4));

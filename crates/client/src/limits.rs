@@ -148,8 +148,8 @@ mod tests {
     #[test]
     fn no_more_are_admitted_than_allowed() {
         let limit = Arc::new(InFlight::new(2));
-        let first = limit.admit().expect("there is room");
-        let _second = limit.admit().expect("there is room");
+        let first = limit.admit().expect("below the limit");
+        let _second = limit.admit().expect("below the limit");
         assert!(limit.admit().is_none());
         assert_eq!(limit.count(), 2);
         drop(first);

@@ -55,7 +55,7 @@ struct Book {
 /// The reason why a node could not be reached or queried.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Unreached {
-    #[error("no address is known of node {0}")]
+    #[error("no address is known for node {0}")]
     NoAddress(NodeId),
     #[error("{address} belongs to node {found}, not {wanted}")]
     WrongNode { address: String, found: NodeId, wanted: NodeId },
@@ -312,7 +312,7 @@ mod tests {
         let nodes = nodes();
         let belongs = |cluster| nodes.book.lock().same_cluster(Some(ClusterId(cluster)));
         assert!(belongs(1) && !belongs(2));
-        assert!(!nodes.leave_cluster(), "its nodes may only start anew");
+        assert!(!nodes.leave_cluster(), "the nodes may just be restarting");
         assert!(!belongs(2));
         nodes.book.lock().met = Instant::now().checked_sub(GIVEN_UP_AFTER);
         assert!(nodes.leave_cluster());
@@ -343,14 +343,14 @@ mod tests {
         nodes.heard(NodeId(1), "a:1");
         nodes.note_foreign(NodeId(1), &Arc::from("a:1"));
         nodes.heard(NodeId(1), "a:1");
-        assert!(addresses(&nodes, 1).is_empty(), "hearsay does not bring it back");
+        assert!(addresses(&nodes, 1).is_empty(), "another node's report does not restore the address");
         nodes.vouched(NodeId(1), "a:1");
         assert_eq!(addresses(&nodes, 1), ["a:1"]);
     }
 
     #[tokio::test]
     async fn a_node_without_an_address_is_not_reached() {
-        let error = nodes().connect(NodeId(9)).await.expect_err("nobody is there");
+        let error = nodes().connect(NodeId(9)).await.expect_err("the node is unreachable");
         assert_eq!(error, Unreached::NoAddress(NodeId(9)));
     }
 
@@ -385,12 +385,12 @@ mod tests {
         let link = link.expect("connected");
         let long_ago = || nodes.book.lock().met = Instant::now().checked_sub(GIVEN_UP_AFTER);
         long_ago();
-        assert!(!nodes.leave_cluster(), "it is connected");
+        assert!(!nodes.leave_cluster(), "a connection is open");
         drop(stream);
         while !link.is_closed() {
             tokio::task::yield_now().await;
         }
-        assert!(!nodes.leave_cluster(), "it was until now");
+        assert!(!nodes.leave_cluster(), "the connection closed only recently");
         long_ago();
         assert!(nodes.leave_cluster());
     }
@@ -403,7 +403,7 @@ mod tests {
         assert_eq!(link.expect("connected").identity().cluster, None);
         assert!(nodes.confirm(NodeId(1), Some(ClusterId(1))));
         nodes.book.lock().met = Instant::now().checked_sub(GIVEN_UP_AFTER);
-        assert!(!nodes.leave_cluster(), "it is connected");
+        assert!(!nodes.leave_cluster(), "a connection is open");
     }
 
     #[tokio::test]
@@ -427,7 +427,7 @@ mod tests {
             nodes.heard(NodeId(1), &listener.local_addr().expect("bound").to_string());
         }
         let both = async { tokio::join!(nodes.connect(NodeId(1)), greet(&answering)) };
-        let (link, _stream) = tokio::time::timeout(Duration::from_secs(60), both).await.expect("not held up");
+        let (link, _stream) = tokio::time::timeout(Duration::from_secs(60), both).await.expect("no timeout");
         assert_eq!(link.expect("connected").identity().node, NodeId(1));
     }
 }

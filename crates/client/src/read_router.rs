@@ -291,7 +291,7 @@ mod tests {
     fn a_failed_member_is_avoided_for_a_second() {
         let (mut router, now) = (in_zone("b"), Instant::now());
         router.avoid(NodeId(3), Some(GroupId(8)), now);
-        assert_eq!(chosen(&mut router, now), [3, 4], "the refusal came from another group");
+        assert_eq!(chosen(&mut router, now), [3, 4], "the rejection came from another group");
         router.avoid(NodeId(3), Some(GROUP), now);
         assert_eq!(chosen(&mut router, now), [4]);
         router.avoid(NodeId(4), None, now);

@@ -187,7 +187,7 @@ impl Work for WriteWork {
         };
         let malformed = answer == Answer::Outcome(Outcome::Malformed);
         let reason = || {
-            if malformed { Reason::Malformed("the group does not know this command".into()) } else { Reason::Forgotten }
+            if malformed { Reason::Malformed("the group does not support this command".into()) } else { Reason::Forgotten }
         };
         match (self.attempts.ended(answer), served) {
             (Step::Again, _) => Verdict::Again,
@@ -278,7 +278,7 @@ impl Work for OrderWork {
             }
             Ended::Refused(_) | Ended::Lost if self.only_asks || self.names_version => Verdict::Again,
             Ended::Refused(_) | Ended::Lost => {
-                let reason = Reason::Unreachable("the order was sent and not answered".into());
+                let reason = Reason::Unreachable("the admin operation was sent but got no reply".into());
                 Verdict::Failed(Failure { certainty: Certainty::Unknown, reason })
             }
             Ended::Reply(_) => Verdict::Failed(odd_reply(self.give_up())),
@@ -291,7 +291,7 @@ impl Work for OrderWork {
 }
 
 pub(crate) fn odd_reply(certainty: Certainty) -> Failure {
-    Failure { certainty, reason: Reason::Unavailable("it answered another question".into()) }
+    Failure { certainty, reason: Reason::Unavailable("the reply has an unexpected type".into()) }
 }
 
 impl From<Failure> for ReadError {
@@ -348,7 +348,7 @@ fn refused_outcome(outcome: Outcome) -> WriteError {
         Outcome::ConditionFailed { index, current } => WriteError::ConditionFailed { index, current },
         Outcome::IdempotencyMismatch => WriteError::IdempotencyMismatch,
         // The outcome belongs to a different type of operation, so the effect of this write is unknown.
-        other => WriteError::Unknown { reason: Reason::Unavailable(format!("an odd outcome: {other:?}")) },
+        other => WriteError::Unknown { reason: Reason::Unavailable(format!("unexpected outcome: {other:?}")) },
     }
 }
 

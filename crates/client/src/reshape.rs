@@ -76,20 +76,20 @@ pub fn shift(view: &RingView, group: GroupId, boundary: &Position, side: Side) -
         Side::Predecessor => &own.range.start,
     };
     if boundary == fixed {
-        return conflict("the boundary lies there already".to_owned());
+        return conflict("the boundary is already at that position".to_owned());
     }
     let Some(other) = neighbour(view, own, side) else {
         return Err(Reason::Unavailable("the group's neighbour is not known at the moment".to_owned()));
     };
     if !own.range.contains(boundary) {
         if !other.range.contains(boundary) || *boundary == other.range.start {
-            return conflict("the boundary lies outside the neighbour's range or on its end".to_owned());
+            return conflict("the boundary must be strictly inside the neighbour's range".to_owned());
         }
         let range_version = own.range_version;
         return Ok(Shift { gainer: group, loser: other.group, from: side, range_version });
     }
     if *boundary == own.range.start {
-        return conflict("nothing would be left of the group: merge its neighbour with it instead".to_owned());
+        return conflict("the group would become empty: merge it into its neighbour instead".to_owned());
     }
     Ok(Shift { gainer: other.group, loser: group, from: opposite(side), range_version: other.range_version })
 }

@@ -236,7 +236,7 @@ async fn ask(shared: Arc<Shared>, whom: Whom) -> (Whom, Option<Description>) {
         Whom::Address(address) => shared.describe_address(address).await,
     };
     if let Err(error) = &answer {
-        tracing::debug!(?whom, %error, "no description");
+        tracing::debug!(?whom, %error, "describe request failed");
     }
     (whom, answer.ok())
 }

@@ -145,7 +145,7 @@ impl Shared {
             Err(Unreached::WrongCluster { .. }) if self.nodes.leave_cluster() => {
                 tracing::warn!(
                     address,
-                    "another cluster answers at a seed, and nobody of the one known before: going on with it"
+                    "switching to a different cluster found at a seed, because the previous cluster is unreachable"
                 );
                 self.cache.clear();
                 ask().await
@@ -171,7 +171,7 @@ impl Shared {
                 | ReplyBody::Woken { .. }
                 | ReplyBody::Left
                 | ReplyBody::Description { .. } => {
-                    Err(Unreached::Failed(format!("node {node} answered another question")))
+                    Err(Unreached::Failed(format!("node {node} sent an unexpected reply")))
                 }
             }
         };
@@ -200,7 +200,7 @@ impl Shared {
             ReplyBody::Refused { refusal, descriptors, stamp, .. } => {
                 self.lanes.heard(stamp);
                 self.learn(&descriptors);
-                Err(failed(format!("node {} refused to describe itself: {refusal:?}", link.identity().node)))
+                Err(failed(format!("node {} rejected the describe request: {refusal:?}", link.identity().node)))
             }
             ReplyBody::Value { .. }
             | ReplyBody::Outcome { .. }
@@ -210,7 +210,7 @@ impl Shared {
             | ReplyBody::Woken { .. }
             | ReplyBody::Left
             | ReplyBody::Located { .. } => {
-                Err(failed(format!("node {} answered another question", link.identity().node)))
+                Err(failed(format!("node {} sent an unexpected reply", link.identity().node)))
             }
         }
     }

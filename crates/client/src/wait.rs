@@ -87,7 +87,7 @@ impl Client {
     ) -> Result<WriteReply, WriteError> {
         let refused = |reason| WriteError::NotApplied { reason };
         let (Operation::Put { key, condition, .. } | Operation::Delete { key, condition }) = &operation else {
-            return Err(refused(Reason::Malformed("a batch does not wait".into())));
+            return Err(refused(Reason::Malformed("a batch cannot wait for its conditions".into())));
         };
         let until = Until::Holds { condition: *condition, idempotency: idempotency.clone() };
         let mut line = InLine::new(self, key, wait, timeout).map_err(refused)?;
@@ -95,7 +95,7 @@ impl Client {
         loop {
             tokio::select! {
                 turn = line.until(&until) => turn.map_err(refused)?,
-                () = &mut stop => return Err(refused(Reason::Unavailable("it is about to stop".into()))),
+                () = &mut stop => return Err(refused(Reason::Unavailable("the server is shutting down".into()))),
             }
             let is_last = line.is_over() || idempotency.is_some();
             match self.execute(operation.clone(), idempotency.clone(), Some(line.left())).await {

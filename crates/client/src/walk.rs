@@ -32,7 +32,7 @@ pub(crate) async fn walk(shared: &Arc<Shared>, goal: &Boundary) {
         let answer = match shared.locate(node, goal).await {
             Ok(answer) => answer,
             Err(error) => {
-                tracing::debug!(%node, %error, "no answer on a walk");
+                tracing::debug!(%node, %error, "locate request failed during a ring walk");
                 continue;
             }
         };

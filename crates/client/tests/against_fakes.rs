@@ -49,7 +49,7 @@ async fn puts_gets_and_deletes() {
     assert!(written.created);
     assert_eq!(written.served.group, GROUP);
     let read = client.get(&key("a"), ReadOptions::default()).await.expect("read");
-    let found = read.found.expect("it exists");
+    let found = read.found.expect("the key exists");
     assert_eq!((found.version, &found.value[..]), (written.version, &b"value"[..]));
     let absent = WriteOptions { condition: Condition::Absent, ..WriteOptions::default() };
     let refused = client.put(key("a"), "other".into(), absent).await;
@@ -93,7 +93,7 @@ async fn nodes_that_know_no_traces_are_asked_without() {
     let read = client.traced(&trace).get(&key("a"), ReadOptions::default()).await.expect("read");
     assert!(read.found.is_some() && cluster.traces.lock().is_empty());
     let (count, attempts) = trace.attempts();
-    assert_eq!(count, 2, "none of them was repeated");
+    assert_eq!(count, 2, "no request was retried");
     assert!(attempts.iter().all(|attempt| attempt.took.is_some() && attempt.times.is_none()));
 }
 
@@ -166,7 +166,7 @@ async fn waits_out_a_time_without_a_leader() {
     let failed = client.put(key("b"), "value".into(), short()).await;
     assert_eq!(failed, Err(WriteError::NotApplied { reason: Reason::NoLeader }));
     cluster.elect(2);
-    waiting.await.expect("no panic").expect("written once somebody leads");
+    waiting.await.expect("no panic").expect("written after the election");
     assert_eq!(cluster.group.lock().applied.len(), 1);
 }
 
@@ -176,11 +176,11 @@ async fn a_lost_answer_is_asked_for_again_and_not_applied_twice() {
     for trick in [Trick::ApplyThenHangUp, Trick::ApplyThenUnknown, Trick::HangUp] {
         cluster.trick(trick);
         let before = cluster.group.lock().applied.len();
-        put(&client, "a").await.expect("the repeat hears the recorded outcome");
+        put(&client, "a").await.expect("the retry returns the recorded outcome");
         let group = cluster.group.lock();
         assert_eq!(group.applied.len(), before + 1);
         let [.., first, second] = &group.arrived[..] else { panic!("two attempts") };
-        assert_eq!(first, second, "every attempt carries the same lane use");
+        assert_eq!(first, second, "every attempt carries the same deduplication ID");
     }
 }
 
@@ -210,7 +210,7 @@ async fn a_forgotten_first_attempt_takes_a_new_stamp_and_sequence() {
     let stamp = Version(5_000);
     for outcome in [Outcome::Forgotten { stamp }, Outcome::StampAhead { stamp }] {
         cluster.trick(Trick::Answer(outcome));
-        put(&client, "a").await.expect("written under the new stamp");
+        put(&client, "a").await.expect("written with the new revision");
         let group = cluster.group.lock();
         let [.., first, second] = &group.arrived[..] else { panic!("two attempts") };
         assert_eq!((second.stamp, second.lane), (stamp, first.lane));
@@ -232,13 +232,13 @@ async fn a_forgotten_repeat_is_unknown() {
 async fn an_overloaded_node_is_tried_a_few_times_and_then_left_in_peace() {
     let (cluster, client) = start().await;
     cluster.trick(Trick::Refuse(Refusal::Overloaded));
-    put(&client, "a").await.expect("the second attempt finds room");
+    put(&client, "a").await.expect("the second attempt succeeds");
     for _ in 0..10 {
         cluster.trick(Trick::Refuse(Refusal::Overloaded));
     }
     let result = put(&client, "a").await;
     assert!(matches!(result, Err(WriteError::NotApplied { reason: Reason::Overloaded { .. } })), "{result:?}");
-    assert!(cluster.group.lock().tricks.len() >= 6, "most of the refusals were never asked for");
+    assert!(cluster.group.lock().tricks.len() >= 6, "the client stopped after a few retries");
 }
 
 #[tokio::test]
@@ -288,10 +288,10 @@ async fn leaves_a_frozen_leader_soon_after_another_is_elected() {
     result.expect("written at the new leader");
     // The bound is generous but far below the deadline, which shows that the client did not wait for the frozen node.
     assert!(moment - elected < Duration::from_secs(10));
-    put(&client, "a").await.expect("later writes go straight there");
+    put(&client, "a").await.expect("later writes go to the new leader");
     cluster.freeze(1, false);
     put(&client, "a").await.expect("written");
-    assert_eq!(cluster.group.lock().applied.len(), 4, "what the frozen node held was refused or a repeat");
+    assert_eq!(cluster.group.lock().applied.len(), 4, "the frozen node's attempt was not applied again");
 }
 
 #[tokio::test]
@@ -308,7 +308,7 @@ async fn requests_in_a_hurry_find_the_next_leader_too() {
     while let Err(error) = client.put(key("a"), "value".into(), hasty.clone()).await {
         assert_eq!(error, WriteError::Unknown { reason: Reason::Deadline });
         failures += 1;
-        assert!(failures < 100, "nobody looks for another leader");
+        assert!(failures < 100, "the client never searched for the new leader");
     }
 }
 
@@ -321,7 +321,7 @@ async fn a_write_left_at_a_frozen_leader_is_unknown() {
     assert_eq!(result, Err(WriteError::Unknown { reason: Reason::Deadline }));
     let hasty = ReadOptions { timeout: Some(Duration::from_millis(50)), ..ReadOptions::default() };
     let read = client.get(&key("a"), hasty).await;
-    assert_eq!(read.expect_err("nobody answers").reason, Reason::Deadline);
+    assert_eq!(read.expect_err("the cluster is unreachable").reason, Reason::Deadline);
 }
 
 #[tokio::test]
@@ -364,7 +364,7 @@ async fn an_address_that_changed_hands_reaches_nobody_else() {
     cluster.elect(1);
     put(&client, "a").await.expect("written at the leader's new address");
     let wrong = client.metrics().value("wrong_node");
-    assert!(wrong <= Some(1), "the wrong node is noticed by its hello, once");
+    assert!(wrong <= Some(1), "the handshake detects the wrong node at most once");
     assert_eq!(cluster.group.lock().applied.len(), 2);
     assert_eq!(client.address(NodeId(1)), Some(moved));
 }
@@ -373,7 +373,7 @@ async fn an_address_that_changed_hands_reaches_nobody_else() {
 async fn a_node_that_is_not_reached_at_its_own_address_finds_the_ring_through_itself() {
     let cluster = Cluster::start(1).await;
     let address = cluster.kill(1).await;
-    let client = Client::start(config(vec![address.clone()])).expect("good settings");
+    let client = Client::start(config(vec![address.clone()])).expect("valid settings");
     client.register_local(Arc::new(Inside::new(&cluster, 1, &address)));
     put(&client, "a").await.expect("written without a socket");
 }
@@ -392,13 +392,13 @@ async fn the_own_node_is_asked_without_a_socket_though_one_was_open_before() {
 async fn a_client_that_starts_before_its_cluster_waits_for_it() {
     let cluster = Cluster::start(3).await;
     let address = cluster.kill(2).await;
-    let client = Client::start(config(vec![address.clone()])).expect("good settings");
+    let client = Client::start(config(vec![address.clone()])).expect("valid settings");
     assert!(!client.is_ready());
     let waiting = tokio::spawn({
         let client = client.clone();
         async move { put(&client, "a").await }
     });
-    let error = client.ready(Duration::from_millis(30)).await.expect_err("nobody is there");
+    let error = client.ready(Duration::from_millis(30)).await.expect_err("the node is unreachable");
     assert!(matches!(error, StartError::NoRing { .. }), "{error}");
     cluster.run_node(NodeId(2), &address).await;
     waiting.await.expect("no panic").expect("written");
@@ -420,7 +420,7 @@ async fn settings_that_cannot_work_are_refused() {
 async fn orders_go_to_the_leader_and_are_not_repeated_once_sent() {
     let (cluster, client) = start().await;
     cluster.elect(3);
-    let said = client.transfer_leader(GROUP, Some(NodeId(2)), false, None).await.expect("carried out");
+    let said = client.transfer_leader(GROUP, Some(NodeId(2)), false, None).await.expect("executed");
     assert_eq!(said, "{\"done\":true}");
     assert_eq!(cluster.group.lock().orders.len(), 1);
 }
@@ -429,7 +429,7 @@ async fn orders_go_to_the_leader_and_are_not_repeated_once_sent() {
 async fn an_order_waits_for_a_leader_that_is_behind() {
     let (cluster, client) = start().await;
     cluster.group.lock().refusals.extend([Refusal::Sealed, Refusal::Sealed]);
-    client.merge(GROUP, Side::Successor, ReshapeOptions::default()).await.expect("taken in the end");
+    client.merge(GROUP, Side::Successor, ReshapeOptions::default()).await.expect("accepted after retries");
     assert_eq!(cluster.group.lock().orders.len(), 1);
 }
 
@@ -447,9 +447,9 @@ async fn an_order_that_was_tried_and_given_up_is_not_given_again() {
 #[tokio::test]
 async fn what_only_asks_is_asked_again_and_changes_nothing_whatever_happens() {
     let (cluster, client) = start().await;
-    put(&client, "a").await.expect("the connection stands");
+    put(&client, "a").await.expect("the client is connected");
     cluster.group.lock().refusals.push_back(Refusal::Unknown);
-    client.transfer_leader(GROUP, None, true, None).await.expect("the second one is answered");
+    client.transfer_leader(GROUP, None, true, None).await.expect("the retry succeeds");
     assert_eq!(cluster.group.lock().orders.len(), 1);
     cluster.freeze(1, true);
     let limit = Some(Duration::from_millis(300));
@@ -485,7 +485,7 @@ async fn sealed_positions_are_waited_for_and_not_reported_before_the_time_is_ove
     let begun = Instant::now();
     let refused = client.put(key("b"), "value".into(), short()).await;
     assert!(matches!(refused, Err(WriteError::NotApplied { reason: Reason::Sealed { .. } })), "{refused:?}");
-    assert!(begun.elapsed() >= Duration::from_millis(300), "it waits for as long as it may");
+    assert!(begun.elapsed() >= Duration::from_millis(300), "the write waits until its timeout");
 }
 
 #[tokio::test]
@@ -500,7 +500,7 @@ async fn an_order_that_names_the_version_goes_to_the_next_leader_if_the_first_is
         cluster.elect(2);
     };
     let (done, ()) = tokio::join!(split, elected);
-    done.expect("carried out by the next leader");
+    done.expect("executed by the next leader");
     assert_eq!(cluster.group.lock().orders.len(), 1);
 
     // Without an expected version, a retry could execute the split twice.
@@ -522,9 +522,9 @@ async fn orders_that_reshape_the_ring_say_what_is_wanted() {
     let version = Some(RangeVersion(1));
     let options = ReshapeOptions { range_version: version, ..ReshapeOptions::default() };
     let at = Boundary::of(&key("users/42"));
-    client.split(GROUP, None, ReshapeOptions::default()).await.expect("taken");
-    client.split(GROUP, Some(at.position().clone()), options).await.expect("taken");
-    client.merge(GROUP, Side::Predecessor, ReshapeOptions { dry_run: true, ..options }).await.expect("taken");
+    client.split(GROUP, None, ReshapeOptions::default()).await.expect("accepted");
+    client.split(GROUP, Some(at.position().clone()), options).await.expect("accepted");
+    client.merge(GROUP, Side::Predecessor, ReshapeOptions { dry_run: true, ..options }).await.expect("accepted");
     let expected = [
         AdminRequest::Split { group: GROUP, at: None, range_version: None, dry_run: false },
         AdminRequest::Split { group: GROUP, at: Some(at.clone()), range_version: version, dry_run: false },
@@ -549,7 +549,7 @@ async fn orders_that_reshape_the_ring_say_what_is_wanted() {
 #[tokio::test]
 async fn an_order_under_way_is_not_given_to_another_leader_too() {
     let (cluster, client) = start().await;
-    put(&client, "a").await.expect("the connection stands");
+    put(&client, "a").await.expect("the client is connected");
     cluster.freeze(1, true);
     let options = ReshapeOptions { timeout: Some(Duration::from_millis(700)), ..ReshapeOptions::default() };
     let order = client.merge(GROUP, Side::Successor, options);
@@ -559,7 +559,7 @@ async fn an_order_under_way_is_not_given_to_another_leader_too() {
     };
     let (outcome, ()) = tokio::join!(order, elsewhere);
     assert!(matches!(outcome, Err(AdminError::Unknown { .. })), "{outcome:?}");
-    assert!(cluster.group.lock().orders.is_empty(), "the one that leads by then was not asked");
+    assert!(cluster.group.lock().orders.is_empty(), "the new leader received no retry");
 }
 
 #[tokio::test]

@@ -78,12 +78,12 @@ async fn scatterctl(variables: &[(&str, &str)], line: &[&str], input: &[u8]) -> 
     }
     command.args(line).envs(variables.iter().copied());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("it starts");
+    let mut child = command.spawn().expect("scatterctl starts");
     let mut stdin = child.stdin.take().expect("piped");
     // A command that does not read standard input may already have exited.
     let _ = stdin.write_all(input).await;
     drop(stdin);
-    child.wait_with_output().await.expect("it ends")
+    child.wait_with_output().await.expect("scatterctl exits")
 }
 
 async fn answer(State(server): State<Server>, request: axum::extract::Request) -> Response {
@@ -154,7 +154,7 @@ async fn trace_asks_for_times_and_tells_them_beside_the_value() {
     let document: serde_json::Value = serde_json::from_slice(&run.stdout).expect("JSON");
     assert_eq!((&document["version"], &document["trace"]["node"]), (&7.into(), &"7f".into()), "{document}");
     // The request ID is also printed on failure.
-    server.next(503, "", r#"{"type":"urn:scatter:problem:unavailable","detail":"nobody leads"}"#);
+    server.next(503, "", r#"{"type":"urn:scatter:problem:unavailable","detail":"no leader"}"#);
     let run = server.run(&["get", "a", "--trace"], b"").await;
     assert!(text(&run.stderr).starts_with("request "), "{run:?}");
 }
@@ -212,7 +212,7 @@ async fn exit_codes_say_what_happened() {
         server.next(status, "", body);
         let run = server.run(&line, b"").await;
         assert_eq!(run.status.code(), Some(expected), "{line:?}: {run:?}");
-        assert!(run.stdout.is_empty() && !run.stderr.is_empty(), "what went wrong is told on standard error");
+        assert!(run.stdout.is_empty() && !run.stderr.is_empty(), "errors go to standard error");
     }
     for line in [&["put"][..], &["get", ".."], &["members", "abc"], &["frobnicate"]] {
         assert_eq!(server.run(line, b"").await.status.code(), Some(2), "{line:?}");
@@ -251,7 +251,7 @@ async fn the_ring_is_shown_and_checked() {
     let run = server.run(&["ring"], b"").await;
     let shown = text(&run.stdout);
     assert!(
-        run.status.success() && shown.contains("1, 2 (silent)") && shown.contains("problem: node 2 is away"),
+        run.status.success() && shown.contains("1, 2 (unreachable)") && shown.contains("problem: node 2 is away"),
         "{shown}"
     );
     server.next(200, "", RING);
@@ -272,8 +272,8 @@ async fn members_are_changed_only_after_a_yes() {
     let plan = r#"{"group":"abc","configuration_version":7,"members":["1","4"]}"#;
     server.next(200, "", plan);
     let run = server.run(&["members", "abc", "--add", "4"], b"").await;
-    assert_eq!(run.status.code(), Some(2), "nobody can be asked: {run:?}");
-    assert_eq!(server.seen.lock().len(), 1, "only the plan was asked for");
+    assert_eq!(run.status.code(), Some(2), "confirmation needs a terminal: {run:?}");
+    assert_eq!(server.seen.lock().len(), 1, "only the dry run was sent");
     assert_eq!(server.last().1, "/v1/groups/abc/members?dry_run=true");
 
     server.next(200, "", plan);
@@ -303,12 +303,12 @@ async fn a_dry_run_names_the_groups_of_a_node_and_who_takes_its_place() {
     let server = Server::start().await;
     server.next(200, "", r#"{"node":"2","draining":true,"groups":["abc","def"]}"#);
     let run = server.run(&["drain", "2", "--dry-run"], b"").await;
-    assert_eq!(text(&run.stdout), "2 groups have a member there\nabc\ndef\n");
+    assert_eq!(text(&run.stdout), "2 groups have a replica on this node\nabc\ndef\n");
     let changes = r#"[{"group":"abc","replaced_by":"4"},{"group":"def","replaced_by":null}]"#;
     server.next(200, "", format!(r#"{{"node":"2","changes":{changes}}}"#));
     let run = server.run(&["remove-node", "2", "--dry-run"], b"").await;
-    let lines = "abc, there replaced by 4\ndef, there replaced by nobody: it has one member less\n";
-    assert_eq!(text(&run.stdout), format!("2 groups have a member there\n{lines}"));
+    let lines = "abc: replaced by 4\ndef: replaced by no node; the group shrinks\n";
+    assert_eq!(text(&run.stdout), format!("2 groups have a replica on this node\n{lines}"));
 }
 
 #[tokio::test]
@@ -322,7 +322,7 @@ async fn groups_are_reshaped_with_a_plan_and_a_yes() {
     assert_eq!(server.last().1, "/v1/groups/abc/merge?dry_run=true");
     server.next(200, "", plan);
     let run = server.run(&["merge", "abc"], b"").await;
-    assert_eq!(run.status.code(), Some(2), "nobody can be asked: {run:?}");
+    assert_eq!(run.status.code(), Some(2), "confirmation needs a terminal: {run:?}");
     server.next(200, "", r#"{"group":"abc","result":{"done":true}}"#);
     let run = server.run(&["merge", "abc", "--side", "predecessor", "--yes"], b"").await;
     assert_eq!((run.status.code(), text(&run.stdout).as_str()), (Some(0), "done\n"));
@@ -373,7 +373,7 @@ async fn operations_are_listed() {
     ] {
         assert!(shown.lines().any(|line| line.contains(kind) && line.contains(nodes)), "{kind}: {shown}");
     }
-    assert!(!shown.contains('9'), "who decided is not whom it concerns: {shown}");
+    assert!(!shown.contains('9'), "the deciding node is not listed: {shown}");
 }
 
 /// The status, headers and body of a response, and its expected description in the error message.
@@ -403,9 +403,9 @@ async fn an_answer_counts_only_if_it_is_scatters() {
         (&["put", "a", "b"], "gateway", 5),
         (&["delete", "a"], "gateway", 5),
         (&["bench", "-d", "1h"], "gateway", 1),
-        (&["ring", "--check"], "admin program", 1),
-        (&["nodes"], "admin program", 1),
-        (&["split", "abc"], "admin program", 5),
+        (&["ring", "--check"], "admin server", 1),
+        (&["nodes"], "admin server", 1),
+        (&["split", "abc"], "admin server", 5),
     ] {
         for (status, headers, body, told) in STRANGERS {
             server.next_of_anybody(status, headers, body);
@@ -413,14 +413,14 @@ async fn an_answer_counts_only_if_it_is_scatters() {
             // A load balancer's 503 is retryable for reads.
             let expected = if status == 503 && expected == 1 { 6 } else { expected };
             assert_eq!(run.status.code(), Some(expected), "{line:?}: {run:?}");
-            let start = format!("scatterctl: {} answers, but is no Scatter {name}: {told}; ", server.url);
+            let start = format!("scatterctl: {} responds but is not a Scatter {name}: {told}; ", server.url);
             assert!(run.stdout.is_empty() && text(&run.stderr).starts_with(&start), "{line:?}: {run:?}");
         }
     }
-    assert!(server.answers.lock().is_empty(), "each was asked once, and nobody went where he was sent");
+    assert!(server.answers.lock().is_empty(), "each command sent one request and followed no redirect");
     for status in [407, 511] {
         server.next_of_anybody(status, &[("content-type", "text/html")], "log in first");
-        assert_eq!(server.run(&["put", "a", "b"], b"").await.status.code(), Some(6), "nothing was passed on");
+        assert_eq!(server.run(&["put", "a", "b"], b"").await.status.code(), Some(6), "the write was not forwarded");
     }
 }
 
@@ -462,7 +462,7 @@ async fn an_answer_that_breaks_off_is_none() {
         let url = answer_once(bytes).await;
         let run = scatterctl(&[], &[line, &[flag, &url]].concat(), b"").await;
         assert_eq!(run.status.code(), Some(expected), "{run:?}");
-        assert!(run.stdout.is_empty() && text(&run.stderr).contains("breaks off"), "{run:?}");
+        assert!(run.stdout.is_empty() && text(&run.stderr).contains("is truncated"), "{run:?}");
     }
 }
 
@@ -517,7 +517,7 @@ async fn addresses_are_taken_as_people_write_them() {
         let run = scatterctl(&[], &["put", "a", "b", "--gateway", &url], b"").await;
         assert_eq!(run.status.code(), Some(2), "{url}: {run:?}");
     }
-    assert_eq!(server.seen.lock().len(), asked, "no key is taken for another");
+    assert_eq!(server.seen.lock().len(), asked, "no request was sent");
 }
 
 #[tokio::test]
@@ -560,7 +560,7 @@ async fn output_that_cannot_be_written_is_a_failure_and_says_what_was_done() {
     let server = Server::start().await;
     for (line, told) in [
         ("get a", "scatterctl: cannot write"),
-        ("put a b", "scatterctl: it is done, but cannot write"),
+        ("put a b", "scatterctl: the operation succeeded, but cannot write"),
         ("--help", "scatterctl: cannot write"),
     ] {
         server.next(200, "\"7\"", "value");

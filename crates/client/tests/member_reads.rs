@@ -60,7 +60,7 @@ async fn a_zone_client_reads_in_its_zone_and_writes_at_the_leader() {
     let page = client.page(&Scan::all(), ScanOptions::default()).await.expect("a page");
     assert_eq!((page.path, count(&client, "member_reads")), (ReadPath::Quorum, 21));
     client.put(key("a"), "value".into(), WriteOptions::default()).await.expect("written");
-    assert_eq!(count(&client, "retries"), 0, "the member was not taken for the leader");
+    assert_eq!(count(&client, "retries"), 0, "the follower was not mistaken for the leader");
     assert_eq!(readers(&cluster, &client.with_leader_reads(), 5).await, [LEADER]);
     client.get_when(&key("a"), |_| true, LONG, None).await.expect("read");
     assert_eq!(cluster.group.lock().reads_by, [LEADER], "long polls stay at the leader");

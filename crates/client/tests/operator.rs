@@ -67,7 +67,7 @@ impl Admin {
 
 async fn scatterctl(line: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_scatterctl"));
-    command.args(line).output().await.expect("it runs")
+    command.args(line).output().await.expect("the program runs")
 }
 
 async fn answer(State(admin): State<Admin>, request: axum::extract::Request) -> Response {
@@ -160,7 +160,7 @@ async fn the_last_pods_are_drained_until_they_are_empty() {
     let printed: Value = serde_json::from_slice(&run.stdout).expect("JSON alone on standard output");
     let states: Vec<_> = printed["nodes"].as_array().expect("a list").iter().map(|node| &node["state"]).collect();
     assert_eq!(states, ["drained", "drained"]);
-    assert!(text(&run.stderr).contains("scatter-2"), "the progress is told: {run:?}");
+    assert!(text(&run.stderr).contains("scatter-2"), "progress is printed: {run:?}");
     // With all pods kept, no node is drained.
     let run = admin.run(&["drain", "--pods", "scatter", "--keep", "4", "--wait"]).await;
     assert_eq!((run.status.code(), admin.orders()), (Some(0), Vec::new()), "{run:?}");
@@ -183,7 +183,7 @@ async fn what_is_in_the_way_is_named_when_the_time_is_over() {
     let admin = Admin::start(&FOUR).await;
     admin.cluster.lock().nodes[2].looks = u32::MAX;
     let run = admin.run(&drain(&["--wait", "--timeout", "1s"])).await;
-    assert_eq!(run.status.code(), Some(5), "it goes on: {run:?}");
+    assert_eq!(run.status.code(), Some(5), "the drain continues: {run:?}");
     let told = text(&run.stderr);
     assert!(told.contains("node 3 on scatter-2") && told.contains("abc") && told.contains("no node fits"), "{told}");
     // A dead node that is still a group member also blocks the drain.
@@ -191,7 +191,7 @@ async fn what_is_in_the_way_is_named_when_the_time_is_over() {
     let run = admin.run(&drain(&["--wait", "--timeout", "1s"])).await;
     assert!(text(&run.stderr).contains("scatterctl remove-node 3"), "{run:?}");
     let run = admin.run(&["drain", "--pods", "scater", "--keep", "2", "--if-reachable"]).await;
-    assert_eq!(run.status.code(), Some(3), "a name that fits nobody is a mistake: {run:?}");
+    assert_eq!(run.status.code(), Some(3), "a name that matches no host is an error: {run:?}");
 }
 
 #[tokio::test]
@@ -272,7 +272,7 @@ async fn the_doctor_names_each_trouble_and_the_command_to_run_next() {
         "idle_node",
         "something_new",
     ];
-    assert_eq!(kinds, expected, "the gravest first");
+    assert_eq!(kinds, expected, "the most severe finding comes first");
     let commands: Vec<_> = findings.iter().map(|finding| finding["command"].as_str().expect("a command")).collect();
     let scatterctl = format!("scatterctl --admin {}", admin.url);
     assert_eq!(commands[0], format!("{scatterctl} recover def --dry-run"));

@@ -106,10 +106,10 @@ fn written(reply: Result<scatter_client::WriteReply, WriteError>) -> Result<Writ
         }
         Err(WriteError::NotApplied { reason }) => Err(refused(reason)),
         Err(WriteError::Unknown { reason: ClientReason::Deadline }) => {
-            Err(Failure::unknown(Reason::Deadline, "the time is over and an attempt may have been applied"))
+            Err(Failure::unknown(Reason::Deadline, "the request timed out, and an attempt may have been applied"))
         }
         Err(WriteError::Unknown { reason }) => {
-            tracing::debug!(%reason, "an unknown outcome");
+            tracing::debug!(%reason, "write outcome is unknown");
             // The API turns `Outcome::Unknown` into an error reply. The group and epoch are not known.
             Ok(WriteReply { outcome: Outcome::Unknown, group: GroupId::default(), epoch: Epoch::default() })
         }
@@ -161,7 +161,7 @@ pub const fn epoch(epoch: scatter_client::Epoch) -> Epoch {
 /// Returns the API error for a request that was definitely not applied.
 fn refused(reason: ClientReason) -> Failure {
     if let Some(text) = reason.forbidden() {
-        return Failure::refused(Reason::Forbidden, format!("a node refuses this program: {text}"));
+        return Failure::refused(Reason::Forbidden, format!("a node denied this server's request: {text}"));
     }
     let text = reason.to_string();
     let (kind, retry_after) = match reason {

@@ -58,7 +58,7 @@ fn readiness(client: Client, settings: &GatewaySettings) -> Readiness {
     let ClusterSettings { name, seeds } = &settings.cluster;
     let seeds: Vec<String> = seeds.iter().map(ToString::to_string).collect();
     let unknown = format!(
-        "the ring is not known yet: no seed has told of it, and one must that is of the cluster `{name}`: {}",
+        "the ring is not known yet: no seed of the cluster `{name}` has reported a group; seeds: {}",
         seeds.join(", ")
     );
     Arc::new(move || {

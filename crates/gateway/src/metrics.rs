@@ -18,20 +18,20 @@ fn requests(client: &Client) -> Vec<Reading<Client>> {
     readings.extend([
         Reading::spread(
             "scatter_client_hops",
-            "Attempts that a request took until it ended, by request; 1 is straight to the right node.",
+            "Attempts per completed request; 1 means that no retry or redirect was needed.",
             |client: &Client| {
                 let (counts, sum) = client.metrics().hops();
                 let bounds = (0..counts.len() - 1).map(|hops| hops as f64).collect();
                 Spread { bounds, counts: counts.to_vec(), sum: sum as f64 }
             },
         ),
-        Reading::gauge("scatter_client_in_flight", "Requests under way.", |client: &Client| client.in_flight() as f64),
+        Reading::gauge("scatter_client_in_flight", "Requests in flight.", |client: &Client| client.in_flight() as f64),
         Reading::gauge(
             "scatter_client_lanes_in_use",
-            "Writes under way, each in a lane of this program's session.",
+            "Writes in flight, each of which holds a lane (a deduplication slot).",
             |client: &Client| client.lanes_in_use() as f64,
         ),
-        Reading::gauge("scatter_client_known_groups", "Groups in the ring cache.", |client: &Client| {
+        Reading::gauge("scatter_client_known_groups", "Groups in the routing cache.", |client: &Client| {
             client.ring().routes().len() as f64
         }),
     ]);
@@ -49,14 +49,14 @@ fn counted((name, help, _): (&'static str, &'static str, u64)) -> Reading<Client
 fn connections() -> Vec<Reading<Client>> {
     type Pick = fn(&ConnectionMetrics) -> &AtomicU64;
     let counters: [(&str, &str, Pick); 8] = [
-        ("connections_opened", "Connections to nodes that stood.", |of| &of.connected),
-        ("connections_closed", "Connections to nodes that ended.", |of| &of.closed),
+        ("connections_opened", "Connections to nodes established.", |of| &of.connected),
+        ("connections_closed", "Connections to nodes closed.", |of| &of.closed),
         ("node_requests", "Requests sent to nodes.", |of| &of.requests),
         ("node_replies", "Replies received from nodes.", |of| &of.replies),
-        ("node_writes", "Writes to sockets; requests over writes is the mean batch.", |of| &of.writes),
+        ("node_writes", "Socket writes; requests divided by writes is the mean batch size.", |of| &of.writes),
         ("sent_bytes", "Bytes sent to nodes.", |of| &of.bytes_sent),
         ("received_bytes", "Bytes received from nodes.", |of| &of.bytes_received),
-        ("node_busy", "Requests refused here because a connection had too many.", |of| &of.busy),
+        ("node_busy", "Requests rejected locally because a connection's queue was full.", |of| &of.busy),
     ];
     let reading = |(name, help, pick): (&str, &'static str, Pick)| {
         Reading::counter(format!("scatter_client_{name}_total"), help, move |client: &Client| {

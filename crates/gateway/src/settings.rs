@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn the_sample_is_complete_and_says_the_defaults_of_the_client() {
-        check_sample::<GatewaySettings>().expect("a good sample");
+        check_sample::<GatewaySettings>().expect("a valid sample");
         let Ok(Loaded::Run(settings)) = load_with(&[]) else { panic!("the defaults do not load") };
         let defaults = ClientConfig::default();
         let expected = ClientConfig {
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn flags_set_what_is_often_set() {
         let Ok(Loaded::Run(settings)) = load_with(&["--listen", "127.0.0.1:0", "--seeds", "a:1,b:2"]) else {
-            panic!("good flags")
+            panic!("the flags do not load")
         };
         assert_eq!(settings.http.listen.to_string(), "127.0.0.1:0");
         assert_eq!(settings.client_config().seeds, ["a:1", "b:2"]);

@@ -35,10 +35,10 @@ impl Gateway {
         let listen = format!("{}:8080", cluster.host);
         let arguments = ["scatter-gateway", "--listen", &listen, "--seeds", &seed, "--cluster", "fake"];
         let loaded = load::<GatewaySettings>(&PROGRAM, arguments.map(OsString::from), []);
-        let Ok(Loaded::Run(settings)) = loaded else { panic!("good arguments") };
+        let Ok(Loaded::Run(settings)) = loaded else { panic!("the arguments do not load") };
         let shutdown = Shutdown::new();
         let process = Process { program: PROGRAM, shutdown: shutdown.clone() };
-        let task = tokio::spawn(async move { scatter_gateway::run(*settings, process).await.expect("it runs") });
+        let task = tokio::spawn(async move { scatter_gateway::run(*settings, process).await.expect("the program runs") });
         let tls = scatter_tls::client::without_roots();
         let http = Client::builder().use_preconfigured_tls(tls).no_proxy().build().expect("a client");
         let gateway = Self { cluster, http, base: format!("http://{listen}"), shutdown, task };
@@ -129,7 +129,7 @@ async fn a_followed_request_is_told_to_nodes_and_where_its_time_went() {
     };
     let plain = ask(&[]).await;
     assert!(plain.headers().contains_key("x-request-id") && !plain.headers().contains_key("server-timing"));
-    assert!(gateway.cluster.traces.lock().is_empty(), "nodes hear only of what is followed");
+    assert!(gateway.cluster.traces.lock().is_empty(), "untraced requests carry no trace context");
     let named = ask(&[("X-Request-Id", "r-1")]).await;
     assert!(named.headers()["x-request-id"] == "r-1" && !named.headers().contains_key("server-timing"));
     let timed = ask(&[("X-Request-Id", "r-2"), ("Scatter-Trace", "times")]).await;

@@ -102,7 +102,7 @@ pub(crate) fn count(counter: &AtomicU64, by: usize) {
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The address could not be reached in time.
-    #[error("no connection to {address} within {timeout_ms} ms")]
+    #[error("cannot connect to {address} within {timeout_ms} ms")]
     Timeout {
         /// The dialled address.
         address: String,
@@ -110,7 +110,7 @@ pub enum ConnectError {
         timeout_ms: u64,
     },
     /// Connecting failed.
-    #[error("no connection to {address}: {error}")]
+    #[error("cannot connect to {address}: {error}")]
     Io {
         /// The dialled address.
         address: String,
@@ -142,7 +142,7 @@ pub enum CallError {
     #[error("too many requests are waiting on the connection")]
     Busy,
     /// The request exceeds the frame limit and was not sent.
-    #[error("a request of {length} bytes is over the limit of {limit}")]
+    #[error("a request of {length} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// The size of the request in bytes.
         length: usize,
@@ -150,7 +150,7 @@ pub enum CallError {
         limit: usize,
     },
     /// The connection closed before any byte of the request was written.
-    #[error("the connection ended before the request was sent: {0}")]
+    #[error("the connection closed before the request was sent: {0}")]
     NotSent(String),
     /// The connection closed after the request may have been sent, so the outcome is unknown.
     #[error("the connection was lost: {0}")]
@@ -205,7 +205,7 @@ struct Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.close("it was closed here");
+        self.shared.close("the client closed the connection");
         self.shared.wake.notify_one();
     }
 }
@@ -557,7 +557,7 @@ async fn serve(shared: &Shared, buffer: &mut FrameBuffer) -> io::Result<()> {
             }
             writable = shared.stream.socket().writable(), if writing.is_some() => writable?,
             () = tokio::time::sleep_until(stalled_at), if writing.is_some() => {
-                return Err(io::Error::new(io::ErrorKind::TimedOut, "the node takes no more bytes"));
+                return Err(io::Error::new(io::ErrorKind::TimedOut, "the write timed out"));
             }
         }
         while let Some(bytes) = &mut writing {

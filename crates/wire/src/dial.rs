@@ -170,7 +170,7 @@ impl Dialler {
         }
         Err(match in_time {
             true => name.failure(),
-            false => io::Error::other(format!("its name has not been found within {} s", patience.as_secs())),
+            false => io::Error::other(format!("the host name was not resolved within {} s", patience.as_secs())),
         })
     }
 }

@@ -40,7 +40,7 @@ pub enum FrameError {
     #[error("not a Scatter connection: it begins with \"{0}\"")]
     NotScatter(String),
     /// A frame exceeds the size limit.
-    #[error("a frame of {length} bytes is over the limit of {limit}")]
+    #[error("a frame of {length} bytes exceeds the limit of {limit}")]
     TooLong {
         /// The frame's length in bytes.
         length: usize,
@@ -48,7 +48,7 @@ pub enum FrameError {
         limit: usize,
     },
     /// The two sides have no wire version in common.
-    #[error("no version in common: theirs are {theirs}, ours {ours}")]
+    #[error("no version in common: the peer supports {theirs}, this side {ours}")]
     Version {
         /// The versions that the peer supports.
         theirs: Versions,
@@ -56,7 +56,7 @@ pub enum FrameError {
         ours: Versions,
     },
     /// A frame cannot be decoded.
-    #[error("a malformed frame: {0}")]
+    #[error("malformed frame: {0}")]
     Malformed(#[from] DecodeError),
 }
 
@@ -132,7 +132,7 @@ impl Frame {
         out.put_u32_le(0);
         rest.encode(&mut out);
         let length_at = out.len() - 4;
-        assert_eq!(out[length_at..], [0; 4], "the byte form ends in an empty byte string");
+        assert_eq!(out[length_at..], [0; 4], "the encoding must end in an empty byte string");
         let length = u32::try_from(tail.len()).expect("a byte string is under 4 GiB");
         out[length_at..].copy_from_slice(&length.to_le_bytes());
         let end = out.len() + tail.len();

@@ -17,7 +17,7 @@ pub enum HandshakeError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The peer rejected the connection.
-    #[error("refused: {0}")]
+    #[error("rejected: {0}")]
     Refused(Refused),
 }
 

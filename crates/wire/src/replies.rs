@@ -173,7 +173,7 @@ mod tests {
                         taken + piece.len()
                     }))
                 });
-                left -= written.expect("memory takes all");
+                left -= written.expect("a write to memory succeeds");
                 while let Some(frame) = buffer.next_frame().expect("valid") {
                     read.extend(decode_batch::<ClientReply>(frame).expect("valid"));
                 }

@@ -56,7 +56,7 @@ impl Encode for TraceId {
 impl Decode for TraceId {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         Self::new(Bytes::decode(from)?)
-            .ok_or(DecodeError::Invalid("a request's id that is too long or no visible ASCII"))
+            .ok_or(DecodeError::Invalid("a request ID with an invalid length or character"))
     }
 }
 
@@ -177,7 +177,7 @@ impl Decode for Box<Timed> {
 
 /// Rejects nested wrappers, because deep nesting would overflow the decoder's stack.
 fn refuse(tag: u8, from: &Bytes) -> Result<(), DecodeError> {
-    if from.first() == Some(&tag) { Err(DecodeError::Invalid("a traced message within another")) } else { Ok(()) }
+    if from.first() == Some(&tag) { Err(DecodeError::Invalid("a nested traced message")) } else { Ok(()) }
 }
 
 #[cfg(test)]

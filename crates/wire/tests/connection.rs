@@ -236,7 +236,7 @@ async fn what_waits_is_bounded() {
     served.reply(requests.iter().map(|request| (request.id, text(&request.body)))).await;
     assert_eq!(first.await, answered("1"));
     assert_eq!(second.await, answered("2"));
-    connection.call(write("4"), 1000, 0).expect("there is room again");
+    connection.call(write("4"), 1000, 0).expect("capacity is available again");
 }
 
 #[tokio::test]
@@ -246,7 +246,7 @@ async fn a_node_that_takes_no_bytes_is_left() {
     let (_served, connection) = tokio::join!(Served::accept(&listener), Connection::connect(&address, impatient));
     let connection = connection.expect("connected");
     // Send more than both socket buffers can hold.
-    let calls: Vec<_> = (0..4).map(|_| connection.call(write("z".repeat(16 << 20)), 1000, 0).expect("taken")).collect();
+    let calls: Vec<_> = (0..4).map(|_| connection.call(write("z".repeat(16 << 20)), 1000, 0).expect("accepted")).collect();
     let results = join_all(calls).await;
     assert!(matches!(results[0], Err(CallError::Lost(_))), "{:?}", results[0]);
     assert!(connection.is_closed());
@@ -278,7 +278,7 @@ async fn something_else_at_the_address_is_told_apart() {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.expect("written");
     });
-    let error = Connection::connect(&address, options()).await.expect_err("no Scatter node");
+    let error = Connection::connect(&address, options()).await.expect_err("not a Scatter node");
     assert!(matches!(&error, ConnectError::Handshake { error: HandshakeError::Frame(FrameError::NotScatter(_)), .. }));
     server.await.expect("no panic");
 }
@@ -293,12 +293,12 @@ async fn a_newer_version_hears_why_it_is_refused() {
     let mut stream = TcpStream::connect(&address).await.expect("connected");
     let newer = Versions { lowest: Versions::OURS.highest + 1, highest: Versions::OURS.highest + 3 };
     stream.write_all(&newer.preamble()).await.expect("written");
-    stream.write_all(&Frame::encode(&"a hello of tomorrow".to_owned()).to_bytes()).await.expect("written");
+    stream.write_all(&Frame::encode(&"a future hello".to_owned()).to_bytes()).await.expect("written");
     let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.expect("an answer, then the end");
+    stream.read_to_end(&mut answer).await.expect("a reply followed by EOF");
     drop(stream);
     let answer = String::from_utf8_lossy(&answer).into_owned();
-    assert!(answer.contains("no version in common: theirs are 5 to 7, ours 1 to 4"), "{answer}");
+    assert!(answer.contains("no version in common: the peer supports 5 to 7, this side 1 to 4"), "{answer}");
     assert!(matches!(server.await.expect("no panic"), HandshakeError::Frame(FrameError::Version { .. })));
 }
 

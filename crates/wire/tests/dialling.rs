@@ -107,12 +107,12 @@ async fn a_look_up_goes_on_for_whoever_comes_later() {
     for _ in 0..10 {
         tokio::time::timeout(Duration::from_millis(1), heard(&dialler, PATIENT))
             .await
-            .expect_err("nothing is found yet");
+            .expect_err("the lookup is still pending");
     }
     let waiting = futures::future::join_all((0..10).map(|_| heard(&dialler, PATIENT)));
     let (answers, ()) = tokio::join!(waiting, async { names.answers.add_permits(1) });
     assert!(answers.iter().all(|answer| matches!(answer, Ok(b'a'))), "{answers:?}");
-    assert_eq!(names.asked.load(Ordering::Relaxed), 1, "all share one look-up");
+    assert_eq!(names.asked.load(Ordering::Relaxed), 1, "all callers share one lookup");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_look_up_outlives_the_runtime_of_who_asked_first() {
             let dialler = dialler.clone();
             async move { tokio::time::timeout(Duration::from_millis(1), heard(&dialler, PATIENT)).await.is_err() }
         });
-        assert!(asked.await.expect("no panic"), "nothing is found yet");
+        assert!(asked.await.expect("no panic"), "the lookup is still pending");
         let mut waiting = Box::pin(heard(&dialler, PATIENT));
         assert!(futures::poll!(&mut waiting).is_pending());
         first.shutdown_background();
@@ -136,7 +136,7 @@ fn a_look_up_outlives_the_runtime_of_who_asked_first() {
             }
             names.answers.add_permits(Semaphore::MAX_PERMITS / 2);
         });
-        assert_eq!(waiting.await.expect("asked again"), b'a');
+        assert_eq!(waiting.await.expect("the lookup was restarted"), b'a');
         answered.await.expect("no panic");
     });
 }
@@ -159,14 +159,14 @@ async fn a_name_that_moved_is_found_again() {
     assert_eq!(heard(&dialler, PATIENT).await.expect("found"), b'a');
     names.found.send_replace(vec![speaker(b'b').await]);
     // The old address still accepts connections. Retry, because a slow lookup only affects the next attempt.
-    while heard(&dialler, PATIENT).await.expect("somebody answers") != b'b' {}
+    while heard(&dialler, PATIENT).await.expect("a server replies") != b'b' {}
 }
 
 #[tokio::test]
 async fn an_address_that_swallows_packets_does_not_hide_the_next() {
     let (silent, _listener, _waiting) = swallower().await;
     let (_, dialler) = names(&[silent, speaker(b'b').await], Semaphore::MAX_PERMITS, Duration::ZERO);
-    assert_eq!(heard(&dialler, PATIENT).await.expect("the next one answers"), b'b');
+    assert_eq!(heard(&dialler, PATIENT).await.expect("the second address replies"), b'b');
 }
 
 #[tokio::test]
@@ -176,19 +176,19 @@ async fn who_connects_and_says_nothing_is_the_last_to_be_tried_again() {
     let (_, dialler) = names(&addresses, Semaphore::MAX_PERMITS, Duration::ZERO);
     // The caller cancels the attempt before the connect timeout.
     let impatient = || tokio::time::timeout(Duration::from_millis(50), heard(&dialler, PATIENT));
-    impatient().await.expect_err("silence");
+    impatient().await.expect_err("the first address does not reply");
     while impatient().await.is_err() {}
-    assert_eq!(heard(&dialler, PATIENT).await.expect("what worked goes first"), b'b');
+    assert_eq!(heard(&dialler, PATIENT).await.expect("the working address is tried first"), b'b');
 }
 
 #[tokio::test]
 async fn what_is_wrong_is_told() {
     let (names, dialler) = names(&[], Semaphore::MAX_PERMITS, Duration::ZERO);
-    let error = heard(&dialler, PATIENT).await.expect_err("nothing is found").to_string();
+    let error = heard(&dialler, PATIENT).await.expect_err("the name does not resolve").to_string();
     assert!(error.contains(NAME) && error.contains("no such name"), "{error}");
     let nobody = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("bound");
     names.found.send_replace(vec![nobody]);
-    let error = heard(&dialler, PATIENT).await.expect_err("nobody listens");
+    let error = heard(&dialler, PATIENT).await.expect_err("the port is closed");
     assert!(
         matches!(&error, ConnectError::Io { error, .. } if error.kind() == io::ErrorKind::ConnectionRefused),
         "{error}"
@@ -198,8 +198,8 @@ async fn what_is_wrong_is_told() {
 #[tokio::test(start_paused = true)]
 async fn a_name_that_is_never_found_is_given_up() {
     let (_, dialler) = names(&[], 0, Duration::ZERO);
-    let error = heard(&dialler, Duration::from_millis(500)).await.expect_err("nothing is found").to_string();
-    assert!(error.contains("has not been found within 30 s"), "{error}");
+    let error = heard(&dialler, Duration::from_millis(500)).await.expect_err("the name does not resolve").to_string();
+    assert!(error.contains("was not resolved within 30 s"), "{error}");
 }
 
 #[tokio::test]
@@ -209,6 +209,6 @@ async fn a_hint_replaces_a_stale_name_and_a_stale_hint_does_not_hide_the_name() 
     for (found, hint) in [(vec![silent], right), (vec![], right), (vec![right], silent)] {
         let (_, dialler) = names(&found, Semaphore::MAX_PERMITS, Duration::ZERO);
         let connected = tokio::time::timeout(PATIENT, dialler.connect_with_hint(NAME, Some(hint), PATIENT * 2, listen));
-        assert_eq!(connected.await.expect("not held up").expect("connected"), b'a');
+        assert_eq!(connected.await.expect("no timeout").expect("connected"), b'a');
     }
 }

@@ -39,7 +39,7 @@ fn bytes() -> impl Strategy<Value = Bytes> {
 }
 
 fn key() -> impl Strategy<Value = Key> {
-    prop::collection::vec(any::<u8>(), 1..60).prop_map(|bytes| Key::new(bytes).expect("a key's length"))
+    prop::collection::vec(any::<u8>(), 1..60).prop_map(|bytes| Key::new(bytes).expect("a valid key length"))
 }
 
 fn node() -> impl Strategy<Value = NodeId> {
@@ -96,7 +96,7 @@ fn answer() -> impl Strategy<Value = Answer> {
 }
 
 fn boundary() -> impl Strategy<Value = Boundary> {
-    bytes().prop_map(|bytes| Boundary::new(Position(bytes)).expect("it is short"))
+    bytes().prop_map(|bytes| Boundary::new(Position(bytes)).expect("a valid length"))
 }
 
 fn side() -> impl Strategy<Value = Side> {
@@ -404,7 +404,7 @@ fn reply() -> impl Strategy<Value = ClientReply> {
 /// Checks that `value` round-trips, and that its encoding is rejected when truncated at `cut`.
 fn check<T: Encode + Decode + PartialEq + std::fmt::Debug>(value: &T, cut: usize) -> Result<(), TestCaseError> {
     let bytes = value.to_bytes();
-    prop_assert_eq!(&T::from_all(bytes.clone()).expect("reads back"), value);
+    prop_assert_eq!(&T::from_all(bytes.clone()).expect("the value decodes"), value);
     prop_assert!(T::from_all(bytes.slice(..cut % bytes.len())).is_err());
     Ok(())
 }
@@ -497,6 +497,6 @@ fn a_boundary_longer_than_any_position_is_refused() {
     assert_eq!(Boundary::new(position(MAX_BOUNDARY_BYTES + 1)), None);
     assert!(Boundary::new(position(MAX_BOUNDARY_BYTES)).is_some());
     assert!(Boundary::from_all(position(MAX_BOUNDARY_BYTES + 1).to_bytes()).is_err());
-    let longest = Key::new(vec![b'k'; 4096]).expect("a key's length");
+    let longest = Key::new(vec![b'k'; 4096]).expect("a valid key length");
     assert_eq!(Boundary::of(&longest).position().0.len(), MAX_BOUNDARY_BYTES);
 }

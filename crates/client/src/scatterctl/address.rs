@@ -23,13 +23,13 @@ impl Address {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let whole = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-        let mut url = Url::parse(&whole).map_err(|error| format!("`{text}` is no URL: {error}"))?;
+        let mut url = Url::parse(&whole).map_err(|error| format!("`{text}` is not a valid URL: {error}"))?;
         if !["http", "https"].contains(&url.scheme()) || url.query().is_some() || url.fragment().is_some() {
             return Err(format!("`{text}` is not of the form http://host:port or https://host:port"));
         }
         // With `/v1/kv` in the base URL, the appended API path would become part of the key.
         if url.path_segments().is_some_and(|mut segments| segments.any(|segment| segment == FIRST_SEGMENT)) {
-            return Err(format!("`{text}` names a path of the interface; leave out /{FIRST_SEGMENT} and what follows"));
+            return Err(format!("`{text}` contains an API path; remove /{FIRST_SEGMENT} and everything after it"));
         }
         let is_here = url.host_str().is_some_and(is_here);
         let base = url.as_str().trim_end_matches('/').to_owned();

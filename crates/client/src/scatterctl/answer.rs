@@ -125,7 +125,7 @@ impl Problem {
             StatusCode::UNAUTHORIZED => {
                 return Failure::new(
                     Exit::Refused,
-                    format!("{text}; `scatterctl login` or --token-file gives a token"),
+                    format!("{text}; provide a token with `scatterctl login` or --token-file"),
                 );
             }
             StatusCode::FORBIDDEN => Exit::Refused,

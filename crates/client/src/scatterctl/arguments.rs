@@ -11,15 +11,15 @@ use std::time::Duration;
 
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
-  1  failed
-  2  the command line does not make sense
+  0  success
+  1  other error
+  2  invalid arguments
   3  the key, group or node does not exist
   4  a condition does not hold; nothing changed
-  5  the outcome is unknown: the write or the order may have happened, or may still
-  6  nobody could serve the request in time; a write was not applied, and trying again may help
-  7  the order conflicts with how the group is at the moment; nothing was done
-  8  the caller is not known, or may not; nothing was done";
+  5  the outcome is unknown: the write or admin operation may have been applied, or may be later
+  6  the cluster is unavailable; nothing changed, and a retry may succeed
+  7  the admin operation conflicts with the group's current state; nothing changed
+  8  authentication or authorization failed; nothing changed";
 
 /// Reads and writes keys, and inspects and administers a Scatter cluster.
 #[derive(Parser, Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct Arguments {
     pub(crate) connections: Connections,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table, global = true,
-        help_heading = "Options of every command")]
+        help_heading = "Global options")]
     pub(crate) output: Format,
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -37,7 +37,7 @@ pub(crate) struct Arguments {
 
 /// The global options for connecting to servers.
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Options of every command")]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Connections {
     /// Gateway or node for data commands [default: $SCATTER_GATEWAY or http://127.0.0.1:8080]
     #[arg(long, value_name = "URL", global = true)]
@@ -507,7 +507,7 @@ pub(crate) struct Dev {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_NODES)))]
     pub(crate) nodes: Option<u16>,
     /// Directory for data, logs and PID files; the next run reuses the data
-    #[arg(long, value_name = "FOLDER", default_value = "data")]
+    #[arg(long, value_name = "DIR", default_value = "data")]
     pub(crate) data: PathBuf,
     /// Offset added to every port, for running a second cluster
     #[arg(long, value_name = "OFFSET", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=50_000))]
@@ -594,19 +594,19 @@ pub(crate) const LONGEST_TTL_MS: u64 = 36_500 * 86_400_000;
 /// Parses a duration such as `500ms`, `5s`, `2m`, `1h`, `1d`, `1w` or `2h30m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let ms = milliseconds(text)?.filter(|ms| (1..=LONGEST_MS).contains(ms));
-    ms.map(Duration::from_millis).ok_or_else(|| "a time is at least 1ms and at most 49 days".to_owned())
+    ms.map(Duration::from_millis).ok_or_else(|| "a duration must be between 1ms and 49 days".to_owned())
 }
 
 /// Parses a time to live, which has the syntax of [`duration`] and a higher limit.
 pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
     let ms = milliseconds(text)?.filter(|ms| (1..=LONGEST_TTL_MS).contains(ms));
-    ms.map(Duration::from_millis).ok_or_else(|| "a value lives for at least 1ms and at most 36500d".to_owned())
+    ms.map(Duration::from_millis).ok_or_else(|| "a time to live must be between 1ms and 36500d".to_owned())
 }
 
 /// Parses a duration into milliseconds. Returns `Ok(None)` on overflow.
 fn milliseconds(text: &str) -> Result<Option<u64>, String> {
     let wrong = || {
-        "a time is whole numbers with the units ms, s, m, h, d or w, the largest first: 500ms, 30s, 2h30m, 1d"
+        "expected integers with the units ms, s, m, h, d or w, largest unit first: 500ms, 30s, 2h30m, 1d"
             .to_owned()
     };
     let (mut rest, mut sum, mut last) = (text, Some(0_u64), u64::MAX);

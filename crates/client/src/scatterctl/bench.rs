@@ -66,7 +66,7 @@ pub(crate) async fn bench(connections: &Connections, output: &Output, bench: Ben
         whole.add(measured)?;
     }
     if let Some(failure) = &whole.last_failure {
-        talk(&format!("{} requests failed; the last one: {failure}", whole.failed));
+        talk(&format!("{} requests failed; last error: {failure}", whole.failed));
     }
     report(output, &bench, &whole)?;
     if whole.reads.is_empty() && whole.writes.is_empty() {
@@ -233,7 +233,7 @@ fn report(output: &Output, bench: &Bench, measured: &Measured) -> Result<(), Fai
         kinds.iter().filter(|(_, kind)| !kind.is_empty()).map(|(name, histogram)| row(name, histogram)).collect();
     let mut head = vec!["", "requests", "per second"];
     head.extend(PERCENTILES.iter().map(|(name, _)| *name));
-    head.push("longest");
+    head.push("max");
     output.table(&head, &rows)
 }
 
@@ -266,9 +266,9 @@ mod tests {
 
     #[test]
     fn workers_results_add_up_and_are_reported_as_json() {
-        let mut whole = Measured::new().expect("good bounds");
+        let mut whole = Measured::new().expect("valid bounds");
         for worker in 0..2 {
-            let mut measured = Measured::new().expect("good bounds");
+            let mut measured = Measured::new().expect("valid bounds");
             for micros in 1..=50 {
                 measured.reads.saturating_record(worker * 50 + micros);
             }

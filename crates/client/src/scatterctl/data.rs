@@ -81,7 +81,7 @@ fn value_of(put: Put) -> Result<Vec<u8>, Failure> {
         }
     }
     if value.len() as u64 > MOST_VALUE_BYTES {
-        return Err(Failure::new(Exit::Error, format!("the value is over {MOST_VALUE_BYTES} bytes")));
+        return Err(Failure::new(Exit::Error, format!("the value exceeds {MOST_VALUE_BYTES} bytes")));
     }
     Ok(value)
 }

@@ -52,7 +52,7 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
     for member in &members {
         if let Some(pid) = living(&folder, &member.name) {
             let text = format!(
-                "{} still runs as pid {pid}, left over from an earlier run; end it with: kill {pid}",
+                "{} still runs as pid {pid}, left over from an earlier run; stop it with: kill {pid}",
                 member.name
             );
             return Err(Failure::new(Exit::Error, text));
@@ -129,7 +129,7 @@ impl Cluster<'_> {
         loop {
             if let Some((name, how)) = self.running.iter_mut().find_map(Running::ended) {
                 let text = format!(
-                    "{name} ended before it was ready, {how}; its last words:\n{}",
+                    "{name} exited {how} before it was ready; last log lines:\n{}",
                     self.folder.last_words(&name)
                 );
                 return Err(Failure::new(Exit::Error, text));
@@ -187,7 +187,7 @@ impl Cluster<'_> {
             flags.push_str(&format!(" --authority {files}/authority.pem --token-file {files}/operator.token"));
             curl.push_str(&format!(" --cacert {files}/authority.pem -H @{files}/app.header"));
             text.push_str(&format!(
-                "  callers   {files}/auth.toml; the page takes the token in {files}/operator.token\n"
+                "  users     {files}/auth.toml; log in to the admin page with {files}/operator.token\n"
             ));
         }
         text.push_str(&format!("  command   {own}{flags} ring\n  logs      {}/*.log\n", self.folder.shown()));
@@ -214,7 +214,7 @@ impl Cluster<'_> {
         loop {
             while let Some((name, how)) = self.running.iter_mut().find_map(Running::ended) {
                 self.running.retain(|running| running.name != name);
-                talk(&format!("{name} ended {how}; its log: {}", self.folder.log(&name).display()));
+                talk(&format!("{name} exited {how}; its log: {}", self.folder.log(&name).display()));
                 if let Some(number) = layout::node_number(&name) {
                     talk(&format!("start it again with: {}", again(arguments, number)));
                 }
@@ -228,7 +228,7 @@ impl Cluster<'_> {
             let is_over = self.running.is_empty()
                 && !self.members.iter().any(|member| living(self.folder, &member.name).is_some());
             if is_over {
-                return Err(Failure::new(Exit::Error, "nothing is left running"));
+                return Err(Failure::new(Exit::Error, "all processes have exited"));
             }
             tokio::time::sleep(if self.running.is_empty() { OTHERS_EVERY } else { LOOK_EVERY }).await;
         }
@@ -252,7 +252,7 @@ impl Cluster<'_> {
         let (began, mut killed) = (Instant::now(), false);
         while !left.is_empty() {
             if began.elapsed() >= STOP_LIMIT && !killed {
-                talk(&format!("still there after {} s, killing: {}", STOP_LIMIT.as_secs(), left.join(", ")));
+                talk(&format!("still running after {} s, killing: {}", STOP_LIMIT.as_secs(), left.join(", ")));
                 end(&left, libc::SIGKILL);
                 killed = true;
             }
@@ -269,7 +269,7 @@ impl Cluster<'_> {
             .chain(["run"])
             .for_each(|name| self.folder.forget_pid(name));
         talk(&format!("stopped; the data stays in {}", self.folder.shown()));
-        if killed { Err(Failure::new(Exit::Error, "some had to be killed")) } else { Ok(()) }
+        if killed { Err(Failure::new(Exit::Error, "some processes had to be killed")) } else { Ok(()) }
     }
 }
 

@@ -81,8 +81,8 @@ pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result
     tell(output, &findings, &notes.in_order(), &connections.same_admin(), &seen)?;
     match count {
         0 => Ok(()),
-        1 => Err(Failure::new(Exit::Error, "1 thing is wrong")),
-        count => Err(Failure::new(Exit::Error, format!("{count} things are wrong"))),
+        1 => Err(Failure::new(Exit::Error, "found 1 problem")),
+        count => Err(Failure::new(Exit::Error, format!("found {count} problems"))),
     }
 }
 
@@ -202,7 +202,7 @@ fn releases(nodes: &[Value], findings: &mut Findings) {
             format!(
                 "{count} of {} nodes run {}",
                 nodes.len(),
-                release.unwrap_or("an earlier release, which does not tell its version")
+                release.unwrap_or("an earlier release, which does not report its version")
             )
         };
         let text = releases.iter().map(count).collect::<Vec<_>>().join(", ");
@@ -237,7 +237,7 @@ fn sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings) {
         let is_told = findings.has(&["under_replicated", "no_majority"], &id);
         // Skip groups with a learner, which will soon become a voter.
         if voters < wanted && learners == 0 && !is_told {
-            let text = format!("group {id} has {voters} of {wanted} voters, and there are no nodes for more");
+            let text = format!("group {id} has {voters} of {wanted} voters, and no spare node is available");
             findings.add("below_target", text, Some(&id), None);
         }
     }
@@ -280,7 +280,7 @@ fn paragraphs(findings: &[(Advice, String, Finding)], scatterctl: &str) -> Strin
             text.push_str(&format!("{}\n", sentence(what)));
         }
         if finding.what.len() > MOST_TOLD {
-            text.push_str(&format!("And {} more of the kind.\n", finding.what.len() - MOST_TOLD));
+            text.push_str(&format!("And {} more of this kind.\n", finding.what.len() - MOST_TOLD));
         }
         let command = command(advice, finding, scatterctl);
         text.push_str(&format!("  {}\n  {}\n      {command}\n\n", advice.why, next(advice, finding)));
@@ -357,8 +357,8 @@ mod tests {
         for (other, now_ms, expected, beginning) in [
             ("a:1", Some(5000), "superseded_node", "After a lost disk"),
             ("b:1", Some(5000), "dead_node", "First seen 4 s ago."),
-            ("b:1", Some(61_000), "dead_node", "Start it again."),
-            ("b:1", None, "dead_node", "Start it again."),
+            ("b:1", Some(61_000), "dead_node", "Restart the node."),
+            ("b:1", None, "dead_node", "Restart the node."),
         ] {
             let nodes = [
                 json!({ "id": "1", "peer": "a:1", "state": "dead" }),

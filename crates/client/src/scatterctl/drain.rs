@@ -56,7 +56,7 @@ pub(crate) async fn drain(connections: &Connections, output: &Output, arguments:
     let body = if arguments.until_restart { until_restart() } else { json!({}) };
     let Some(done) = give_node_order(&remote, output, &options, "drain", &body).await? else { return Ok(()) };
     if !arguments.wait {
-        return output.done(&done, "ordered; `scatterctl nodes` shows how far it is");
+        return output.done(&done, "drain started; `scatterctl nodes` shows the progress");
     }
     let whom = Whom::Node(cell(&done["node"]));
     wait(&remote, &whom, Instant::now() + limit.unwrap_or(WAIT_LIMIT)).await?;
@@ -79,7 +79,7 @@ async fn drain_pods(connections: &Connections, output: &Output, arguments: &Drai
         Ok(reached) => reached,
         Err(failure) if arguments.if_reachable && may_skip(removes_pods, &failure) => {
             talk(&format!("warning: no node was drained: {}", failure.text));
-            return output.done(&json!({ "nodes": [] }), "nobody answers");
+            return output.done(&json!({ "nodes": [] }), "the cluster is unreachable");
         }
         Err(failure) => return Err(failure),
     };
@@ -95,9 +95,9 @@ async fn drain_pods(connections: &Connections, output: &Output, arguments: &Drai
         if let Some(silent) = leaving.iter().find(|node| !node.answers() && !node.is_empty()) {
             return Err(Failure::new(Exit::Unavailable, silent.in_words()));
         }
-        return tell(output, &leaving, "told to empty; `scatterctl nodes` shows how far they are");
+        return tell(output, &leaving, "are draining (`scatterctl nodes` shows the progress)");
     }
-    tell(output, &wait(&remote, whom, deadline).await?, "empty")
+    tell(output, &wait(&remote, whom, deadline).await?, "are empty")
 }
 
 fn current_pods() -> Result<Option<u64>, Failure> {
@@ -124,12 +124,12 @@ fn tell(output: &Output, nodes: &[Leaving], what: &str) -> Result<(), Failure> {
         return output.json(&json!({ "nodes": shown.collect::<Vec<_>>() }));
     }
     if nodes.is_empty() {
-        return output.line("no node is on a host that is to go");
+        return output.line("no node runs on a pod that will be removed");
     }
     let rows: Vec<Vec<String>> =
         nodes.iter().map(|node| vec![node.id.clone(), node.host.clone(), node.groups.len().to_string()]).collect();
     output.table(&["node", "host", "groups"], &rows)?;
-    talk(&format!("nodes that are {what}: {}", nodes.len()));
+    talk(&format!("nodes that {what}: {}", nodes.len()));
     Ok(())
 }
 
@@ -162,7 +162,7 @@ async fn look(remote: &Remote, whom: &Whom) -> Result<Vec<Leaving>, Failure> {
         })
         .collect();
     if !nodes.iter().any(Leaving::answers) {
-        return Err(Failure::new(Exit::Unavailable, "no node answers the admin program"));
+        return Err(Failure::new(Exit::Unavailable, "the admin server cannot reach any node"));
     }
     // Reject a name that matches no host. Otherwise a typo would let pods be removed without a drain.
     if let Whom::Pods { name, .. } = whom
@@ -215,7 +215,7 @@ impl Leaving {
             return format!("node {id} on {host} still hosts {count} groups: {named}{more}");
         }
         format!(
-            "node {id} on {host} does not answer, and {count} groups count on it: {named}{more}; start it again, or if it will \
+            "node {id} on {host} is unreachable and a member of {count} groups: {named}{more}; restart it, or if it will \
              not come back: scatterctl remove-node {id}"
         )
     }
@@ -231,7 +231,7 @@ async fn order_all(remote: &Remote, nodes: &[Leaving]) -> Result<(), Failure> {
         };
         for before in told.into_iter().filter(|before| before.state == "alive") {
             if let Err(failure) = give(remote, before, "undrain", &json!({})).await {
-                talk(&format!("node {} is still to be emptied: {}", before.id, failure.text));
+                talk(&format!("cannot cancel the drain of node {}: {}", before.id, failure.text));
             }
         }
         let text = format!("node {} on {} cannot be drained: {}", node.id, node.host, refused.text);
@@ -256,7 +256,7 @@ async fn wait(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Lea
                 match whom {
                     Whom::Node(_) if !back.is_empty() => {
                         let text =
-                            "the node takes replicas again: it was started again, or somebody took the drain back";
+                            "the node is no longer draining: it restarted, or the drain was cancelled";
                         return Err(Failure::new(Exit::Conflict, text));
                     }
                     Whom::Node(_) => {}
@@ -273,7 +273,7 @@ async fn wait(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Lea
         }
         if Instant::now() >= deadline {
             let held_back = held_back(remote, &waiting).await;
-            let text = format!("not all is empty in time, and it goes on; in the way: {shown}{held_back}");
+            let text = format!("timed out, but the drain continues; waiting for: {shown}{held_back}");
             return Err(Failure::new(Exit::Unknown, text));
         }
         tokio::time::sleep(LOOK_EVERY).await;

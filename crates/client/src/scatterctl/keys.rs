@@ -69,7 +69,7 @@ fn bytes_of(name: &str, text: &Option<String>, base64: &Option<String>) -> Resul
         (Some(text), None) => Ok(text.clone().into_bytes()),
         (None, Some(base64)) => STANDARD.decode(base64).map_err(|error| format!("`{name}_base64`: {error}")),
         (None, None) => Err(format!("`{name}` or `{name}_base64` is missing")),
-        (Some(_), Some(_)) => Err(format!("`{name}` and `{name}_base64` are both there")),
+        (Some(_), Some(_)) => Err(format!("`{name}` and `{name}_base64` are mutually exclusive")),
     }
 }
 
@@ -148,7 +148,7 @@ fn counted(keys: u64) -> String {
 }
 
 fn damaged(text: String) -> Failure {
-    Failure::new(Exit::Error, format!("the server lists a key that makes no sense: {text}"))
+    Failure::new(Exit::Error, format!("the server returned an invalid row: {text}"))
 }
 
 /// Returns the exit code of a bulk command after one write failed with `exit`. `Unavailable` becomes `Unknown`, because

@@ -56,7 +56,7 @@ impl Output {
     /// that the operation itself succeeded.
     pub(crate) fn done(&self, document: &Value, words: &str) -> Result<(), Failure> {
         let told = if self.is_json() { self.json(document) } else { self.line(words) };
-        told.map_err(|failure| Failure::new(failure.exit, format!("it is done, but {}", failure.text)))
+        told.map_err(|failure| Failure::new(failure.exit, format!("the operation succeeded, but {}", failure.text)))
     }
 
     /// Prints a table with a header and aligned columns.

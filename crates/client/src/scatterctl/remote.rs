@@ -37,7 +37,7 @@ impl Server {
     const fn name(self) -> &'static str {
         match self {
             Self::Gateway => "gateway",
-            Self::Admin => "admin program",
+            Self::Admin => "admin server",
         }
     }
 
@@ -55,7 +55,7 @@ impl Server {
             Self::Gateway => "--gateway",
             Self::Admin => "--admin",
         };
-        format!("{flag} or ${} says where it is", self.variable())
+        format!("set its URL with {flag} or ${}", self.variable())
     }
 }
 
@@ -89,7 +89,7 @@ impl Remote {
         let mut headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))]);
         if let Some(token) = &proof.token {
             if !is_tls && !address.is_here {
-                return Err(usage(format!("a token goes by https or to this machine alone, not to {}", address.shown)));
+                return Err(usage(format!("tokens are sent only over https or to localhost, not to {}", address.shown)));
             }
             let mut value =
                 HeaderValue::try_from(format!("Bearer {token}")).map_err(|error| usage(error.to_string()))?;
@@ -165,7 +165,7 @@ impl Remote {
             return Err(self.foreign(status, &headers, effect));
         }
         if let Some(encoding) = answer::encoding(&headers) {
-            let text = format!("somebody on the way from {} made {encoding} of its answer", self.address.shown);
+            let text = format!("a proxy applied {encoding} encoding to the response from {}", self.address.shown);
             return Err(self.unheard(text, effect, Exit::Error));
         }
         let body = response.bytes().await.map_err(|error| self.broken_off(&error, effect))?;
@@ -174,7 +174,7 @@ impl Remote {
         }
         let Some(problem) = Problem::read(&body) else { return Err(self.foreign(status, &headers, effect)) };
         if problem.is_unknown_path() {
-            let text = format!("{} is no {}: {}", self.address.shown, self.server.name(), problem.detail);
+            let text = format!("{} is not the {}: {}", self.address.shown, self.server.name(), problem.detail);
             return Err(Failure::new(Exit::Error, format!("{text}; {}", self.server.hint())));
         }
         Err(problem.failure(status, effect))
@@ -183,7 +183,7 @@ impl Remote {
     /// Returns the error for a response that is not from Scatter.
     pub(crate) fn foreign(&self, status: StatusCode, headers: &HeaderMap, effect: Effect) -> Failure {
         let (name, told) = (self.server.name(), answer::description(status, headers));
-        let text = format!("{} answers, but is no Scatter {name}: {told}; {}", self.address.shown, self.hint());
+        let text = format!("{} responds but is not a Scatter {name}: {told}; {}", self.address.shown, self.hint());
         let exit = answer::foreign_exit(status, effect);
         if exit == Exit::Unknown { self.unheard(text, effect, exit) } else { Failure::new(exit, text) }
     }
@@ -192,20 +192,20 @@ impl Remote {
     fn unsent(&self, error: &reqwest::Error, effect: Effect) -> Failure {
         let (name, cause, place) = (self.server.name(), cause(error), &self.address.shown);
         if error.is_builder() {
-            return Failure::new(Exit::Usage, format!("this cannot be asked over HTTP: {cause}"));
+            return Failure::new(Exit::Usage, format!("cannot build the HTTP request: {cause}"));
         }
         if error.is_connect() {
             let text = format!("cannot reach the {name} at {place}: {cause}; {}", self.hint());
             // A TLS mismatch is a usage error, because a retry cannot fix it.
             return Failure::new(if client::is_mismatch(error) { Exit::Usage } else { Exit::Unavailable }, text);
         }
-        self.unheard(format!("no answer from the {name} at {place}: {cause}"), effect, Exit::Unavailable)
+        self.unheard(format!("no response from the {name} at {place}: {cause}"), effect, Exit::Unavailable)
     }
 
     /// Returns the error for a truncated response.
     fn broken_off(&self, error: &reqwest::Error, effect: Effect) -> Failure {
         let text =
-            format!("the answer of the {} at {} breaks off: {}", self.server.name(), self.address.shown, cause(error));
+            format!("the response from the {} at {} is truncated: {}", self.server.name(), self.address.shown, cause(error));
         self.unheard(text, effect, Exit::Unavailable)
     }
 
@@ -213,7 +213,7 @@ impl Remote {
     fn unheard(&self, text: String, effect: Effect, otherwise: Exit) -> Failure {
         match effect {
             Effect::Reads => Failure::new(otherwise, text),
-            Effect::Writes => Failure::new(Exit::Unknown, format!("{text}; it may have happened all the same")),
+            Effect::Writes => Failure::new(Exit::Unknown, format!("{text}; the request may still have been applied")),
         }
     }
 
@@ -222,7 +222,7 @@ impl Remote {
         let hint = self.server.hint();
         let is_set = |name: &&&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         match PROXIES.iter().find(is_set).filter(|_| !self.address.is_here) {
-            Some(variable) => format!("{hint}, and ${variable} names a proxy for all but $no_proxy"),
+            Some(variable) => format!("{hint}; the proxy in ${variable} is used for hosts not in $no_proxy"),
             None => hint,
         }
     }
@@ -277,7 +277,7 @@ mod tests {
         ] {
             assert_eq!(encoded_key(key).as_deref(), Some(path));
             let url = Url::parse(&format!("http://a/v1/kv/{path}")).expect("a URL");
-            assert_eq!(url.path(), format!("/v1/kv/{path}"), "it reaches the server as it is");
+            assert_eq!(url.path(), format!("/v1/kv/{path}"), "URL parsing leaves the path unchanged");
         }
         assert_eq!((encoded_key(b"."), encoded_key(b"..")), (None, None));
     }

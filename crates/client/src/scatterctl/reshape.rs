@@ -51,7 +51,7 @@ async fn reshape(
         if options.dry_run {
             return show(output, &plan, &in_words(&plan));
         }
-        confirm(&format!("This is what would be done: {}.", in_words(&plan)))?;
+        confirm(&format!("Plan: {}.", in_words(&plan)))?;
         body = for_version(body, &plan, "range_version");
         // For a merge, also pin the source group that the user confirmed.
         if path.ends_with("/merge") {
@@ -130,8 +130,8 @@ async fn watch(remote: &Remote, group: &str, added: &[String], bar: &ProgressBar
         bar.set_position(added.iter().map(of).min().unwrap_or(decided));
         bar.set_message(match list(&found, "members").iter().filter(|member| member["role"] == "learner").count() {
             0 => "",
-            1 => "(1 member learns)",
-            _ => "(several members learn)",
+            1 => "(1 learner is catching up)",
+            _ => "(several learners are catching up)",
         });
     }
 }
@@ -208,7 +208,7 @@ fn in_words(plan: &Value) -> String {
             range(&result["upper"])
         ),
         Some("merge") => format!(
-            "group {} would take over all of group {}, which would end, and own {}",
+            "group {} would take over all of group {}, which would be removed, and own {}",
             group("gainer"),
             group("loser"),
             range(&result["range"])

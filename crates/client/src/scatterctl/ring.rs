@@ -92,7 +92,7 @@ pub(crate) async fn lookup(remote: &Remote, output: &Output, arguments: Lookup) 
     let names = ["partition", "position", "group", "leader", "hops"];
     let mut rows: Vec<_> = names.iter().map(|name| vec![(*name).to_owned(), cell(&found[name])]).collect();
     rows.push(vec!["members".into(), members.join(" ")]);
-    output.table(&["of the key", "is"], &rows)
+    output.table(&["field", "value"], &rows)
 }
 
 pub(crate) async fn members(remote: &Remote, output: &Output, arguments: Members) -> Result<(), Failure> {
@@ -122,12 +122,12 @@ fn show_plan(output: &Output, plan: &Value) -> Result<(), Failure> {
 /// Asks the user for confirmation. Fails if standard input is not a terminal.
 pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
-        return Err(Failure::new(Exit::Usage, format!("{what} Give --yes where nobody can be asked")));
+        return Err(Failure::new(Exit::Usage, format!("{what} Pass --yes to confirm without a terminal")));
     }
-    talk(&format!("{what} Go on? Type yes:"));
+    talk(&format!("{what} Continue? Type yes:"));
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
-    if matches!(answer.trim(), "y" | "yes") { Ok(()) } else { Err(Failure::new(Exit::Error, "nothing was done")) }
+    if matches!(answer.trim(), "y" | "yes") { Ok(()) } else { Err(Failure::new(Exit::Error, "cancelled; nothing was done")) }
 }
 
 /// Runs a node operation that has no further options: `undrain` or `remove`.
@@ -159,16 +159,16 @@ pub(crate) async fn give_node_order(
         if output.is_json() {
             return output.json(&plan).map(|()| None);
         }
-        output.line(&format!("{count} groups have a member there"))?;
+        output.line(&format!("{count} groups have a replica on this node"))?;
         for group in list(&plan, "groups") {
             output.line(&cell(group))?;
         }
         for change in list(&plan, "changes") {
             let heir = match &change["replaced_by"] {
-                Value::Null => "nobody: it has one member less".to_owned(),
+                Value::Null => "no node; the group shrinks".to_owned(),
                 node => cell(node),
             };
-            output.line(&format!("{}, there replaced by {heir}", cell(&change["group"])))?;
+            output.line(&format!("{}: replaced by {heir}", cell(&change["group"])))?;
         }
         return Ok(None);
     }
@@ -181,7 +181,7 @@ pub(crate) async fn give_node_order(
 /// Runs an unsafe recovery, after showing the possible data loss and asking for confirmation.
 pub(crate) async fn recover(remote: &Remote, output: &Output, arguments: Recover) -> Result<(), Failure> {
     if !arguments.is_unsafe && !arguments.dry_run {
-        let text = "a recovery may lose acknowledged writes: say --unsafe, or --dry-run to see what may be lost";
+        let text = "a recovery may lose acknowledged writes: pass --unsafe, or --dry-run to see what may be lost";
         return Err(Failure::new(Exit::Usage, text));
     }
     let survivors = (!arguments.survivor.is_empty()).then_some(&arguments.survivor);
@@ -197,22 +197,22 @@ pub(crate) async fn recover(remote: &Remote, output: &Output, arguments: Recover
         if output.is_json() {
             return output.json(&plan);
         }
-        output.line(&format!("survivors: {survivors}\ncondemned: {condemned}\nmay be lost: {lost}"))?;
+        output.line(&format!("survivors: {survivors}\nfenced: {condemned}\nmay be lost: {lost}"))?;
         for owned in list(&plan, "owned_since") {
             let (range, group) = (&owned["range"], cell(&owned["group"]));
             let (start, end) = (cell(&range["start"]), cell(&range["end"]));
-            output.line(&format!("heard since: group {group} has [{start} {end})"))?;
+            output.line(&format!("newer owner: group {group} has [{start} {end})"))?;
         }
         return Ok(());
     }
     if !arguments.yes {
         confirm(&format!(
-            "The group would go on with {survivors}. Nobody would ever listen to {condemned} again. May be lost: {lost}."
+            "The group would continue with {survivors} and permanently fence {condemned}. May be lost: {lost}."
         ))?;
     }
     body["unsafe"] = json!(true);
     let done = order(remote, remote.order("/v1/recover", &body), "group").await?;
-    output.done(&done, &format!("the group goes on as {}", cell(&done["child"])))
+    output.done(&done, &format!("the recovered group is {}", cell(&done["child"])))
 }
 
 pub(crate) async fn transfer_leader(
@@ -269,8 +269,8 @@ const GROUP_HEAD: [&str; 9] = ["group", "range", "versions", "leader", "members"
 fn group_rows(groups: &[Value]) -> Vec<Vec<String>> {
     let row = |group: &Value| {
         let members = list(group, "members").iter().map(|member| {
-            let silent = if member["reachable"] == json!(false) { " (silent)" } else { "" };
-            let learner = if member["role"] == json!("learner") { " (learning)" } else { "" };
+            let silent = if member["reachable"] == json!(false) { " (unreachable)" } else { "" };
+            let learner = if member["role"] == json!("learner") { " (learner)" } else { "" };
             format!("{}{learner}{silent}", cell(&member["node"]))
         });
         vec![

@@ -8,14 +8,14 @@ use std::time::Instant;
 
 /// The name and description of each step, in the order in which a request passes through them.
 const STEPS: [(&str, &str); 8] = [
-    ("client", "this program, and the way between it and the server"),
-    ("server", "the gateway, or the node that was asked"),
-    ("wait", "for a free lane, to learn who leads, and on attempts that came to nothing"),
-    ("way", "between the server and the node that answered"),
-    ("queue", "until the node could begin"),
-    ("sync", "until its disk had the entry"),
-    ("agree", "until a majority agreed"),
-    ("apply", "until it was applied, or read"),
+    ("client", "scatterctl, and the network to the server"),
+    ("server", "the gateway or node that received the request"),
+    ("wait", "waiting for a free lane, finding the leader, and failed attempts"),
+    ("way", "the network between the server and the serving node"),
+    ("queue", "queueing on the node"),
+    ("sync", "fsync of the log entry"),
+    ("agree", "waiting for a majority"),
+    ("apply", "applying the write or reading the value"),
 ];
 
 /// Traces a request if `--trace` was given, and otherwise does nothing.
@@ -131,7 +131,7 @@ impl Told {
         let row =
             |name: &str, took: f64, meaning: &str| vec![name.to_owned(), format!("{took:.3}"), meaning.to_owned()];
         let mut rows: Vec<_> = self.steps().into_iter().map(|(name, took, meaning)| row(name, took, meaning)).collect();
-        let unknown = if rows.is_empty() { "the server does not tell more" } else { "" };
+        let unknown = if rows.is_empty() { "the server reports no details" } else { "" };
         rows.push(row("total", self.total, unknown));
         text + &output::table(&["step", "ms", "what"], &rows)
     }
@@ -166,7 +166,7 @@ mod tests {
     fn a_server_that_tells_nothing_leaves_the_whole() {
         let told = Told { id: "r".into(), total: 3.0, notes: notes("cdn-cache;desc=HIT, x").collect() };
         assert!(told.steps().is_empty());
-        assert_eq!(told.text(), "request r\nSTEP   MS     WHAT\ntotal  3.000  the server does not tell more\n");
+        assert_eq!(told.text(), "request r\nSTEP   MS     WHAT\ntotal  3.000  the server reports no details\n");
         assert_eq!(told.document()["steps"], json!([]));
     }
 }

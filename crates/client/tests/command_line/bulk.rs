@@ -142,7 +142,7 @@ async fn the_output_of_a_failed_export_or_scan_shows_the_failure() {
 
 #[tokio::test]
 async fn an_export_file_is_private_follows_links_and_resumes() {
-    let (server, folder) = (Server::start().await, tempfile::tempdir().expect("a folder"));
+    let (server, folder) = (Server::start().await, tempfile::tempdir().expect("a directory"));
     let path = |name: &str| folder.path().join(name);
     let read = |name| fs::read_to_string(path(name)).expect("a file");
     fs::write(path("other"), "untouched").expect("written");

@@ -173,7 +173,7 @@ impl Cluster {
     /// Runs a node at an address, which must be free.
     pub(crate) async fn run_node(self: &Arc<Self>, id: NodeId, address: &str) -> String {
         let listener = TcpListener::bind(address).await.expect("the address is free");
-        let address = listener.local_addr().expect("it is bound").to_string();
+        let address = listener.local_addr().expect("the listener is bound").to_string();
         let (stop, live) = (watch::Sender::new(false), watch::Sender::new(true));
         let (stopped, mut alive) = (stop.subscribe(), live.subscribe());
         let cluster = Arc::clone(self);
@@ -300,8 +300,8 @@ impl Cluster {
         if stopped.wait_for(|stopped| !stopped).await.is_err() {
             return;
         }
-        let introduced = handshake::accept(&mut stream).await.expect("a client introduces itself");
-        let Hello::Client { cluster_name, .. } = introduced.hello else { panic!("only clients come") };
+        let introduced = handshake::accept(&mut stream).await.expect("a valid handshake");
+        let Hello::Client { cluster_name, .. } = introduced.hello else { panic!("expected a client hello") };
         assert_eq!(cluster_name, "fake");
         let identity = identity(cluster_name, id, address.clone());
         let versions = Versions { lowest: 1, highest: self.speaks.load(Ordering::Relaxed) };
@@ -316,7 +316,7 @@ impl Cluster {
         let write = async move {
             while let Some(reply) = outgoing.recv().await {
                 let mut batch = FrameBatch::new(DEFAULT_FRAME_LIMIT);
-                batch.push(&reply).expect("it fits");
+                batch.push(&reply).expect("the reply fits");
                 let bytes: BytesMut = batch.take();
                 if writer.write_all(&bytes).await.is_err() {
                     return;

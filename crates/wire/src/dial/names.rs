@@ -115,7 +115,7 @@ impl Name {
         let state = self.state.lock();
         match &state.failure {
             Some(error) => io::Error::new(error.kind(), error.to_string()),
-            None => io::Error::other("its name has no address"),
+            None => io::Error::other("the host name has no address"),
         }
     }
 
@@ -215,7 +215,7 @@ mod tests {
         name.found(Ok(sockets(&["1.1.1.1:1", "1.1.1.4:1", "1.1.1.2:1"])));
         assert_eq!(name.addresses(), sockets(&["1.1.1.2:1", "1.1.1.4:1", "1.1.1.1:1"]));
         name.found(Err(io::ErrorKind::NotFound.into()));
-        assert_eq!(name.addresses().len(), 3, "what was found last is better than nothing");
+        assert_eq!(name.addresses().len(), 3, "a failed lookup keeps the cached addresses");
         name.found(Ok(sockets(&["1.1.1.5:1"])));
         assert_eq!(name.addresses(), sockets(&["1.1.1.5:1"]));
     }

@@ -54,7 +54,7 @@ async fn request(folder: &Folder, count: u16) -> Result<Value, Failure> {
         tokio::time::sleep(LOOK_EVERY).await;
     }
     take(folder, REQUEST);
-    let text = format!("the cluster on {} does not reply: it is not ready, or of an earlier release", folder.shown());
+    let text = format!("the cluster on {} does not reply: it is not ready or runs an older release", folder.shown());
     Err(Failure::new(Exit::Unavailable, text))
 }
 

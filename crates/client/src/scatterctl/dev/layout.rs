@@ -91,7 +91,7 @@ impl Layout {
                 text.trim().parse().ok().filter(|founders| (1..=MOST_FOUNDERS).contains(founders)).ok_or_else(|| {
                     Failure::new(
                         Exit::Error,
-                        format!("{} does not say how many nodes founded the cluster", path.display()),
+                        format!("{} does not contain a valid number of initial members", path.display()),
                     )
                 })?
             }
@@ -197,7 +197,7 @@ fn find(program: &str) -> Result<PathBuf, Failure> {
     let mut folders = own.iter().cloned().chain(std::env::split_paths(&path));
     folders.find_map(|folder| Some(folder.join(program)).filter(|path| path.is_file())).ok_or_else(|| {
         let beside = own.as_ref().map(|own| own.display().to_string()).unwrap_or_default();
-        let text = format!("{program} is neither in {beside} nor on PATH: install it, or in a checkout: make run");
+        let text = format!("{program} is neither in {beside} nor on PATH: install it, or use `make run` in a checkout");
         Failure::new(Exit::Error, text)
     })
 }

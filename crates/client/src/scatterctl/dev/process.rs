@@ -33,7 +33,7 @@ impl Running {
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let started = command.spawn();
         let child =
-            started.map_err(|error| Failure::new(Exit::Error, format!("{} does not start: {error}", member.name)))?;
+            started.map_err(|error| Failure::new(Exit::Error, format!("{} failed to start: {error}", member.name)))?;
         folder.write_pid(&member.name, child.id())?;
         Ok(Self { name: member.name.clone(), child })
     }
@@ -49,7 +49,7 @@ impl Running {
 fn in_words(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("with exit code {code}"),
-        (None, Some(signal)) => format!("by signal {signal}"),
+        (None, Some(signal)) => format!("on signal {signal}"),
         (None, None) => status.to_string(),
     }
 }

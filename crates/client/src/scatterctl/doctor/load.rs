@@ -55,7 +55,7 @@ fn saturation(node: &Value) -> String {
     let load = &node["load"];
     let resource = match load["resource"].as_str() {
         Some("cpu") => "its CPU".to_owned(),
-        Some("disk_time") => "its disk's time".to_owned(),
+        Some("disk_time") => "its disk I/O time".to_owned(),
         Some("operations") => "`policy.node_operations_per_second`".to_owned(),
         _ => cell(&load["resource"]),
     };

@@ -50,14 +50,14 @@ impl Bookmark {
     /// Reads the checkpoint at `path`, and checks that it belongs to the job `work`.
     pub(super) fn read(path: &Path, work: &str) -> Result<Self, Failure> {
         let refused = |why: &str| {
-            Failure::new(Exit::Error, format!("cannot resume: {} {why}; begin anew without --resume", path.display()))
+            Failure::new(Exit::Error, format!("cannot resume: {} {why}; start again without --resume", path.display()))
         };
         let text = match std::fs::read(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(refused("is not there")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(refused("does not exist")),
             text => text.map_err(failed("read", path))?,
         };
-        let bookmark: Self = serde_json::from_slice(&text).map_err(|_| refused("is damaged"))?;
-        if bookmark.work == work { Ok(bookmark) } else { Err(refused("is of another file, prefix or option")) }
+        let bookmark: Self = serde_json::from_slice(&text).map_err(|_| refused("is corrupt"))?;
+        if bookmark.work == work { Ok(bookmark) } else { Err(refused("belongs to a different file, prefix or option")) }
     }
 
     /// Atomically replaces the checkpoint at `path`.

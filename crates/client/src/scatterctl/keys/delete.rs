@@ -15,7 +15,7 @@ use std::os::unix::ffi::OsStrExt as _;
 pub(crate) async fn delete_all(remote: &Remote, output: &Output, prefix: &OsStr, is_sure: bool) -> Result<(), Failure> {
     if prefix.is_empty() {
         // An empty prefix most likely comes from an unset shell variable.
-        return Err(Failure::new(Exit::Usage, "--prefix is empty, which would be every key"));
+        return Err(Failure::new(Exit::Usage, "--prefix is empty, which would match every key"));
     }
     let pacer = &Pacer::new(remote);
     let listing = || Pages::new(pacer).with("prefix", Some(prefix)).with("keys_only", Some("true"));
@@ -25,7 +25,7 @@ pub(crate) async fn delete_all(remote: &Remote, output: &Output, prefix: &OsStr,
     }
     let (keys, shown) = (bar.position(), printable(prefix.as_bytes()));
     drop(bar);
-    let plan = format!("`{shown}` is the beginning of {}, which would be deleted.", counted(keys));
+    let plan = format!("This would delete {} with the prefix `{shown}`.", counted(keys));
     match (keys, is_sure) {
         (0, _) => {}
         (_, true) => output::talk(&format!("deleting {}", counted(keys))),
@@ -34,7 +34,7 @@ pub(crate) async fn delete_all(remote: &Remote, output: &Output, prefix: &OsStr,
     let mut deleted = 0;
     if keys > 0 {
         let ended = delete_listed(pacer, listing(), keys, &mut deleted).await;
-        let rest = |text| format!("{text}; {} deleted so far, the same command deletes the rest", counted(deleted));
+        let rest = |text| format!("{text}; {} deleted so far; rerun the command to delete the rest", counted(deleted));
         ended.map_err(|failure| Failure::new(of_many(failure.exit), rest(failure.text)))?;
     }
     output.done(&json!({ "prefix": shown, "deleted": deleted }), &format!("deleted {}", counted(deleted)))

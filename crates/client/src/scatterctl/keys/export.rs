@@ -25,7 +25,7 @@ pub(crate) async fn export(remote: &Remote, output: &Output, export: Export) -> 
     let Some(keys) = to_standard_output(pages, output).await? else { return Ok(()) };
     // The user may have passed a file name as the prefix, because `import` takes a file in that position.
     let mistaken = export.prefix.filter(|_| keys == 0).map(|prefix| printable(prefix.as_bytes()));
-    let hint = mistaken.map(|prefix| format!(": none begins with `{prefix}`; a file is named by --file"));
+    let hint = mistaken.map(|prefix| format!(": no key starts with `{prefix}`; use --file to name an output file"));
     output::talk(&format!("exported {}{}", counted(keys), hint.unwrap_or_default()));
     Ok(())
 }
@@ -83,7 +83,7 @@ async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: boo
         }
         out.append(&if bookmark.has_marks { framing::ending(bookmark.keys) } else { framing::LINE_END.to_vec() })
     };
-    copy().await.map_err(|Failure { exit, text }| Failure::new(exit, format!("{text}; --resume goes on")))?;
+    copy().await.map_err(|Failure { exit, text }| Failure::new(exit, format!("{text}; continue with --resume")))?;
     out.publish(&target)?;
     std::fs::remove_file(&marked).map_err(failed("remove", &marked))?;
     Ok(bookmark.keys)

@@ -12,7 +12,7 @@ pub(super) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
     match path.metadata() {
         Ok(found) if !found.is_file() => {
             let text =
-                format!("{} is no plain file; without --file the export goes to standard output", path.display());
+                format!("{} is not a regular file; without --file the export goes to standard output", path.display());
             return Err(Failure::new(Exit::Usage, text));
         }
         // These errors include symlink loops and links that the kernel refuses to follow.
@@ -50,7 +50,7 @@ impl PartialFile {
     pub(super) fn truncate(&self, length: u64) -> Result<(), Failure> {
         if self.file.metadata().map_err(failed("read", &self.path))?.len() < length {
             let text =
-                format!("cannot resume: {} is shorter than it was; begin anew without --resume", self.path.display());
+                format!("cannot resume: {} is shorter than it was; start again without --resume", self.path.display());
             return Err(Failure::new(Exit::Error, text));
         }
         self.file.set_len(length).map_err(failed("write", &self.path))

@@ -31,7 +31,7 @@ pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> 
         Some(path) if path.metadata().map_err(failed("read", path))?.is_file() => {
             importing.file(path, import.resume, allows_incomplete).await?
         }
-        _ if import.resume => return Err(Failure::new(Exit::Usage, "--resume needs a plain file")),
+        _ if import.resume => return Err(Failure::new(Exit::Usage, "--resume needs a regular file")),
         Some(path) => importing.all(Lines::open(path, allows_incomplete)?, progress("importing", None)).await?,
         None => {
             if std::io::stdin().is_terminal() {
@@ -45,7 +45,7 @@ pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> 
     if keys == 0 {
         output::talk("the input is empty: the export had no keys, or was cut off before its first byte");
     }
-    let kept = if import.create { format!("; {existing} existed and stay as they were") } else { String::new() };
+    let kept = if import.create { format!("; {existing} already existed and were skipped") } else { String::new() };
     let words = format!("imported {}{kept}", counted(keys - existing));
     output.done(&json!({ "imported": keys - existing, "existing": existing }), &words)
 }
@@ -94,8 +94,8 @@ impl Importing<'_> {
 
     async fn all(&mut self, lines: Lines, bar: ProgressBar) -> Result<(), Failure> {
         self.in_batches(lines, &bar).await.map_err(|Failure { exit, text }| {
-            let next = if self.marked.is_some() { "; --resume goes on with the same file" } else { "" };
-            Failure::new(of_many(exit), format!("{text}; done with the first {}{next}", counted(self.done.keys)))
+            let next = if self.marked.is_some() { "; continue with --resume and the same file" } else { "" };
+            Failure::new(of_many(exit), format!("{text}; processed the first {}{next}", counted(self.done.keys)))
         })
     }
 

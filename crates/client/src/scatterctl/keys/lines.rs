@@ -87,7 +87,7 @@ impl Lines {
             let text = raw.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&raw).trim_ascii();
             if !text.is_empty() && text != END_OF_SCAN {
                 let put =
-                    if read == MOST_LINE_BYTES { Err(format!("it has over {read} bytes")) } else { self.parse(text) };
+                    if read == MOST_LINE_BYTES { Err(format!("the line exceeds {read} bytes")) } else { self.parse(text) };
                 return put.map(Some).map_err(|why| self.explain(text, &why));
             }
         }
@@ -111,7 +111,7 @@ impl Lines {
     fn parse(&mut self, text: &[u8]) -> Result<Put, String> {
         let text = std::str::from_utf8(text).map_err(|error| match error.error_len() {
             None => TORN_LINE,
-            Some(_) => "it is not UTF-8; save the file as that, or give other bytes as `value_base64`",
+            Some(_) => "the line is not UTF-8; save the file as UTF-8, or put binary values in `value_base64`",
         })?;
         if !text.starts_with('{') {
             return Err(foreign::EXPECTED.to_owned());
@@ -123,7 +123,7 @@ impl Lines {
         let key = Key::new(bytes_of("key", &row.key, &row.key_base64)?).map_err(|error| error.to_string())?;
         let value = bytes_of("value", &row.value, &row.value_base64)?;
         if row.ttl_ms.is_some_and(|ttl_ms| !(1..=LONGEST_TTL_MS).contains(&ttl_ms)) {
-            return Err(format!("`ttl_ms` is null, or from 1 to {LONGEST_TTL_MS}"));
+            return Err(format!("`ttl_ms` must be null or from 1 to {LONGEST_TTL_MS}"));
         }
         Ok(Put { line: self.line, key, value: value.into(), ttl_ms: row.ttl_ms, end: self.offset })
     }

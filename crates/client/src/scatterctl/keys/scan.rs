@@ -49,10 +49,10 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
             if !output.is_json() && !scan.keys_only {
                 output.line("(incomplete: the scan failed here)")?;
             }
-            Err(Failure::new(failure.exit, format!("{}; go on with --cursor {cursor}", failure.text)))
+            Err(Failure::new(failure.exit, format!("{}; continue with --cursor {cursor}", failure.text)))
         }
         (None, Some(cursor)) if !output.is_json() => {
-            output::talk(&format!("there may be more: --all lists all, --cursor {cursor} the next"));
+            output::talk(&format!("there may be more keys: use --all, or --cursor {cursor} to continue"));
             Ok(())
         }
         (failure, _) => failure.map_or(Ok(()), Err),

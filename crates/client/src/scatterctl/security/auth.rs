@@ -19,7 +19,7 @@ pub(crate) enum AuthCommand {
     /// Creates an initial auth file, with tokens for an operator, an application and Prometheus
     New {
         /// The output directory
-        #[arg(long, value_name = "FOLDER", default_value = "security")]
+        #[arg(long, value_name = "DIR", default_value = "security")]
         dir: PathBuf,
         /// Validity of the tokens in days
         #[arg(long, default_value_t = token::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
@@ -97,10 +97,10 @@ fn check(output: &Output, file: &Path) -> Result<(), Failure> {
             callers.iter().map(|(name, roles, days)| json!({ "name": name, "roles": roles, "tokens_until": days }));
         return output.json(&json!({ "sha256": policy.hash(), "callers": callers.collect::<Vec<_>>() }));
     }
-    talk(&format!("{} is good; its sha256 is {}", file.display(), policy.hash()));
+    talk(&format!("{} is valid; its sha256 is {}", file.display(), policy.hash()));
     let rows: Vec<_> =
         callers.into_iter().map(|(name, roles, days)| vec![name, roles.join(", "), days.join(", ")]).collect();
-    output.table(&["CALLER", "ROLES", "TOKENS UNTIL"], &rows)
+    output.table(&["USER", "ROLES", "TOKENS UNTIL"], &rows)
 }
 
 fn explain(output: &Output, file: &Path, caller: &str, action: Action, object: &[u8]) -> Result<(), Failure> {
@@ -125,13 +125,13 @@ fn explain(output: &Output, file: &Path, caller: &str, action: Action, object: &
 
 fn in_words(own: &Value) -> String {
     if own["mode"] == "off" {
-        return "everybody may do everything: `auth.mode` is off".to_owned();
+        return "all requests are allowed: `auth.mode` is off".to_owned();
     }
     let roles: Vec<String> = list(own, "roles").iter().map(cell).collect();
     let until = own["until"].as_str().map(|until| format!(", until {until}")).unwrap_or_default();
     let (hash, since) = (cell(&own["file"]["sha256"]), cell(&own["file"]["since"]));
     format!(
-        "you are {}, with the roles [{}]{until}; by the auth file {hash:.12}, in force since {since}",
+        "you are {}, with the roles [{}]{until}; auth file {hash:.12}, in effect since {since}",
         cell(&own["name"]),
         roles.join(", ")
     )
@@ -160,7 +160,7 @@ pub(crate) async fn login(connections: &Connections, output: &Output) -> Result<
         Some(failure) => talk(&failure.text),
         None => {}
     }
-    let words = format!("the token is kept in {}", logins.write()?.display());
+    let words = format!("the token is saved in {}", logins.write()?.display());
     output.done(&taken.into(), &words)
 }
 
@@ -168,7 +168,7 @@ pub(crate) async fn login(connections: &Connections, output: &Output) -> Result<
 pub(crate) fn logout(output: &Output) -> Result<(), Failure> {
     let count = Logins::read().map_or(0, |logins| logins.0.len());
     Logins::default().write()?;
-    output.done(&json!({ "forgotten": count }), "no token is kept any more")
+    output.done(&json!({ "forgotten": count }), "all saved tokens were deleted")
 }
 
 /// Reads a token from standard input, with terminal echo disabled.

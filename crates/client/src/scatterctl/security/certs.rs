@@ -59,7 +59,7 @@ pub(crate) enum CertsCommand {
 #[derive(Args, Debug)]
 pub(crate) struct Folder {
     /// The CA's directory
-    #[arg(long, value_name = "FOLDER", default_value = "security")]
+    #[arg(long, value_name = "DIR", default_value = "security")]
     dir: PathBuf,
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
                 .try_for_each(|host| issue::check_name(host))
                 .map_err(|text| Failure::new(Exit::Usage, text))?;
             Authority::create(&dir, &cluster)?.sign_programs(&cluster, &with_local(hosts))?;
-            talk(&format!("keep {} from all programs: it signs anything", dir.join(issue::AUTHORITY_KEY).display()));
+            talk(&format!("do not give {} to any server: it is the CA's key", dir.join(issue::AUTHORITY_KEY).display()));
             let programs = Program::ALL.map(|program| dir.join(format!("{}.pem", program.label())));
             show(output, &[&[dir.join(issue::AUTHORITY)], &programs[..]].concat())
         }
@@ -80,7 +80,7 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
             let (authority, keeps_hosts) = (Authority::open(&folder.dir)?, hosts.is_empty());
             let names = match Program::ALL.into_iter().find(|program| program.label() == name) {
                 Some(program) => {
-                    let unknown = || Failure::new(Exit::Usage, "the root names no cluster; say which with --cluster");
+                    let unknown = || Failure::new(Exit::Usage, "the root CA names no cluster; pass --cluster");
                     let cluster = cluster.as_deref().or(authority.cluster()).ok_or_else(unknown)?;
                     [vec![program.name(cluster)], with_local(hosts)].concat()
                 }
@@ -94,7 +94,7 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
         CertsCommand::Revoke { file, folder } => {
             let (count, list) = (Authority::open(&folder.dir)?.revoke(&file)?, folder.dir.join(issue::REVOKED));
             let words = format!(
-                "{} is on the list, which has {count}; give {} to every program",
+                "revoked {} ({count} in total); distribute {} to every server",
                 file.display(),
                 list.display()
             );
@@ -109,11 +109,11 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
 fn replace(path: &Path, names: Vec<String>, keeps_hosts: bool) -> Result<Vec<String>, Failure> {
     let old = Summary::read(path)?.swap_remove(0);
     if old.is_authority {
-        return Err(Failure::new(Exit::Usage, format!("{} is a root, and is not overwritten", path.display())));
+        return Err(Failure::new(Exit::Usage, format!("{} is a root CA and cannot be replaced", path.display())));
     }
     let copy = path.with_extension(format!("{:.8}.pem", hexadecimal(&old.serial)));
     std::fs::copy(path, &copy)?;
-    talk(&format!("the one before stays valid; to end it: scatterctl certs revoke {}", copy.display()));
+    talk(&format!("the previous certificate remains valid; to revoke it: scatterctl certs revoke {}", copy.display()));
     Ok(if keeps_hosts && old.names.first() == names.first() { old.names } else { names })
 }
 

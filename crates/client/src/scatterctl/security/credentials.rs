@@ -11,7 +11,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 #[derive(Args, Clone, Debug, Default)]
-#[command(next_help_heading = "Options of every command")]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Credentials {
     /// PEM file of trusted root CAs [default: $SCATTER_AUTHORITY, the saved login, or the system's CAs]
     #[arg(long, value_name = "FILE", global = true)]
@@ -65,7 +65,7 @@ impl Credentials {
 fn read_secret(path: &Path) -> Result<Vec<u8>, Failure> {
     static WARNED: std::sync::Once = std::sync::Once::new();
     if is_open_to_all(path) && path.is_file() {
-        WARNED.call_once(|| talk(&format!("every user of this machine may read {0}: chmod o-r {0}", path.display())));
+        WARNED.call_once(|| talk(&format!("{0} is world-readable; fix it with: chmod o-r {0}", path.display())));
     }
     Ok(FileError::read(None, path)?)
 }
@@ -75,7 +75,7 @@ pub(super) fn token_in(text: &[u8], origin: &str) -> Result<String, Failure> {
     let text = std::str::from_utf8(text).unwrap_or_default().trim_start_matches('\u{feff}').trim();
     let token = text.strip_prefix("Authorization: Bearer ").unwrap_or(text);
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(Failure::new(Exit::Usage, format!("{origin} holds no token: one word of ASCII")));
+        return Err(Failure::new(Exit::Usage, format!("{origin} holds no token: expected one ASCII word")));
     }
     Ok(token.to_owned())
 }
@@ -94,13 +94,13 @@ impl Logins {
         let Some(path) = Self::folder().map(|folder| folder.join("logins.json")).filter(|path| path.exists()) else {
             return Ok(Self::default());
         };
-        let damaged = |_| FileError::new(None, &path, "it is damaged; remove it, and log in again");
+        let damaged = |_| FileError::new(None, &path, "the file is corrupt; remove it and log in again");
         Ok(serde_json::from_slice(&read_secret(&path)?).map_err(damaged)?)
     }
 
     pub(super) fn write(&self) -> Result<PathBuf, Failure> {
         let folder =
-            Self::folder().ok_or_else(|| Failure::new(Exit::Usage, "$HOME is not set, so no login can be kept"))?;
+            Self::folder().ok_or_else(|| Failure::new(Exit::Usage, "$HOME is not set, so the login cannot be saved"))?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
         let (path, text) =
             (folder.join("logins.json"), serde_json::to_string_pretty(self).map_err(std::io::Error::other)?);
