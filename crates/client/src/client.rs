@@ -439,7 +439,9 @@ impl Client {
                     Err(AdminError::Unknown { reason: refusal_of(Refusal::Unknown) })
                 }
                 Ok(ReplyBody::Refused { refusal, .. }) => Err(AdminError::Refused { reason: refusal_of(refusal) }),
-                Ok(other) => Err(failed(Reason::Unavailable(format!("node {node} sent an unexpected reply: {other:?}")))),
+                Ok(other) => {
+                    Err(failed(Reason::Unavailable(format!("node {node} sent an unexpected reply: {other:?}"))))
+                }
                 Err(error) if error.is_definite() => Err(unreached(error.to_string())),
                 Err(error) => Err(failed(Reason::Unreachable(error.to_string()))),
             }

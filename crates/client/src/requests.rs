@@ -187,7 +187,11 @@ impl Work for WriteWork {
         };
         let malformed = answer == Answer::Outcome(Outcome::Malformed);
         let reason = || {
-            if malformed { Reason::Malformed("the group does not support this command".into()) } else { Reason::Forgotten }
+            if malformed {
+                Reason::Malformed("the group does not support this command".into())
+            } else {
+                Reason::Forgotten
+            }
         };
         match (self.attempts.ended(answer), served) {
             (Step::Again, _) => Verdict::Again,

@@ -38,7 +38,8 @@ impl Gateway {
         let Ok(Loaded::Run(settings)) = loaded else { panic!("the arguments do not load") };
         let shutdown = Shutdown::new();
         let process = Process { program: PROGRAM, shutdown: shutdown.clone() };
-        let task = tokio::spawn(async move { scatter_gateway::run(*settings, process).await.expect("the program runs") });
+        let task =
+            tokio::spawn(async move { scatter_gateway::run(*settings, process).await.expect("the program runs") });
         let tls = scatter_tls::client::without_roots();
         let http = Client::builder().use_preconfigured_tls(tls).no_proxy().build().expect("a client");
         let gateway = Self { cluster, http, base: format!("http://{listen}"), shutdown, task };

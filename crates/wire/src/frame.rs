@@ -191,12 +191,6 @@ impl Frame {
     pub fn payload_len(&self) -> usize {
         self.len() - HEADER_BYTES
     }
-
-    /// Returns the payload.
-    #[must_use]
-    pub fn payload(&self) -> Bytes {
-        self.to_bytes().slice(HEADER_BYTES..)
-    }
 }
 
 /// Fills in the length prefix of the frame at `start..end`.

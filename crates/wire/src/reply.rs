@@ -304,12 +304,6 @@ impl Refusal {
     pub const fn is_definite(&self) -> bool {
         !matches!(self, Self::Unknown)
     }
-
-    /// Whether the same request may succeed later or elsewhere.
-    #[must_use]
-    pub const fn is_retryable(&self) -> bool {
-        !matches!(self, Self::Malformed { .. } | Self::TooLarge { .. } | Self::Conflict { .. })
-    }
 }
 
 /// A node's state and its view of the cluster. All fields are hints and may be stale.

@@ -55,8 +55,7 @@ impl Encode for TraceId {
 
 impl Decode for TraceId {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
-        Self::new(Bytes::decode(from)?)
-            .ok_or(DecodeError::Invalid("a request ID with an invalid length or character"))
+        Self::new(Bytes::decode(from)?).ok_or(DecodeError::Invalid("a request ID with an invalid length or character"))
     }
 }
 

@@ -246,7 +246,8 @@ async fn a_node_that_takes_no_bytes_is_left() {
     let (_served, connection) = tokio::join!(Served::accept(&listener), Connection::connect(&address, impatient));
     let connection = connection.expect("connected");
     // Send more than both socket buffers can hold.
-    let calls: Vec<_> = (0..4).map(|_| connection.call(write("z".repeat(16 << 20)), 1000, 0).expect("accepted")).collect();
+    let calls: Vec<_> =
+        (0..4).map(|_| connection.call(write("z".repeat(16 << 20)), 1000, 0).expect("accepted")).collect();
     let results = join_all(calls).await;
     assert!(matches!(results[0], Err(CallError::Lost(_))), "{:?}", results[0]);
     assert!(connection.is_closed());

@@ -605,10 +605,8 @@ pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
 
 /// Parses a duration into milliseconds. Returns `Ok(None)` on overflow.
 fn milliseconds(text: &str) -> Result<Option<u64>, String> {
-    let wrong = || {
-        "expected integers with the units ms, s, m, h, d or w, largest unit first: 500ms, 30s, 2h30m, 1d"
-            .to_owned()
-    };
+    let wrong =
+        || "expected integers with the units ms, s, m, h, d or w, largest unit first: 500ms, 30s, 2h30m, 1d".to_owned();
     let (mut rest, mut sum, mut last) = (text, Some(0_u64), u64::MAX);
     while !rest.is_empty() {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();

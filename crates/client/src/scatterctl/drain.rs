@@ -255,8 +255,7 @@ async fn wait(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Lea
                 let back: Vec<Leaving> = nodes.iter().filter(|node| node.state == "alive").cloned().collect();
                 match whom {
                     Whom::Node(_) if !back.is_empty() => {
-                        let text =
-                            "the node is no longer draining: it restarted, or the drain was cancelled";
+                        let text = "the node is no longer draining: it restarted, or the drain was cancelled";
                         return Err(Failure::new(Exit::Conflict, text));
                     }
                     Whom::Node(_) => {}

@@ -89,7 +89,10 @@ impl Remote {
         let mut headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))]);
         if let Some(token) = &proof.token {
             if !is_tls && !address.is_here {
-                return Err(usage(format!("tokens are sent only over https or to localhost, not to {}", address.shown)));
+                return Err(usage(format!(
+                    "tokens are sent only over https or to localhost, not to {}",
+                    address.shown
+                )));
             }
             let mut value =
                 HeaderValue::try_from(format!("Bearer {token}")).map_err(|error| usage(error.to_string()))?;
@@ -204,8 +207,12 @@ impl Remote {
 
     /// Returns the error for a truncated response.
     fn broken_off(&self, error: &reqwest::Error, effect: Effect) -> Failure {
-        let text =
-            format!("the response from the {} at {} is truncated: {}", self.server.name(), self.address.shown, cause(error));
+        let text = format!(
+            "the response from the {} at {} is truncated: {}",
+            self.server.name(),
+            self.address.shown,
+            cause(error)
+        );
         self.unheard(text, effect, Exit::Unavailable)
     }
 

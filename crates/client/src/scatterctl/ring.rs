@@ -127,7 +127,11 @@ pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
     talk(&format!("{what} Continue? Type yes:"));
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
-    if matches!(answer.trim(), "y" | "yes") { Ok(()) } else { Err(Failure::new(Exit::Error, "cancelled; nothing was done")) }
+    if matches!(answer.trim(), "y" | "yes") {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Error, "cancelled; nothing was done"))
+    }
 }
 
 /// Runs a node operation that has no further options: `undrain` or `remove`.

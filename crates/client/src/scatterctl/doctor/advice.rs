@@ -203,7 +203,8 @@ const ALL: [(&str, &str, &str, &str); 31] = [
 
 /// Returns the advice for a kind of problem. Unknown kinds from a newer admin server get generic advice.
 pub(super) fn advice(kind: &str) -> Advice {
-    let unknown = ("", "This release of scatterctl does not know this kind of problem.", "See the ring:", "scatterctl ring");
+    let unknown =
+        ("", "This release of scatterctl does not know this kind of problem.", "See the ring:", "scatterctl ring");
     let rank = ALL.iter().position(|(known, ..)| *known == kind);
     let (_, why, next, command) = rank.map_or(unknown, |rank| ALL[rank]);
     Advice { rank: rank.unwrap_or(ALL.len()), why, next, command }

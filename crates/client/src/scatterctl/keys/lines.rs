@@ -86,8 +86,11 @@ impl Lines {
             (self.line, self.offset) = (self.line + 1, self.offset + read);
             let text = raw.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&raw).trim_ascii();
             if !text.is_empty() && text != END_OF_SCAN {
-                let put =
-                    if read == MOST_LINE_BYTES { Err(format!("the line exceeds {read} bytes")) } else { self.parse(text) };
+                let put = if read == MOST_LINE_BYTES {
+                    Err(format!("the line exceeds {read} bytes"))
+                } else {
+                    self.parse(text)
+                };
                 return put.map(Some).map_err(|why| self.explain(text, &why));
             }
         }

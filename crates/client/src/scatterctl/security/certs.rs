@@ -72,7 +72,10 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
                 .try_for_each(|host| issue::check_name(host))
                 .map_err(|text| Failure::new(Exit::Usage, text))?;
             Authority::create(&dir, &cluster)?.sign_programs(&cluster, &with_local(hosts))?;
-            talk(&format!("do not give {} to any server: it is the CA's key", dir.join(issue::AUTHORITY_KEY).display()));
+            talk(&format!(
+                "do not give {} to any server: it is the CA's key",
+                dir.join(issue::AUTHORITY_KEY).display()
+            ));
             let programs = Program::ALL.map(|program| dir.join(format!("{}.pem", program.label())));
             show(output, &[&[dir.join(issue::AUTHORITY)], &programs[..]].concat())
         }
@@ -93,11 +96,8 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
         }
         CertsCommand::Revoke { file, folder } => {
             let (count, list) = (Authority::open(&folder.dir)?.revoke(&file)?, folder.dir.join(issue::REVOKED));
-            let words = format!(
-                "revoked {} ({count} in total); distribute {} to every server",
-                file.display(),
-                list.display()
-            );
+            let words =
+                format!("revoked {} ({count} in total); distribute {} to every server", file.display(), list.display());
             output.done(&json!({ "revoked": count, "file": list }), &words)
         }
         CertsCommand::Show { files } => show(output, &files),

@@ -99,8 +99,8 @@ impl Logins {
     }
 
     pub(super) fn write(&self) -> Result<PathBuf, Failure> {
-        let folder =
-            Self::folder().ok_or_else(|| Failure::new(Exit::Usage, "$HOME is not set, so the login cannot be saved"))?;
+        let folder = Self::folder()
+            .ok_or_else(|| Failure::new(Exit::Usage, "$HOME is not set, so the login cannot be saved"))?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
         let (path, text) =
             (folder.join("logins.json"), serde_json::to_string_pretty(self).map_err(std::io::Error::other)?);
