@@ -3,29 +3,23 @@
 use crate::cache::RingView;
 use crate::config::ClientConfig;
 use crate::drive::{Aim, Drive, Place};
-use crate::error::{AdminError, ReadError, Reason, StartError, WriteError};
+use crate::error::{ReadError, Reason, StartError, WriteError};
 use crate::limits::Admitted;
 use crate::metrics::ClientMetrics;
 use crate::requests::{
-    BatchWritten, Deleted, OrderWork, ReadOptions, ReadReply, ReadWork, WriteOptions, WriteReply, WriteWork, Written,
-    first_key, put,
+    BatchWritten, Deleted, ReadOptions, ReadReply, WriteOptions, WriteReply, Written, first_key, put,
 };
-use crate::reshape::{MembersOptions, ReshapeOptions, shift};
 use crate::search::keep_fresh;
-use crate::shared::{NO_FORWARDING, Shared};
+use crate::shared::Shared;
 use crate::trace::Trace;
+use crate::work::{ReadWork, WriteWork};
 use crate::write_windows::large_bytes;
 use bytes::Bytes;
 use scatter_core::command::{Condition, Idempotency, Operation, Write};
-use scatter_core::ops::claims::RecoveryOrder;
-use scatter_core::ring::{Key, Position};
-use scatter_core::types::{GroupId, NodeId, RangeVersion};
-use scatter_wire::{
-    AdminRequest, Boundary, ClientBody, ConnectionMetrics, Consistency, Description, MAX_BOUNDARY_BYTES, NewMember,
-    Refusal, ReplyBody, Side,
-};
+use scatter_core::ring::Key;
+use scatter_core::types::NodeId;
+use scatter_wire::{ConnectionMetrics, Consistency, Description};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -245,211 +239,6 @@ impl Client {
         })
     }
 
-    /// Changes a group's membership. Returns the leader's JSON reply.
-    pub async fn change_members(
-        &self,
-        group: GroupId,
-        add: Vec<NewMember>,
-        remove: Vec<NodeId>,
-        options: MembersOptions,
-    ) -> Result<String, AdminError> {
-        let MembersOptions { version, dry_run, timeout } = options;
-        self.order(group, AdminRequest::ChangeMembers { group, add, remove, version, dry_run }, timeout).await
-    }
-
-    /// Transfers a group's leadership to `to`, or to a member that the leader chooses. Returns the leader's JSON reply.
-    pub async fn transfer_leader(
-        &self,
-        group: GroupId,
-        to: Option<NodeId>,
-        dry_run: bool,
-        timeout: Option<Duration>,
-    ) -> Result<String, AdminError> {
-        self.order(group, AdminRequest::TransferLeader { group, to, dry_run }, timeout).await
-    }
-
-    /// Splits a group at `at`, or in the middle of its data. The upper part of the range moves to a new group. Returns
-    /// the leader's JSON reply, whose `child` field names the new group.
-    pub async fn split(
-        &self,
-        group: GroupId,
-        at: Option<Position>,
-        options: ReshapeOptions,
-    ) -> Result<String, AdminError> {
-        let at = at.map(bounded).transpose()?;
-        let ReshapeOptions { range_version, dry_run, timeout } = options;
-        self.order(group, AdminRequest::Split { group, at, range_version, dry_run }, timeout).await
-    }
-
-    /// Merges the neighbour on `side` into `group`. Returns the leader's JSON reply.
-    pub async fn merge(&self, group: GroupId, side: Side, options: ReshapeOptions) -> Result<String, AdminError> {
-        let ReshapeOptions { range_version, dry_run, timeout } = options;
-        let request = AdminRequest::TakeOver { group, from: side, boundary: None, range_version, dry_run };
-        self.order(group, request, timeout).await
-    }
-
-    /// Like [`Client::merge`], but only if the neighbour is `loser` with range version `loser_version`.
-    ///
-    /// `options.dry_run` is ignored: the merge is always executed. The leader's status must have a `version` field,
-    /// because older nodes close the connection on this request.
-    pub async fn merge_with(
-        &self,
-        group: GroupId,
-        side: Side,
-        (loser, loser_version): (GroupId, RangeVersion),
-        options: ReshapeOptions,
-    ) -> Result<String, AdminError> {
-        let ReshapeOptions { range_version, timeout, .. } = options;
-        let request = AdminRequest::MergeWith { group, from: side, range_version, loser, loser_version };
-        self.order(group, request, timeout).await
-    }
-
-    /// Moves the boundary between a group and its neighbour on `side` to `boundary`. The group grows if `boundary` is
-    /// outside its range, and shrinks otherwise. Returns the JSON reply of the growing group's leader.
-    pub async fn repartition(
-        &self,
-        group: GroupId,
-        boundary: Position,
-        side: Side,
-        options: ReshapeOptions,
-    ) -> Result<String, AdminError> {
-        self.refresh(group, options.timeout).await;
-        let view = self.ring();
-        let refused = |reason| AdminError::Refused { reason };
-        let shift = shift(&view, group, &boundary, side).map_err(refused)?;
-        let own = view.group(group).map(|own| own.range_version);
-        if options.range_version.is_some_and(|wanted| Some(wanted) != own) {
-            return Err(refused(Reason::Conflict("the group's range has changed".to_owned())));
-        }
-        let request = AdminRequest::TakeOver {
-            group: shift.gainer,
-            from: shift.from,
-            boundary: Some(bounded(boundary)?),
-            range_version: options.range_version.map(|_| shift.range_version),
-            dry_run: options.dry_run,
-        };
-        self.order(shift.gainer, request, options.timeout).await
-    }
-
-    /// Refreshes the cached descriptors of a group and its neighbours.
-    async fn refresh(&self, group: GroupId, timeout: Option<Duration>) {
-        let view = self.ring();
-        let members = view.group(group).map(|known| {
-            let members = known.configuration.members.iter().map(|member| member.node);
-            known.leader.into_iter().chain(members).collect::<Vec<_>>()
-        });
-        for node in members.iter().flatten() {
-            let told = self.shared.describe_node(*node).await;
-            if told.is_ok_and(|told| told.descriptors.iter().any(|descriptor| descriptor.group == group)) {
-                return;
-            }
-        }
-        self.survey(timeout.unwrap_or(self.shared.config.timeout) / 2).await;
-    }
-
-    async fn order(
-        &self,
-        group: GroupId,
-        request: AdminRequest,
-        timeout: Option<Duration>,
-    ) -> Result<String, AdminError> {
-        let work = OrderWork::new(request);
-        let deadline = self.deadline(timeout);
-        Ok(Drive::new(&self.shared, Place::Group(group), Aim::Leader, deadline, work)
-            .traced(self.trace.as_ref())
-            .run()
-            .await?)
-    }
-
-    /// Returns a node's status as a JSON document.
-    pub async fn node_status(&self, node: NodeId, timeout: Option<Duration>) -> Result<String, AdminError> {
-        self.ask_node(node, AdminRequest::Status, timeout).await
-    }
-
-    /// Starts or cancels draining a node. Returns the node's JSON reply without waiting for the drain to finish.
-    pub async fn drain(&self, node: NodeId, on: bool, timeout: Option<Duration>) -> Result<String, AdminError> {
-        self.ask_node(node, AdminRequest::Drain { on }, timeout).await
-    }
-
-    /// Drains a node until its next restart. The node's status must have a `version` field, because older nodes close
-    /// the connection on this request.
-    pub async fn drain_until_restart(&self, node: NodeId, timeout: Option<Duration>) -> Result<String, AdminError> {
-        self.ask_node(node, AdminRequest::DrainUntilRestart, timeout).await
-    }
-
-    /// Recovers a group that has permanently lost its majority. The `survivors` continue as a new group, coordinated by
-    /// the survivor `base`. Returns the JSON reply of `base`, whose `child` field names the new group.
-    ///
-    /// Recovery is unsafe. Writes that only the lost members stored are lost. If those members are still running, the
-    /// range has two owners until they learn of the recovery. First call [`Client::condemn`] on every survivor to fence
-    /// the lost members.
-    pub async fn recover(
-        &self,
-        base: NodeId,
-        group: GroupId,
-        survivors: Vec<NodeId>,
-        timeout: Option<Duration>,
-    ) -> Result<String, AdminError> {
-        self.ask_node(base, AdminRequest::Recover { group, survivors }, timeout).await
-    }
-
-    /// Like [`Client::recover`], but `order` also carries other nodes' knowledge of the group and the ring. The node's
-    /// status must have a `version` field, because older nodes close the connection on this request.
-    pub async fn recover_beside(
-        &self,
-        base: NodeId,
-        group: GroupId,
-        order: RecoveryOrder,
-        timeout: Option<Duration>,
-    ) -> Result<String, AdminError> {
-        self.ask_node(base, AdminRequest::RecoverBeside { group, order }, timeout).await
-    }
-
-    /// Fences the nodes in `condemned` before an unsafe recovery: `node` permanently ignores their messages.
-    pub async fn condemn(
-        &self,
-        node: NodeId,
-        condemned: Vec<NodeId>,
-        timeout: Option<Duration>,
-    ) -> Result<String, AdminError> {
-        self.ask_node(node, AdminRequest::Condemn { nodes: condemned }, timeout).await
-    }
-
-    /// Sends an admin request to one node, without retries. All such requests are safe for the caller to retry.
-    async fn ask_node(
-        &self,
-        node: NodeId,
-        request: AdminRequest,
-        timeout: Option<Duration>,
-    ) -> Result<String, AdminError> {
-        // Once the request may have been sent, a failure means that the outcome is unknown.
-        let sent = AtomicBool::new(false);
-        let failed = |reason| match sent.load(Ordering::Relaxed) {
-            true => AdminError::Unknown { reason },
-            false => AdminError::Refused { reason },
-        };
-        let ask = async {
-            let unreached = |text: String| AdminError::Refused { reason: Reason::Unreachable(text) };
-            let link = self.shared.nodes.connect(node).await.map_err(|error| unreached(error.to_string()))?;
-            sent.store(true, Ordering::Relaxed);
-            let body = ClientBody::Administer { request };
-            match link.request(body, u32::MAX, NO_FORWARDING).await {
-                Ok(ReplyBody::Administered { json }) => Ok(json),
-                Ok(ReplyBody::Refused { refusal: Refusal::Unknown, .. }) => {
-                    Err(AdminError::Unknown { reason: refusal_of(Refusal::Unknown) })
-                }
-                Ok(ReplyBody::Refused { refusal, .. }) => Err(AdminError::Refused { reason: refusal_of(refusal) }),
-                Ok(other) => {
-                    Err(failed(Reason::Unavailable(format!("node {node} sent an unexpected reply: {other:?}"))))
-                }
-                Err(error) if error.is_definite() => Err(unreached(error.to_string())),
-                Err(error) => Err(failed(Reason::Unreachable(error.to_string()))),
-            }
-        };
-        let limit = timeout.unwrap_or(self.shared.config.timeout);
-        tokio::time::timeout(limit, ask).await.unwrap_or_else(|_| Err(failed(Reason::Deadline)))
-    }
-
     /// Returns a node's state and its view of the cluster.
     pub async fn describe(&self, node: NodeId) -> Result<Description, Reason> {
         self.shared.describe_node(node).await.map_err(|error| Reason::Unreachable(error.to_string()))
@@ -514,23 +303,4 @@ impl Client {
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Instant {
         Instant::now() + timeout.unwrap_or(self.shared.config.timeout)
     }
-}
-
-/// Converts the rejection of a node-level admin request to a [`Reason`].
-fn refusal_of(refusal: Refusal) -> Reason {
-    match refusal {
-        Refusal::Unavailable { text } => Reason::Unavailable(text),
-        Refusal::Malformed { text } => Reason::Malformed(text),
-        Refusal::Conflict { text } => Reason::Conflict(text),
-        Refusal::DiskFull => Reason::DiskFull,
-        // The node is busy with another operation, so a retry may succeed.
-        Refusal::Sealed => Reason::Sealed { retry_after: Duration::ZERO },
-        other => Reason::Unavailable(format!("the request was rejected: {other:?}")),
-    }
-}
-
-/// Validates the length of a position.
-fn bounded(position: Position) -> Result<Boundary, AdminError> {
-    let text = || format!("a position must have at most {MAX_BOUNDARY_BYTES} bytes");
-    Boundary::new(position).ok_or_else(|| AdminError::Refused { reason: Reason::Malformed(text()) })
 }

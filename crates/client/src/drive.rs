@@ -17,24 +17,22 @@
 //! read may go to a follower ([`member`]).
 
 mod member;
+mod reply;
+mod target;
 
 use crate::attempts::Certainty;
-use crate::cache::candidates;
 use crate::error::Reason;
 use crate::limits::backoff;
 use crate::nodes::Unreached;
 use crate::read_routing::OpenRead;
-use crate::search::Suspect;
 use crate::shared::{NO_FORWARDING, Shared};
 use crate::trace::Trace;
+use crate::work::{Ended, Failure, Verdict, Work};
 use futures::future::BoxFuture;
-use rand::seq::IteratorRandom as _;
-use scatter_core::command::Outcome;
-use scatter_core::group::Descriptor;
 use scatter_core::ring::{Key, Position};
-use scatter_core::types::{Ballot, GroupId, NodeId, Version};
+use scatter_core::types::{Ballot, GroupId, NodeId};
 use scatter_wire::connection::Call;
-use scatter_wire::{CallError, ClientBody, Connection, Consistency, ReadSource, Refusal, ReplyBody};
+use scatter_wire::{CallError, Connection, Consistency, ReplyBody};
 use smallvec::SmallVec;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -47,72 +45,9 @@ use tokio::time::Instant;
 /// The number of backoffs (about a second) after which a request whose key has no known owner may be shed.
 const PAUSES_FOR_AN_OWNER: u32 = 8;
 
-/// The number of redirects that a request follows immediately. Further redirects wait for a backoff.
-const MOST_REDIRECTS: u32 = 8;
-
-/// The maximum number of retries after rejections for overload.
-const MOST_OVERLOADED: u32 = 3;
-
-/// The number of backoffs after which a request also searches for the key's owner, not just the group's leader.
-const PATIENT_PAUSES: u32 = 4;
-
-/// The maximum number of times that a write is restarted with a new sequence number and revision.
-const MOST_RENEWALS: u32 = 8;
-
 /// The maximum number of times that the hedge delay is extended for a node that replies to other requests. Without
 /// extensions, overload would cause leader probes and duplicate attempts, which add to the overload.
 const MAX_EXTENSIONS: u32 = 9;
-
-/// The result of one attempt.
-pub(crate) enum Ended {
-    NotSent,
-    Lost,
-    Refused(Refusal),
-    Reply(ReplyBody),
-}
-
-/// The next step of a request after an attempt has ended.
-pub(crate) enum Verdict<T> {
-    /// Another attempt may be sent.
-    Again,
-    /// The write has a new sequence number and revision, and may be sent again immediately.
-    Renewed,
-    /// No more attempts may be sent, but an open attempt may still succeed.
-    Wait(Reason),
-    Done(T),
-    Failed(Failure),
-}
-
-/// The reason why a request failed, and whether it may have been applied.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Failure {
-    pub(crate) certainty: Certainty,
-    pub(crate) reason: Reason,
-}
-
-/// The part of a request that depends on its type: building the message and interpreting the replies.
-pub(crate) trait Work {
-    type Output;
-    fn body(&self) -> ClientBody;
-    /// Returns the message to send to a follower instead of the leader.
-    fn member_body(&self) -> ClientBody {
-        self.body()
-    }
-    fn sent(&mut self);
-    /// Reports the connection over which an attempt was just sent.
-    fn sent_over(&mut self, _link: &Connection) {}
-    /// Returns how long the node may delay the reply to a long poll. No leader search starts during that time, but the
-    /// request still follows leader changes in the routing cache.
-    fn held_for(&self) -> Duration {
-        Duration::ZERO
-    }
-    /// Returns true if another attempt is safe, given that earlier attempts may have reached a node.
-    fn may_repeat(&self) -> bool {
-        true
-    }
-    fn ended(&mut self, ended: Ended) -> Verdict<Self::Output>;
-    fn give_up(&self) -> Certainty;
-}
 
 /// The key, position or group by which a request is routed.
 #[derive(Clone, Copy)]
@@ -490,152 +425,6 @@ impl<'a, W: Work> Drive<'a, W> {
         extends
     }
 
-    fn on_ended(&mut self, target: Target, result: Result<ReplyBody, CallError>) -> Verdict<W::Output> {
-        let result = match self.trace {
-            Some(trace) => result.map(|reply| trace.answered(target.node, reply)),
-            None => result,
-        };
-        let (ended, pace) = match result {
-            Ok(ReplyBody::Refused { descriptors, .. }) if target.is_member => {
-                self.on_member_refused(target, descriptors);
-                return Verdict::Again;
-            }
-            Err(_) if target.is_member => {
-                self.shared.nodes.drop_closed(target.node);
-                self.fall_back_to_leader(None);
-                return Verdict::Again;
-            }
-            Ok(ReplyBody::Refused { refusal, retry_after_ms, descriptors, stamp }) => {
-                self.shared.lanes.heard(stamp);
-                self.shared.learn(&descriptors);
-                let pace = self.pace_refused(target, &refusal, Duration::from_millis(retry_after_ms.into()));
-                (Ended::Refused(refusal), pace)
-            }
-            Ok(reply) => {
-                let pace = self.learn_reply(target, &reply);
-                (Ended::Reply(reply), pace)
-            }
-            Err(error) => {
-                self.shared.nodes.drop_closed(target.node);
-                self.unreachable(target);
-                let pace = if self.is_better_known() { Pace::Now } else { Pace::After(Duration::ZERO) };
-                self.last = Some(Reason::Unreachable(error.to_string()));
-                (if error.is_definite() { Ended::NotSent } else { Ended::Lost }, pace)
-            }
-        };
-        match self.work.ended(ended) {
-            Verdict::Again => {
-                self.follow(pace);
-                Verdict::Again
-            }
-            Verdict::Renewed => {
-                self.renewals += 1;
-                self.closed = None;
-                if self.renewals > MOST_RENEWALS {
-                    self.closed = Some(Reason::Forgotten)
-                } else {
-                    self.send()
-                }
-                Verdict::Renewed
-            }
-            Verdict::Wait(reason) => {
-                self.closed = Some(reason);
-                Verdict::Again
-            }
-            verdict @ (Verdict::Done(_) | Verdict::Failed(_)) => verdict,
-        }
-    }
-
-    fn learn_reply(&mut self, target: Target, reply: &ReplyBody) -> Pace {
-        match reply {
-            ReplyBody::Value { group, epoch, stamp, path, .. } => {
-                self.note_read(target.node, *group, *path);
-                self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
-            }
-            ReplyBody::Outcome { outcome, group, epoch, stamp } => {
-                self.note_led(*group);
-                self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
-                if *outcome == Outcome::NotOwner {
-                    return self.pace_refused(target, &Refusal::NotOwner, Duration::ZERO);
-                }
-            }
-            ReplyBody::Page { group, epoch, path, .. } => {
-                self.note_read(target.node, *group, *path);
-                self.shared.learn_epoch(target.node, *group, *epoch, Version(0));
-            }
-            ReplyBody::Refused { .. }
-            | ReplyBody::Woken { .. }
-            | ReplyBody::Left
-            | ReplyBody::Description { .. }
-            | ReplyBody::Administered { .. }
-            | ReplyBody::Located { .. }
-            | ReplyBody::Timed { .. } => {}
-        }
-        Pace::After(Duration::ZERO)
-    }
-
-    fn pace_refused(&mut self, target: Target, refusal: &Refusal, retry_after: Duration) -> Pace {
-        match refusal {
-            Refusal::NotLeader | Refusal::NoLeader => {
-                // A follower that cannot bound its staleness rejects a bounded read, so try the leader.
-                if self.aim == Aim::AnyMemberFirst {
-                    self.aim = Aim::Leader;
-                }
-                self.last = Some(Reason::NoLeader);
-                self.pace_redirected(target, retry_after)
-            }
-            Refusal::NotOwner => {
-                self.last = Some(Reason::NoOwner);
-                self.search_owner();
-                let pace = self.pace_redirected(target, retry_after);
-                // A request for a group ID has no position to search for, and the group may no longer exist.
-                let gone = matches!(self.place, Place::Group(_)) && self.redirects > MOST_REDIRECTS;
-                if gone { Pace::GiveUp(Reason::NoOwner) } else { pace }
-            }
-            Refusal::Draining | Refusal::Unavailable { .. } => {
-                self.last = Some(match refusal {
-                    Refusal::Unavailable { text } => Reason::Unavailable(text.clone()),
-                    _ => Reason::Unavailable("the server is shutting down".into()),
-                });
-                self.pace_redirected(target, retry_after)
-            }
-            Refusal::Overloaded => self.pace_overloaded(retry_after),
-            Refusal::Sealed => {
-                self.shared.metrics.sealed.add();
-                self.last = Some(Reason::Sealed { retry_after });
-                Pace::After(retry_after)
-            }
-            Refusal::Deadline | Refusal::Unknown => Pace::After(retry_after),
-            Refusal::DiskFull => Pace::GiveUp(Reason::DiskFull),
-            Refusal::Malformed { text } => Pace::GiveUp(Reason::Malformed(text.clone())),
-            Refusal::TooLarge { limit } => Pace::GiveUp(Reason::TooLarge { limit: *limit }),
-            Refusal::Conflict { text } => Pace::GiveUp(Reason::Conflict(text.clone())),
-        }
-    }
-
-    /// Handles a rejection by a node that cannot serve the request: follows a newer route, or starts a leader search.
-    fn pace_redirected(&mut self, target: Target, retry_after: Duration) -> Pace {
-        self.shared.metrics.redirects.add();
-        self.shared.cache.distrust_leader(target.group, target.node, target.ballot);
-        self.redirects += 1;
-        if self.redirects <= MOST_REDIRECTS && self.is_better_known() {
-            return Pace::Now;
-        }
-        self.shared.search_leader(target.group, Some(Suspect { node: target.node, ballot: target.ballot }));
-        Pace::After(retry_after)
-    }
-
-    fn pace_overloaded(&mut self, retry_after: Duration) -> Pace {
-        self.overloaded += 1;
-        let reason = Reason::Overloaded { retry_after: retry_after.max(Duration::from_millis(100)) };
-        if self.overloaded > MOST_OVERLOADED || !self.shared.budget.spend() {
-            self.shared.metrics.budget_exhausted.add();
-            return Pace::GiveUp(reason);
-        }
-        self.last = Some(reason);
-        Pace::After(retry_after)
-    }
-
     fn follow(&mut self, pace: Pace) {
         match pace {
             Pace::Now => self.send(),
@@ -654,109 +443,6 @@ impl<'a, W: Work> Drive<'a, W> {
     fn watch(&mut self) {
         if self.news.is_none() {
             self.news = Some(self.shared.cache.changes());
-        }
-    }
-
-    /// Starts a leader search after the connection to `target` failed or closed.
-    fn unreachable(&mut self, target: Target) {
-        self.shared.search_leader(target.group, Some(Suspect { node: target.node, ballot: target.ballot }));
-    }
-
-    /// Starts a background search for the leader or owner that this request needs.
-    fn search(&mut self) {
-        let view = self.shared.cache.view();
-        match self.route(&view).map(|route| (route.group, route.leader, route.ballot)) {
-            Some((group, leader, ballot)) => {
-                let suspect = leader.map(|node| Suspect { node, ballot });
-                if leader.is_none() {
-                    self.last = Some(Reason::NoLeader);
-                }
-                drop(view);
-                self.shared.search_leader(group, suspect);
-                if self.pauses > PATIENT_PAUSES {
-                    self.search_owner();
-                }
-            }
-            None => {
-                drop(view);
-                self.last.get_or_insert(Reason::NoOwner);
-                self.shared.search_ring();
-                self.search_owner();
-            }
-        }
-    }
-
-    /// Starts a background search for the owner of the request's key or position.
-    fn search_owner(&mut self) {
-        match self.place {
-            Place::Group(_) => self.shared.search_ring(),
-            Place::Position(position) => self.shared.search_owner(position),
-            Place::Key(key) => {
-                let position = self.position.get_or_insert_with(|| key.position());
-                self.shared.search_owner(position);
-            }
-        }
-    }
-
-    /// Returns true if the cache has a target that this request has not tried yet.
-    fn is_better_known(&mut self) -> bool {
-        if self.aim != Aim::Leader {
-            return self.open.is_empty() && self.connecting.is_none() && self.target().is_some();
-        }
-        let target = self.target();
-        target.is_some_and(|target| {
-            self.asked != Some((target.group, target.node, target.ballot))
-                && !self.open.iter().any(|open| open.target.node == target.node)
-                && self.connecting.as_ref().is_none_or(|(dialled, _)| dialled.node != target.node)
-        })
-    }
-
-    fn route<'v>(&mut self, view: &'v crate::cache::RingView) -> Option<&'v Arc<Descriptor>> {
-        match self.place {
-            Place::Group(group) => view.group(group),
-            Place::Position(position) => view.owner(position),
-            Place::Key(_) if view.whole().is_some() => view.whole(),
-            Place::Key(key) => view.owner(self.position.get_or_insert_with(|| key.position())),
-        }
-    }
-
-    /// Returns the merge target if the requested group was merged: another group covers its whole range with a newer
-    /// range version.
-    fn heir(&self) -> Option<GroupId> {
-        let Place::Group(group) = self.place else { return None };
-        let view = self.shared.cache.view();
-        let known = view.group(group)?;
-        let owner = view.owner(&known.range.start).filter(|owner| owner.range_version > known.range_version)?;
-        (owner.group != group && owner.range.encloses(&known.range)).then_some(owner.group)
-    }
-
-    fn target(&mut self) -> Option<Target> {
-        let view = self.shared.cache.view();
-        let route = self.route(&view)?;
-        let target = |node| Target { group: route.group, node, ballot: route.ballot, is_member: false };
-        match self.aim {
-            Aim::Leader => Some(target(route.leader?)),
-            Aim::AnyMember | Aim::AnyMemberFirst => {
-                let avoided = self.asked.map(|(_, node, _)| node);
-                let others = candidates(route).filter(|member| Some(member.node) != avoided);
-                let member = others.choose(&mut rand::rng()).or_else(|| candidates(route).next())?;
-                Some(target(member.node))
-            }
-        }
-    }
-
-    fn note_read(&self, node: NodeId, group: GroupId, source: ReadSource) {
-        self.shared.reads.on_reply(node, group, source);
-        if matches!(source, ReadSource::Member | ReadSource::MemberInLeaseMode) {
-            self.shared.metrics.member_reads.add();
-        } else {
-            self.note_led(group);
-        }
-    }
-
-    fn note_led(&self, group: GroupId) {
-        if self.aim == Aim::Leader {
-            self.shared.leaderless.led(group);
         }
     }
 

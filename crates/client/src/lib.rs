@@ -33,6 +33,7 @@
 //! * `search` finds a group's leader when a reply is late, and `walk` finds the owner of an uncached position.
 //! * `lanes` deduplicates retries, and [`attempts`] decides whether a failed write may have been applied.
 
+mod admin;
 pub mod cache;
 mod client;
 mod config;
@@ -54,11 +55,13 @@ mod survey;
 mod trace;
 mod wait;
 mod walk;
+mod work;
 mod write_windows;
 
 pub use client::Client;
 pub use config::ClientConfig;
 pub use error::{AdminError, ReadError, Reason, StartError, WriteError};
+pub use limits::MAX_WAITING;
 pub use metrics::{ClientMetrics, MOST_HOPS};
 pub use requests::{BatchWritten, Deleted, ReadOptions, ReadReply, Served, WriteOptions, WriteReply, Written};
 pub use reshape::{MembersOptions, ReshapeOptions};
@@ -77,4 +80,3 @@ pub use scatter_wire::{
 };
 pub use survey::Survey;
 pub use trace::{Attempt, Trace};
-pub use wait::MAX_WAITING;

@@ -9,6 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The maximum number of concurrent long polls per client. While waiting, they do not count towards
+/// [`ClientConfig::max_in_flight`](crate::ClientConfig).
+pub const MAX_WAITING: usize = 16_384;
+
 /// The tokens that one retry takes from the budget.
 const RETRY_COST: i64 = 1000;
 /// The tokens that one successful request adds to the budget, which allows one retry per ten successes.

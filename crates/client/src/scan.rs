@@ -2,9 +2,10 @@
 
 use crate::attempts::Certainty;
 use crate::client::Client;
-use crate::drive::{Aim, Drive, Ended, Place, Verdict, Work};
+use crate::drive::{Aim, Drive, Place};
 use crate::error::ReadError;
-use crate::requests::{Served, odd_reply};
+use crate::requests::Served;
+use crate::work::{Ended, Verdict, Work, odd_reply};
 use futures::Stream;
 use scatter_core::scan::{PageLimits, Rows, Scan};
 use scatter_wire::{ClientBody, Consistency, ReadPath, ReplyBody};

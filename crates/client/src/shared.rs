@@ -3,13 +3,12 @@
 use crate::cache::RingCache;
 use crate::config::ClientConfig;
 use crate::lanes::Lanes;
-use crate::limits::{InFlight, Leaderless, RetryBudget};
+use crate::limits::{InFlight, Leaderless, MAX_WAITING, RetryBudget};
 use crate::metrics::ClientMetrics;
 use crate::nodes::{Nodes, Unreached};
 use crate::read_routing::ReadRouting;
 use crate::search::Searches;
 use crate::shared_reads::SharedReads;
-use crate::wait::MAX_WAITING;
 use crate::write_windows::WriteWindows;
 use scatter_core::group::Descriptor;
 use scatter_core::types::{ClientId, GroupId, NodeId, Version};

@@ -5,11 +5,12 @@
 
 use crate::attempts::Certainty;
 use crate::client::{Client, SHED_RETRY_AFTER};
-use crate::drive::{Aim, Drive, Ended, Failure, Place, Verdict, Work};
+use crate::drive::{Aim, Drive, Place};
 use crate::error::{ReadError, Reason, WriteError};
 use crate::limits::{Admitted, backoff};
-use crate::requests::{ReadReply, WriteOptions, WriteReply, Written, odd_reply, put};
+use crate::requests::{ReadReply, WriteOptions, WriteReply, Written, put};
 use crate::shared::NO_FORWARDING;
+use crate::work::{Ended, Failure, Verdict, Work, odd_reply};
 use bytes::Bytes;
 use scatter_core::command::{Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
@@ -19,10 +20,6 @@ use scatter_core::wait::{Ask, Until, Waiting, Woken};
 use scatter_wire::{ClientBody, Connection, ReplyBody};
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// The maximum number of concurrent long polls per client. While waiting, they do not count towards
-/// [`ClientConfig::max_in_flight`](crate::ClientConfig).
-pub const MAX_WAITING: usize = 16_384;
 
 impl Client {
     /// Waits until `is_wanted` accepts the key's version or `wait` elapses, and returns a linearizable read of the key.

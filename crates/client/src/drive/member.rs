@@ -3,7 +3,8 @@
 //! A read makes at most one such attempt. If the attempt fails, the read continues like any request to the leader. The
 //! failure says nothing about the leader, so it starts no search, costs no backoff and spends no retry budget.
 
-use super::{Drive, Target, Work};
+use super::{Drive, Target};
+use crate::work::Work;
 use scatter_core::group::Descriptor;
 use scatter_core::types::GroupId;
 

@@ -1,0 +1,104 @@
+//! Chooses the node for an attempt from the routing cache, and starts searches when the cache is stale.
+
+use super::{Aim, Drive, Place, Target};
+use crate::cache::candidates;
+use crate::error::Reason;
+use crate::search::Suspect;
+use crate::work::Work;
+use rand::seq::IteratorRandom as _;
+use scatter_core::group::Descriptor;
+use scatter_core::types::GroupId;
+use std::sync::Arc;
+
+/// The number of backoffs after which a request also searches for the key's owner, not just the group's leader.
+const PATIENT_PAUSES: u32 = 4;
+
+impl<W: Work> Drive<'_, W> {
+    pub(super) fn target(&mut self) -> Option<Target> {
+        let view = self.shared.cache.view();
+        let route = self.route(&view)?;
+        let target = |node| Target { group: route.group, node, ballot: route.ballot, is_member: false };
+        match self.aim {
+            Aim::Leader => Some(target(route.leader?)),
+            Aim::AnyMember | Aim::AnyMemberFirst => {
+                let avoided = self.asked.map(|(_, node, _)| node);
+                let others = candidates(route).filter(|member| Some(member.node) != avoided);
+                let member = others.choose(&mut rand::rng()).or_else(|| candidates(route).next())?;
+                Some(target(member.node))
+            }
+        }
+    }
+
+    pub(super) fn route<'v>(&mut self, view: &'v crate::cache::RingView) -> Option<&'v Arc<Descriptor>> {
+        match self.place {
+            Place::Group(group) => view.group(group),
+            Place::Position(position) => view.owner(position),
+            Place::Key(_) if view.whole().is_some() => view.whole(),
+            Place::Key(key) => view.owner(self.position.get_or_insert_with(|| key.position())),
+        }
+    }
+
+    /// Returns true if the cache has a target that this request has not tried yet.
+    pub(super) fn is_better_known(&mut self) -> bool {
+        if self.aim != Aim::Leader {
+            return self.open.is_empty() && self.connecting.is_none() && self.target().is_some();
+        }
+        let target = self.target();
+        target.is_some_and(|target| {
+            self.asked != Some((target.group, target.node, target.ballot))
+                && !self.open.iter().any(|open| open.target.node == target.node)
+                && self.connecting.as_ref().is_none_or(|(dialled, _)| dialled.node != target.node)
+        })
+    }
+
+    /// Returns the merge target if the requested group was merged: another group covers its whole range with a newer
+    /// range version.
+    pub(super) fn heir(&self) -> Option<GroupId> {
+        let Place::Group(group) = self.place else { return None };
+        let view = self.shared.cache.view();
+        let known = view.group(group)?;
+        let owner = view.owner(&known.range.start).filter(|owner| owner.range_version > known.range_version)?;
+        (owner.group != group && owner.range.encloses(&known.range)).then_some(owner.group)
+    }
+
+    /// Starts a background search for the leader or owner that this request needs.
+    pub(super) fn search(&mut self) {
+        let view = self.shared.cache.view();
+        match self.route(&view).map(|route| (route.group, route.leader, route.ballot)) {
+            Some((group, leader, ballot)) => {
+                let suspect = leader.map(|node| Suspect { node, ballot });
+                if leader.is_none() {
+                    self.last = Some(Reason::NoLeader);
+                }
+                drop(view);
+                self.shared.search_leader(group, suspect);
+                if self.pauses > PATIENT_PAUSES {
+                    self.search_owner();
+                }
+            }
+            None => {
+                drop(view);
+                self.last.get_or_insert(Reason::NoOwner);
+                self.shared.search_ring();
+                self.search_owner();
+            }
+        }
+    }
+
+    /// Starts a background search for the owner of the request's key or position.
+    pub(super) fn search_owner(&mut self) {
+        match self.place {
+            Place::Group(_) => self.shared.search_ring(),
+            Place::Position(position) => self.shared.search_owner(position),
+            Place::Key(key) => {
+                let position = self.position.get_or_insert_with(|| key.position());
+                self.shared.search_owner(position);
+            }
+        }
+    }
+
+    /// Starts a leader search after the connection to `target` failed or closed.
+    pub(super) fn unreachable(&mut self, target: Target) {
+        self.shared.search_leader(target.group, Some(Suspect { node: target.node, ballot: target.ballot }));
+    }
+}

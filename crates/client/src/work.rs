@@ -1,0 +1,280 @@
+//! The [`Work`] trait, which adapts a type of request to the retry loop, and its implementations for reads, writes and
+//! admin operations.
+
+use crate::attempts::{Answer, Attempts, Certainty, Step};
+use crate::error::{AdminError, ReadError, Reason, WriteError};
+use crate::lanes::OpenLane;
+use crate::requests::{ReadReply, Served, WriteReply};
+use scatter_core::command::{Command, Idempotency, Operation, Outcome};
+use scatter_core::ring::Key;
+use scatter_core::types::Version;
+use scatter_wire::{AdminRequest, ClientBody, Connection, Consistency, Refusal, ReplyBody};
+use std::time::Duration;
+
+/// The result of one attempt.
+pub(crate) enum Ended {
+    NotSent,
+    Lost,
+    Refused(Refusal),
+    Reply(ReplyBody),
+}
+
+/// The next step of a request after an attempt has ended.
+pub(crate) enum Verdict<T> {
+    /// Another attempt may be sent.
+    Again,
+    /// The write has a new sequence number and revision, and may be sent again immediately.
+    Renewed,
+    /// No more attempts may be sent, but an open attempt may still succeed.
+    Wait(Reason),
+    Done(T),
+    Failed(Failure),
+}
+
+/// The reason why a request failed, and whether it may have been applied.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Failure {
+    pub(crate) certainty: Certainty,
+    pub(crate) reason: Reason,
+}
+
+/// The part of a request that depends on its type: building the message and interpreting the replies.
+pub(crate) trait Work {
+    type Output;
+    fn body(&self) -> ClientBody;
+    /// Returns the message to send to a follower instead of the leader.
+    fn member_body(&self) -> ClientBody {
+        self.body()
+    }
+    fn sent(&mut self);
+    /// Reports the connection over which an attempt was just sent.
+    fn sent_over(&mut self, _link: &Connection) {}
+    /// Returns how long the node may delay the reply to a long poll. No leader search starts during that time, but the
+    /// request still follows leader changes in the routing cache.
+    fn held_for(&self) -> Duration {
+        Duration::ZERO
+    }
+    /// Returns true if another attempt is safe, given that earlier attempts may have reached a node.
+    fn may_repeat(&self) -> bool {
+        true
+    }
+    fn ended(&mut self, ended: Ended) -> Verdict<Self::Output>;
+    /// Returns whether the request may have been applied, if it were abandoned now.
+    fn give_up(&self) -> Certainty;
+}
+
+pub(crate) struct ReadWork {
+    pub(crate) key: Key,
+    pub(crate) consistency: Consistency,
+}
+
+impl Work for ReadWork {
+    type Output = ReadReply;
+
+    fn body(&self) -> ClientBody {
+        ClientBody::Read { key: self.key.clone(), consistency: self.consistency }
+    }
+
+    fn member_body(&self) -> ClientBody {
+        ClientBody::MemberRead { key: self.key.clone() }
+    }
+
+    fn sent(&mut self) {}
+
+    fn ended(&mut self, ended: Ended) -> Verdict<ReadReply> {
+        match ended {
+            Ended::NotSent | Ended::Lost | Ended::Refused(_) => Verdict::Again,
+            Ended::Reply(ReplyBody::Value { found, group, epoch, path, staleness_ms, stamp: _ }) => {
+                let staleness = staleness_ms.map(Duration::from_millis);
+                Verdict::Done(ReadReply { found, served: Served { group, epoch }, path: path.path(), staleness })
+            }
+            Ended::Reply(_) => Verdict::Failed(odd_reply(Certainty::NotApplied)),
+        }
+    }
+
+    fn give_up(&self) -> Certainty {
+        Certainty::NotApplied
+    }
+}
+
+/// A write and its lane. The command is encoded once per sequence number and reused for retries.
+pub(crate) struct WriteWork {
+    command: Command,
+    body: ClientBody,
+    lane: OpenLane,
+    attempts: Attempts,
+}
+
+impl WriteWork {
+    pub(crate) fn new(operation: Operation, idempotency: Option<Idempotency>, lane: OpenLane) -> Self {
+        let command = Command { lane: Some(lane.lane_use()), idempotency, operation };
+        Self { body: ClientBody::write(&command), command, lane, attempts: Attempts::default() }
+    }
+
+    fn renew(&mut self, stamp: Version) {
+        self.lane.renew(stamp);
+        self.command.lane = Some(self.lane.lane_use());
+        self.body = ClientBody::write(&self.command);
+        self.attempts = Attempts::default();
+    }
+}
+
+impl Work for WriteWork {
+    type Output = WriteReply;
+
+    fn body(&self) -> ClientBody {
+        self.body.clone()
+    }
+
+    fn sent(&mut self) {
+        self.attempts.sent();
+    }
+
+    fn ended(&mut self, ended: Ended) -> Verdict<WriteReply> {
+        let mut served = None;
+        let answer = match ended {
+            Ended::NotSent => Answer::NotSent,
+            Ended::Refused(refusal) if refusal.is_definite() => Answer::Refused,
+            Ended::Reply(ReplyBody::Outcome { outcome, group, epoch, stamp: _ }) => {
+                served = Some(Served { group, epoch });
+                Answer::Outcome(outcome)
+            }
+            // A reply of an unexpected type leaves the outcome unknown.
+            Ended::Lost | Ended::Refused(_) | Ended::Reply(_) => Answer::Lost,
+        };
+        let malformed = answer == Answer::Outcome(Outcome::Malformed);
+        let reason = || {
+            if malformed {
+                Reason::Malformed("the group does not support this command".into())
+            } else {
+                Reason::Forgotten
+            }
+        };
+        match (self.attempts.ended(answer), served) {
+            (Step::Again, _) => Verdict::Again,
+            (Step::Renew { stamp }, _) => {
+                self.renew(stamp);
+                Verdict::Renewed
+            }
+            (Step::Wait, _) => Verdict::Wait(reason()),
+            (Step::Done(outcome), Some(served)) => Verdict::Done(WriteReply { outcome, served }),
+            (Step::Done(_), None) => Verdict::Failed(odd_reply(Certainty::Unknown)),
+            (Step::Failed(certainty), _) => Verdict::Failed(Failure { certainty, reason: reason() }),
+        }
+    }
+
+    fn give_up(&self) -> Certainty {
+        self.attempts.give_up()
+    }
+}
+
+/// An admin operation for a group's leader.
+///
+/// Admin operations have no lane and are not deduplicated. Once an attempt may have arrived, a retry is allowed only
+/// for a dry run, or if an expected range or configuration version prevents a second execution.
+pub(crate) struct OrderWork {
+    request: AdminRequest,
+    only_asks: bool,
+    names_version: bool,
+    /// The number of attempts that may have been executed.
+    unanswered: u32,
+}
+
+impl OrderWork {
+    pub(crate) fn new(request: AdminRequest) -> Self {
+        let only_asks = match &request {
+            AdminRequest::ChangeMembers { dry_run, .. }
+            | AdminRequest::TransferLeader { dry_run, .. }
+            | AdminRequest::Split { dry_run, .. }
+            | AdminRequest::TakeOver { dry_run, .. } => *dry_run,
+            AdminRequest::Status
+            | AdminRequest::Drain { .. }
+            | AdminRequest::DrainUntilRestart
+            | AdminRequest::Recover { .. }
+            | AdminRequest::RecoverBeside { .. }
+            | AdminRequest::MergeWith { .. }
+            | AdminRequest::Condemn { .. } => false,
+        };
+        let names_version = match &request {
+            AdminRequest::Split { range_version, .. }
+            | AdminRequest::TakeOver { range_version, .. }
+            | AdminRequest::MergeWith { range_version, .. } => range_version.is_some(),
+            AdminRequest::ChangeMembers { version, .. } => version.is_some(),
+            _ => false,
+        };
+        Self { request, only_asks, names_version, unanswered: 0 }
+    }
+}
+
+impl Work for OrderWork {
+    type Output = String;
+
+    fn body(&self) -> ClientBody {
+        ClientBody::Administer { request: self.request.clone() }
+    }
+
+    fn sent(&mut self) {
+        self.unanswered += u32::from(!self.only_asks);
+    }
+
+    fn may_repeat(&self) -> bool {
+        self.unanswered == 0 || self.names_version
+    }
+
+    fn ended(&mut self, ended: Ended) -> Verdict<String> {
+        match ended {
+            Ended::Reply(ReplyBody::Administered { json }) => Verdict::Done(json),
+            Ended::NotSent => {
+                self.unanswered = self.unanswered.saturating_sub(1);
+                Verdict::Again
+            }
+            // The leader aborted the operation, possibly after partial progress. A retry would fail in the same way.
+            Ended::Refused(Refusal::Unavailable { text }) if !self.only_asks => {
+                self.unanswered = self.unanswered.saturating_sub(1);
+                Verdict::Failed(Failure { certainty: self.give_up(), reason: Reason::Unavailable(text) })
+            }
+            Ended::Refused(refusal) if refusal.is_definite() => {
+                self.unanswered = self.unanswered.saturating_sub(1);
+                Verdict::Again
+            }
+            Ended::Refused(_) | Ended::Lost if self.only_asks || self.names_version => Verdict::Again,
+            Ended::Refused(_) | Ended::Lost => {
+                let reason = Reason::Unreachable("the admin operation was sent but got no reply".into());
+                Verdict::Failed(Failure { certainty: Certainty::Unknown, reason })
+            }
+            Ended::Reply(_) => Verdict::Failed(odd_reply(self.give_up())),
+        }
+    }
+
+    fn give_up(&self) -> Certainty {
+        if self.unanswered > 0 { Certainty::Unknown } else { Certainty::NotApplied }
+    }
+}
+
+pub(crate) fn odd_reply(certainty: Certainty) -> Failure {
+    Failure { certainty, reason: Reason::Unavailable("the reply has an unexpected type".into()) }
+}
+
+impl From<Failure> for ReadError {
+    fn from(failure: Failure) -> Self {
+        Self { reason: failure.reason }
+    }
+}
+
+impl From<Failure> for WriteError {
+    fn from(Failure { certainty, reason }: Failure) -> Self {
+        match certainty {
+            Certainty::NotApplied => Self::NotApplied { reason },
+            Certainty::Unknown => Self::Unknown { reason },
+        }
+    }
+}
+
+impl From<Failure> for AdminError {
+    fn from(Failure { certainty, reason }: Failure) -> Self {
+        match certainty {
+            Certainty::NotApplied => Self::Refused { reason },
+            Certainty::Unknown => Self::Unknown { reason },
+        }
+    }
+}
