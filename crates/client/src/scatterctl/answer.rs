@@ -3,11 +3,11 @@
 //! A proxy, load balancer, captive portal or unrelated server may respond instead. The status code alone therefore says
 //! nothing about a key.
 
-use crate::remote::{Effect, Server, header};
-use crate::{Exit, Failure};
+use crate::error::{Exit, Failure};
+use crate::server::{Effect, Server};
 use bytes::Bytes;
 use reqwest::StatusCode;
-use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderMap, LOCATION, SERVER};
+use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderMap, HeaderName, LOCATION, SERVER};
 use serde::Deserialize;
 
 /// The media type of error responses.
@@ -144,6 +144,10 @@ impl Problem {
 /// Returns the `Content-Type` without its parameters.
 fn media_type(headers: &HeaderMap) -> Option<&str> {
     header(headers, &CONTENT_TYPE)?.split(';').next().map(str::trim)
+}
+
+pub(crate) fn header<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
+    headers.get(name).and_then(|value| value.to_str().ok())
 }
 
 #[cfg(test)]

@@ -1,25 +1,13 @@
 //! The clap definitions of the commands and their arguments. Doc comments in this module become `--help` texts.
 
-use crate::address::Address;
-use crate::remote::{Remote, Server};
-use crate::security::{AuthCommand, CertsCommand, Credentials};
-use crate::{Exit, Failure};
+use crate::connections::Connections;
+use crate::duration::{duration, time_to_live};
+use crate::output::Format;
+use crate::security::{AuthCommand, CertsCommand};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
-
-pub(crate) const EXIT_CODES: &str = "\
-Exit codes:
-  0  success
-  1  other error
-  2  invalid arguments
-  3  the key, group or node does not exist
-  4  a condition does not hold; nothing changed
-  5  the outcome is unknown: the write or admin operation may have been applied, or may be later
-  6  the cluster is unavailable; nothing changed, and a retry may succeed
-  7  the admin operation conflicts with the group's current state; nothing changed
-  8  authentication or authorization failed; nothing changed";
 
 /// Reads and writes keys, and inspects and administers a Scatter cluster.
 #[derive(Parser, Debug)]
@@ -33,70 +21,6 @@ pub(crate) struct Arguments {
     pub(crate) output: Format,
     #[command(subcommand)]
     pub(crate) command: Command,
-}
-
-/// The global options for connecting to servers.
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Global options")]
-pub(crate) struct Connections {
-    /// Gateway or node for data commands [default: $SCATTER_GATEWAY or http://127.0.0.1:8080]
-    #[arg(long, value_name = "URL", global = true)]
-    gateway: Option<String>,
-    /// Admin server for cluster commands [default: $SCATTER_ADMIN or http://127.0.0.1:8081]
-    #[arg(long, value_name = "URL", global = true)]
-    admin: Option<String>,
-    /// Request timeout, such as 500ms, 5s or 2m [default: 5s, or 90s for admin operations]
-    #[arg(long, value_name = "TIME", value_parser = duration, global = true)]
-    timeout: Option<Duration>,
-    #[command(flatten)]
-    pub(crate) credentials: Credentials,
-}
-
-impl Connections {
-    pub(crate) fn gateway(&self) -> Result<Remote, Failure> {
-        self.remote(Server::Gateway)
-    }
-
-    pub(crate) fn admin(&self) -> Result<Remote, Failure> {
-        self.remote(Server::Admin)
-    }
-
-    /// Returns an admin client with default timeouts, and the value of `--timeout`. Commands that poll apply that value
-    /// to the whole command.
-    pub(crate) fn admin_for_long(&self) -> Result<(Remote, Option<Duration>), Failure> {
-        let each = Self { timeout: None, ..self.clone() };
-        Ok((each.admin()?, self.timeout))
-    }
-
-    /// Returns the start of a suggested command that uses the same admin server.
-    pub(crate) fn same_admin(&self) -> String {
-        self.admin.as_ref().map_or_else(|| "scatterctl".to_owned(), |url| format!("scatterctl --admin {url}"))
-    }
-
-    /// Returns a server's URL if a flag or an environment variable sets it.
-    pub(crate) fn url(&self, server: Server) -> Option<String> {
-        let flag = if server == Server::Gateway { &self.gateway } else { &self.admin };
-        flag.clone().or_else(|| std::env::var(server.variable()).ok())
-    }
-
-    pub(crate) fn address(&self, server: Server) -> Result<Address, Failure> {
-        let default = if server == Server::Gateway { "http://127.0.0.1:8080" } else { "http://127.0.0.1:8081" };
-        Address::parse(self.url(server).as_deref().unwrap_or(default)).map_err(|text| Failure::new(Exit::Usage, text))
-    }
-
-    fn remote(&self, server: Server) -> Result<Remote, Failure> {
-        let address = self.address(server)?;
-        let proof = self.credentials.for_server(&address)?;
-        Remote::new(server, address, &proof, self.timeout)
-    }
-}
-
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Format {
-    /// Human-readable text
-    Table,
-    /// Machine-readable JSON
-    Json,
 }
 
 #[derive(Subcommand, Debug)]
@@ -585,53 +509,6 @@ pub(crate) struct Bench {
     pub(crate) cluster: String,
 }
 
-/// The maximum duration other than a time to live: about 49 days.
-const LONGEST_MS: u64 = u32::MAX as u64;
-
-/// The maximum time to live that the data API accepts: 100 years.
-pub(crate) const LONGEST_TTL_MS: u64 = 36_500 * 86_400_000;
-
-/// Parses a duration such as `500ms`, `5s`, `2m`, `1h`, `1d`, `1w` or `2h30m`.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let ms = milliseconds(text)?.filter(|ms| (1..=LONGEST_MS).contains(ms));
-    ms.map(Duration::from_millis).ok_or_else(|| "a duration must be between 1ms and 49 days".to_owned())
-}
-
-/// Parses a time to live, which has the syntax of [`duration`] and a higher limit.
-pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
-    let ms = milliseconds(text)?.filter(|ms| (1..=LONGEST_TTL_MS).contains(ms));
-    ms.map(Duration::from_millis).ok_or_else(|| "a time to live must be between 1ms and 36500d".to_owned())
-}
-
-/// Parses a duration into milliseconds. Returns `Ok(None)` on overflow.
-fn milliseconds(text: &str) -> Result<Option<u64>, String> {
-    let wrong =
-        || "expected integers with the units ms, s, m, h, d or w, largest unit first: 500ms, 30s, 2h30m, 1d".to_owned();
-    let (mut rest, mut sum, mut last) = (text, Some(0_u64), u64::MAX);
-    while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, behind) = rest.split_at(digits);
-        let letters = behind.bytes().take_while(|byte| !byte.is_ascii_digit()).count();
-        let unit_ms = match &behind[..letters] {
-            "ms" => 1,
-            "s" => 1000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            "w" => 604_800_000,
-            _ => return Err(wrong()),
-        };
-        if digits == 0 || unit_ms >= last {
-            return Err(wrong());
-        }
-        // `number` contains only digits, so a parse error means overflow.
-        let part = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit_ms));
-        sum = sum.zip(part).and_then(|(sum, part)| sum.checked_add(part));
-        (rest, last) = (&behind[letters..], unit_ms);
-    }
-    if text.is_empty() { Err(wrong()) } else { Ok(sum) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -734,32 +611,6 @@ mod tests {
             "scatterctl nothing",
         ] {
             assert!(parse(line).is_err(), "{line}");
-        }
-    }
-
-    #[test]
-    fn times_have_a_number_and_a_unit() {
-        for (text, ms) in [("1ms", 1), ("500ms", 500), ("5s", 5000), ("2m", 120_000), ("1h", 3_600_000)] {
-            assert_eq!(duration(text), Ok(Duration::from_millis(ms)));
-        }
-        for text in ["", "5", "s", "-1s", "1.5s", "0s", "5 s", "99999999999999999999s", "1000000h", "50d"] {
-            duration(text).expect_err(text);
-        }
-    }
-
-    #[test]
-    fn values_may_live_for_days_and_years() {
-        for (text, ms) in [
-            ("1d", 86_400_000),
-            ("2h30m", 9_000_000),
-            ("1w2d", 9 * 86_400_000),
-            ("1m1ms", 60_001),
-            ("36500d", LONGEST_TTL_MS),
-        ] {
-            assert_eq!(time_to_live(text), Ok(Duration::from_millis(ms)), "{text}");
-        }
-        for text in ["", "0d", "36501d", "1d1", "1s1s", "30m2h", "1y", "d", "1é", "99999999999999999999d1s"] {
-            time_to_live(text).expect_err(text);
         }
     }
 

@@ -1,9 +1,11 @@
 //! `scatterctl bench`: a closed-loop benchmark in which each worker has one request in flight.
 
-use crate::arguments::{Bench, Connections};
+use crate::arguments::Bench;
+use crate::connections::Connections;
+use crate::error::{Exit, Failure};
 use crate::output::{Output, talk};
-use crate::remote::{Effect, Remote};
-use crate::{Exit, Failure};
+use crate::remote::Remote;
+use crate::server::Effect;
 use bytes::Bytes;
 use futures::future::join_all;
 use hdrhistogram::Histogram;

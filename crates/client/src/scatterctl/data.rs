@@ -1,11 +1,12 @@
 //! `scatterctl put`, `get` and `delete`.
 
-use crate::answer::{Answer, version};
+use crate::answer::{Answer, header, version};
 use crate::arguments::{Delete, Get, Put};
+use crate::error::{Exit, Failure};
 use crate::output::Output;
-use crate::remote::{Effect, Remote, header};
+use crate::remote::Remote;
+use crate::server::Effect;
 use crate::trace::{Follow, Told};
-use crate::{Exit, Failure};
 use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH, LAST_MODIFIED};
 use serde_json::json;

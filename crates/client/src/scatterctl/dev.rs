@@ -11,8 +11,8 @@ mod process;
 mod secure;
 
 use crate::arguments::Dev;
+use crate::error::{Exit, Failure};
 use crate::output::{Output, talk};
-use crate::{Exit, Failure};
 use folder::Folder;
 use layout::{Layout, Member};
 use process::{Running, is_ready, living, terminate};

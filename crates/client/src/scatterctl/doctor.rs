@@ -3,11 +3,11 @@
 mod advice;
 mod load;
 
-use crate::arguments::Connections;
+use crate::admin_api::{ask, list};
+use crate::connections::Connections;
+use crate::error::{Exit, Failure};
 use crate::output::{Output, cell};
 use crate::remote::Remote;
-use crate::ring::{ask, list};
-use crate::{Exit, Failure};
 use advice::{Advice, advice};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

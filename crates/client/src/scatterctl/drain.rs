@@ -1,10 +1,12 @@
 //! `scatterctl drain`: drains one node, or the nodes on the pods that a StatefulSet scale-down will remove.
 
-use crate::arguments::{Connections, Drain, NodeOrder};
+use crate::admin_api::{ask, list, order};
+use crate::arguments::{Drain, NodeOrder};
+use crate::connections::Connections;
+use crate::error::{Exit, Failure};
+use crate::membership::give_node_order;
 use crate::output::{Output, cell, talk};
 use crate::remote::{Remote, encoded};
-use crate::ring::{ask, give_node_order, list, order};
-use crate::{Exit, Failure};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;

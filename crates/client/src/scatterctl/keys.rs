@@ -16,8 +16,10 @@ pub(crate) use export::export;
 pub(crate) use import::import;
 pub(crate) use scan::scan;
 
-use crate::remote::{Effect, encoded};
-use crate::{Exit, Failure, escape};
+use crate::error::{Exit, Failure};
+use crate::escape;
+use crate::remote::encoded;
+use crate::server::Effect;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::{ProgressBar, ProgressStyle};

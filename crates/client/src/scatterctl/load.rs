@@ -1,8 +1,8 @@
 //! `scatterctl nodes --load`: the load of each node as a table.
 
-use crate::Failure;
+use crate::admin_api::list;
+use crate::error::Failure;
 use crate::output::{Output, cell};
-use crate::ring::list;
 use serde_json::Value;
 
 const UNKNOWN: &str = "unknown";

@@ -3,69 +3,36 @@
 //! Results go to standard output and all other messages to standard error. [`Exit`] lists the exit codes.
 
 mod address;
+mod admin_api;
 mod answer;
 mod arguments;
 mod bench;
+mod connections;
+mod credentials;
 mod data;
 mod dev;
 mod doctor;
 mod drain;
+mod duration;
+mod error;
 mod escape;
 mod keys;
 mod load;
 mod manual;
+mod membership;
 mod output;
 mod remote;
 mod reshape;
 mod ring;
 mod security;
+mod server;
 mod trace;
 
 use arguments::{Arguments, Command};
 use clap::{CommandFactory as _, Parser as _};
+use error::{Exit, Failure};
 use output::Output;
 use std::process::ExitCode;
-
-/// The exit code of a failed command.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-enum Exit {
-    /// An error that no other code covers.
-    Error = 1,
-    /// The arguments are invalid. `clap` uses the same code.
-    Usage = 2,
-    /// The key, group or node does not exist.
-    NotFound = 3,
-    /// A condition does not hold; nothing changed.
-    ConditionFailed = 4,
-    /// The write or admin operation may have been applied, or may be applied later.
-    Unknown = 5,
-    /// The cluster could not serve the request in time. Nothing changed, and a retry may succeed.
-    Unavailable = 6,
-    /// The admin operation conflicts with the group's current state; nothing changed.
-    Conflict = 7,
-    /// Authentication or authorization failed; nothing changed.
-    Refused = 8,
-}
-
-/// The exit code and error message of a failed command.
-#[derive(Debug)]
-struct Failure {
-    exit: Exit,
-    text: String,
-}
-
-impl Failure {
-    fn new(exit: Exit, text: impl Into<String>) -> Self {
-        Self { exit, text: text.into() }
-    }
-}
-
-impl From<std::io::Error> for Failure {
-    fn from(error: std::io::Error) -> Self {
-        Self::new(Exit::Error, error.to_string())
-    }
-}
 
 fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
@@ -120,15 +87,17 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Split(split) => reshape::split(&connections.admin()?, &output, split).await,
         Command::Merge(merge) => reshape::merge(&connections.admin()?, &output, merge).await,
         Command::Repartition(shift) => reshape::repartition(&connections.admin()?, &output, shift).await,
-        Command::Migrate(migrate) => reshape::migrate(&connections.admin()?, &output, migrate).await,
+        Command::Migrate(migrate) => membership::migrate(&connections.admin()?, &output, migrate).await,
         Command::Drain(order) => drain::drain(connections, &output, order).await,
-        Command::Recover(order) => ring::recover(&connections.admin()?, &output, order).await,
-        Command::Undrain(order) => ring::order_node(&connections.admin()?, &output, order, "undrain").await,
-        Command::RemoveNode(order) => ring::order_node(&connections.admin()?, &output, order, "remove").await,
-        Command::Operations => reshape::operations(&connections.admin()?, &output).await,
+        Command::Recover(order) => membership::recover(&connections.admin()?, &output, order).await,
+        Command::Undrain(order) => membership::order_node(&connections.admin()?, &output, order, "undrain").await,
+        Command::RemoveNode(order) => membership::order_node(&connections.admin()?, &output, order, "remove").await,
+        Command::Operations => ring::operations(&connections.admin()?, &output).await,
         Command::Doctor => doctor::doctor(connections, &output).await,
-        Command::Members(members) => ring::members(&connections.admin()?, &output, members).await,
-        Command::TransferLeader(transfer) => ring::transfer_leader(&connections.admin()?, &output, transfer).await,
+        Command::Members(members) => membership::members(&connections.admin()?, &output, members).await,
+        Command::TransferLeader(transfer) => {
+            membership::transfer_leader(&connections.admin()?, &output, transfer).await
+        }
         Command::Login => security::login(connections, &output).await,
         Command::Logout => security::logout(&output),
         Command::Auth(command) => security::auth(connections, &output, command).await,

@@ -1,6 +1,6 @@
 //! Generates `scatterctl(1)` and one man page per command from the clap definitions.
 
-use crate::arguments::EXIT_CODES;
+use crate::error::EXIT_CODES;
 use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};

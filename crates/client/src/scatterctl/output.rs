@@ -1,9 +1,18 @@
 //! Terminal output: text, tables, JSON and the confirmation prompt.
 
-use crate::arguments::Format;
-use crate::{Exit, Failure, escape};
+use crate::error::{Exit, Failure};
+use crate::escape;
+use clap::ValueEnum;
 use serde_json::Value;
 use std::io::{self, IsTerminal as _, Write as _};
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Format {
+    /// Human-readable text
+    Table,
+    /// Machine-readable JSON
+    Json,
+}
 
 /// Writes to standard output in the format selected by `--output`.
 pub(crate) struct Output {
@@ -52,11 +61,16 @@ impl Output {
         self.raw(escape::json(&format!("{value:#}\n")).as_bytes())
     }
 
+    /// Prints `document` for JSON output, and `words` otherwise.
+    pub(crate) fn show(&self, document: &Value, words: &str) -> Result<(), Failure> {
+        if self.is_json() { self.json(document) } else { self.line(words) }
+    }
+
     /// Prints the result of a successful write or admin operation as JSON or text. If printing fails, the error states
     /// that the operation itself succeeded.
     pub(crate) fn done(&self, document: &Value, words: &str) -> Result<(), Failure> {
-        let told = if self.is_json() { self.json(document) } else { self.line(words) };
-        told.map_err(|failure| Failure::new(failure.exit, format!("the operation succeeded, but {}", failure.text)))
+        self.show(document, words)
+            .map_err(|failure| Failure::new(failure.exit, format!("the operation succeeded, but {}", failure.text)))
     }
 
     /// Prints a table with a header and aligned columns.
@@ -103,6 +117,21 @@ pub(crate) fn cell(value: &Value) -> String {
         Value::String(text) if text.is_empty() => "-".into(),
         Value::String(text) => escape::inline(text),
         Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
+    }
+}
+
+/// Asks the user for confirmation. Fails if standard input is not a terminal.
+pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::new(Exit::Usage, format!("{what} Pass --yes to confirm without a terminal")));
+    }
+    talk(&format!("{what} Continue? Type yes:"));
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    if matches!(answer.trim(), "y" | "yes") {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Error, "cancelled; nothing was done"))
     }
 }
 

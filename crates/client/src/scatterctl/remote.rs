@@ -2,10 +2,11 @@
 
 use crate::address::Address;
 use crate::answer::{self, Answer, Problem};
-use crate::security::Proof;
-use crate::{Exit, Failure};
+use crate::credentials::Proof;
+use crate::error::{Exit, Failure};
+use crate::server::{Effect, Server};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
 use scatter_client::Key;
@@ -26,39 +27,6 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 /// The environment variables that configure a proxy.
 const PROXIES: [&str; 6] = ["http_proxy", "HTTP_PROXY", "https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
 
-/// The kind of server that a request is for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Server {
-    Gateway,
-    Admin,
-}
-
-impl Server {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Gateway => "gateway",
-            Self::Admin => "admin server",
-        }
-    }
-
-    /// Returns the environment variable that holds the server's URL.
-    pub(crate) const fn variable(self) -> &'static str {
-        match self {
-            Self::Gateway => "SCATTER_GATEWAY",
-            Self::Admin => "SCATTER_ADMIN",
-        }
-    }
-
-    /// Returns a hint on how to set the server's URL.
-    fn hint(self) -> String {
-        let flag = match self {
-            Self::Gateway => "--gateway",
-            Self::Admin => "--admin",
-        };
-        format!("set its URL with {flag} or ${}", self.variable())
-    }
-}
-
 /// An HTTP client for one server.
 #[derive(Clone, Debug)]
 pub(crate) struct Remote {
@@ -66,13 +34,6 @@ pub(crate) struct Remote {
     http: Client,
     address: Address,
     timeout: Option<Duration>,
-}
-
-/// Whether a request changes state, which determines if a failure can leave its outcome unknown.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Effect {
-    Reads,
-    Writes,
 }
 
 impl Remote {
@@ -260,10 +221,6 @@ pub(crate) fn encoded_key(key: &[u8]) -> Option<String> {
 /// Percent-encodes a query value or a single path segment.
 pub(crate) fn encoded(text: &[u8]) -> String {
     percent_encode(text, NON_ALPHANUMERIC).to_string()
-}
-
-pub(crate) fn header<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
-    headers.get(name).and_then(|value| value.to_str().ok())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The directory of a local cluster: data, logs, PID files and lock files.
 
-use crate::{Exit, Failure};
+use crate::error::{Exit, Failure};
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 

@@ -2,7 +2,7 @@
 
 use super::folder::Folder;
 use crate::arguments::MOST_NODES;
-use crate::{Exit, Failure};
+use crate::error::{Exit, Failure};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;

@@ -2,7 +2,7 @@
 
 use super::folder::Folder;
 use super::layout::Member;
-use crate::{Exit, Failure};
+use crate::error::{Exit, Failure};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The certificates and tokens of a local cluster.
 
 use super::folder::Folder;
-use crate::Failure;
+use crate::error::Failure;
 use scatter_auth::{starter, token};
 use scatter_tls::issue::{self, Authority};
 use std::ffi::OsString;

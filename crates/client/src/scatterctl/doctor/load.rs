@@ -3,9 +3,9 @@
 //! A saturated cluster still works, so these notes do not change the exit code.
 
 use super::Findings;
+use crate::admin_api::list;
 use crate::load::percent;
 use crate::output::cell;
-use crate::ring::list;
 use serde_json::Value;
 
 /// A node above this load is busy and has no capacity to spare.

@@ -1,6 +1,6 @@
 //! The checkpoint file from which an interrupted export or import resumes.
 
-use crate::{Exit, Failure};
+use crate::error::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, Write as _};

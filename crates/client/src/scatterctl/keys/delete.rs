@@ -1,10 +1,10 @@
 //! `scatterctl delete --prefix`.
 
 use super::{Pacer, Pages, Row, WRITES_AT_ONCE, counted, damaged, of_many, printable, progress};
-use crate::output::{self, Output};
-use crate::remote::{Effect, Remote};
-use crate::ring::confirm;
-use crate::{Exit, Failure};
+use crate::error::{Exit, Failure};
+use crate::output::{self, Output, confirm};
+use crate::remote::Remote;
+use crate::server::Effect;
 use futures::{StreamExt as _, TryStreamExt as _};
 use reqwest::Method;
 use serde_json::json;

@@ -3,8 +3,8 @@
 use super::bookmark::{Bookmark, beside, failed};
 use super::export_file::{self, PartialFile};
 use super::{Pacer, Pages, counted, framing, printable, progress};
-use crate::Failure;
 use crate::arguments::Export;
+use crate::error::Failure;
 use crate::output::{self, Output};
 use crate::remote::Remote;
 use indicatif::ProgressBar;

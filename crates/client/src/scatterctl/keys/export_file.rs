@@ -1,7 +1,7 @@
 //! The output file of an export. Only its owner can read it, and it gets its final name only when complete.
 
 use super::bookmark::{PRIVATE, beside, create_private, failed};
-use crate::{Exit, Failure};
+use crate::error::{Exit, Failure};
 use std::fs::{File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};

@@ -3,8 +3,8 @@
 use super::bookmark::failed;
 use super::framing::Marks;
 use super::{bytes_of, foreign};
-use crate::arguments::LONGEST_TTL_MS;
-use crate::{Exit, Failure};
+use crate::duration::LONGEST_TTL_MS;
+use crate::error::{Exit, Failure};
 use bytes::Bytes;
 use scatter_client::Key;
 use serde::Deserialize;

@@ -1,9 +1,11 @@
 //! Retries and adaptive concurrency for the requests of bulk commands.
 
 use super::WRITES_AT_ONCE;
-use crate::answer::Answer;
-use crate::remote::{Effect, Remote, header};
-use crate::{Exit, Failure, output};
+use crate::answer::{Answer, header};
+use crate::error::{Exit, Failure};
+use crate::output;
+use crate::remote::Remote;
+use crate::server::Effect;
 use reqwest::header::RETRY_AFTER;
 use reqwest::{RequestBuilder, StatusCode};
 use std::cell::Cell;

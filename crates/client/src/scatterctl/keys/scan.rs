@@ -1,8 +1,8 @@
 //! `scatterctl scan`.
 
 use super::{Pacer, Pages, Row, damaged, printable};
-use crate::Failure;
 use crate::arguments::Scan;
+use crate::error::{Exit, Failure};
 use crate::output::{self, Output};
 use crate::remote::Remote;
 
@@ -35,7 +35,7 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
                 }
             }
             Ok(None) => break,
-            Err(first) if pages.cursor.as_deref() == Some("") || first.exit == crate::Exit::Usage => return Err(first),
+            Err(first) if pages.cursor.as_deref() == Some("") || first.exit == Exit::Usage => return Err(first),
             Err(later) => {
                 failure = Some(later);
                 break;

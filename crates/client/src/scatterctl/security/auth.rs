@@ -1,11 +1,11 @@
 //! `scatterctl auth`, `login` and `logout`.
 
-use super::credentials::{Logins, Proof, token_in};
-use crate::arguments::Connections;
+use crate::admin_api::list;
+use crate::connections::Connections;
+use crate::credentials::{Logins, Proof, token_in};
+use crate::error::{Exit, Failure};
 use crate::output::{Output, cell, talk};
-use crate::remote::{Remote, Server};
-use crate::ring::list;
-use crate::{Exit, Failure};
+use crate::remote::Remote;
 use clap::{Subcommand, ValueEnum};
 use scatter_auth::{Need, Order, Policy, starter, token};
 use serde_json::{Value, json};
@@ -190,14 +190,4 @@ fn ask_for_token() -> Result<String, Failure> {
     set(&before);
     read?;
     token_in(line.as_bytes(), "standard input")
-}
-
-impl Connections {
-    /// Returns the explicitly configured servers, or both if neither is configured. This keeps a token for a configured
-    /// server from being sent to an unknown listener on a default port.
-    fn named_servers(&self) -> Vec<Server> {
-        let both = [Server::Gateway, Server::Admin];
-        let named: Vec<_> = both.into_iter().filter(|server| self.url(*server).is_some()).collect();
-        if named.is_empty() { both.into() } else { named }
-    }
 }

@@ -1,7 +1,7 @@
 //! `scatterctl certs`: a certificate authority (CA) stored in a directory.
 
+use crate::error::{Exit, Failure};
 use crate::output::{Output, talk};
-use crate::{Exit, Failure};
 use clap::{Args, Subcommand};
 use scatter_tls::issue::{self, Authority};
 use scatter_tls::{Program, Summary};

@@ -1,8 +1,8 @@
 //! Client credentials and trusted root CAs. Tokens are never passed as arguments, which other users could see.
 
 use crate::address::Address;
+use crate::error::{Exit, Failure};
 use crate::output::talk;
-use crate::{Exit, Failure};
 use clap::Args;
 use scatter_tls::{FileError, is_open_to_all};
 use serde::{Deserialize, Serialize};
@@ -71,7 +71,7 @@ fn read_secret(path: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 /// Parses a bare token, or an `Authorization` header as stored for curl.
-pub(super) fn token_in(text: &[u8], origin: &str) -> Result<String, Failure> {
+pub(crate) fn token_in(text: &[u8], origin: &str) -> Result<String, Failure> {
     let text = std::str::from_utf8(text).unwrap_or_default().trim_start_matches('\u{feff}').trim();
     let token = text.strip_prefix("Authorization: Bearer ").unwrap_or(text);
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -82,7 +82,7 @@ pub(super) fn token_in(text: &[u8], origin: &str) -> Result<String, Failure> {
 
 /// The credentials that `login` has saved, keyed by server URL.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Logins(pub(super) BTreeMap<String, Proof>);
+pub(crate) struct Logins(pub(crate) BTreeMap<String, Proof>);
 
 impl Logins {
     fn folder() -> Option<PathBuf> {
@@ -90,7 +90,7 @@ impl Logins {
         Some(config.or_else(|| Some(Path::new(&variable("HOME")?).join(".config")))?.join("scatter"))
     }
 
-    pub(super) fn read() -> Result<Self, Failure> {
+    pub(crate) fn read() -> Result<Self, Failure> {
         let Some(path) = Self::folder().map(|folder| folder.join("logins.json")).filter(|path| path.exists()) else {
             return Ok(Self::default());
         };
@@ -98,7 +98,7 @@ impl Logins {
         Ok(serde_json::from_slice(&read_secret(&path)?).map_err(damaged)?)
     }
 
-    pub(super) fn write(&self) -> Result<PathBuf, Failure> {
+    pub(crate) fn write(&self) -> Result<PathBuf, Failure> {
         let folder = Self::folder()
             .ok_or_else(|| Failure::new(Exit::Usage, "$HOME is not set, so the login cannot be saved"))?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;

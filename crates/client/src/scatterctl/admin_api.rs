@@ -1,0 +1,52 @@
+//! Helpers for sending requests to the admin server and reading its JSON replies.
+
+use crate::error::Failure;
+use crate::output::cell;
+use crate::remote::{Remote, encoded};
+use crate::server::Effect;
+use reqwest::RequestBuilder;
+use serde_json::Value;
+
+/// Sends a read-only request to the admin server. The JSON reply must contain the field `member`.
+pub(crate) async fn ask(remote: &Remote, request: RequestBuilder, member: &str) -> Result<Value, Failure> {
+    document(remote, request, Effect::Reads, member).await
+}
+
+/// Sends an admin operation to the admin server. The JSON reply must contain the field `member`.
+pub(crate) async fn order(remote: &Remote, request: RequestBuilder, member: &str) -> Result<Value, Failure> {
+    document(remote, request, Effect::Writes, member).await
+}
+
+async fn document(remote: &Remote, request: RequestBuilder, effect: Effect, member: &str) -> Result<Value, Failure> {
+    let answer = remote.send(request, effect).await?;
+    let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    // An unrelated server may also reply with JSON.
+    if document.get(member).is_none() {
+        return Err(remote.foreign(answer.status, &answer.headers, effect));
+    }
+    Ok(document)
+}
+
+pub(crate) fn list<'v>(value: &'v Value, name: &str) -> &'v [Value] {
+    value[name].as_array().map_or(&[], Vec::as_slice)
+}
+
+pub(crate) fn range(range: &Value) -> String {
+    if range["start"] == range["end"] {
+        return "the whole ring".into();
+    }
+    format!("{}..{}", cell(&range["start"]), cell(&range["end"]))
+}
+
+/// Copies the field `name` from a dry run's plan into the request, so that the request fails if the group has changed.
+pub(crate) fn for_version(mut body: Value, plan: &Value, name: &str) -> Value {
+    // An older admin server omits the field.
+    if let Some(version) = plan.get(name) {
+        body[name] = version.clone();
+    }
+    body
+}
+
+pub(crate) fn group_path(group: &str, what: &str) -> String {
+    format!("/v1/groups/{}/{what}", encoded(group.as_bytes()))
+}

@@ -1,0 +1,74 @@
+//! Builds the HTTP clients from the global options and environment variables.
+
+use crate::address::Address;
+use crate::credentials::Credentials;
+use crate::duration::duration;
+use crate::error::{Exit, Failure};
+use crate::remote::Remote;
+use crate::server::Server;
+use clap::Args;
+use std::time::Duration;
+
+/// The global options for connecting to servers.
+#[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct Connections {
+    /// Gateway or node for data commands [default: $SCATTER_GATEWAY or http://127.0.0.1:8080]
+    #[arg(long, value_name = "URL", global = true)]
+    gateway: Option<String>,
+    /// Admin server for cluster commands [default: $SCATTER_ADMIN or http://127.0.0.1:8081]
+    #[arg(long, value_name = "URL", global = true)]
+    admin: Option<String>,
+    /// Request timeout, such as 500ms, 5s or 2m [default: 5s, or 90s for admin operations]
+    #[arg(long, value_name = "TIME", value_parser = duration, global = true)]
+    timeout: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) credentials: Credentials,
+}
+
+impl Connections {
+    pub(crate) fn gateway(&self) -> Result<Remote, Failure> {
+        self.remote(Server::Gateway)
+    }
+
+    pub(crate) fn admin(&self) -> Result<Remote, Failure> {
+        self.remote(Server::Admin)
+    }
+
+    /// Returns an admin client with default timeouts, and the value of `--timeout`. Commands that poll apply that value
+    /// to the whole command.
+    pub(crate) fn admin_for_long(&self) -> Result<(Remote, Option<Duration>), Failure> {
+        let each = Self { timeout: None, ..self.clone() };
+        Ok((each.admin()?, self.timeout))
+    }
+
+    /// Returns the start of a suggested command that uses the same admin server.
+    pub(crate) fn same_admin(&self) -> String {
+        self.admin.as_ref().map_or_else(|| "scatterctl".to_owned(), |url| format!("scatterctl --admin {url}"))
+    }
+
+    /// Returns a server's URL if a flag or an environment variable sets it.
+    pub(crate) fn url(&self, server: Server) -> Option<String> {
+        let flag = if server == Server::Gateway { &self.gateway } else { &self.admin };
+        flag.clone().or_else(|| std::env::var(server.variable()).ok())
+    }
+
+    pub(crate) fn address(&self, server: Server) -> Result<Address, Failure> {
+        let default = if server == Server::Gateway { "http://127.0.0.1:8080" } else { "http://127.0.0.1:8081" };
+        Address::parse(self.url(server).as_deref().unwrap_or(default)).map_err(|text| Failure::new(Exit::Usage, text))
+    }
+
+    fn remote(&self, server: Server) -> Result<Remote, Failure> {
+        let address = self.address(server)?;
+        let proof = self.credentials.for_server(&address)?;
+        Remote::new(server, address, &proof, self.timeout)
+    }
+
+    /// Returns the explicitly configured servers, or both if neither is configured. This keeps a token for a configured
+    /// server from being sent to an unknown listener on a default port.
+    pub(crate) fn named_servers(&self) -> Vec<Server> {
+        let both = [Server::Gateway, Server::Admin];
+        let named: Vec<_> = both.into_iter().filter(|server| self.url(*server).is_some()).collect();
+        if named.is_empty() { both.into() } else { named }
+    }
+}
