@@ -10,12 +10,12 @@ pub(crate) fn is_control(character: char) -> bool {
 
 /// Escapes all control characters, so that the text stays on one line.
 pub(crate) fn inline(text: &str) -> String {
-    replace(text, &[], |control| control.escape_default().to_string())
+    replace(text, &[])
 }
 
 /// Escapes control characters other than line feeds and tabs.
 pub(crate) fn multiline(text: &str) -> String {
-    replace(text, &['\n', '\t'], |control| control.escape_default().to_string())
+    replace(text, &['\n', '\t'])
 }
 
 /// Escapes control characters in serialized JSON without changing its value. The serializer escapes only the characters
@@ -24,14 +24,14 @@ pub(crate) fn json(text: &str) -> Cow<'_, str> {
     if text.is_ascii() && !text.contains('\x7f') {
         return text.into();
     }
-    replace(text, &['\n'], |control| format!("\\u{:04x}", u32::from(control))).into()
+    scatter_auth::escape_controls(text, &['\n']).into()
 }
 
-fn replace(text: &str, kept: &[char], escape: fn(char) -> String) -> String {
+fn replace(text: &str, kept: &[char]) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         if is_control(character) && !kept.contains(&character) {
-            escaped.push_str(&escape(character));
+            escaped.extend(character.escape_default());
         } else {
             escaped.push(character);
         }
