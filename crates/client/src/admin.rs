@@ -1,11 +1,11 @@
 //! The admin operations of [`Client`]: membership changes, splits, merges, drains and recovery.
 
 use crate::client::Client;
-use crate::drive::{Aim, Drive, Place};
 use crate::error::{AdminError, Reason};
 use crate::reshape::{MembersOptions, ReshapeOptions, shift};
+use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::shared::NO_FORWARDING;
-use crate::work::OrderWork;
+use crate::work::AdminWork;
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ring::Position;
 use scatter_core::types::{GroupId, NodeId, RangeVersion};
@@ -23,7 +23,7 @@ impl Client {
         options: MembersOptions,
     ) -> Result<String, AdminError> {
         let MembersOptions { version, dry_run, timeout } = options;
-        self.order(group, AdminRequest::ChangeMembers { group, add, remove, version, dry_run }, timeout).await
+        self.send_to_leader(group, AdminRequest::ChangeMembers { group, add, remove, version, dry_run }, timeout).await
     }
 
     /// Transfers a group's leadership to `to`, or to a member that the leader chooses. Returns the leader's JSON reply.
@@ -34,7 +34,7 @@ impl Client {
         dry_run: bool,
         timeout: Option<Duration>,
     ) -> Result<String, AdminError> {
-        self.order(group, AdminRequest::TransferLeader { group, to, dry_run }, timeout).await
+        self.send_to_leader(group, AdminRequest::TransferLeader { group, to, dry_run }, timeout).await
     }
 
     /// Splits a group at `at`, or in the middle of its data. The upper part of the range moves to a new group. Returns
@@ -45,16 +45,16 @@ impl Client {
         at: Option<Position>,
         options: ReshapeOptions,
     ) -> Result<String, AdminError> {
-        let at = at.map(bounded).transpose()?;
+        let at = at.map(to_boundary).transpose()?;
         let ReshapeOptions { range_version, dry_run, timeout } = options;
-        self.order(group, AdminRequest::Split { group, at, range_version, dry_run }, timeout).await
+        self.send_to_leader(group, AdminRequest::Split { group, at, range_version, dry_run }, timeout).await
     }
 
     /// Merges the neighbour on `side` into `group`. Returns the leader's JSON reply.
     pub async fn merge(&self, group: GroupId, side: Side, options: ReshapeOptions) -> Result<String, AdminError> {
         let ReshapeOptions { range_version, dry_run, timeout } = options;
         let request = AdminRequest::TakeOver { group, from: side, boundary: None, range_version, dry_run };
-        self.order(group, request, timeout).await
+        self.send_to_leader(group, request, timeout).await
     }
 
     /// Like [`Client::merge`], but only if the neighbour is `loser` with range version `loser_version`.
@@ -70,7 +70,7 @@ impl Client {
     ) -> Result<String, AdminError> {
         let ReshapeOptions { range_version, timeout, .. } = options;
         let request = AdminRequest::MergeWith { group, from: side, range_version, loser, loser_version };
-        self.order(group, request, timeout).await
+        self.send_to_leader(group, request, timeout).await
     }
 
     /// Moves the boundary between a group and its neighbour on `side` to `boundary`. The group grows if `boundary` is
@@ -93,11 +93,11 @@ impl Client {
         let request = AdminRequest::TakeOver {
             group: shift.gainer,
             from: shift.from,
-            boundary: Some(bounded(boundary)?),
+            boundary: Some(to_boundary(boundary)?),
             range_version: options.range_version.map(|_| shift.range_version),
             dry_run: options.dry_run,
         };
-        self.order(shift.gainer, request, options.timeout).await
+        self.send_to_leader(shift.gainer, request, options.timeout).await
     }
 
     /// Refreshes the cached descriptors of a group and its neighbours.
@@ -108,23 +108,25 @@ impl Client {
             known.leader.into_iter().chain(members).collect::<Vec<_>>()
         });
         for node in members.iter().flatten() {
-            let told = self.shared.describe_node(*node).await;
-            if told.is_ok_and(|told| told.descriptors.iter().any(|descriptor| descriptor.group == group)) {
+            let description = self.shared.describe_node(*node).await;
+            if description
+                .is_ok_and(|description| description.descriptors.iter().any(|descriptor| descriptor.group == group))
+            {
                 return;
             }
         }
         self.survey(timeout.unwrap_or(self.shared.config.timeout) / 2).await;
     }
 
-    async fn order(
+    async fn send_to_leader(
         &self,
         group: GroupId,
         request: AdminRequest,
         timeout: Option<Duration>,
     ) -> Result<String, AdminError> {
-        let work = OrderWork::new(request);
+        let work = AdminWork::new(request);
         let deadline = self.deadline(timeout);
-        Ok(Drive::new(&self.shared, Place::Group(group), Aim::Leader, deadline, work)
+        Ok(RetryLoop::new(&self.shared, RoutingKey::Group(group), ReplicaChoice::Leader, deadline, work)
             .traced(self.trace.as_ref())
             .run()
             .await?)
@@ -132,18 +134,18 @@ impl Client {
 
     /// Returns a node's status as a JSON document.
     pub async fn node_status(&self, node: NodeId, timeout: Option<Duration>) -> Result<String, AdminError> {
-        self.ask_node(node, AdminRequest::Status, timeout).await
+        self.send_to_node(node, AdminRequest::Status, timeout).await
     }
 
     /// Starts or cancels draining a node. Returns the node's JSON reply without waiting for the drain to finish.
     pub async fn drain(&self, node: NodeId, on: bool, timeout: Option<Duration>) -> Result<String, AdminError> {
-        self.ask_node(node, AdminRequest::Drain { on }, timeout).await
+        self.send_to_node(node, AdminRequest::Drain { on }, timeout).await
     }
 
     /// Drains a node until its next restart. The node's status must have a `version` field, because older nodes close
     /// the connection on this request.
     pub async fn drain_until_restart(&self, node: NodeId, timeout: Option<Duration>) -> Result<String, AdminError> {
-        self.ask_node(node, AdminRequest::DrainUntilRestart, timeout).await
+        self.send_to_node(node, AdminRequest::DrainUntilRestart, timeout).await
     }
 
     /// Recovers a group that has permanently lost its majority. The `survivors` continue as a new group, coordinated by
@@ -159,7 +161,7 @@ impl Client {
         survivors: Vec<NodeId>,
         timeout: Option<Duration>,
     ) -> Result<String, AdminError> {
-        self.ask_node(base, AdminRequest::Recover { group, survivors }, timeout).await
+        self.send_to_node(base, AdminRequest::Recover { group, survivors }, timeout).await
     }
 
     /// Like [`Client::recover`], but `order` also carries other nodes' knowledge of the group and the ring. The node's
@@ -171,7 +173,7 @@ impl Client {
         order: RecoveryOrder,
         timeout: Option<Duration>,
     ) -> Result<String, AdminError> {
-        self.ask_node(base, AdminRequest::RecoverBeside { group, order }, timeout).await
+        self.send_to_node(base, AdminRequest::RecoverBeside { group, order }, timeout).await
     }
 
     /// Fences the nodes in `condemned` before an unsafe recovery: `node` permanently ignores their messages.
@@ -181,11 +183,11 @@ impl Client {
         condemned: Vec<NodeId>,
         timeout: Option<Duration>,
     ) -> Result<String, AdminError> {
-        self.ask_node(node, AdminRequest::Condemn { nodes: condemned }, timeout).await
+        self.send_to_node(node, AdminRequest::Condemn { nodes: condemned }, timeout).await
     }
 
     /// Sends an admin request to one node, without retries. All such requests are safe for the caller to retry.
-    async fn ask_node(
+    async fn send_to_node(
         &self,
         node: NodeId,
         request: AdminRequest,
@@ -199,15 +201,17 @@ impl Client {
         };
         let ask = async {
             let unreached = |text: String| AdminError::Refused { reason: Reason::Unreachable(text) };
-            let link = self.shared.nodes.connect(node).await.map_err(|error| unreached(error.to_string()))?;
+            let connection = self.shared.nodes.connect(node).await.map_err(|error| unreached(error.to_string()))?;
             sent.store(true, Ordering::Relaxed);
             let body = ClientBody::Administer { request };
-            match link.request(body, u32::MAX, NO_FORWARDING).await {
+            match connection.request(body, u32::MAX, NO_FORWARDING).await {
                 Ok(ReplyBody::Administered { json }) => Ok(json),
                 Ok(ReplyBody::Refused { refusal: Refusal::Unknown, .. }) => {
-                    Err(AdminError::Unknown { reason: refusal_of(Refusal::Unknown) })
+                    Err(AdminError::Unknown { reason: rejection_reason(Refusal::Unknown) })
                 }
-                Ok(ReplyBody::Refused { refusal, .. }) => Err(AdminError::Refused { reason: refusal_of(refusal) }),
+                Ok(ReplyBody::Refused { refusal, .. }) => {
+                    Err(AdminError::Refused { reason: rejection_reason(refusal) })
+                }
                 Ok(other) => {
                     Err(failed(Reason::Unavailable(format!("node {node} sent an unexpected reply: {other:?}"))))
                 }
@@ -221,7 +225,7 @@ impl Client {
 }
 
 /// Converts the rejection of a node-level admin request to a [`Reason`].
-fn refusal_of(refusal: Refusal) -> Reason {
+fn rejection_reason(refusal: Refusal) -> Reason {
     match refusal {
         Refusal::Unavailable { text } => Reason::Unavailable(text),
         Refusal::Malformed { text } => Reason::Malformed(text),
@@ -234,7 +238,7 @@ fn refusal_of(refusal: Refusal) -> Reason {
 }
 
 /// Validates the length of a position.
-fn bounded(position: Position) -> Result<Boundary, AdminError> {
+fn to_boundary(position: Position) -> Result<Boundary, AdminError> {
     let text = || format!("a position must have at most {MAX_BOUNDARY_BYTES} bytes");
     Boundary::new(position).ok_or_else(|| AdminError::Refused { reason: Reason::Malformed(text()) })
 }

@@ -18,8 +18,9 @@ use tokio::sync::watch;
 /// The maximum number of cached groups. Groups with a superseded range are evicted first, then random groups. An
 /// evicted group is rediscovered on demand.
 pub const MAX_GROUPS: usize = routing::MAX_CLIENT_ROUTES;
-/// Random eviction frees an extra `1 / ROOM` of the capacity, so that not every insertion triggers an eviction.
-const ROOM: usize = 16;
+/// Random eviction frees an extra `1 / EVICTION_DIVISOR` of the capacity, so that not every insertion triggers an
+/// eviction.
+const EVICTION_DIVISOR: usize = 16;
 
 /// An immutable snapshot of the routing cache.
 #[derive(Clone, Default, Debug)]
@@ -68,30 +69,30 @@ impl RingView {
         self.groups.values().flat_map(|descriptor| &descriptor.configuration.members)
     }
 
-    /// Merges `heard` with the cached descriptor of its group. Returns `None` if nothing would change.
-    fn merged(&self, heard: &Descriptor) -> Option<Descriptor> {
-        match self.groups.get(&heard.group) {
-            Some(known) => routing::merged(known, heard),
-            None => Some(heard.clone()),
+    /// Merges `incoming` with the cached descriptor of its group. Returns `None` if nothing would change.
+    fn merged(&self, incoming: &Descriptor) -> Option<Descriptor> {
+        match self.groups.get(&incoming.group) {
+            Some(known) => routing::merged(known, incoming),
+            None => Some(incoming.clone()),
         }
     }
 
-    /// Evicts groups until at most `most` remain. The groups in `keep` are evicted last.
-    fn make_room(&mut self, most: usize, keep: &BTreeSet<GroupId>) {
-        if self.groups.len() <= most {
+    /// Evicts groups until at most `capacity` remain. The groups in `keep` are evicted last.
+    fn evict(&mut self, capacity: usize, keep: &BTreeSet<GroupId>) {
+        if self.groups.len() <= capacity {
             return;
         }
         let standing: BTreeSet<GroupId> =
             routing::standing(self.groups.values().cloned()).iter().map(|route| route.group).collect();
         self.groups.retain(|group, _| standing.contains(group) || keep.contains(group));
-        let excess = self.groups.len().saturating_sub(most);
+        let excess = self.groups.len().saturating_sub(capacity);
         if excess > 0 {
-            let spared: Vec<GroupId> = self.groups.keys().filter(|group| !keep.contains(group)).copied().collect();
-            for group in spared.choose_multiple(&mut rand::rng(), excess + most / ROOM) {
+            let evictable: Vec<GroupId> = self.groups.keys().filter(|group| !keep.contains(group)).copied().collect();
+            for group in evictable.choose_multiple(&mut rand::rng(), excess + capacity / EVICTION_DIVISOR) {
                 self.groups.remove(group);
             }
         }
-        while self.groups.len() > most {
+        while self.groups.len() > capacity {
             self.groups.pop_last();
         }
     }
@@ -109,13 +110,13 @@ pub struct RingCache {
     writer: Mutex<()>,
     changes: watch::Sender<u64>,
     /// The maximum number of cached groups.
-    most: usize,
+    capacity: usize,
 }
 
 impl Default for RingCache {
     fn default() -> Self {
         let (view, writer) = (ArcSwap::default(), Mutex::new(()));
-        Self { view, writer, changes: watch::Sender::new(0), most: MAX_GROUPS }
+        Self { view, writer, changes: watch::Sender::new(0), capacity: MAX_GROUPS }
     }
 }
 
@@ -126,21 +127,21 @@ impl RingCache {
     }
 
     /// Merges descriptors into the cache. Returns true if anything changed.
-    pub fn learn<'a>(&self, heard: impl IntoIterator<Item = &'a Descriptor> + Clone) -> bool {
+    pub fn learn<'a>(&self, incoming: impl IntoIterator<Item = &'a Descriptor> + Clone) -> bool {
         let view = self.view.load();
-        if heard.clone().into_iter().all(|descriptor| view.merged(descriptor).is_none()) {
+        if incoming.clone().into_iter().all(|descriptor| view.merged(descriptor).is_none()) {
             return false;
         }
         drop(view);
         let mut keep = BTreeSet::new();
         self.change(|view| {
-            for descriptor in heard {
+            for descriptor in incoming {
                 if let Some(merged) = view.merged(descriptor) {
                     keep.insert(merged.group);
                     view.groups.insert(merged.group, Arc::new(merged));
                 }
             }
-            view.make_room(self.most, &keep);
+            view.evict(self.capacity, &keep);
         });
         true
     }
@@ -179,17 +180,18 @@ impl RingCache {
         });
     }
 
-    /// Evicts leaderless routes that shadow the range of `led`, unless the leader of `led` lists them in `known_there`.
+    /// Evicts leaderless routes that shadow the range of `led`, unless the leader of `led` lists them in
+    /// `known_to_leader`.
     ///
     /// Such routes may belong to permanently lost groups, whose range versions a later unsafe recovery did not know. A
     /// live group that is evicted by mistake is rediscovered.
-    pub(crate) fn uncover(&self, led: GroupId, known_there: &[Descriptor]) {
+    pub(crate) fn evict_shadowing_routes(&self, led: GroupId, known_to_leader: &[Descriptor]) {
         let view = Arc::clone(&self.view.load());
         let is_hidden =
             |led: &&Arc<Descriptor>| view.owner(&led.range.start).is_none_or(|owner| owner.group != led.group);
         let Some(led) = view.groups.get(&led).filter(is_hidden) else { return };
         for route in view.routes.iter().filter(|route| route.leader.is_none() && route.range.overlaps(&led.range)) {
-            if known_there.iter().all(|known| known.group != route.group) {
+            if known_to_leader.iter().all(|known| known.group != route.group) {
                 self.forget(route.group);
             }
         }
@@ -281,21 +283,21 @@ mod tests {
     }
 
     #[test]
-    fn claims_that_nobody_leads_or_knows_give_way_to_a_group_that_is_led() {
+    fn evicts_leaderless_route_that_shadows_live_group() {
         let cache = RingCache::default();
         let (led, lost) = (descriptor(1, (0, 0), 1_001), descriptor(2, (50, 100), 1_002));
         cache.learn([&lost, &led]);
-        cache.uncover(led.group, &[]);
+        cache.evict_shadowing_routes(led.group, &[]);
         assert_eq!(owner(&cache, 50), Some(2), "a group with a leader is kept");
         cache.distrust_leader(lost.group, NodeId(1), lost.ballot);
-        cache.uncover(led.group, std::slice::from_ref(&lost));
+        cache.evict_shadowing_routes(led.group, std::slice::from_ref(&lost));
         assert_eq!(owner(&cache, 50), Some(2), "a group that the leader knows is kept");
-        cache.uncover(led.group, &[]);
+        cache.evict_shadowing_routes(led.group, &[]);
         assert_eq!((owner(&cache, 0), owner(&cache, 50)), (Some(1), Some(1)));
     }
 
     #[test]
-    fn arcs_wrap_and_gaps_stay_gaps() {
+    fn ranges_wrap_and_gaps_have_no_owner() {
         let cache = RingCache::default();
         cache.learn(&[descriptor(1, (200, 50), 1), descriptor(2, (50, 100), 1)]);
         assert_eq!(owner(&cache, 250), Some(1));
@@ -308,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_displaces_the_parent_even_when_its_old_self_is_heard_again() {
+    fn stale_parent_does_not_override_split() {
         let cache = RingCache::default();
         let whole = descriptor(1, (0, 0), 1);
         cache.learn(std::slice::from_ref(&whole));
@@ -322,15 +324,15 @@ mod tests {
     }
 
     #[test]
-    fn each_part_is_taken_by_its_own_version() {
+    fn merges_each_field_by_its_own_version() {
         let cache = RingCache::default();
         cache.learn(&[descriptor(1, (0, 0), 5)]);
-        let mut heard = descriptor(1, (0, 100), 4);
-        heard.configuration.version = ConfigurationVersion(2);
-        heard.configuration.members.pop();
-        heard.leader = Some(NodeId(2));
-        heard.ballot = ballot(3);
-        assert!(cache.learn(&[heard]));
+        let mut incoming = descriptor(1, (0, 100), 4);
+        incoming.configuration.version = ConfigurationVersion(2);
+        incoming.configuration.members.pop();
+        incoming.leader = Some(NodeId(2));
+        incoming.ballot = ballot(3);
+        assert!(cache.learn(&[incoming]));
         let view = cache.view();
         let known = view.group(GroupId(1)).expect("the group is known");
         assert_eq!(known.range_version, RangeVersion(5));
@@ -340,12 +342,12 @@ mod tests {
     }
 
     #[test]
-    fn a_lower_ballot_is_no_news_and_a_distrusted_leader_is_forgotten() {
+    fn ignores_lower_ballot_and_clears_distrusted_leader() {
         let cache = RingCache::default();
-        let mut heard = descriptor(1, (0, 0), 1);
-        heard.ballot = ballot(4);
-        cache.learn(std::slice::from_ref(&heard));
-        let mut older = heard.clone();
+        let mut incoming = descriptor(1, (0, 0), 1);
+        incoming.ballot = ballot(4);
+        cache.learn(std::slice::from_ref(&incoming));
+        let mut older = incoming.clone();
         older.ballot = ballot(3);
         older.leader = Some(NodeId(3));
         assert!(!cache.learn(&[older]));
@@ -354,11 +356,11 @@ mod tests {
         assert_eq!(cache.view().group(GroupId(1)).and_then(|known| known.leader), Some(NodeId(1)));
         cache.distrust_leader(GroupId(1), NodeId(1), ballot(4));
         assert_eq!(cache.view().group(GroupId(1)).and_then(|known| known.leader), None);
-        assert!(cache.learn(&[heard]), "a descriptor with the same ballot restores the leader");
+        assert!(cache.learn(&[incoming]), "a descriptor with the same ballot restores the leader");
     }
 
     #[test]
-    fn a_promise_that_came_to_nothing_does_not_hide_the_leader() {
+    fn failed_candidate_does_not_hide_leader() {
         let cache = RingCache::default();
         let leader = |cache: &RingCache| cache.view().group(GroupId(1)).and_then(|known| known.leader);
         cache.learn(&[descriptor(1, (0, 0), 1)]);
@@ -380,8 +382,8 @@ mod tests {
     }
 
     #[test]
-    fn a_full_cache_goes_on_learning() {
-        let cache = RingCache { most: 32, ..RingCache::default() };
+    fn full_cache_accepts_new_groups() {
+        let cache = RingCache { capacity: 32, ..RingCache::default() };
         // Repeated splits fill the cache.
         for byte in 0..32_u8 {
             cache.learn(&[descriptor(u64::from(byte) + 1, (byte * 2, 0), u64::from(byte) + 1)]);
@@ -404,7 +406,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn changes_are_told() {
+    async fn notifies_subscribers_of_changes() {
         let cache = RingCache::default();
         let mut changes = cache.changes();
         assert!(!changes.has_changed().expect("the sender is alive"));
@@ -419,11 +421,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_heard_no_position_has_two_owners_and_the_newest_claim_stands(
-            heard in prop::collection::vec((1_u64..6, 0_u8..8, 0_u8..8, 1_u64..5), 1..12),
+        fn routes_are_disjoint_and_include_newest_range(
+            incoming in prop::collection::vec((1_u64..6, 0_u8..8, 0_u8..8, 1_u64..5), 1..12),
         ) {
             let cache = RingCache::default();
-            for (group, start, end, version) in heard {
+            for (group, start, end, version) in incoming {
                 cache.learn(&[descriptor(group, (start, end), version)]);
             }
             let view = cache.view();

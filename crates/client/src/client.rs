@@ -2,14 +2,14 @@
 
 use crate::cache::RingView;
 use crate::config::ClientConfig;
-use crate::drive::{Aim, Drive, Place};
 use crate::error::{ReadError, Reason, StartError, WriteError};
-use crate::limits::Admitted;
+use crate::limits::InFlightPermit;
 use crate::metrics::ClientMetrics;
 use crate::requests::{
     BatchWritten, Deleted, ReadOptions, ReadReply, WriteOptions, WriteReply, Written, first_key, put,
 };
-use crate::search::keep_fresh;
+use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
+use crate::search::refresh_periodically;
 use crate::shared::Shared;
 use crate::trace::Trace;
 use crate::work::{ReadWork, WriteWork};
@@ -30,7 +30,7 @@ pub(crate) const SHED_RETRY_AFTER: Duration = Duration::from_millis(100);
 const MIN_SHARED_WAIT: Duration = Duration::from_millis(500);
 
 /// The interval between discovery attempts in [`Client::ready`].
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const DISCOVERY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A client of one cluster. Clones share the connections, the routing cache and the client ID.
 #[derive(Clone, Debug)]
@@ -66,19 +66,19 @@ impl Client {
             return Err(StartError::Settings("a client needs at least one lane and one request in flight"));
         }
         let shared = Arc::new(Shared::new(config, tls));
-        tokio::spawn(keep_fresh(Arc::downgrade(&shared), shared.config.refresh));
+        tokio::spawn(refresh_periodically(Arc::downgrade(&shared), shared.config.refresh));
         Ok(Self { shared, trace: None, member_reads: true })
     }
 
     /// Registers the node that embeds this client. Requests to that node then bypass the network.
     pub fn register_local(&self, node: std::sync::Arc<dyn scatter_wire::LocalNode>) {
-        let link = scatter_wire::Connection::local(node);
+        let connection = scatter_wire::Connection::local(node);
         // Discovery has already started, so this may replace a TCP connection to the same node.
-        self.shared.nodes.prefer(&link);
+        self.shared.nodes.prefer(&connection);
         // Make discovery query the local node. It may be the only source of routes, and its advertised address may be
         // reachable only from other hosts.
-        let identity = link.identity();
-        self.shared.nodes.vouched(identity.node, &identity.peer_address);
+        let identity = connection.identity();
+        self.shared.nodes.learn_advertised_address(identity.node, &identity.peer_address);
     }
 
     /// Returns a clone for one traced request. The clone sends the trace context to nodes and records each attempt in
@@ -103,30 +103,30 @@ impl Client {
 
     /// Waits until at least one route is known, for at most `limit`.
     pub async fn ready(&self, limit: Duration) -> Result<(), StartError> {
-        let mut news = self.shared.cache.changes();
+        let mut route_changes = self.shared.cache.changes();
         let known = async {
             while self.shared.cache.view().routes().is_empty() {
                 self.shared.search_ring();
                 // A search times out without notification, so restart it periodically.
-                drop(tokio::time::timeout(ASK_AGAIN, news.changed()).await);
+                drop(tokio::time::timeout(DISCOVERY_INTERVAL, route_changes.changed()).await);
             }
         };
         let seed = self.shared.config.seeds.first().map_or("", String::as_str);
         let mut last = format!("{seed} has not answered yet");
         // Query the first seed concurrently, to have an error message ready at the timeout.
-        let asked = async {
+        let probe = async {
             loop {
                 last = match self.shared.describe_address(seed).await {
                     Ok(_) => format!("{seed} responds but knows no group"),
                     Err(error) => error.to_string(),
                 };
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(DISCOVERY_INTERVAL).await;
             }
         };
         tokio::select! {
             biased;
             () = known => return Ok(()),
-            () = asked => {}
+            () = probe => {}
             () = tokio::time::sleep(limit) => {}
         }
         Err(StartError::NoRing { waited: limit, last })
@@ -134,12 +134,12 @@ impl Client {
 
     /// Reads a key. Concurrent linearizable reads of one large value share a request.
     pub async fn get(&self, key: &Key, options: ReadOptions) -> Result<ReadReply, ReadError> {
-        let _admitted = self.admit_read()?;
+        let _permit = self.admit_read()?;
         let (deadline, is_large) = (self.deadline(options.timeout), self.shared.shared_reads.is_large(key));
         let reply = if is_large && options.consistency == Consistency::Linearizable {
             Box::pin(self.get_shared(key, deadline)).await?
         } else {
-            self.get_alone(key, options.consistency, deadline).await?
+            self.get_unshared(key, options.consistency, deadline).await?
         };
         self.shared.shared_reads.note_size(key, is_large, &reply);
         Ok(reply)
@@ -149,16 +149,21 @@ impl Client {
     pub(crate) async fn get_shared(&self, key: &Key, deadline: Instant) -> Result<ReadReply, ReadError> {
         // Keep half of the time for an unshared request, which also yields a specific error if the read fails.
         let max_wait = deadline.saturating_duration_since(Instant::now()) / 2;
-        let request = async { Box::pin(self.get_alone(key, Consistency::Linearizable, deadline)).await };
+        let request = async { Box::pin(self.get_unshared(key, Consistency::Linearizable, deadline)).await };
         if max_wait < MIN_SHARED_WAIT {
             return request.await;
         }
         self.shared.shared_reads.read(key, max_wait, request).await
     }
 
-    async fn get_alone(&self, key: &Key, consistency: Consistency, deadline: Instant) -> Result<ReadReply, ReadError> {
+    async fn get_unshared(
+        &self,
+        key: &Key,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<ReadReply, ReadError> {
         let work = ReadWork { key: key.clone(), consistency };
-        let reply = Drive::new(&self.shared, Place::Key(key), Aim::of(consistency), deadline, work)
+        let reply = RetryLoop::new(&self.shared, RoutingKey::Key(key), ReplicaChoice::of(consistency), deadline, work)
             .or_member(self.member_reads)
             .traced(self.trace.as_ref())
             .run()
@@ -209,17 +214,17 @@ impl Client {
             shared.metrics.shed.add();
             WriteError::NotApplied { reason: Reason::Overloaded { retry_after: SHED_RETRY_AFTER } }
         };
-        let _admitted = shared.in_flight.admit().ok_or_else(overloaded)?;
+        let _permit = shared.in_flight.admit().ok_or_else(overloaded)?;
         let deadline = self.deadline(timeout);
-        let _room = match large_bytes(&operation) {
+        let _window_permit = match large_bytes(&operation) {
             Some(bytes) => {
                 let group = shared.cache.view().owner(&key.position()).map(|route| route.group);
                 // A write that is sent just before its deadline would end with an unknown outcome.
                 let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
                 // Writes that wait for one slow group must not exhaust the client's limit on requests in flight.
-                let max_wait = if shared.in_flight.is_crowded() { Duration::ZERO } else { max_wait };
-                let room = tokio::time::timeout(max_wait, shared.write_windows.reserve(group, bytes));
-                room.await.map_err(|_| overloaded())?
+                let max_wait = if shared.in_flight.is_half_full() { Duration::ZERO } else { max_wait };
+                let permit = tokio::time::timeout(max_wait, shared.write_windows.reserve(group, bytes));
+                permit.await.map_err(|_| overloaded())?
             }
             None => None,
         };
@@ -228,8 +233,10 @@ impl Client {
             None => tokio::time::timeout_at(deadline, shared.lanes.open()).await.map_err(|_| overloaded())?,
         };
         let work = WriteWork::new(operation, idempotency, lane);
-        let result =
-            Drive::new(shared, Place::Key(&key), Aim::Leader, deadline, work).traced(self.trace.as_ref()).run().await;
+        let result = RetryLoop::new(shared, RoutingKey::Key(&key), ReplicaChoice::Leader, deadline, work)
+            .traced(self.trace.as_ref())
+            .run()
+            .await;
         result.map_err(|failure| {
             let error = WriteError::from(failure);
             if matches!(error, WriteError::Unknown { .. }) {
@@ -292,7 +299,7 @@ impl Client {
     }
 
     /// Counts a read and admits it, unless the limit on requests in flight is reached.
-    pub(crate) fn admit_read(&self) -> Result<Admitted, ReadError> {
+    pub(crate) fn admit_read(&self) -> Result<InFlightPermit, ReadError> {
         self.shared.metrics.reads.add();
         self.shared.in_flight.admit().ok_or_else(|| {
             self.shared.metrics.shed.add();

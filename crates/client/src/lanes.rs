@@ -41,7 +41,7 @@ impl Lanes {
     }
 
     /// Records the revision from a reply.
-    pub(crate) fn heard(&self, version: Version) {
+    pub(crate) fn observe_revision(&self, version: Version) {
         // Load first, to avoid a contended write when the revision is not newer.
         if version.0 > self.stamp.load(Ordering::Relaxed) {
             self.stamp.fetch_max(version.0, Ordering::Relaxed);
@@ -62,13 +62,13 @@ impl Lanes {
 
     fn open_with(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> OpenLane {
         let mut lane = self.free.lock().pop().expect("each permit has a free lane");
-        lane.sequence = next(lane.sequence);
+        lane.sequence = next_sequence(lane.sequence);
         let stamp = Version(self.stamp.load(Ordering::Relaxed));
         OpenLane { lanes: Arc::clone(self), lane, stamp, _permit: permit }
     }
 
     /// Returns true if at least half of the lanes are in use.
-    pub(crate) fn are_crowded(&self) -> bool {
+    pub(crate) fn is_half_full(&self) -> bool {
         self.in_use() * 2 >= self.count as usize
     }
 
@@ -81,7 +81,7 @@ impl Lanes {
 ///
 /// With a plain counter, a process that is restored or cloned from a memory snapshot would reuse sequence numbers. The
 /// group would then treat a new write as a retry and return the old outcome.
-fn next(last: u64) -> u64 {
+fn next_sequence(last: u64) -> u64 {
     let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     last.saturating_add(1).max(u64::try_from(time.as_nanos()).unwrap_or_default())
 }
@@ -104,7 +104,7 @@ impl OpenLane {
     /// Switches to a new sequence number and the revision that the group requested. The write must not have been
     /// applied. The revision may be lower than one seen from another group, because the groups' clocks differ.
     pub(crate) fn renew(&mut self, stamp: Version) {
-        self.lane.sequence = next(self.lane.sequence);
+        self.lane.sequence = next_sequence(self.lane.sequence);
         self.stamp = stamp;
     }
 }
@@ -122,7 +122,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[tokio::test]
-    async fn a_lane_is_held_by_one_operation_and_its_sequence_rises() {
+    async fn lane_is_exclusive_and_sequence_increases() {
         let lanes = Arc::new(Lanes::new(ClientId(1), 2));
         let (first, second) = (lanes.open().await, lanes.open().await);
         assert_ne!(first.lane_use().lane, second.lane_use().lane);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_put_back_with_its_memory_names_its_operations_anew() {
+    async fn restored_process_does_not_reuse_sequences() {
         let before = Arc::new(Lanes::new(ClientId(1), 1));
         drop(before.open().await);
         let copy = Lanes { free: Mutex::new(before.free.lock().clone()), ..Lanes::new(ClientId(1), 1) };
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_lane_use_repeats_under_concurrency() {
+    async fn concurrent_writes_get_unique_sequences() {
         let lanes = Arc::new(Lanes::new(ClientId(1), 3));
         let tasks: Vec<_> = (0..200)
             .map(|_| {
@@ -171,13 +171,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_stamp_is_what_was_heard_before_the_first_attempt() {
+    async fn revision_is_fixed_at_first_attempt() {
         let lanes = Arc::new(Lanes::new(ClientId(1), 1));
-        lanes.heard(Version(5));
-        lanes.heard(Version(3));
+        lanes.observe_revision(Version(5));
+        lanes.observe_revision(Version(3));
         let mut open = lanes.open().await;
         assert_eq!(open.lane_use().stamp, Version(5));
-        lanes.heard(Version(9));
+        lanes.observe_revision(Version(9));
         assert_eq!(open.lane_use().stamp, Version(5), "a retry carries the same revision");
         let before = open.lane_use().sequence;
         open.renew(Version(4));

@@ -29,7 +29,7 @@
 //! # Internals
 //!
 //! * [`cache`] holds the known groups and their leaders.
-//! * `drive` runs the retry loop of each request, and `work` defines the types of request.
+//! * `retry` runs the retry loop of each request, and `work` defines the types of request.
 //! * `search` finds a group's leader when a reply is late, and `walk` finds the owner of an uncached position.
 //! * `lanes` deduplicates retries, and [`attempts`] decides whether a failed write may have been applied.
 
@@ -37,7 +37,6 @@ mod admin;
 pub mod cache;
 mod client;
 mod config;
-mod drive;
 mod error;
 mod lanes;
 mod limits;
@@ -47,6 +46,7 @@ mod read_router;
 mod read_routing;
 mod requests;
 pub mod reshape;
+mod retry;
 mod scan;
 mod search;
 mod shared;

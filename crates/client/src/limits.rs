@@ -18,46 +18,46 @@ const RETRY_COST: i64 = 1000;
 /// The tokens that one successful request adds to the budget, which allows one retry per ten successes.
 const SUCCESS_GAIN: i64 = 100;
 /// The capacity of the budget, which allows a burst of 1,000 retries.
-const MOST_SAVED: i64 = 1_000_000;
+const MAX_TOKENS: i64 = 1_000_000;
 
 /// After this time without a leader, a group is assumed not to elect one soon.
-const LEADERLESS_FOR_LONG: Duration = Duration::from_secs(3);
+const LEADERLESS_THRESHOLD: Duration = Duration::from_secs(3);
 /// A group's record expires after this time without a failed request, because the group may have had a leader
 /// meanwhile. The value must exceed the seconds that an attempt to reach a dead node takes.
-const MISSED_LAST: Duration = Duration::from_secs(10);
+const LEADERLESS_EXPIRY: Duration = Duration::from_secs(10);
 /// The maximum number of leaderless groups that are tracked.
-const MOST_LEADERLESS: usize = 4096;
+const MAX_LEADERLESS: usize = 4096;
 
 /// The groups for which requests find no leader, with the times of the first and the latest failure.
 #[derive(Default, Debug)]
-pub(crate) struct Leaderless {
+pub(crate) struct LeaderlessGroups {
     groups: Mutex<HashMap<GroupId, (Instant, Instant)>>,
     /// True if `groups` is not empty.
     any: AtomicBool,
 }
 
-impl Leaderless {
-    /// Records that a request found no leader. Returns true if the group has had none for [`LEADERLESS_FOR_LONG`].
-    pub(crate) fn note(&self, group: GroupId) -> bool {
+impl LeaderlessGroups {
+    /// Records that a request found no leader. Returns true if the group has had none for [`LEADERLESS_THRESHOLD`].
+    pub(crate) fn record_no_leader(&self, group: GroupId) -> bool {
         let now = Instant::now();
         let mut groups = self.groups.lock();
         self.any.store(true, Ordering::Relaxed);
-        if groups.len() >= MOST_LEADERLESS {
-            groups.retain(|_, (_, last)| now - *last < MISSED_LAST);
-            if groups.len() >= MOST_LEADERLESS {
+        if groups.len() >= MAX_LEADERLESS {
+            groups.retain(|_, (_, last)| now - *last < LEADERLESS_EXPIRY);
+            if groups.len() >= MAX_LEADERLESS {
                 groups.clear();
             }
         }
         let (since, last) = groups.entry(group).or_insert((now, now));
-        if now - *last >= MISSED_LAST {
+        if now - *last >= LEADERLESS_EXPIRY {
             *since = now;
         }
         *last = now;
-        now - *since >= LEADERLESS_FOR_LONG
+        now - *since >= LEADERLESS_THRESHOLD
     }
 
     /// Records that the group's leader replied.
-    pub(crate) fn led(&self, group: GroupId) {
+    pub(crate) fn record_leader_reply(&self, group: GroupId) {
         // The map is almost always empty, so check the flag to avoid the lock.
         if self.any.load(Ordering::Relaxed) {
             let mut groups = self.groups.lock();
@@ -71,21 +71,21 @@ impl Leaderless {
 #[derive(Debug)]
 pub(crate) struct InFlight {
     now: AtomicUsize,
-    most: usize,
+    limit: usize,
 }
 
 impl InFlight {
-    pub(crate) fn new(most: usize) -> Self {
-        Self { now: AtomicUsize::new(0), most }
+    pub(crate) fn new(limit: usize) -> Self {
+        Self { now: AtomicUsize::new(0), limit }
     }
 
     /// Admits a request, or returns `None` at the limit.
-    pub(crate) fn admit(self: &Arc<Self>) -> Option<Admitted> {
-        if self.now.fetch_add(1, Ordering::Relaxed) >= self.most {
+    pub(crate) fn admit(self: &Arc<Self>) -> Option<InFlightPermit> {
+        if self.now.fetch_add(1, Ordering::Relaxed) >= self.limit {
             self.now.fetch_sub(1, Ordering::Relaxed);
             return None;
         }
-        Some(Admitted(Arc::clone(self)))
+        Some(InFlightPermit(Arc::clone(self)))
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -93,16 +93,16 @@ impl InFlight {
     }
 
     /// Returns true if the count has reached half of the limit.
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.count() * 2 >= self.most
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.count() * 2 >= self.limit
     }
 }
 
 /// A guard that counts one request as in flight.
 #[derive(Debug)]
-pub(crate) struct Admitted(Arc<InFlight>);
+pub(crate) struct InFlightPermit(Arc<InFlight>);
 
-impl Drop for Admitted {
+impl Drop for InFlightPermit {
     fn drop(&mut self) {
         self.0.now.fetch_sub(1, Ordering::Relaxed);
     }
@@ -114,7 +114,7 @@ pub(crate) struct RetryBudget(AtomicI64);
 
 impl Default for RetryBudget {
     fn default() -> Self {
-        Self(AtomicI64::new(MOST_SAVED))
+        Self(AtomicI64::new(MAX_TOKENS))
     }
 }
 
@@ -131,7 +131,7 @@ impl RetryBudget {
     /// Adds the tokens for a successful request.
     pub(crate) fn earn(&self) {
         // The bucket is usually full, and then no atomic write is needed.
-        if self.0.load(Ordering::Relaxed) < MOST_SAVED {
+        if self.0.load(Ordering::Relaxed) < MAX_TOKENS {
             self.0.fetch_add(SUCCESS_GAIN, Ordering::Relaxed);
         }
     }
@@ -139,9 +139,9 @@ impl RetryBudget {
 
 /// Returns an exponential backoff, with jitter between 50% and 100% of the full delay.
 pub(crate) fn backoff(attempt: u32) -> Duration {
-    const FIRST_MICROS: u64 = 5_000;
-    const LONGEST_MICROS: u64 = 200_000;
-    let whole = FIRST_MICROS.saturating_mul(1 << attempt.min(10)).min(LONGEST_MICROS);
+    const INITIAL_MICROS: u64 = 5_000;
+    const MAX_MICROS: u64 = 200_000;
+    let whole = INITIAL_MICROS.saturating_mul(1 << attempt.min(10)).min(MAX_MICROS);
     Duration::from_micros(rand::random_range(whole / 2..=whole))
 }
 
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_are_admitted_than_allowed() {
+    fn admission_respects_limit() {
         let limit = Arc::new(InFlight::new(2));
         let first = limit.admit().expect("below the limit");
         let _second = limit.admit().expect("below the limit");
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn retries_end_when_nothing_succeeds_and_return_when_something_does() {
+    fn retry_budget_drains_and_refills() {
         let budget = RetryBudget::default();
         let spent = (0..5000).filter(|_| budget.spend()).count();
         assert_eq!(spent, 1000);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_grow_and_stay_bounded() {
+    fn backoff_grows_and_is_bounded() {
         for attempt in 0..40 {
             let pause = backoff(attempt);
             assert!(pause <= Duration::from_millis(200));

@@ -1,7 +1,8 @@
 //! The addresses of nodes and the open connections to them.
 //!
 //! A node is identified by its ID. Addresses are only hints, and the handshake reveals which node actually answers. An
-//! address that reached the wrong node is skipped for [`FOREIGN_FOR`], or until the expected node advertises it itself.
+//! address that reached the wrong node is skipped for [`WRONG_ADDRESS_EXPIRY`], or until the expected node advertises
+//! it itself.
 
 use arc_swap::ArcSwap;
 use futures::StreamExt as _;
@@ -24,37 +25,37 @@ const MAX_NODES: usize = 1 << 16;
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// How long an address is skipped after it reached the wrong node.
-const FOREIGN_FOR: Duration = Duration::from_secs(5);
+const WRONG_ADDRESS_EXPIRY: Duration = Duration::from_secs(5);
 
 /// How long the whole cluster must be unreachable before the client accepts a new cluster at the same seeds.
-const GIVEN_UP_AFTER: Duration = Duration::from_secs(10);
+const CLUSTER_SWITCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The address book and the connections of a client.
 #[derive(Debug)]
 pub(crate) struct Nodes {
     pool: Pool,
-    book: Mutex<Book>,
+    book: Mutex<AddressBook>,
     /// Connections, keyed by the node ID from the handshake.
-    links: ArcSwap<HashMap<NodeId, Connection>>,
+    connections: ArcSwap<HashMap<NodeId, Connection>>,
 }
 
 #[derive(Default, Debug)]
-struct Book {
+struct AddressBook {
     /// The addresses of each node, in order of preference.
     addresses: BTreeMap<NodeId, Vec<Arc<str>>>,
     /// The time at which an address reached the wrong node, keyed by the expected node and the address.
-    foreign: HashMap<(NodeId, Arc<str>), Instant>,
+    wrong_addresses: HashMap<(NodeId, Arc<str>), Instant>,
     /// The first cluster ID that any node reported.
     cluster: Option<ClusterId>,
     /// The time of the last contact with a node of the cluster.
-    met: Option<Instant>,
+    last_contact: Option<Instant>,
     /// Nodes that have confirmed the cluster ID after their handshake, which may have preceded the bootstrap.
-    born: HashSet<NodeId>,
+    confirmed: HashSet<NodeId>,
 }
 
 /// The reason why a node could not be reached or queried.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Unreached {
+pub(crate) enum NodeError {
     #[error("no address is known for node {0}")]
     NoAddress(NodeId),
     #[error("{address} belongs to node {found}, not {wanted}")]
@@ -67,21 +68,21 @@ pub(crate) enum Unreached {
 
 impl Nodes {
     pub(crate) fn new(options: ConnectionOptions) -> Self {
-        Self { pool: Pool::new(options), book: Mutex::default(), links: ArcSwap::default() }
+        Self { pool: Pool::new(options), book: Mutex::default(), connections: ArcSwap::default() }
     }
 
     /// Returns the cached connection to a node without waiting. The connection may have closed, in which case calls on
     /// it fail.
     pub(crate) fn existing(&self, node: NodeId) -> Option<Connection> {
-        self.links.load().get(&node).cloned()
+        self.connections.load().get(&node).cloned()
     }
 
     /// Returns the connection to a node, and connects first if necessary.
-    pub(crate) async fn connect(&self, node: NodeId) -> Result<Connection, Unreached> {
-        if let Some(link) = self.existing(node).filter(|link| !link.is_closed()) {
-            return Ok(link);
+    pub(crate) async fn connect(&self, node: NodeId) -> Result<Connection, NodeError> {
+        if let Some(connection) = self.existing(node).filter(|connection| !connection.is_closed()) {
+            return Ok(connection);
         }
-        let mut last = Unreached::NoAddress(node);
+        let mut last = NodeError::NoAddress(node);
         let mut addresses = self.addresses(node).into_iter();
         let mut attempts = FuturesUnordered::new();
         loop {
@@ -96,11 +97,11 @@ impl Nodes {
                 else => return Err(last),
             };
             match result {
-                Ok(link) if link.identity().node == node => return Ok(link),
-                Ok(link) => {
-                    let found = link.identity().node;
-                    self.note_foreign(node, &address);
-                    last = Unreached::WrongNode { address: address.to_string(), found, wanted: node };
+                Ok(connection) if connection.identity().node == node => return Ok(connection),
+                Ok(connection) => {
+                    let found = connection.identity().node;
+                    self.record_wrong_address(node, &address);
+                    last = NodeError::WrongNode { address: address.to_string(), found, wanted: node };
                 }
                 Err(error) => last = error,
             }
@@ -108,35 +109,36 @@ impl Nodes {
     }
 
     /// Returns a connection to the node at `address`, whatever its ID.
-    pub(crate) async fn connect_to(&self, address: &str) -> Result<Connection, Unreached> {
-        let link = self.pool.connection(address).await.map_err(|error| Unreached::Failed(error.to_string()))?;
-        let identity = link.identity();
+    pub(crate) async fn connect_to(&self, address: &str) -> Result<Connection, NodeError> {
+        let connection = self.pool.connection(address).await.map_err(|error| NodeError::Failed(error.to_string()))?;
+        let identity = connection.identity();
         if !self.book.lock().same_cluster(identity.cluster) {
-            return Err(Unreached::WrongCluster { address: address.to_owned() });
+            return Err(NodeError::WrongCluster { address: address.to_owned() });
         }
         let mut book = self.book.lock();
         book.add(identity.node, &identity.peer_address);
         // Prefer the address that just worked to the advertised address, which may be unreachable from here.
         book.add(identity.node, address);
-        book.foreign.remove(&(identity.node, Arc::from(address)));
-        book.born.remove(&identity.node);
+        book.wrong_addresses.remove(&(identity.node, Arc::from(address)));
+        book.confirmed.remove(&identity.node);
         drop(book);
-        self.register(&link);
-        Ok(link)
+        self.register(&connection);
+        Ok(connection)
     }
 
-    /// Forgets the cluster and its nodes if none was reachable for [`GIVEN_UP_AFTER`]. Returns true if so.
+    /// Forgets the cluster and its nodes if none was reachable for [`CLUSTER_SWITCH_TIMEOUT`]. Returns true if so.
     pub(crate) fn leave_cluster(&self) -> bool {
-        let links = self.links.load();
-        links.keys().for_each(|node| self.drop_closed(*node));
+        let connections = self.connections.load();
+        connections.keys().for_each(|node| self.drop_closed(*node));
         let mut book = self.book.lock();
-        let alone = book.met.is_none_or(|met| met.elapsed() >= GIVEN_UP_AFTER);
+        let is_isolated = book.last_contact.is_none_or(|last_contact| last_contact.elapsed() >= CLUSTER_SWITCH_TIMEOUT);
         // Ignore nodes that are waiting to bootstrap: they have no cluster ID and may form a different cluster.
-        let belongs =
-            |(node, link): (&NodeId, &Connection)| link.identity().cluster.is_some() || book.born.contains(node);
-        let leaves = alone && !self.links.load().iter().any(belongs);
+        let belongs = |(node, connection): (&NodeId, &Connection)| {
+            connection.identity().cluster.is_some() || book.confirmed.contains(node)
+        };
+        let leaves = is_isolated && !self.connections.load().iter().any(belongs);
         if leaves {
-            *book = Book::default();
+            *book = AddressBook::default();
         }
         leaves
     }
@@ -146,15 +148,15 @@ impl Nodes {
     pub(crate) fn confirm(&self, node: NodeId, cluster: Option<ClusterId>) -> bool {
         let mut book = self.book.lock();
         let same = book.same_cluster(cluster);
-        if same && cluster.is_some() && book.born.len() < MAX_NODES {
-            book.born.insert(node);
+        if same && cluster.is_some() && book.confirmed.len() < MAX_NODES {
+            book.confirmed.insert(node);
         }
         drop(book);
         if !same {
-            self.links.rcu(|links| {
-                let mut links = HashMap::clone(links);
-                links.remove(&node);
-                links
+            self.connections.rcu(|connections| {
+                let mut connections = HashMap::clone(connections);
+                connections.remove(&node);
+                connections
             });
         }
         same
@@ -166,31 +168,32 @@ impl Nodes {
     }
 
     /// Records an address that another node reported for `node`.
-    pub(crate) fn heard(&self, node: NodeId, address: &str) {
-        self.book.lock().heard(node, address);
+    pub(crate) fn learn_address(&self, node: NodeId, address: &str) {
+        self.book.lock().learn_address(node, address);
     }
 
     /// Records an address that `node` itself advertises, even if the address recently reached the wrong node.
-    pub(crate) fn vouched(&self, node: NodeId, address: &str) {
+    pub(crate) fn learn_advertised_address(&self, node: NodeId, address: &str) {
         let mut book = self.book.lock();
-        book.foreign.remove(&(node, Arc::from(address)));
-        book.heard(node, address);
+        book.wrong_addresses.remove(&(node, Arc::from(address)));
+        book.learn_address(node, address);
     }
 
     /// Removes the connection to `node` if it has closed.
     pub(crate) fn drop_closed(&self, node: NodeId) {
-        let closed = |links: &HashMap<NodeId, Connection>| links.get(&node).is_some_and(Connection::is_closed);
-        if !closed(&self.links.load()) {
+        let closed =
+            |connections: &HashMap<NodeId, Connection>| connections.get(&node).is_some_and(Connection::is_closed);
+        if !closed(&self.connections.load()) {
             return;
         }
         // The connection was open until recently, which counts as contact with the cluster.
-        self.book.lock().met = Some(Instant::now());
-        self.links.rcu(|links| {
-            let mut links = HashMap::clone(links);
-            if closed(&links) {
-                links.remove(&node);
+        self.book.lock().last_contact = Some(Instant::now());
+        self.connections.rcu(|connections| {
+            let mut connections = HashMap::clone(connections);
+            if closed(&connections) {
+                connections.remove(&node);
             }
-            links
+            connections
         });
     }
 
@@ -208,45 +211,51 @@ impl Nodes {
     pub(crate) fn addresses(&self, node: NodeId) -> Vec<Arc<str>> {
         let mut book = self.book.lock();
         let now = Instant::now();
-        book.foreign.retain(|_, since| now.saturating_duration_since(*since) < FOREIGN_FOR);
+        book.wrong_addresses.retain(|_, since| now.saturating_duration_since(*since) < WRONG_ADDRESS_EXPIRY);
         let addresses = book.addresses.get(&node).cloned().unwrap_or_default();
-        addresses.into_iter().filter(|address| !book.foreign.contains_key(&(node, Arc::clone(address)))).collect()
+        addresses
+            .into_iter()
+            .filter(|address| !book.wrong_addresses.contains_key(&(node, Arc::clone(address))))
+            .collect()
     }
 
-    fn note_foreign(&self, node: NodeId, address: &Arc<str>) {
+    fn record_wrong_address(&self, node: NodeId, address: &Arc<str>) {
         // A stale DNS record may have led to the other node: the next attempt must resolve the name again.
         self.pool.forget(address);
         let mut book = self.book.lock();
         if let Some(addresses) = book.addresses.get_mut(&node) {
             addresses.retain(|known| known != address);
         }
-        if book.foreign.len() < MAX_NODES {
-            book.foreign.insert((node, Arc::clone(address)), Instant::now());
+        if book.wrong_addresses.len() < MAX_NODES {
+            book.wrong_addresses.insert((node, Arc::clone(address)), Instant::now());
         }
     }
 
     /// Stores a connection, unless its node already has an open connection.
-    fn register(&self, link: &Connection) {
-        let node = link.identity().node;
-        self.links.rcu(|links| match links.get(&node) {
-            Some(known) if !known.is_closed() => Arc::clone(links),
-            Some(_) | None => with(links, link),
+    fn register(&self, connection: &Connection) {
+        let node = connection.identity().node;
+        self.connections.rcu(|connections| match connections.get(&node) {
+            Some(known) if !known.is_closed() => Arc::clone(connections),
+            Some(_) | None => with_connection(connections, connection),
         });
     }
 
     /// Stores a connection, replacing any other connection to its node.
-    pub(crate) fn prefer(&self, link: &Connection) {
-        self.links.rcu(|links| with(links, link));
+    pub(crate) fn prefer(&self, connection: &Connection) {
+        self.connections.rcu(|connections| with_connection(connections, connection));
     }
 }
 
-fn with(links: &HashMap<NodeId, Connection>, link: &Connection) -> Arc<HashMap<NodeId, Connection>> {
-    let mut links = links.clone();
-    links.insert(link.identity().node, link.clone());
-    Arc::new(links)
+fn with_connection(
+    connections: &HashMap<NodeId, Connection>,
+    connection: &Connection,
+) -> Arc<HashMap<NodeId, Connection>> {
+    let mut connections = connections.clone();
+    connections.insert(connection.identity().node, connection.clone());
+    Arc::new(connections)
 }
 
-impl Book {
+impl AddressBook {
     /// Inserts an address at the front of the node's list, or moves it there.
     fn add(&mut self, node: NodeId, address: &str) {
         if address.is_empty() || (self.addresses.len() >= MAX_NODES && !self.addresses.contains_key(&node)) {
@@ -261,7 +270,7 @@ impl Book {
     }
 
     /// Inserts a new address at the front of the node's list. A known address keeps its position.
-    fn heard(&mut self, node: NodeId, address: &str) {
+    fn learn_address(&mut self, node: NodeId, address: &str) {
         let known = self.addresses.get(&node).is_some_and(|known| known.iter().any(|known| **known == *address));
         if !known {
             self.add(node, address);
@@ -287,7 +296,7 @@ impl Book {
             (Some(_), None) => true,
         };
         if same && cluster.is_some() {
-            self.met = Some(Instant::now());
+            self.last_contact = Some(Instant::now());
         }
         same
     }
@@ -308,58 +317,58 @@ mod tests {
     }
 
     #[test]
-    fn another_cluster_is_taken_once_nobody_of_the_first_was_met_for_long() {
+    fn switches_cluster_only_after_timeout() {
         let nodes = nodes();
         let belongs = |cluster| nodes.book.lock().same_cluster(Some(ClusterId(cluster)));
         assert!(belongs(1) && !belongs(2));
         assert!(!nodes.leave_cluster(), "the nodes may just be restarting");
         assert!(!belongs(2));
-        nodes.book.lock().met = Instant::now().checked_sub(GIVEN_UP_AFTER);
+        nodes.book.lock().last_contact = Instant::now().checked_sub(CLUSTER_SWITCH_TIMEOUT);
         assert!(nodes.leave_cluster());
         assert!(belongs(2) && !belongs(1));
     }
 
     #[test]
-    fn new_addresses_go_first_known_ones_keep_their_place_failed_ones_go_last() {
+    fn orders_new_addresses_first_and_failed_last() {
         let nodes = nodes();
         for address in ["a:1", "b:1", "c:1"] {
-            nodes.heard(NodeId(1), address);
+            nodes.learn_address(NodeId(1), address);
         }
-        nodes.heard(NodeId(1), "a:1");
+        nodes.learn_address(NodeId(1), "a:1");
         assert_eq!(addresses(&nodes, 1), ["c:1", "b:1", "a:1"]);
         nodes.book.lock().demote(NodeId(1), &Arc::from("c:1"));
         assert_eq!(addresses(&nodes, 1), ["b:1", "a:1", "c:1"]);
         nodes.book.lock().add(NodeId(1), "c:1");
         assert_eq!(addresses(&nodes, 1), ["c:1", "b:1", "a:1"]);
         for address in ["d:1", "e:1", "f:1"] {
-            nodes.heard(NodeId(1), address);
+            nodes.learn_address(NodeId(1), address);
         }
         assert_eq!(addresses(&nodes, 1).len(), MAX_ADDRESSES);
     }
 
     #[test]
-    fn an_address_of_another_node_is_not_tried_until_vouched_for() {
+    fn skips_wrong_address_until_node_advertises_it() {
         let nodes = nodes();
-        nodes.heard(NodeId(1), "a:1");
-        nodes.note_foreign(NodeId(1), &Arc::from("a:1"));
-        nodes.heard(NodeId(1), "a:1");
+        nodes.learn_address(NodeId(1), "a:1");
+        nodes.record_wrong_address(NodeId(1), &Arc::from("a:1"));
+        nodes.learn_address(NodeId(1), "a:1");
         assert!(addresses(&nodes, 1).is_empty(), "another node's report does not restore the address");
-        nodes.vouched(NodeId(1), "a:1");
+        nodes.learn_advertised_address(NodeId(1), "a:1");
         assert_eq!(addresses(&nodes, 1), ["a:1"]);
     }
 
     #[tokio::test]
-    async fn a_node_without_an_address_is_not_reached() {
+    async fn node_without_address_is_unreachable() {
         let error = nodes().connect(NodeId(9)).await.expect_err("the node is unreachable");
-        assert_eq!(error, Unreached::NoAddress(NodeId(9)));
+        assert_eq!(error, NodeError::NoAddress(NodeId(9)));
     }
 
-    async fn greet(listener: &TcpListener) -> TcpStream {
-        greet_as(listener, Some(1)).await
+    async fn accept_handshake(listener: &TcpListener) -> TcpStream {
+        accept_handshake_as(listener, Some(1)).await
     }
 
     /// Accepts one connection and completes the handshake as node 1.
-    async fn greet_as(listener: &TcpListener, cluster: Option<u128>) -> TcpStream {
+    async fn accept_handshake_as(listener: &TcpListener, cluster: Option<u128>) -> TcpStream {
         let identity = Identity {
             cluster_name: String::new(),
             cluster: cluster.map(ClusterId),
@@ -378,16 +387,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cluster_is_not_left_as_soon_as_its_connections_break() {
+    async fn keeps_cluster_right_after_disconnect() {
         let (nodes, listener) = (nodes(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
         let address = listener.local_addr().expect("bound").to_string();
-        let (link, stream) = tokio::join!(nodes.connect_to(&address), greet(&listener));
-        let link = link.expect("connected");
-        let long_ago = || nodes.book.lock().met = Instant::now().checked_sub(GIVEN_UP_AFTER);
+        let (connection, stream) = tokio::join!(nodes.connect_to(&address), accept_handshake(&listener));
+        let connection = connection.expect("connected");
+        let long_ago = || nodes.book.lock().last_contact = Instant::now().checked_sub(CLUSTER_SWITCH_TIMEOUT);
         long_ago();
         assert!(!nodes.leave_cluster(), "a connection is open");
         drop(stream);
-        while !link.is_closed() {
+        while !connection.is_closed() {
             tokio::task::yield_now().await;
         }
         assert!(!nodes.leave_cluster(), "the connection closed only recently");
@@ -396,13 +405,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cluster_is_not_left_that_was_born_after_its_connections_were_made() {
+    async fn keeps_cluster_bootstrapped_after_connecting() {
         let (nodes, listener) = (nodes(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
         let address = listener.local_addr().expect("bound").to_string();
-        let (link, _stream) = tokio::join!(nodes.connect_to(&address), greet_as(&listener, None));
-        assert_eq!(link.expect("connected").identity().cluster, None);
+        let (connection, _stream) = tokio::join!(nodes.connect_to(&address), accept_handshake_as(&listener, None));
+        assert_eq!(connection.expect("connected").identity().cluster, None);
         assert!(nodes.confirm(NodeId(1), Some(ClusterId(1))));
-        nodes.book.lock().met = Instant::now().checked_sub(GIVEN_UP_AFTER);
+        nodes.book.lock().last_contact = Instant::now().checked_sub(CLUSTER_SWITCH_TIMEOUT);
         assert!(!nodes.leave_cluster(), "a connection is open");
     }
 
@@ -410,24 +419,24 @@ mod tests {
     async fn an_address_that_reached_the_wrong_node_is_dialled_again() {
         let (nodes, listener) = (nodes(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
         let address = listener.local_addr().expect("bound").to_string();
-        nodes.heard(NodeId(2), &address);
-        let (link, _stream) = tokio::join!(nodes.connect(NodeId(2)), greet(&listener));
-        assert!(matches!(link, Err(Unreached::WrongNode { .. })));
+        nodes.learn_address(NodeId(2), &address);
+        let (connection, _stream) = tokio::join!(nodes.connect(NodeId(2)), accept_handshake(&listener));
+        assert!(matches!(connection, Err(NodeError::WrongNode { .. })));
         assert!(nodes.pool.existing(&address).is_none());
-        assert!(nodes.existing(NodeId(1)).is_some_and(|link| !link.is_closed()));
+        assert!(nodes.existing(NodeId(1)).is_some_and(|connection| !connection.is_closed()));
     }
 
     #[tokio::test]
-    async fn a_silent_address_does_not_hold_up_the_next() {
+    async fn unresponsive_address_does_not_block_next() {
         let listeners = [TcpListener::bind("127.0.0.1:0").await, TcpListener::bind("127.0.0.1:0").await];
         let [silent, answering] = listeners.map(|listener| listener.expect("a free port"));
-        let patient = Duration::from_secs(600);
-        let nodes = Nodes::new(ConnectionOptions { connect_timeout: patient, ..ConnectionOptions::default() });
+        let long_timeout = Duration::from_secs(600);
+        let nodes = Nodes::new(ConnectionOptions { connect_timeout: long_timeout, ..ConnectionOptions::default() });
         for listener in [&answering, &silent] {
-            nodes.heard(NodeId(1), &listener.local_addr().expect("bound").to_string());
+            nodes.learn_address(NodeId(1), &listener.local_addr().expect("bound").to_string());
         }
-        let both = async { tokio::join!(nodes.connect(NodeId(1)), greet(&answering)) };
-        let (link, _stream) = tokio::time::timeout(Duration::from_secs(60), both).await.expect("no timeout");
-        assert_eq!(link.expect("connected").identity().node, NodeId(1));
+        let both = async { tokio::join!(nodes.connect(NodeId(1)), accept_handshake(&answering)) };
+        let (connection, _stream) = tokio::time::timeout(Duration::from_secs(60), both).await.expect("no timeout");
+        assert_eq!(connection.expect("connected").identity().node, NodeId(1));
     }
 }

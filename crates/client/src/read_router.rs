@@ -24,10 +24,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a group stays hot after the last reply that marked it.
-const HOT_FOR: Duration = Duration::from_secs(2);
+const HOT_DURATION: Duration = Duration::from_secs(2);
 
 /// How long a follower gets no reads after a rejection or timeout.
-const AVOID_FOR: Duration = Duration::from_secs(1);
+const AVOID_DURATION: Duration = Duration::from_secs(1);
 
 /// The number of reads that justify a separate frame. A frame's system calls cost a node far more than one read.
 const BATCH: usize = 16;
@@ -128,7 +128,7 @@ impl ReadRouter {
     pub(crate) fn on_reply(&mut self, node: NodeId, group: GroupId, source: ReadSource, now: Instant) {
         self.avoided.remove(&(node, None));
         if source.is_hot() {
-            insert_bounded(&mut self.hot, group, now + HOT_FOR);
+            insert_bounded(&mut self.hot, group, now + HOT_DURATION);
         }
         match source {
             _ if self.zone.is_none() => {}
@@ -143,9 +143,10 @@ impl ReadRouter {
         }
     }
 
-    /// Avoids a member for [`AVOID_FOR`]: in one group after a rejection, or in all groups (`None`) after a timeout.
+    /// Avoids a member for [`AVOID_DURATION`]: in one group after a rejection, or in all groups (`None`) after a
+    /// timeout.
     pub(crate) fn avoid(&mut self, node: NodeId, group: Option<GroupId>, now: Instant) {
-        insert_bounded(&mut self.avoided, (node, group), now + AVOID_FOR);
+        insert_bounded(&mut self.avoided, (node, group), now + AVOID_DURATION);
     }
 
     fn avoids(&self, node: NodeId, group: GroupId, now: Instant) -> bool {
@@ -154,7 +155,7 @@ impl ReadRouter {
 
     fn sweep(&mut self, now: Instant, rng: &mut impl Rng) {
         if self.sweep_at.is_none_or(|at| at <= now) {
-            self.sweep_at = Some(now + AVOID_FOR);
+            self.sweep_at = Some(now + AVOID_DURATION);
             self.preferred = rng.random();
             self.hot.retain(|_, until| now < *until);
             self.avoided.retain(|_, until| now < *until);
@@ -227,11 +228,11 @@ mod tests {
         assert_eq!(chosen(&mut router, now), [1]);
         router.on_reply(NodeId(1), GROUP, ReadSource::HotQuorum, now);
         assert_eq!(chosen(&mut router, now), [1, 2, 3, 4]);
-        let renewed = now + HOT_FOR / 2;
+        let renewed = now + HOT_DURATION / 2;
         router.on_reply(NodeId(1), GROUP, ReadSource::HotLease, renewed);
-        router.on_reply(NodeId(1), GROUP, ReadSource::Member, now + HOT_FOR);
-        assert_eq!(chosen(&mut router, now + HOT_FOR), [1, 2, 3, 4]);
-        assert_eq!(chosen(&mut router, renewed + HOT_FOR), [1]);
+        router.on_reply(NodeId(1), GROUP, ReadSource::Member, now + HOT_DURATION);
+        assert_eq!(chosen(&mut router, now + HOT_DURATION), [1, 2, 3, 4]);
+        assert_eq!(chosen(&mut router, renewed + HOT_DURATION), [1]);
         assert!(router.is_idle());
     }
 
@@ -297,7 +298,7 @@ mod tests {
         router.avoid(NodeId(4), None, now);
         router.avoid(NodeId(1), None, now);
         assert_eq!(chosen(&mut router, now), [1], "the leader is never avoided");
-        assert_eq!(chosen(&mut router, now + AVOID_FOR), [3, 4]);
+        assert_eq!(chosen(&mut router, now + AVOID_DURATION), [3, 4]);
     }
 
     #[test]

@@ -107,7 +107,7 @@ impl WriteReply {
     pub(crate) fn written(self) -> Result<Written, WriteError> {
         match self.outcome {
             Outcome::Written { version, created } => Ok(Written { version, created, served: self.served }),
-            other => Err(refused_outcome(other)),
+            other => Err(outcome_error(other)),
         }
     }
 
@@ -115,20 +115,20 @@ impl WriteReply {
         match self.outcome {
             Outcome::Deleted { version } => Ok(Deleted { version: Some(version), served: self.served }),
             Outcome::NotFound => Ok(Deleted { version: None, served: self.served }),
-            other => Err(refused_outcome(other)),
+            other => Err(outcome_error(other)),
         }
     }
 
     pub(crate) fn batch_written(self) -> Result<BatchWritten, WriteError> {
         match self.outcome {
             Outcome::BatchWritten { versions } => Ok(BatchWritten { versions, served: self.served }),
-            other => Err(refused_outcome(other)),
+            other => Err(outcome_error(other)),
         }
     }
 }
 
 /// Converts an unsuccessful outcome to an error.
-fn refused_outcome(outcome: Outcome) -> WriteError {
+fn outcome_error(outcome: Outcome) -> WriteError {
     match outcome {
         Outcome::ConditionFailed { index, current } => WriteError::ConditionFailed { index, current },
         Outcome::IdempotencyMismatch => WriteError::IdempotencyMismatch,

@@ -132,22 +132,22 @@ mod tests {
         Arc::clone(&cache.view())
     }
 
-    fn who(view: &RingView, boundary: u8, side: Side) -> Option<(u64, u64, Side)> {
+    fn planned(view: &RingView, boundary: u8, side: Side) -> Option<(u64, u64, Side)> {
         let shift = shift(view, GroupId(2), &position(boundary), side).ok()?;
         Some((shift.gainer.0, shift.loser.0, shift.from))
     }
 
     #[test]
-    fn beyond_its_range_a_group_gains_and_inside_it_loses() {
+    fn boundary_position_determines_target_and_source() {
         let view = view(&[(1, 0, 10), (2, 10, 20), (3, 20, 0)]);
-        assert_eq!(who(&view, 30, Side::Successor), Some((2, 3, Side::Successor)));
-        assert_eq!(who(&view, 15, Side::Successor), Some((3, 2, Side::Predecessor)));
-        assert_eq!(who(&view, 5, Side::Predecessor), Some((2, 1, Side::Predecessor)));
-        assert_eq!(who(&view, 15, Side::Predecessor), Some((1, 2, Side::Successor)));
+        assert_eq!(planned(&view, 30, Side::Successor), Some((2, 3, Side::Successor)));
+        assert_eq!(planned(&view, 15, Side::Successor), Some((3, 2, Side::Predecessor)));
+        assert_eq!(planned(&view, 5, Side::Predecessor), Some((2, 1, Side::Predecessor)));
+        assert_eq!(planned(&view, 15, Side::Predecessor), Some((1, 2, Side::Successor)));
     }
 
     #[test]
-    fn a_boundary_that_changes_nothing_or_leaves_nothing_is_refused() {
+    fn rejects_unchanged_or_out_of_range_boundary() {
         let view = view(&[(1, 0, 10), (2, 10, 20), (3, 20, 0)]);
         for (boundary, side) in [
             (20, Side::Successor),
@@ -159,22 +159,22 @@ mod tests {
             (30, Side::Predecessor),
             (0, Side::Predecessor),
         ] {
-            assert_eq!(who(&view, boundary, side), None, "{boundary} {side:?}");
+            assert_eq!(planned(&view, boundary, side), None, "{boundary} {side:?}");
         }
     }
 
     #[test]
-    fn of_two_groups_each_is_the_others_neighbour_twice() {
+    fn two_groups_are_neighbours_on_both_sides() {
         let view = view(&[(1, 50, 10), (2, 10, 50)]);
-        assert_eq!(who(&view, 60, Side::Successor), Some((2, 1, Side::Successor)));
-        assert_eq!(who(&view, 5, Side::Predecessor), Some((2, 1, Side::Predecessor)));
-        assert_eq!(who(&view, 20, Side::Predecessor), Some((1, 2, Side::Successor)));
+        assert_eq!(planned(&view, 60, Side::Successor), Some((2, 1, Side::Successor)));
+        assert_eq!(planned(&view, 5, Side::Predecessor), Some((2, 1, Side::Predecessor)));
+        assert_eq!(planned(&view, 20, Side::Predecessor), Some((1, 2, Side::Successor)));
     }
 
     #[test]
-    fn a_group_alone_has_no_boundary_to_move() {
+    fn single_group_has_no_boundary() {
         let view = view(&[(2, 0, 0)]);
-        assert_eq!(who(&view, 7, Side::Successor), None);
+        assert_eq!(planned(&view, 7, Side::Successor), None);
         assert!(shift(&view, GroupId(9), &position(7), Side::Successor).is_err());
     }
 }

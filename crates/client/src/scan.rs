@@ -2,10 +2,10 @@
 
 use crate::attempts::Certainty;
 use crate::client::Client;
-use crate::drive::{Aim, Drive, Place};
 use crate::error::ReadError;
 use crate::requests::Served;
-use crate::work::{Ended, Verdict, Work, odd_reply};
+use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
+use crate::work::{AttemptResult, NextStep, Work, unexpected_reply};
 use futures::Stream;
 use scatter_core::scan::{PageLimits, Rows, Scan};
 use scatter_wire::{ClientBody, Consistency, ReadPath, ReplyBody};
@@ -59,12 +59,13 @@ pub struct ScanInterrupted {
 impl Client {
     /// Reads the first page of a scan.
     pub async fn page(&self, scan: &Scan, options: ScanOptions) -> Result<PageReply, ReadError> {
-        let _admitted = self.admit_read()?;
+        let _permit = self.admit_read()?;
         let limits = PageLimits { rows: options.limit, keys_only: options.keys_only, ..PageLimits::default() };
         let work = PageWork { scan, limits, consistency: options.consistency };
-        let (edge, aim, deadline) = (scan.edge(), Aim::of(options.consistency), self.deadline(options.timeout));
-        let drive = Drive::new(&self.shared, Place::Position(&edge), aim, deadline, work);
-        Ok(drive.or_member(self.member_reads).traced(self.trace.as_ref()).run().await?)
+        let (edge, choice, deadline) =
+            (scan.edge(), ReplicaChoice::of(options.consistency), self.deadline(options.timeout));
+        let retry = RetryLoop::new(&self.shared, RoutingKey::Position(&edge), choice, deadline, work);
+        Ok(retry.or_member(self.member_reads).traced(self.trace.as_ref()).run().await?)
     }
 
     /// Returns a stream that reads the pages of a scan on demand. The stream continues across splits, merges and leader
@@ -118,14 +119,14 @@ impl Work for PageWork<'_> {
 
     fn sent(&mut self) {}
 
-    fn ended(&mut self, ended: Ended) -> Verdict<PageReply> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<PageReply> {
         match ended {
-            Ended::NotSent | Ended::Lost | Ended::Refused(_) => Verdict::Again,
-            Ended::Reply(ReplyBody::Page { page, group, epoch, path, staleness_ms }) => {
+            AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,
+            AttemptResult::Reply(ReplyBody::Page { page, group, epoch, path, staleness_ms }) => {
                 let (served, staleness) = (Served { group, epoch }, staleness_ms.map(Duration::from_millis));
-                Verdict::Done(PageReply { rows: page.rows, rest: page.rest, served, path: path.path(), staleness })
+                NextStep::Done(PageReply { rows: page.rows, rest: page.rest, served, path: path.path(), staleness })
             }
-            Ended::Reply(_) => Verdict::Failed(odd_reply(Certainty::NotApplied)),
+            AttemptResult::Reply(_) => NextStep::Failed(unexpected_reply(Certainty::NotApplied)),
         }
     }
 

@@ -18,13 +18,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The timeout of one search. A request that still needs the result starts another search.
-const SEARCH_FOR: Duration = Duration::from_secs(2);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum interval between two rounds of queries.
-const LONGEST_ROUND: Duration = Duration::from_millis(25);
+const MAX_ROUND_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The number of randomly chosen nodes or seeds that are queried per round.
-const SAMPLE: usize = 8;
+const SAMPLE_SIZE: usize = 8;
 
 /// The subject of a search. At most one search runs per topic.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -50,13 +50,13 @@ pub(crate) struct Searches {
 
 /// A guard that marks a search as running.
 #[derive(Debug)]
-pub(crate) struct Searching {
+pub(crate) struct SearchGuard {
     topics: Arc<Mutex<HashSet<Topic>>>,
     leaders: Arc<AtomicUsize>,
     topic: Topic,
 }
 
-impl Drop for Searching {
+impl Drop for SearchGuard {
     fn drop(&mut self) {
         self.topics.lock().remove(&self.topic);
         if matches!(self.topic, Topic::Group(_)) {
@@ -67,22 +67,22 @@ impl Drop for Searching {
 
 impl Searches {
     /// Returns true if any leader search is running. Takes no lock.
-    pub(crate) fn any_leader_in_doubt(&self) -> bool {
+    pub(crate) fn has_leader_search(&self) -> bool {
         self.leaders.load(Ordering::Relaxed) > 0
     }
 
-    pub(crate) fn begin_asking(&self, node: NodeId) -> Option<Searching> {
+    pub(crate) fn begin_describe(&self, node: NodeId) -> Option<SearchGuard> {
         self.begin(Topic::Node(node))
     }
 
-    fn begin(&self, topic: Topic) -> Option<Searching> {
+    fn begin(&self, topic: Topic) -> Option<SearchGuard> {
         if !self.topics.lock().insert(topic.clone()) {
             return None;
         }
         if matches!(topic, Topic::Group(_)) {
             self.leaders.fetch_add(1, Ordering::Relaxed);
         }
-        Some(Searching { topics: Arc::clone(&self.topics), leaders: Arc::clone(&self.leaders), topic })
+        Some(SearchGuard { topics: Arc::clone(&self.topics), leaders: Arc::clone(&self.leaders), topic })
     }
 }
 
@@ -113,17 +113,17 @@ impl Shared {
         let Some(goal) = Boundary::new(position.clone()).filter(|_| known) else { return self.search_ring() };
         let owner = self.cache.view().owner(position).map(|route| route.group);
         let topic = owner.map_or_else(|| Topic::Position(position.clone()), Topic::Range);
-        let Some(searching) = self.searches.begin(topic) else { return };
+        let Some(guard) = self.searches.begin(topic) else { return };
         self.metrics.walks.add();
         let shared = Arc::clone(self);
         tokio::spawn(async move {
-            let _searching = searching;
+            let _guard = guard;
             walk(&shared, &goal).await;
         });
     }
 
     /// Clears the cached leader and starts a leader search for every group that an unresponsive node leads.
-    fn doubt(self: &Arc<Self>, node: NodeId) {
+    fn distrust_node(self: &Arc<Self>, node: NodeId) {
         let view = Arc::clone(&self.cache.view());
         for route in view.routes().iter().filter(|route| route.leader == Some(node)) {
             self.cache.distrust_leader(route.group, node, route.ballot);
@@ -132,18 +132,18 @@ impl Shared {
     }
 
     fn begin_search(self: &Arc<Self>, topic: Topic, suspect: Option<Suspect>) {
-        let Some(searching) = self.searches.begin(topic.clone()) else { return };
+        let Some(guard) = self.searches.begin(topic.clone()) else { return };
         self.metrics.searches.add();
-        let search = Search { shared: Arc::clone(self), topic, suspect, settled: false };
+        let search = Search { shared: Arc::clone(self), topic, suspect, is_done: false };
         tokio::spawn(async move {
-            let _searching = searching;
+            let _guard = guard;
             search.run().await;
         });
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-enum Whom {
+enum Recipient {
     Node(NodeId),
     Address(Arc<str>),
 }
@@ -152,34 +152,35 @@ struct Search {
     shared: Arc<Shared>,
     topic: Topic,
     suspect: Option<Suspect>,
-    settled: bool,
+    is_done: bool,
 }
 
 impl Search {
     async fn run(mut self) {
-        let end = Instant::now() + SEARCH_FOR;
+        let end = Instant::now() + SEARCH_TIMEOUT;
         // Slow replies do not delay the next round. A node with an outstanding query is not queried again.
-        let mut asking: FuturesUnordered<BoxFuture<'static, (Whom, Option<Description>)>> = FuturesUnordered::new();
-        let mut waited_for = HashSet::new();
+        let mut queries: FuturesUnordered<BoxFuture<'static, (Recipient, Option<Description>)>> =
+            FuturesUnordered::new();
+        let mut outstanding = HashSet::new();
         for round in 0.. {
-            for whom in self.whom(round) {
-                if waited_for.insert(whom.clone()) {
-                    asking.push(Box::pin(ask(Arc::clone(&self.shared), whom)));
+            for recipient in self.recipients(round) {
+                if outstanding.insert(recipient.clone()) {
+                    queries.push(Box::pin(query(Arc::clone(&self.shared), recipient)));
                 }
             }
-            let pause = Duration::from_millis(5 << u32::min(round, 4)).min(LONGEST_ROUND);
+            let pause = Duration::from_millis(5 << u32::min(round, 4)).min(MAX_ROUND_INTERVAL);
             let round_ends = Instant::now() + pause;
-            while let Ok(answer) = tokio::time::timeout_at(round_ends, asking.next()).await {
-                let Some((whom, description)) = answer else {
+            while let Ok(answer) = tokio::time::timeout_at(round_ends, queries.next()).await {
+                let Some((recipient, description)) = answer else {
                     // All nodes have replied. Wait for the end of the round to avoid a busy loop.
                     tokio::time::sleep_until(round_ends).await;
                     break;
                 };
-                waited_for.remove(&whom);
+                outstanding.remove(&recipient);
                 if let Some(description) = description {
-                    self.heard(&description);
+                    self.on_description(&description);
                 }
-                if self.settled || self.found_leader() {
+                if self.is_done || self.found_leader() {
                     return;
                 }
             }
@@ -189,35 +190,35 @@ impl Search {
         }
     }
 
-    fn whom(&self, round: u32) -> Vec<Whom> {
+    fn recipients(&self, round: u32) -> Vec<Recipient> {
         let shared = &self.shared;
-        let mut whom: Vec<Whom> = Vec::new();
+        let mut recipient: Vec<Recipient> = Vec::new();
         if let Topic::Group(group) = self.topic
             && let Some(known) = shared.cache.view().group(group)
         {
-            whom.extend(known.configuration.members.iter().map(|member| Whom::Node(member.node)));
+            recipient.extend(known.configuration.members.iter().map(|member| Recipient::Node(member.node)));
         }
         // Also query other nodes, in case the cached members know no leader or have all been replaced.
-        if whom.is_empty() || round >= 4 {
-            whom.extend(sample(&shared.nodes.known()).into_iter().map(Whom::Node));
+        if recipient.is_empty() || round >= 4 {
+            recipient.extend(sample(&shared.nodes.known()).into_iter().map(Recipient::Node));
             let seeds: Vec<Arc<str>> = shared.config.seeds.iter().map(|seed| Arc::from(seed.as_str())).collect();
-            whom.extend(sample(&seeds).into_iter().map(Whom::Address));
+            recipient.extend(sample(&seeds).into_iter().map(Recipient::Address));
         }
-        whom
+        recipient
     }
 
     /// Checks whether a description, which is already cached, completes the search.
-    fn heard(&mut self, description: &Description) {
+    fn on_description(&mut self, description: &Description) {
         match self.topic {
             Topic::Group(group) => {
                 // If the suspect confirms that it leads, it was only slow and the search can stop.
                 let leads = |role| matches!(role, ReplicaRole::Leader);
                 let replica = description.node.replicas.iter().find(|replica| replica.group == group);
-                self.settled |= self.suspect.is_some_and(|suspect| suspect.node == description.node.node)
+                self.is_done |= self.suspect.is_some_and(|suspect| suspect.node == description.node.node)
                     && replica.is_some_and(|replica| leads(replica.role));
             }
-            Topic::Ring => self.settled |= !description.descriptors.is_empty(),
-            Topic::Node(_) | Topic::Position(_) | Topic::Range(_) => self.settled = true,
+            Topic::Ring => self.is_done |= !description.descriptors.is_empty(),
+            Topic::Node(_) | Topic::Position(_) | Topic::Range(_) => self.is_done = true,
         }
     }
 
@@ -230,30 +231,30 @@ impl Search {
     }
 }
 
-async fn ask(shared: Arc<Shared>, whom: Whom) -> (Whom, Option<Description>) {
-    let answer = match &whom {
-        Whom::Node(node) => shared.describe_node(*node).await,
-        Whom::Address(address) => shared.describe_address(address).await,
+async fn query(shared: Arc<Shared>, recipient: Recipient) -> (Recipient, Option<Description>) {
+    let answer = match &recipient {
+        Recipient::Node(node) => shared.describe_node(*node).await,
+        Recipient::Address(address) => shared.describe_address(address).await,
     };
     if let Err(error) = &answer {
-        tracing::debug!(?whom, %error, "describe request failed");
+        tracing::debug!(whom = ?recipient, %error, "describe request failed");
     }
-    (whom, answer.ok())
+    (recipient, answer.ok())
 }
 
 fn sample<T: Clone>(from: &[T]) -> Vec<T> {
-    from.choose_multiple(&mut rand::rng(), SAMPLE).cloned().collect()
+    from.choose_multiple(&mut rand::rng(), SAMPLE_SIZE).cloned().collect()
 }
 
 /// The refresh interval grows by its base value for each multiple of this many groups, because every reply lists all
 /// known groups.
-const GROUPS_AT_ONCE: usize = 256;
+const GROUPS_PER_INTERVAL: usize = 256;
 
 /// The maximum factor by which the refresh interval grows.
-const MOST_PATIENT: u32 = 8;
+const MAX_INTERVAL_FACTOR: u32 = 8;
 
 /// Periodically queries a few nodes to keep connections open and routes fresh. Returns when the client is dropped.
-pub(crate) async fn keep_fresh(client: Weak<Shared>, every: Duration) {
+pub(crate) async fn refresh_periodically(client: Weak<Shared>, interval: Duration) {
     loop {
         let groups = {
             let Some(shared) = client.upgrade() else { return };
@@ -261,20 +262,21 @@ pub(crate) async fn keep_fresh(client: Weak<Shared>, every: Duration) {
                 shared.search_ring();
             } else {
                 let nodes = sample(&shared.nodes.known());
-                let asks = nodes.into_iter().map(|node| ask(Arc::clone(&shared), Whom::Node(node)));
+                let asks = nodes.into_iter().map(|node| query(Arc::clone(&shared), Recipient::Node(node)));
                 let answers = futures::future::join_all(asks).await;
                 if answers.iter().all(|(_, answer)| answer.is_none()) {
                     shared.search_ring();
                 }
-                for (whom, answer) in answers {
-                    if let (Whom::Node(node), None) = (whom, answer) {
-                        shared.doubt(node);
+                for (recipient, answer) in answers {
+                    if let (Recipient::Node(node), None) = (recipient, answer) {
+                        shared.distrust_node(node);
                     }
                 }
             }
             shared.cache.view().routes().len()
         };
-        let rest = every * u32::try_from(1 + groups / GROUPS_AT_ONCE).unwrap_or(MOST_PATIENT).min(MOST_PATIENT);
-        tokio::time::sleep(rest.mul_f64(rand::random_range(0.75..1.25))).await;
+        let delay = interval
+            * u32::try_from(1 + groups / GROUPS_PER_INTERVAL).unwrap_or(MAX_INTERVAL_FACTOR).min(MAX_INTERVAL_FACTOR);
+        tokio::time::sleep(delay.mul_f64(rand::random_range(0.75..1.25))).await;
     }
 }

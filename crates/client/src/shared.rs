@@ -3,9 +3,9 @@
 use crate::cache::RingCache;
 use crate::config::ClientConfig;
 use crate::lanes::Lanes;
-use crate::limits::{InFlight, Leaderless, MAX_WAITING, RetryBudget};
+use crate::limits::{InFlight, LeaderlessGroups, MAX_WAITING, RetryBudget};
 use crate::metrics::ClientMetrics;
-use crate::nodes::{Nodes, Unreached};
+use crate::nodes::{NodeError, Nodes};
 use crate::read_routing::ReadRouting;
 use crate::search::Searches;
 use crate::shared_reads::SharedReads;
@@ -33,7 +33,7 @@ pub(crate) struct Shared {
     pub(crate) lanes: Arc<Lanes>,
     pub(crate) in_flight: Arc<InFlight>,
     pub(crate) waiting: Arc<InFlight>,
-    pub(crate) leaderless: Leaderless,
+    pub(crate) leaderless: LeaderlessGroups,
     pub(crate) budget: RetryBudget,
     pub(crate) metrics: Arc<ClientMetrics>,
     pub(crate) connections: Arc<ConnectionMetrics>,
@@ -62,7 +62,7 @@ impl Shared {
             lanes: Arc::new(Lanes::new(ClientId(rand::random()), config.lanes)),
             in_flight: Arc::new(InFlight::new(config.max_in_flight)),
             waiting: Arc::new(InFlight::new(MAX_WAITING)),
-            leaderless: Leaderless::default(),
+            leaderless: LeaderlessGroups::default(),
             budget: RetryBudget::default(),
             metrics: Arc::default(),
             connections,
@@ -77,71 +77,71 @@ impl Shared {
     /// Caches descriptors. Addresses are stored first, so that requests woken by the cache change can connect.
     pub(crate) fn learn(&self, descriptors: &[Descriptor]) {
         for member in descriptors.iter().flat_map(|descriptor| &descriptor.configuration.members) {
-            self.nodes.heard(member.node, &member.address);
+            self.nodes.learn_address(member.node, &member.address);
         }
         self.cache.learn(descriptors);
     }
 
     /// Caches the addresses, zones, routes and leaders in a node's description.
     pub(crate) fn learn_description(&self, description: &Description) {
-        self.nodes.vouched(description.node.node, &description.node.peer_address);
+        self.nodes.learn_advertised_address(description.node.node, &description.node.peer_address);
         for other in &description.nodes {
-            self.nodes.heard(other.node, &other.peer_address);
+            self.nodes.learn_address(other.node, &other.peer_address);
         }
         self.reads.learn_zones(description);
         self.learn(&description.descriptors);
         for replica in &description.node.replicas {
             if replica.role == ReplicaRole::Leader {
                 self.cache.leader_says(replica.group, description.node.node);
-                self.cache.uncover(replica.group, &description.descriptors);
+                self.cache.evict_shadowing_routes(replica.group, &description.descriptors);
             }
         }
     }
 
     /// Records the revision from a successful reply, and refreshes the group's route if the reply has a newer epoch.
     pub(crate) fn learn_epoch(self: &Arc<Self>, node: NodeId, group: GroupId, epoch: Epoch, stamp: Version) {
-        self.lanes.heard(stamp);
+        self.lanes.observe_revision(stamp);
         let view = self.cache.view();
         let stale = view
             .group(group)
             .is_none_or(|known| known.configuration.version < epoch.configuration || known.range_version < epoch.range);
         drop(view);
         if stale {
-            self.ask_again(node);
+            self.refresh_from(node);
         }
     }
 
     /// Fetches a node's description in the background, unless such a fetch is running.
-    fn ask_again(self: &Arc<Self>, node: NodeId) {
-        let Some(asking) = self.searches.begin_asking(node) else { return };
+    fn refresh_from(self: &Arc<Self>, node: NodeId) {
+        let Some(guard) = self.searches.begin_describe(node) else { return };
         let shared = Arc::clone(self);
         tokio::spawn(async move {
-            let _asking = asking;
+            let _guard = guard;
             // Errors can be ignored, because the next reply triggers another refresh.
             drop(shared.describe_node(node).await);
         });
     }
 
     /// Returns how long a query waits for a connection. A slower DNS lookup continues for the next query.
-    fn reach_timeout(&self) -> Duration {
+    fn connect_timeout(&self) -> Duration {
         DESCRIBE_TIMEOUT.max(self.config.connect_timeout)
     }
 
     /// Fetches and caches a node's description.
-    pub(crate) async fn describe_node(&self, node: NodeId) -> Result<Description, Unreached> {
-        let link = within(self.reach_timeout(), self.nodes.connect(node)).await?;
-        self.describe(&link).await
+    pub(crate) async fn describe_node(&self, node: NodeId) -> Result<Description, NodeError> {
+        let connection = within(self.connect_timeout(), self.nodes.connect(node)).await?;
+        self.describe(&connection).await
     }
 
     /// Fetches and caches the description of the node at a seed address.
-    pub(crate) async fn describe_address(&self, address: &str) -> Result<Description, Unreached> {
+    pub(crate) async fn describe_address(&self, address: &str) -> Result<Description, NodeError> {
         let ask = async || {
-            let link = within(self.reach_timeout(), self.nodes.connect_to(address)).await?;
-            self.describe(&link).await
+            let connection = within(self.connect_timeout(), self.nodes.connect_to(address)).await?;
+            self.describe(&connection).await
         };
         match ask().await {
             // Adopt the cluster at the seeds, as a newly started client would.
-            Err(Unreached::WrongCluster { .. }) if self.nodes.leave_cluster() => {
+            Err(NodeError::WrongCluster { .. }) if self.nodes.leave_cluster() => {
                 tracing::warn!(
                     address,
                     "switching to a different cluster found at a seed, because the previous cluster is unreachable"
@@ -154,13 +154,13 @@ impl Shared {
     }
 
     /// Asks a node for the owner of a position, and caches the returned descriptors.
-    pub(crate) async fn locate(&self, node: NodeId, position: &Boundary) -> Result<Vec<Descriptor>, Unreached> {
-        let link = within(self.reach_timeout(), self.nodes.connect(node)).await?;
+    pub(crate) async fn locate(&self, node: NodeId, position: &Boundary) -> Result<Vec<Descriptor>, NodeError> {
+        let connection = within(self.connect_timeout(), self.nodes.connect(node)).await?;
         let ask = async {
             let budget_ms = u32::try_from(DESCRIBE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
             let body = ClientBody::Locate { position: position.clone() };
-            let reply = link.request(body, budget_ms, NO_FORWARDING).await;
-            match reply.map_err(|error| Unreached::Failed(error.to_string()))? {
+            let reply = connection.request(body, budget_ms, NO_FORWARDING).await;
+            match reply.map_err(|error| NodeError::Failed(error.to_string()))? {
                 ReplyBody::Located { descriptors } | ReplyBody::Refused { descriptors, .. } => Ok(descriptors),
                 ReplyBody::Value { .. }
                 | ReplyBody::Outcome { .. }
@@ -170,7 +170,7 @@ impl Shared {
                 | ReplyBody::Woken { .. }
                 | ReplyBody::Left
                 | ReplyBody::Description { .. } => {
-                    Err(Unreached::Failed(format!("node {node} sent an unexpected reply")))
+                    Err(NodeError::Failed(format!("node {node} sent an unexpected reply")))
                 }
             }
         };
@@ -179,27 +179,27 @@ impl Shared {
         Ok(descriptors)
     }
 
-    async fn describe(&self, link: &Connection) -> Result<Description, Unreached> {
-        let failed = |text: String| Unreached::Failed(text);
+    async fn describe(&self, connection: &Connection) -> Result<Description, NodeError> {
+        let failed = |text: String| NodeError::Failed(text);
         let budget_ms = u32::try_from(DESCRIBE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
-        let call = link.call(ClientBody::Describe, budget_ms, NO_FORWARDING).map_err(|error| {
-            self.nodes.drop_closed(link.identity().node);
+        let call = connection.call(ClientBody::Describe, budget_ms, NO_FORWARDING).map_err(|error| {
+            self.nodes.drop_closed(connection.identity().node);
             failed(error.to_string())
         })?;
         let reply = within(DESCRIBE_TIMEOUT, async { call.await.map_err(|error| failed(error.to_string())) }).await?;
         match reply {
             ReplyBody::Description { description } => {
-                let node = link.identity().node;
+                let node = connection.identity().node;
                 if !self.nodes.confirm(node, description.cluster) {
-                    return Err(Unreached::WrongCluster { address: link.identity().peer_address.clone() });
+                    return Err(NodeError::WrongCluster { address: connection.identity().peer_address.clone() });
                 }
                 self.learn_description(&description);
                 Ok(description)
             }
             ReplyBody::Refused { refusal, descriptors, stamp, .. } => {
-                self.lanes.heard(stamp);
+                self.lanes.observe_revision(stamp);
                 self.learn(&descriptors);
-                Err(failed(format!("node {} rejected the describe request: {refusal:?}", link.identity().node)))
+                Err(failed(format!("node {} rejected the describe request: {refusal:?}", connection.identity().node)))
             }
             ReplyBody::Value { .. }
             | ReplyBody::Outcome { .. }
@@ -209,15 +209,15 @@ impl Shared {
             | ReplyBody::Woken { .. }
             | ReplyBody::Left
             | ReplyBody::Located { .. } => {
-                Err(failed(format!("node {} sent an unexpected reply", link.identity().node)))
+                Err(failed(format!("node {} sent an unexpected reply", connection.identity().node)))
             }
         }
     }
 }
 
-async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Unreached>>) -> Result<T, Unreached> {
+async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, NodeError>>) -> Result<T, NodeError> {
     match tokio::time::timeout(limit, work).await {
         Ok(result) => result,
-        Err(_) => Err(Unreached::Failed(format!("no answer within {} ms", limit.as_millis()))),
+        Err(_) => Err(NodeError::Failed(format!("no answer within {} ms", limit.as_millis()))),
     }
 }

@@ -39,7 +39,7 @@ struct Queue {
 }
 
 /// Keeps a key's queue in the table.
-struct Joined<'a> {
+struct QueueGuard<'a> {
     reads: &'a SharedReads,
     key: &'a Key,
     queue: Arc<Queue>,
@@ -87,15 +87,15 @@ impl SharedReads {
         request.await.inspect(|reply| *last = Some((number, reply.clone())))
     }
 
-    fn join<'a>(&'a self, key: &'a Key) -> Joined<'a> {
+    fn join<'a>(&'a self, key: &'a Key) -> QueueGuard<'a> {
         let mut queues = self.queues.lock();
         let (readers, queue) = queues.entry(key.clone()).or_default();
         *readers += 1;
-        Joined { reads: self, key, queue: queue.clone() }
+        QueueGuard { reads: self, key, queue: queue.clone() }
     }
 }
 
-impl Drop for Joined<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
         let mut queues = self.reads.queues.lock();
         match queues.get_mut(self.key) {

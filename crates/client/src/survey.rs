@@ -1,6 +1,6 @@
 //! Polls every discoverable node for its description.
 
-use crate::nodes::Unreached;
+use crate::nodes::NodeError;
 use crate::shared::Shared;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 const CONCURRENCY: usize = 64;
 
 /// The maximum number of nodes in one poll.
-const MOST_NODES: usize = 10_000;
+const MAX_NODES: usize = 10_000;
 
 /// The result of polling all nodes.
 #[derive(Clone, Default, Debug)]
@@ -34,7 +34,7 @@ pub struct Survey {
 }
 
 #[derive(Clone, Debug)]
-enum Whom {
+enum Recipient {
     Node(NodeId),
     Seed(String),
 }
@@ -44,71 +44,75 @@ pub(crate) async fn survey(shared: &Arc<Shared>, limit: Duration) -> Survey {
     let deadline = Instant::now() + limit;
     let mut survey = Survey::default();
     // Query seeds and group members first. Many other nodes may be gone, and each of those costs a timeout.
-    let mut waiting: VecDeque<Whom> = shared.config.seeds.iter().cloned().map(Whom::Seed).collect();
-    waiting.extend(shared.cache.view().members().map(|member| Whom::Node(member.node)));
-    waiting.extend(shared.nodes.known().into_iter().map(Whom::Node));
-    let mut asked = BTreeSet::new();
-    let mut asking = FuturesUnordered::new();
+    let mut waiting: VecDeque<Recipient> = shared.config.seeds.iter().cloned().map(Recipient::Seed).collect();
+    waiting.extend(shared.cache.view().members().map(|member| Recipient::Node(member.node)));
+    waiting.extend(shared.nodes.known().into_iter().map(Recipient::Node));
+    let mut queried = BTreeSet::new();
+    let mut queries = FuturesUnordered::new();
     loop {
-        while asking.len() < CONCURRENCY
-            && let Some(whom) = waiting.pop_front()
+        while queries.len() < CONCURRENCY
+            && let Some(recipient) = waiting.pop_front()
         {
-            let new = match &whom {
-                Whom::Node(node) => asked.len() < MOST_NODES && asked.insert(*node),
-                Whom::Seed(_) => true,
+            let new = match &recipient {
+                Recipient::Node(node) => queried.len() < MAX_NODES && queried.insert(*node),
+                Recipient::Seed(_) => true,
             };
             if new {
-                asking.push(ask(Arc::clone(shared), whom));
+                queries.push(query(Arc::clone(shared), recipient));
             }
         }
-        match tokio::time::timeout_at(deadline, asking.next()).await {
+        match tokio::time::timeout_at(deadline, queries.next()).await {
             Ok(Some((_, Ok(description)))) => {
-                waiting.extend(named(&description).map(Whom::Node));
-                asked.insert(description.node.node);
+                waiting.extend(mentioned_nodes(&description).map(Recipient::Node));
+                queried.insert(description.node.node);
                 survey.take(description);
             }
-            Ok(Some((Whom::Node(node), Err(error)))) => {
+            Ok(Some((Recipient::Node(node), Err(error)))) => {
                 survey.unreached.insert(node, error.to_string());
             }
-            Ok(Some((Whom::Seed(seed), Err(error)))) => {
+            Ok(Some((Recipient::Seed(seed), Err(error)))) => {
                 survey.silent_seeds.insert(seed, error.to_string());
             }
             Ok(None) => break,
             Err(_) => {
                 let answered =
                     |node: &NodeId| survey.descriptions.contains_key(node) || survey.unreached.contains_key(node);
-                let open = asked.iter().filter(|node| !answered(node)).copied().map(Whom::Node);
-                survey.incomplete = open.chain(waiting).any(|whom| survey.misses(&whom));
+                let open = queried.iter().filter(|node| !answered(node)).copied().map(Recipient::Node);
+                survey.incomplete = open.chain(waiting).any(|recipient| survey.needs_reply_from(&recipient));
                 break;
             }
         }
     }
-    survey.tidy(&asked);
+    survey.reconcile_errors(&queried);
     let silent: BTreeSet<Arc<str>> = survey.unreached.keys().flat_map(|node| shared.nodes.addresses(*node)).collect();
     survey.silent_seeds.retain(|seed, _| !silent.contains(seed.as_str()));
     if !survey.descriptions.is_empty() {
-        let named: BTreeSet<NodeId> = survey.descriptions.values().flat_map(named).collect();
-        survey.unreached.keys().filter(|node| !named.contains(node)).for_each(|node| shared.nodes.forget(*node));
+        let mentioned_nodes: BTreeSet<NodeId> = survey.descriptions.values().flat_map(mentioned_nodes).collect();
+        survey
+            .unreached
+            .keys()
+            .filter(|node| !mentioned_nodes.contains(node))
+            .for_each(|node| shared.nodes.forget(*node));
     }
     survey
 }
 
-async fn ask(shared: Arc<Shared>, whom: Whom) -> (Whom, Result<Description, Unreached>) {
-    let answer = match &whom {
-        Whom::Node(node) => shared.describe_node(*node).await,
-        Whom::Seed(address) => shared.describe_address(address).await,
+async fn query(shared: Arc<Shared>, recipient: Recipient) -> (Recipient, Result<Description, NodeError>) {
+    let answer = match &recipient {
+        Recipient::Node(node) => shared.describe_node(*node).await,
+        Recipient::Seed(address) => shared.describe_address(address).await,
     };
-    (whom, answer)
+    (recipient, answer)
 }
 
 /// Returns every node that a description mentions.
-fn named(description: &Description) -> impl Iterator<Item = NodeId> {
+fn mentioned_nodes(description: &Description) -> impl Iterator<Item = NodeId> {
     let members = description.descriptors.iter().flat_map(|descriptor| &descriptor.configuration.members);
     members.map(|member| member.node).chain(description.nodes.iter().map(|node| node.node))
 }
 
 /// Ranks node states from healthy (0) to dead (2).
-const fn gravity(state: NodeState) -> u8 {
+const fn severity(state: NodeState) -> u8 {
     match state {
         NodeState::Dead => 2,
         NodeState::Suspect => 1,
@@ -119,18 +123,18 @@ const fn gravity(state: NodeState) -> u8 {
 impl Survey {
     /// Returns true if the poll is incomplete without a reply from this recipient. Dead nodes are not expected to
     /// reply.
-    fn misses(&self, whom: &Whom) -> bool {
-        match whom {
-            Whom::Node(node) => self.hearsay.get(node).is_none_or(|info| info.state != NodeState::Dead),
-            Whom::Seed(_) => true,
+    fn needs_reply_from(&self, recipient: &Recipient) -> bool {
+        match recipient {
+            Recipient::Node(node) => self.hearsay.get(node).is_none_or(|info| info.state != NodeState::Dead),
+            Recipient::Seed(_) => true,
         }
     }
 
     fn take(&mut self, description: Description) {
         for info in &description.nodes {
-            let told = self.hearsay.entry(info.node).or_insert_with(|| info.clone());
-            if gravity(info.state) > gravity(told.state) {
-                *told = info.clone();
+            let reported = self.hearsay.entry(info.node).or_insert_with(|| info.clone());
+            if severity(info.state) > severity(reported.state) {
+                *reported = info.clone();
             }
         }
         self.descriptions.insert(description.node.node, description);
@@ -138,11 +142,11 @@ impl Survey {
 
     /// Records a timeout for unanswered queries, and removes the errors of nodes and seeds that replied to another
     /// query.
-    fn tidy(&mut self, asked: &BTreeSet<NodeId>) {
+    fn reconcile_errors(&mut self, queried: &BTreeSet<NodeId>) {
         let addresses: BTreeSet<_> =
             self.descriptions.values().map(|description| description.node.peer_address.as_str()).collect();
         self.silent_seeds.retain(|seed, _| !addresses.contains(seed.as_str()));
-        for node in asked {
+        for node in queried {
             if !self.descriptions.contains_key(node) {
                 self.unreached.entry(*node).or_insert_with(|| "no answer in time".into());
             }
@@ -168,15 +172,15 @@ mod tests {
     }
 
     #[test]
-    fn who_has_heard_of_a_death_is_believed_whoever_answers_first() {
-        let tellers = [(1, NodeState::Suspect), (2, NodeState::Dead), (3, NodeState::Alive)];
-        for first in 0..tellers.len() {
+    fn worst_reported_state_wins_in_any_order() {
+        let reporters = [(1, NodeState::Suspect), (2, NodeState::Dead), (3, NodeState::Alive)];
+        for first in 0..reporters.len() {
             let mut survey = Survey::default();
-            for (teller, state) in tellers.iter().cycle().skip(first).take(tellers.len()) {
+            for (reporter, state) in reporters.iter().cycle().skip(first).take(reporters.len()) {
                 survey.take(Description {
                     cluster_name: String::new(),
                     cluster: None,
-                    node: info(*teller, NodeState::Alive),
+                    node: info(*reporter, NodeState::Alive),
                     descriptors: Vec::new(),
                     nodes: vec![info(9, *state)],
                 });

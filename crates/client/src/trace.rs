@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The maximum number of recorded attempts. Further attempts are only counted.
-const MOST_ATTEMPTS: usize = 16;
+const MAX_ATTEMPTS: usize = 16;
 
 /// The trace of one request, for use with [`crate::Client::traced`]. Clones share the same trace.
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ pub struct Trace {
 
 #[derive(Debug)]
 struct Inner {
-    head: scatter_wire::Trace,
+    context: scatter_wire::Trace,
     begun: Instant,
     attempts: Mutex<Attempts>,
 }
@@ -48,8 +48,8 @@ impl Trace {
     /// true, nodes include timings in their replies.
     #[must_use]
     pub fn new(id: TraceId, span: Option<SpanContext>, times: bool) -> Self {
-        let head = scatter_wire::Trace { id, span, times };
-        Self { inner: Arc::new(Inner { head, begun: Instant::now(), attempts: Mutex::default() }) }
+        let context = scatter_wire::Trace { id, span, times };
+        Self { inner: Arc::new(Inner { context, begun: Instant::now(), attempts: Mutex::default() }) }
     }
 
     /// Returns the total number of attempts and the records of the first 16.
@@ -60,8 +60,8 @@ impl Trace {
     }
 
     /// Wraps `body` with the trace context.
-    pub(crate) fn mark(&self, body: ClientBody) -> ClientBody {
-        ClientBody::Traced { request: Box::new(Traced { trace: self.inner.head.clone(), body }) }
+    pub(crate) fn wrap(&self, body: ClientBody) -> ClientBody {
+        ClientBody::Traced { request: Box::new(Traced { trace: self.inner.context.clone(), body }) }
     }
 
     /// Records an attempt. `at` must be taken before sending, because the node may have finished by the time of this
@@ -69,14 +69,14 @@ impl Trace {
     pub(crate) fn sent(&self, node: NodeId, group: GroupId, at: Instant) {
         let mut attempts = self.inner.attempts.lock();
         attempts.count += 1;
-        if attempts.kept.len() < MOST_ATTEMPTS {
+        if attempts.kept.len() < MAX_ATTEMPTS {
             let sent_after = at.saturating_duration_since(self.inner.begun);
             attempts.kept.push(Attempt { node, group, sent_after, took: None, times: None });
         }
     }
 
     /// Records a node's reply and its timings. Returns the unwrapped reply.
-    pub(crate) fn answered(&self, node: NodeId, reply: ReplyBody) -> ReplyBody {
+    pub(crate) fn record_reply(&self, node: NodeId, reply: ReplyBody) -> ReplyBody {
         let (times, body) = match reply {
             ReplyBody::Timed { reply } => (Some(reply.times), reply.body),
             body => (None, body),
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_attempt_counts_from_before_it_left_however_late_it_is_noted() {
+    fn attempt_is_timed_from_send_time() {
         let trace = Trace::new(TraceId::new("a".into()).expect("an id"), None, true);
         trace.sent(NodeId(1), GroupId(1), trace.inner.begun);
         assert_eq!(trace.attempts().1[0].sent_after, Duration::ZERO);

@@ -5,12 +5,12 @@
 
 use crate::attempts::Certainty;
 use crate::client::{Client, SHED_RETRY_AFTER};
-use crate::drive::{Aim, Drive, Place};
 use crate::error::{ReadError, Reason, WriteError};
-use crate::limits::{Admitted, backoff};
+use crate::limits::{InFlightPermit, backoff};
 use crate::requests::{ReadReply, WriteOptions, WriteReply, Written, put};
+use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::shared::NO_FORWARDING;
-use crate::work::{Ended, Failure, Verdict, Work, odd_reply};
+use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
 use bytes::Bytes;
 use scatter_core::command::{Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
@@ -31,15 +31,15 @@ impl Client {
         wait: Duration,
         timeout: Option<Duration>,
     ) -> Result<ReadReply, ReadError> {
-        let mut line = InLine::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
+        let mut poll = LongPoll::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
         // Read from the leader: it sends the notification, so it has already applied the change.
         let leader = self.with_leader_reads();
         loop {
-            let is_last = line.is_over();
+            let is_last = poll.is_expired();
             self.shared.metrics.reads.add();
-            let reply = match leader.get_shared(key, line.deadline).await {
+            let reply = match leader.get_shared(key, poll.deadline).await {
                 Ok(reply) => reply,
-                Err(error) if line.outlasts(&error.reason).await => continue,
+                Err(error) if poll.retry_after_failure(&error.reason).await => continue,
                 Err(error) => return Err(error),
             };
             let seen = reply.found.as_ref().map(|found| found.version);
@@ -48,7 +48,7 @@ impl Client {
             }
             // Free the value before waiting.
             drop(reply);
-            line.until(&Until::Differs { seen }).await.map_err(|reason| ReadError { reason })?;
+            poll.until(&Until::Differs { seen }).await.map_err(|reason| ReadError { reason })?;
         }
     }
 
@@ -87,17 +87,17 @@ impl Client {
             return Err(refused(Reason::Malformed("a batch cannot wait for its conditions".into())));
         };
         let until = Until::Holds { condition: *condition, idempotency: idempotency.clone() };
-        let mut line = InLine::new(self, key, wait, timeout).map_err(refused)?;
+        let mut poll = LongPoll::new(self, key, wait, timeout).map_err(refused)?;
         let mut stop = std::pin::pin!(stop);
         loop {
             tokio::select! {
-                turn = line.until(&until) => turn.map_err(refused)?,
+                turn = poll.until(&until) => turn.map_err(refused)?,
                 () = &mut stop => return Err(refused(Reason::Unavailable("the server is shutting down".into()))),
             }
-            let is_last = line.is_over() || idempotency.is_some();
-            match self.execute(operation.clone(), idempotency.clone(), Some(line.left())).await {
+            let is_last = poll.is_expired() || idempotency.is_some();
+            match self.execute(operation.clone(), idempotency.clone(), Some(poll.left())).await {
                 Ok(WriteReply { outcome: Outcome::ConditionFailed { .. }, .. }) if !is_last => {}
-                Err(WriteError::NotApplied { reason }) if line.outlasts(&reason).await => {}
+                Err(WriteError::NotApplied { reason }) if poll.retry_after_failure(&reason).await => {}
                 result => return result,
             }
         }
@@ -105,7 +105,7 @@ impl Client {
 }
 
 /// The state of one long poll.
-struct InLine<'a> {
+struct LongPoll<'a> {
     client: &'a Client,
     key: &'a Key,
     waiting: Waiting,
@@ -114,17 +114,17 @@ struct InLine<'a> {
     /// The deadline of the final attempt.
     deadline: Instant,
     /// The connection to the node whose wait queue may contain this request.
-    asked: Option<Connection>,
+    queued_at: Option<Connection>,
     /// The time of the last notification from the leader.
     woken: Option<Instant>,
     /// The number of consecutive quick failures or spurious notifications, which determines the backoff.
-    vain: u32,
-    _admitted: Admitted,
+    quick_retries: u32,
+    _permit: InFlightPermit,
 }
 
-impl<'a> InLine<'a> {
+impl<'a> LongPoll<'a> {
     fn new(client: &'a Client, key: &'a Key, wait: Duration, timeout: Option<Duration>) -> Result<Self, Reason> {
-        let Some(_admitted) = client.shared.waiting.admit() else {
+        let Some(_permit) = client.shared.waiting.admit() else {
             client.shared.metrics.shed.add();
             return Err(Reason::Overloaded { retry_after: SHED_RETRY_AFTER });
         };
@@ -132,14 +132,25 @@ impl<'a> InLine<'a> {
         let (waiting, timeout) =
             (Waiting::new(rand::random(), key.clone(), ends), timeout.unwrap_or(client.shared.config.timeout));
         let deadline = begun + Duration::from_nanos(ends.0) + timeout;
-        Ok(Self { client, key, waiting, begun, timeout, deadline, asked: None, woken: None, vain: 0, _admitted })
+        Ok(Self {
+            client,
+            key,
+            waiting,
+            begun,
+            timeout,
+            deadline,
+            queued_at: None,
+            woken: None,
+            quick_retries: 0,
+            _permit,
+        })
     }
 
     fn now(&self) -> time::Instant {
         time::Instant(nanos(self.begun.elapsed()))
     }
 
-    fn is_over(&self) -> bool {
+    fn is_expired(&self) -> bool {
         self.waiting.left(self.now()).is_zero()
     }
 
@@ -149,10 +160,10 @@ impl<'a> InLine<'a> {
     }
 
     /// Returns true, after a backoff, if the long poll should continue despite this failure.
-    async fn outlasts(&mut self, reason: &Reason) -> bool {
+    async fn retry_after_failure(&mut self, reason: &Reason) -> bool {
         // Overload is transient: one change wakes many waiters, which all read at once.
         let is_final = matches!(reason, Reason::DiskFull | Reason::Unavailable(_));
-        if is_final || !reason.is_retryable() || self.is_over() {
+        if is_final || !reason.is_retryable() || self.is_expired() {
             return false;
         }
         self.pause().await;
@@ -160,32 +171,35 @@ impl<'a> InLine<'a> {
     }
 
     async fn pause(&mut self) {
-        self.vain = self.vain.saturating_add(1);
-        tokio::time::sleep(backoff(self.vain).min(self.waiting.left(self.now()))).await;
+        self.quick_retries = self.quick_retries.saturating_add(1);
+        tokio::time::sleep(backoff(self.quick_retries).min(self.waiting.left(self.now()))).await;
     }
 
     /// Waits until the condition may hold or the long poll expires.
     async fn until(&mut self, until: &Until) -> Result<(), Reason> {
         while let Some(ask) = self.waiting.ask(until, self.now()) {
-            let (sent, patience) = (Instant::now(), Duration::from_millis(ask.patience_ms.into()));
+            let (sent, max_wait) = (Instant::now(), Duration::from_millis(ask.patience_ms.into()));
             // An unresponsive leader must not delay the final attempt.
-            let deadline = sent + (patience + self.timeout).min(self.waiting.left(self.now()));
-            let (client, work) = (self.client, AskWork { ask, asked: &mut self.asked });
-            let drive = Drive::new(&client.shared, Place::Key(self.key), Aim::Leader, deadline, work);
-            match drive.run().await {
+            let deadline = sent + (max_wait + self.timeout).min(self.waiting.left(self.now()));
+            let (client, work) = (self.client, WaitWork { ask, queued_at: &mut self.queued_at });
+            let retry =
+                RetryLoop::new(&client.shared, RoutingKey::Key(self.key), ReplicaChoice::Leader, deadline, work);
+            match retry.run().await {
                 Ok(woken) if self.waiting.hear(woken) => {
                     // Back off on rapid notifications, which a new leader sends until it has caught up.
                     match self.woken.replace(Instant::now()) {
-                        Some(before) if before.elapsed() < SHED_RETRY_AFTER && self.vain > 1 => self.pause().await,
-                        Some(before) if before.elapsed() < SHED_RETRY_AFTER => self.vain += 1,
-                        Some(_) | None => self.vain = 0,
+                        Some(before) if before.elapsed() < SHED_RETRY_AFTER && self.quick_retries > 1 => {
+                            self.pause().await
+                        }
+                        Some(before) if before.elapsed() < SHED_RETRY_AFTER => self.quick_retries += 1,
+                        Some(_) | None => self.quick_retries = 0,
                     }
                     return Ok(());
                 }
                 Ok(_) => {}
                 // The leader's wait queue is full.
                 Err(Failure { reason: reason @ Reason::Overloaded { .. }, .. }) => return Err(reason),
-                Err(failure) if self.outlasts(&failure.reason).await || self.is_over() => {}
+                Err(failure) if self.retry_after_failure(&failure.reason).await || self.is_expired() => {}
                 Err(failure) => return Err(failure.reason),
             }
         }
@@ -193,25 +207,25 @@ impl<'a> InLine<'a> {
     }
 }
 
-impl Drop for InLine<'_> {
+impl Drop for LongPoll<'_> {
     fn drop(&mut self) {
         // Leaving is best effort: if the message is lost, the queue entry expires.
-        if let Some(link) = self.asked.take() {
-            leave(&link, self.waiting.waiter());
+        if let Some(connection) = self.queued_at.take() {
+            leave(&connection, self.waiting.waiter());
         }
     }
 }
 
-fn leave(link: &Connection, waiter: u64) {
-    drop(link.call(ClientBody::Leave { waiter }, 0, NO_FORWARDING));
+fn leave(connection: &Connection, waiter: u64) {
+    drop(connection.call(ClientBody::Leave { waiter }, 0, NO_FORWARDING));
 }
 
-struct AskWork<'a> {
+struct WaitWork<'a> {
     ask: Ask,
-    asked: &'a mut Option<Connection>,
+    queued_at: &'a mut Option<Connection>,
 }
 
-impl Work for AskWork<'_> {
+impl Work for WaitWork<'_> {
     type Output = Woken;
 
     fn body(&self) -> ClientBody {
@@ -220,26 +234,26 @@ impl Work for AskWork<'_> {
 
     fn sent(&mut self) {}
 
-    fn sent_over(&mut self, link: &Connection) {
-        let before = self.asked.replace(link.clone());
-        if let Some(before) = before.filter(|before| before.identity().node != link.identity().node) {
+    fn on_sent_over(&mut self, connection: &Connection) {
+        let before = self.queued_at.replace(connection.clone());
+        if let Some(before) = before.filter(|before| before.identity().node != connection.identity().node) {
             leave(&before, self.ask.waiter);
         }
     }
 
-    fn held_for(&self) -> Duration {
+    fn long_poll_duration(&self) -> Duration {
         Duration::from_millis(self.ask.patience_ms.into())
     }
 
-    fn ended(&mut self, ended: Ended) -> Verdict<Woken> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<Woken> {
         match ended {
-            Ended::NotSent | Ended::Lost | Ended::Refused(_) => Verdict::Again,
-            Ended::Reply(ReplyBody::Woken { woken }) => {
+            AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,
+            AttemptResult::Reply(ReplyBody::Woken { woken }) => {
                 // Only writers stay in the wait queue after a reply.
-                self.asked.take_if(|_| matches!(self.ask.until, Until::Differs { .. }));
-                Verdict::Done(woken)
+                self.queued_at.take_if(|_| matches!(self.ask.until, Until::Differs { .. }));
+                NextStep::Done(woken)
             }
-            Ended::Reply(_) => Verdict::Failed(odd_reply(Certainty::NotApplied)),
+            AttemptResult::Reply(_) => NextStep::Failed(unexpected_reply(Certainty::NotApplied)),
         }
     }
 

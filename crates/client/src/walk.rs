@@ -20,11 +20,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The timeout of one walk. A request that still needs an owner starts another.
-const WALK_FOR: Duration = Duration::from_secs(2);
+const WALK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Queries nodes until the owner of `goal` and its leader are known, no candidate remains, or the walk times out.
 pub(crate) async fn walk(shared: &Arc<Shared>, goal: &Boundary) {
-    let end = Instant::now() + WALK_FOR;
+    let end = Instant::now() + WALK_TIMEOUT;
     let mut search = Search::new(goal.position().clone());
     while Instant::now() < end {
         let Some(node) = next(&mut search, &shared.cache.view()) else { return };
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_group_that_starts_closest_before_is_asked_first_and_nobody_twice() {
+    fn queries_closest_preceding_group_first_and_each_node_once() {
         let cache = RingCache::default();
         // The owner of position 60 is not cached.
         cache.learn(&[descriptor(1, 0, 10), descriptor(2, 10, 20), descriptor(3, 30, 50), descriptor(5, 80, 0)]);

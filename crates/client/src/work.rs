@@ -12,7 +12,7 @@ use scatter_wire::{AdminRequest, ClientBody, Connection, Consistency, Refusal, R
 use std::time::Duration;
 
 /// The result of one attempt.
-pub(crate) enum Ended {
+pub(crate) enum AttemptResult {
     NotSent,
     Lost,
     Refused(Refusal),
@@ -20,9 +20,9 @@ pub(crate) enum Ended {
 }
 
 /// The next step of a request after an attempt has ended.
-pub(crate) enum Verdict<T> {
+pub(crate) enum NextStep<T> {
     /// Another attempt may be sent.
-    Again,
+    Retry,
     /// The write has a new sequence number and revision, and may be sent again immediately.
     Renewed,
     /// No more attempts may be sent, but an open attempt may still succeed.
@@ -48,17 +48,17 @@ pub(crate) trait Work {
     }
     fn sent(&mut self);
     /// Reports the connection over which an attempt was just sent.
-    fn sent_over(&mut self, _link: &Connection) {}
+    fn on_sent_over(&mut self, _connection: &Connection) {}
     /// Returns how long the node may delay the reply to a long poll. No leader search starts during that time, but the
     /// request still follows leader changes in the routing cache.
-    fn held_for(&self) -> Duration {
+    fn long_poll_duration(&self) -> Duration {
         Duration::ZERO
     }
     /// Returns true if another attempt is safe, given that earlier attempts may have reached a node.
-    fn may_repeat(&self) -> bool {
+    fn may_retry(&self) -> bool {
         true
     }
-    fn ended(&mut self, ended: Ended) -> Verdict<Self::Output>;
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<Self::Output>;
     /// Returns whether the request may have been applied, if it were abandoned now.
     fn give_up(&self) -> Certainty;
 }
@@ -81,14 +81,14 @@ impl Work for ReadWork {
 
     fn sent(&mut self) {}
 
-    fn ended(&mut self, ended: Ended) -> Verdict<ReadReply> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<ReadReply> {
         match ended {
-            Ended::NotSent | Ended::Lost | Ended::Refused(_) => Verdict::Again,
-            Ended::Reply(ReplyBody::Value { found, group, epoch, path, staleness_ms, stamp: _ }) => {
+            AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,
+            AttemptResult::Reply(ReplyBody::Value { found, group, epoch, path, staleness_ms, stamp: _ }) => {
                 let staleness = staleness_ms.map(Duration::from_millis);
-                Verdict::Done(ReadReply { found, served: Served { group, epoch }, path: path.path(), staleness })
+                NextStep::Done(ReadReply { found, served: Served { group, epoch }, path: path.path(), staleness })
             }
-            Ended::Reply(_) => Verdict::Failed(odd_reply(Certainty::NotApplied)),
+            AttemptResult::Reply(_) => NextStep::Failed(unexpected_reply(Certainty::NotApplied)),
         }
     }
 
@@ -130,17 +130,17 @@ impl Work for WriteWork {
         self.attempts.sent();
     }
 
-    fn ended(&mut self, ended: Ended) -> Verdict<WriteReply> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<WriteReply> {
         let mut served = None;
         let answer = match ended {
-            Ended::NotSent => Answer::NotSent,
-            Ended::Refused(refusal) if refusal.is_definite() => Answer::Refused,
-            Ended::Reply(ReplyBody::Outcome { outcome, group, epoch, stamp: _ }) => {
+            AttemptResult::NotSent => Answer::NotSent,
+            AttemptResult::Refused(refusal) if refusal.is_definite() => Answer::Refused,
+            AttemptResult::Reply(ReplyBody::Outcome { outcome, group, epoch, stamp: _ }) => {
                 served = Some(Served { group, epoch });
                 Answer::Outcome(outcome)
             }
             // A reply of an unexpected type leaves the outcome unknown.
-            Ended::Lost | Ended::Refused(_) | Ended::Reply(_) => Answer::Lost,
+            AttemptResult::Lost | AttemptResult::Refused(_) | AttemptResult::Reply(_) => Answer::Lost,
         };
         let malformed = answer == Answer::Outcome(Outcome::Malformed);
         let reason = || {
@@ -151,15 +151,15 @@ impl Work for WriteWork {
             }
         };
         match (self.attempts.ended(answer), served) {
-            (Step::Again, _) => Verdict::Again,
+            (Step::Again, _) => NextStep::Retry,
             (Step::Renew { stamp }, _) => {
                 self.renew(stamp);
-                Verdict::Renewed
+                NextStep::Renewed
             }
-            (Step::Wait, _) => Verdict::Wait(reason()),
-            (Step::Done(outcome), Some(served)) => Verdict::Done(WriteReply { outcome, served }),
-            (Step::Done(_), None) => Verdict::Failed(odd_reply(Certainty::Unknown)),
-            (Step::Failed(certainty), _) => Verdict::Failed(Failure { certainty, reason: reason() }),
+            (Step::Wait, _) => NextStep::Wait(reason()),
+            (Step::Done(outcome), Some(served)) => NextStep::Done(WriteReply { outcome, served }),
+            (Step::Done(_), None) => NextStep::Failed(unexpected_reply(Certainty::Unknown)),
+            (Step::Failed(certainty), _) => NextStep::Failed(Failure { certainty, reason: reason() }),
         }
     }
 
@@ -172,17 +172,17 @@ impl Work for WriteWork {
 ///
 /// Admin operations have no lane and are not deduplicated. Once an attempt may have arrived, a retry is allowed only
 /// for a dry run, or if an expected range or configuration version prevents a second execution.
-pub(crate) struct OrderWork {
+pub(crate) struct AdminWork {
     request: AdminRequest,
-    only_asks: bool,
-    names_version: bool,
+    is_dry_run: bool,
+    checks_version: bool,
     /// The number of attempts that may have been executed.
     unanswered: u32,
 }
 
-impl OrderWork {
+impl AdminWork {
     pub(crate) fn new(request: AdminRequest) -> Self {
-        let only_asks = match &request {
+        let is_dry_run = match &request {
             AdminRequest::ChangeMembers { dry_run, .. }
             | AdminRequest::TransferLeader { dry_run, .. }
             | AdminRequest::Split { dry_run, .. }
@@ -195,18 +195,18 @@ impl OrderWork {
             | AdminRequest::MergeWith { .. }
             | AdminRequest::Condemn { .. } => false,
         };
-        let names_version = match &request {
+        let checks_version = match &request {
             AdminRequest::Split { range_version, .. }
             | AdminRequest::TakeOver { range_version, .. }
             | AdminRequest::MergeWith { range_version, .. } => range_version.is_some(),
             AdminRequest::ChangeMembers { version, .. } => version.is_some(),
             _ => false,
         };
-        Self { request, only_asks, names_version, unanswered: 0 }
+        Self { request, is_dry_run, checks_version, unanswered: 0 }
     }
 }
 
-impl Work for OrderWork {
+impl Work for AdminWork {
     type Output = String;
 
     fn body(&self) -> ClientBody {
@@ -214,35 +214,37 @@ impl Work for OrderWork {
     }
 
     fn sent(&mut self) {
-        self.unanswered += u32::from(!self.only_asks);
+        self.unanswered += u32::from(!self.is_dry_run);
     }
 
-    fn may_repeat(&self) -> bool {
-        self.unanswered == 0 || self.names_version
+    fn may_retry(&self) -> bool {
+        self.unanswered == 0 || self.checks_version
     }
 
-    fn ended(&mut self, ended: Ended) -> Verdict<String> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<String> {
         match ended {
-            Ended::Reply(ReplyBody::Administered { json }) => Verdict::Done(json),
-            Ended::NotSent => {
+            AttemptResult::Reply(ReplyBody::Administered { json }) => NextStep::Done(json),
+            AttemptResult::NotSent => {
                 self.unanswered = self.unanswered.saturating_sub(1);
-                Verdict::Again
+                NextStep::Retry
             }
             // The leader aborted the operation, possibly after partial progress. A retry would fail in the same way.
-            Ended::Refused(Refusal::Unavailable { text }) if !self.only_asks => {
+            AttemptResult::Refused(Refusal::Unavailable { text }) if !self.is_dry_run => {
                 self.unanswered = self.unanswered.saturating_sub(1);
-                Verdict::Failed(Failure { certainty: self.give_up(), reason: Reason::Unavailable(text) })
+                NextStep::Failed(Failure { certainty: self.give_up(), reason: Reason::Unavailable(text) })
             }
-            Ended::Refused(refusal) if refusal.is_definite() => {
+            AttemptResult::Refused(refusal) if refusal.is_definite() => {
                 self.unanswered = self.unanswered.saturating_sub(1);
-                Verdict::Again
+                NextStep::Retry
             }
-            Ended::Refused(_) | Ended::Lost if self.only_asks || self.names_version => Verdict::Again,
-            Ended::Refused(_) | Ended::Lost => {
+            AttemptResult::Refused(_) | AttemptResult::Lost if self.is_dry_run || self.checks_version => {
+                NextStep::Retry
+            }
+            AttemptResult::Refused(_) | AttemptResult::Lost => {
                 let reason = Reason::Unreachable("the admin operation was sent but got no reply".into());
-                Verdict::Failed(Failure { certainty: Certainty::Unknown, reason })
+                NextStep::Failed(Failure { certainty: Certainty::Unknown, reason })
             }
-            Ended::Reply(_) => Verdict::Failed(odd_reply(self.give_up())),
+            AttemptResult::Reply(_) => NextStep::Failed(unexpected_reply(self.give_up())),
         }
     }
 
@@ -251,7 +253,7 @@ impl Work for OrderWork {
     }
 }
 
-pub(crate) fn odd_reply(certainty: Certainty) -> Failure {
+pub(crate) fn unexpected_reply(certainty: Certainty) -> Failure {
     Failure { certainty, reason: Reason::Unavailable("the reply has an unexpected type".into()) }
 }
 

@@ -3,7 +3,7 @@
 
 mod fake;
 
-use fake::{Cluster, GROUP, Inside, TIMES, Trick};
+use fake::{Cluster, Fault, GROUP, InProcessNode, TIMES};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use scatter_client::{
@@ -18,10 +18,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// A timeout that a passing test never reaches.
-const PATIENT: Duration = Duration::from_secs(30);
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn config(seeds: Vec<String>) -> ClientConfig {
-    ClientConfig { cluster_name: "fake".into(), seeds, timeout: PATIENT, ..ClientConfig::default() }
+    ClientConfig { cluster_name: "fake".into(), seeds, timeout: LONG_TIMEOUT, ..ClientConfig::default() }
 }
 
 async fn start() -> (Arc<Cluster>, Client) {
@@ -65,7 +65,7 @@ fn trace(times: bool) -> Trace {
 }
 
 #[tokio::test]
-async fn a_traced_request_tells_who_it_is_and_learns_of_its_attempts() {
+async fn traced_request_sends_id_and_records_attempts() {
     let (cluster, client) = start().await;
     // The client still has node 1 cached as the leader.
     cluster.elect(3);
@@ -84,9 +84,9 @@ async fn a_traced_request_tells_who_it_is_and_learns_of_its_attempts() {
 }
 
 #[tokio::test]
-async fn nodes_that_know_no_traces_are_asked_without() {
+async fn old_nodes_get_untraced_requests() {
     let cluster = Cluster::start(3).await;
-    cluster.speaks.store(1, Ordering::Relaxed);
+    cluster.wire_version.store(1, Ordering::Relaxed);
     let client = Client::connect(config(vec![cluster.address(2)])).await.expect("a ring");
     let trace = trace(true);
     put(&client.traced(&trace), "a").await.expect("written");
@@ -113,7 +113,7 @@ async fn many_requests_share_lanes_and_each_is_applied_once() {
 
 /// Without shedding, writes to a group that has lost its majority would occupy all lanes.
 #[tokio::test]
-async fn requests_to_a_group_that_nobody_leads_give_way_when_places_are_few() {
+async fn sheds_writes_to_leaderless_group() {
     let cluster = Cluster::start(3).await;
     let few = ClientConfig { lanes: 4, ..config(vec![cluster.address(1)]) };
     let client = Client::connect(few).await.expect("a ring");
@@ -130,7 +130,7 @@ async fn requests_to_a_group_that_nobody_leads_give_way_when_places_are_few() {
 
 /// The leader has failed together with the majority, and the surviving nodes still report it as leader.
 #[tokio::test]
-async fn requests_to_a_leader_that_is_gone_give_way_too() {
+async fn sheds_writes_to_dead_leader() {
     let cluster = Cluster::start(3).await;
     let few = ClientConfig { lanes: 4, ..config(vec![cluster.address(2)]) };
     let client = Client::connect(few).await.expect("a ring");
@@ -145,7 +145,7 @@ async fn requests_to_a_leader_that_is_gone_give_way_too() {
 }
 
 #[tokio::test]
-async fn follows_a_leader_that_moved() {
+async fn follows_leader_change() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
     cluster.elect(3);
@@ -156,7 +156,7 @@ async fn follows_a_leader_that_moved() {
 }
 
 #[tokio::test]
-async fn waits_out_a_time_without_a_leader() {
+async fn waits_for_election() {
     let (cluster, client) = start().await;
     cluster.depose();
     let waiting = tokio::spawn({
@@ -171,10 +171,10 @@ async fn waits_out_a_time_without_a_leader() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_asked_for_again_and_not_applied_twice() {
+async fn retry_after_lost_reply_is_applied_once() {
     let (cluster, client) = start().await;
-    for trick in [Trick::ApplyThenHangUp, Trick::ApplyThenUnknown, Trick::HangUp] {
-        cluster.trick(trick);
+    for fault in [Fault::ApplyThenDisconnect, Fault::ApplyThenUnknown, Fault::Disconnect] {
+        cluster.inject(fault);
         let before = cluster.group.lock().applied.len();
         put(&client, "a").await.expect("the retry returns the recorded outcome");
         let group = cluster.group.lock();
@@ -185,31 +185,31 @@ async fn a_lost_answer_is_asked_for_again_and_not_applied_twice() {
 }
 
 #[tokio::test]
-async fn a_lost_attempt_then_a_clean_refusal_is_unknown() {
+async fn rejection_after_lost_attempt_is_unknown() {
     let (cluster, client) = start().await;
-    cluster.trick(Trick::ApplyThenHangUp);
-    cluster.trick(Trick::Refuse(Refusal::DiskFull));
+    cluster.inject(Fault::ApplyThenDisconnect);
+    cluster.inject(Fault::Reject(Refusal::DiskFull));
     let result = put(&client, "a").await;
     assert_eq!(result, Err(WriteError::Unknown { reason: Reason::DiskFull }));
     assert_eq!(client.metrics().value("unknown_outcomes"), Some(1));
 }
 
 #[tokio::test]
-async fn a_clean_refusal_alone_is_not_applied() {
+async fn rejected_write_is_not_applied() {
     let (cluster, client) = start().await;
-    cluster.trick(Trick::Refuse(Refusal::DiskFull));
+    cluster.inject(Fault::Reject(Refusal::DiskFull));
     assert_eq!(put(&client, "a").await, Err(WriteError::NotApplied { reason: Reason::DiskFull }));
-    cluster.trick(Trick::Refuse(Refusal::TooLarge { limit: 9 }));
+    cluster.inject(Fault::Reject(Refusal::TooLarge { limit: 9 }));
     assert_eq!(put(&client, "a").await, Err(WriteError::NotApplied { reason: Reason::TooLarge { limit: 9 } }));
     assert!(cluster.group.lock().applied.is_empty());
 }
 
 #[tokio::test]
-async fn a_forgotten_first_attempt_takes_a_new_stamp_and_sequence() {
+async fn forgotten_first_attempt_renews_revision_and_sequence() {
     let (cluster, client) = start().await;
     let stamp = Version(5_000);
     for outcome in [Outcome::Forgotten { stamp }, Outcome::StampAhead { stamp }] {
-        cluster.trick(Trick::Answer(outcome));
+        cluster.inject(Fault::Answer(outcome));
         put(&client, "a").await.expect("written with the new revision");
         let group = cluster.group.lock();
         let [.., first, second] = &group.arrived[..] else { panic!("two attempts") };
@@ -220,29 +220,29 @@ async fn a_forgotten_first_attempt_takes_a_new_stamp_and_sequence() {
 }
 
 #[tokio::test]
-async fn a_forgotten_repeat_is_unknown() {
+async fn forgotten_retry_is_unknown() {
     let (cluster, client) = start().await;
-    cluster.trick(Trick::ApplyThenHangUp);
-    cluster.trick(Trick::Answer(Outcome::Forgotten { stamp: Version(5_000) }));
+    cluster.inject(Fault::ApplyThenDisconnect);
+    cluster.inject(Fault::Answer(Outcome::Forgotten { stamp: Version(5_000) }));
     assert_eq!(put(&client, "a").await, Err(WriteError::Unknown { reason: Reason::Forgotten }));
     assert_eq!(cluster.group.lock().applied.len(), 1);
 }
 
 #[tokio::test]
-async fn an_overloaded_node_is_tried_a_few_times_and_then_left_in_peace() {
+async fn overload_retries_are_bounded() {
     let (cluster, client) = start().await;
-    cluster.trick(Trick::Refuse(Refusal::Overloaded));
+    cluster.inject(Fault::Reject(Refusal::Overloaded));
     put(&client, "a").await.expect("the second attempt succeeds");
     for _ in 0..10 {
-        cluster.trick(Trick::Refuse(Refusal::Overloaded));
+        cluster.inject(Fault::Reject(Refusal::Overloaded));
     }
     let result = put(&client, "a").await;
     assert!(matches!(result, Err(WriteError::NotApplied { reason: Reason::Overloaded { .. } })), "{result:?}");
-    assert!(cluster.group.lock().tricks.len() >= 6, "the client stopped after a few retries");
+    assert!(cluster.group.lock().faults.len() >= 6, "the client stopped after a few retries");
 }
 
 #[tokio::test]
-async fn requests_over_the_bound_are_shed() {
+async fn sheds_requests_over_limit() {
     let cluster = Cluster::start(3).await;
     let tight = ClientConfig { max_in_flight: 1, ..config(vec![cluster.address(1)]) };
     let client = Client::connect(tight).await.expect("a ring");
@@ -259,7 +259,7 @@ async fn requests_over_the_bound_are_shed() {
 }
 
 #[tokio::test]
-async fn leaves_a_dead_leader_for_the_next_one() {
+async fn fails_over_from_dead_leader() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
     cluster.kill(1).await;
@@ -270,7 +270,7 @@ async fn leaves_a_dead_leader_for_the_next_one() {
 }
 
 #[tokio::test]
-async fn leaves_a_frozen_leader_soon_after_another_is_elected() {
+async fn fails_over_from_frozen_leader() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
     cluster.freeze(1, true);
@@ -295,10 +295,10 @@ async fn leaves_a_frozen_leader_soon_after_another_is_elected() {
 }
 
 #[tokio::test]
-async fn requests_in_a_hurry_find_the_next_leader_too() {
+async fn short_timeouts_trigger_leader_search() {
     let cluster = Cluster::start(3).await;
     // With a long hedge delay and refresh interval, only request deadlines can trigger a leader search.
-    let patient = ClientConfig { patience: PATIENT, refresh: PATIENT, ..config(vec![cluster.address(2)]) };
+    let patient = ClientConfig { patience: LONG_TIMEOUT, refresh: LONG_TIMEOUT, ..config(vec![cluster.address(2)]) };
     let client = Client::connect(patient).await.expect("a ring");
     put(&client, "a").await.expect("written");
     cluster.freeze(1, true);
@@ -313,7 +313,7 @@ async fn requests_in_a_hurry_find_the_next_leader_too() {
 }
 
 #[tokio::test]
-async fn a_write_left_at_a_frozen_leader_is_unknown() {
+async fn write_to_frozen_leader_is_unknown() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
     cluster.freeze(1, true);
@@ -328,7 +328,7 @@ async fn a_write_left_at_a_frozen_leader_is_unknown() {
 async fn any_member_serves_stale_reads_without_a_leader() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
-    cluster.group.lock().bounded_anywhere = true;
+    cluster.group.lock().followers_serve_bounded = true;
     cluster.kill(1).await;
     cluster.depose();
     for consistency in [Consistency::Any, Consistency::Bounded { max_staleness_ms: 1000 }] {
@@ -353,14 +353,14 @@ async fn a_bounded_read_goes_to_the_leader_when_a_follower_cannot_serve_it() {
 }
 
 #[tokio::test]
-async fn an_address_that_changed_hands_reaches_nobody_else() {
+async fn detects_address_reused_by_another_node() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written");
     // Node 9, which is not a member, takes over the leader's address. The leader restarts at a new address.
     let address = cluster.kill(1).await;
     cluster.run_node(NodeId(9), &address).await;
     let moved = cluster.run_node(NodeId(1), &format!("{}:0", cluster.host)).await;
-    cluster.readdress(1, &moved);
+    cluster.set_address(1, &moved);
     cluster.elect(1);
     put(&client, "a").await.expect("written at the leader's new address");
     let wrong = client.metrics().value("wrong_node");
@@ -370,22 +370,22 @@ async fn an_address_that_changed_hands_reaches_nobody_else() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_reached_at_its_own_address_finds_the_ring_through_itself() {
+async fn discovers_ring_through_local_node() {
     let cluster = Cluster::start(1).await;
     let address = cluster.kill(1).await;
     let client = Client::start(config(vec![address.clone()])).expect("valid settings");
-    client.register_local(Arc::new(Inside::new(&cluster, 1, &address)));
+    client.register_local(Arc::new(InProcessNode::new(&cluster, 1, &address)));
     put(&client, "a").await.expect("written without a socket");
 }
 
 #[tokio::test]
-async fn the_own_node_is_asked_without_a_socket_though_one_was_open_before() {
+async fn local_node_replaces_tcp_connection() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("written through a socket");
-    let inside = Arc::new(Inside::new(&cluster, 1, &cluster.address(1)));
-    client.register_local(inside.clone());
+    let local = Arc::new(InProcessNode::new(&cluster, 1, &cluster.address(1)));
+    client.register_local(local.clone());
     put(&client, "b").await.expect("written");
-    assert_eq!(inside.writes(), 1);
+    assert_eq!(local.writes(), 1);
 }
 
 #[tokio::test]
@@ -406,7 +406,7 @@ async fn a_client_that_starts_before_its_cluster_waits_for_it() {
 }
 
 #[tokio::test]
-async fn settings_that_cannot_work_are_refused() {
+async fn rejects_invalid_config() {
     for bad in [
         ClientConfig::default(),
         ClientConfig { lanes: 0, ..config(vec!["a:1".into()]) },
@@ -417,16 +417,16 @@ async fn settings_that_cannot_work_are_refused() {
 }
 
 #[tokio::test]
-async fn orders_go_to_the_leader_and_are_not_repeated_once_sent() {
+async fn admin_operation_reaches_leader_once() {
     let (cluster, client) = start().await;
     cluster.elect(3);
-    let said = client.transfer_leader(GROUP, Some(NodeId(2)), false, None).await.expect("executed");
-    assert_eq!(said, "{\"done\":true}");
+    let message = client.transfer_leader(GROUP, Some(NodeId(2)), false, None).await.expect("executed");
+    assert_eq!(message, "{\"done\":true}");
     assert_eq!(cluster.group.lock().orders.len(), 1);
 }
 
 #[tokio::test]
-async fn an_order_waits_for_a_leader_that_is_behind() {
+async fn admin_operation_retries_while_sealed() {
     let (cluster, client) = start().await;
     cluster.group.lock().refusals.extend([Refusal::Sealed, Refusal::Sealed]);
     client.merge(GROUP, Side::Successor, ReshapeOptions::default()).await.expect("accepted after retries");
@@ -435,7 +435,7 @@ async fn an_order_waits_for_a_leader_that_is_behind() {
 
 /// Each attempt may be expensive for the group, and a retry would fail in the same way.
 #[tokio::test]
-async fn an_order_that_was_tried_and_given_up_is_not_given_again() {
+async fn aborted_admin_operation_is_not_retried() {
     let (cluster, client) = start().await;
     let text = "the target did not catch up in time".to_owned();
     cluster.group.lock().refusals.extend([Refusal::Unavailable { text: text.clone() }, Refusal::Sealed]);
@@ -445,7 +445,7 @@ async fn an_order_that_was_tried_and_given_up_is_not_given_again() {
 }
 
 #[tokio::test]
-async fn what_only_asks_is_asked_again_and_changes_nothing_whatever_happens() {
+async fn dry_run_is_retried_and_never_unknown() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("the client is connected");
     cluster.group.lock().refusals.push_back(Refusal::Unknown);
@@ -458,29 +458,29 @@ async fn what_only_asks_is_asked_again_and_changes_nothing_whatever_happens() {
 }
 
 #[tokio::test]
-async fn a_survey_finds_everybody_and_names_who_is_silent() {
+async fn survey_finds_all_nodes_and_reports_unreachable() {
     let (cluster, client) = start().await;
-    let survey = client.survey(PATIENT).await;
+    let survey = client.survey(LONG_TIMEOUT).await;
     assert_eq!(survey.descriptions.keys().map(|node| node.0).collect::<Vec<_>>(), [1, 2, 3]);
     assert!(survey.unreached.is_empty() && survey.silent_seeds.is_empty() && !survey.incomplete);
     cluster.kill(3).await;
-    let survey = client.survey(PATIENT).await;
+    let survey = client.survey(LONG_TIMEOUT).await;
     assert_eq!(survey.descriptions.len(), 2);
     assert!(survey.unreached.contains_key(&NodeId(3)), "{survey:?}");
     assert!(survey.hearsay.contains_key(&NodeId(3)));
 }
 
 #[tokio::test]
-async fn sealed_positions_are_waited_for_and_not_reported_before_the_time_is_over() {
+async fn write_to_sealed_range_retries_until_timeout() {
     let (cluster, client) = start().await;
     for _ in 0..6 {
-        cluster.trick(Trick::Refuse(Refusal::Sealed));
+        cluster.inject(Fault::Reject(Refusal::Sealed));
     }
     put(&client, "a").await.expect("written once the seal is gone");
     assert_eq!(client.metrics().value("sealed"), Some(6));
     assert_eq!(cluster.group.lock().applied.len(), 1);
     for _ in 0..100 {
-        cluster.trick(Trick::Refuse(Refusal::Sealed));
+        cluster.inject(Fault::Reject(Refusal::Sealed));
     }
     let begun = Instant::now();
     let refused = client.put(key("b"), "value".into(), short()).await;
@@ -489,11 +489,11 @@ async fn sealed_positions_are_waited_for_and_not_reported_before_the_time_is_ove
 }
 
 #[tokio::test]
-async fn an_order_that_names_the_version_goes_to_the_next_leader_if_the_first_is_frozen() {
+async fn only_versioned_admin_operation_fails_over() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("the leader is known");
     cluster.freeze(1, true);
-    let options = ReshapeOptions { range_version: Some(RangeVersion(1)), timeout: Some(PATIENT), dry_run: false };
+    let options = ReshapeOptions { range_version: Some(RangeVersion(1)), timeout: Some(LONG_TIMEOUT), dry_run: false };
     let split = client.split(GROUP, None, options);
     let elected = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -517,7 +517,7 @@ async fn an_order_that_names_the_version_goes_to_the_next_leader_if_the_first_is
 }
 
 #[tokio::test]
-async fn orders_that_reshape_the_ring_say_what_is_wanted() {
+async fn builds_and_validates_reshape_requests() {
     let (cluster, client) = start().await;
     let version = Some(RangeVersion(1));
     let options = ReshapeOptions { range_version: version, ..ReshapeOptions::default() };
@@ -547,7 +547,7 @@ async fn orders_that_reshape_the_ring_say_what_is_wanted() {
 }
 
 #[tokio::test]
-async fn an_order_under_way_is_not_given_to_another_leader_too() {
+async fn admin_operation_in_flight_is_not_hedged() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("the client is connected");
     cluster.freeze(1, true);
@@ -563,7 +563,7 @@ async fn an_order_under_way_is_not_given_to_another_leader_too() {
 }
 
 #[tokio::test]
-async fn an_order_to_a_group_that_was_taken_over_meanwhile_ends() {
+async fn admin_operation_on_merged_group_fails() {
     let (cluster, client) = start().await;
     put(&client, "a").await.expect("the group is known");
     cluster.group.lock().heir = Some(GroupId(0xdef));

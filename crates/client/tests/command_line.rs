@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use tokio::process::Command;
 
 /// A request that the server received: method, path with query, headers and body.
-type Seen = (String, String, Vec<(String, String)>, Bytes);
+type RecordedRequest = (String, String, Vec<(String, String)>, Bytes);
 
 /// A scripted response.
 struct Answer {
@@ -27,7 +27,7 @@ struct Answer {
 #[derive(Clone)]
 struct Server {
     url: String,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    seen: Arc<Mutex<Vec<RecordedRequest>>>,
     answers: Arc<Mutex<Vec<Answer>>>,
 }
 
@@ -49,11 +49,11 @@ impl Server {
             (200..300, _) => &[("scatter-group", "1"), ("etag", etag)],
             _ => &[("content-type", "application/problem+json")],
         };
-        self.next_of_anybody(status, headers, body);
+        self.next_raw(status, headers, body);
     }
 
     /// Queues a response with arbitrary headers.
-    fn next_of_anybody(&self, status: u16, headers: &[(&'static str, &str)], body: impl Into<Bytes>) {
+    fn next_raw(&self, status: u16, headers: &[(&'static str, &str)], body: impl Into<Bytes>) {
         let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
         self.answers.lock().push(Answer { status, headers, body: body.into() });
     }
@@ -63,7 +63,7 @@ impl Server {
         scatterctl(&[], &[line, &urls[..]].concat(), input).await
     }
 
-    fn last(&self) -> Seen {
+    fn last(&self) -> RecordedRequest {
         self.seen.lock().last().cloned().expect("a request came")
     }
 }
@@ -110,7 +110,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn has(seen: &Seen, name: &str, value: &str) -> bool {
+fn has(seen: &RecordedRequest, name: &str, value: &str) -> bool {
     seen.2.iter().any(|(known, found)| known == name && found == value)
 }
 
@@ -137,19 +137,22 @@ async fn put_takes_its_value_from_argument_file_and_standard_input() {
 }
 
 #[tokio::test]
-async fn trace_asks_for_times_and_tells_them_beside_the_value() {
+async fn trace_prints_timings() {
     let server = Server::start().await;
     let timing = "total;dur=0.5, attempts;desc=\"1\", node;desc=\"7f\", way;dur=0.25";
     let headers = [("scatter-group", "1"), ("etag", "\"7\""), ("server-timing", timing)];
-    server.next_of_anybody(200, &headers, "value");
+    server.next_raw(200, &headers, "value");
     let run = server.run(&["get", "a", "--trace"], b"").await;
     assert_eq!((run.status.code(), text(&run.stdout).as_str()), (Some(0), "value"));
-    let told = text(&run.stderr);
+    let message = text(&run.stderr);
     let seen = server.last();
     let id = seen.2.iter().find(|(name, _)| name == "x-request-id").map(|(_, id)| id.clone()).expect("an id");
-    assert!(has(&seen, "scatter-trace", "times") && told.starts_with(&format!("request {id}, node 7f")), "{told}");
-    assert!(told.contains("\nway     0.250"), "{told}");
-    server.next_of_anybody(201, &headers, "");
+    assert!(
+        has(&seen, "scatter-trace", "times") && message.starts_with(&format!("request {id}, node 7f")),
+        "{message}"
+    );
+    assert!(message.contains("\nway     0.250"), "{message}");
+    server.next_raw(201, &headers, "");
     let run = server.run(&["put", "a", "b", "--trace", "-o", "json"], b"").await;
     let document: serde_json::Value = serde_json::from_slice(&run.stdout).expect("JSON");
     assert_eq!((&document["version"], &document["trace"]["node"]), (&7.into(), &"7f".into()), "{document}");
@@ -182,7 +185,7 @@ async fn options_become_headers_and_parameters() {
 }
 
 #[tokio::test]
-async fn get_writes_the_bytes_as_they_are() {
+async fn get_prints_raw_bytes() {
     let server = Server::start().await;
     server.next(200, "\"7\"", &b"\x00\xff\n"[..]);
     let run = server.run(&["get", "a"], b"").await;
@@ -194,7 +197,7 @@ async fn get_writes_the_bytes_as_they_are() {
 }
 
 #[tokio::test]
-async fn exit_codes_say_what_happened() {
+async fn failures_map_to_exit_codes() {
     let server = Server::start().await;
     let kind = r#""type":"urn:scatter:problem:some","title":"T","detail":"D""#;
     let problem = |outcome: &str| format!(r#"{{{kind},"outcome":"{outcome}"}}"#);
@@ -220,7 +223,7 @@ async fn exit_codes_say_what_happened() {
 }
 
 #[tokio::test]
-async fn nobody_at_the_address_is_unavailable_and_not_unknown() {
+async fn connection_failure_exits_as_unavailable() {
     let server = Server::start().await;
     let nowhere = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", nowhere.local_addr().expect("bound"));
@@ -233,9 +236,9 @@ async fn nobody_at_the_address_is_unavailable_and_not_unknown() {
     ] {
         let run = silent.run(line, b"").await;
         assert_eq!(run.status.code(), Some(6), "{line:?}");
-        let told = text(&run.stderr);
-        assert!(told.starts_with("scatterctl: cannot reach the ") && told.contains(hint), "{told}");
-        assert_eq!(told.lines().count(), 1, "{told}");
+        let message = text(&run.stderr);
+        assert!(message.starts_with("scatterctl: cannot reach the ") && message.contains(hint), "{message}");
+        assert_eq!(message.lines().count(), 1, "{message}");
     }
 }
 
@@ -267,7 +270,7 @@ async fn the_ring_is_shown_and_checked() {
 }
 
 #[tokio::test]
-async fn members_are_changed_only_after_a_yes() {
+async fn membership_change_requires_confirmation() {
     let server = Server::start().await;
     let plan = r#"{"group":"abc","configuration_version":7,"members":["1","4"]}"#;
     server.next(200, "", plan);
@@ -299,7 +302,7 @@ async fn members_are_changed_only_after_a_yes() {
 }
 
 #[tokio::test]
-async fn a_dry_run_names_the_groups_of_a_node_and_who_takes_its_place() {
+async fn node_dry_run_lists_groups_and_replacements() {
     let server = Server::start().await;
     server.next(200, "", r#"{"node":"2","draining":true,"groups":["abc","def"]}"#);
     let run = server.run(&["drain", "2", "--dry-run"], b"").await;
@@ -312,7 +315,7 @@ async fn a_dry_run_names_the_groups_of_a_node_and_who_takes_its_place() {
 }
 
 #[tokio::test]
-async fn groups_are_reshaped_with_a_plan_and_a_yes() {
+async fn reshape_commands_plan_and_confirm() {
     let server = Server::start().await;
     let plan = r#"{"group":"abc","result":{"operation":"merge","gainer":"abc","loser":"def",
         "range":{"start":"","end":""}}}"#;
@@ -380,7 +383,7 @@ async fn operations_are_listed() {
 type Foreign = (u16, &'static [(&'static str, &'static str)], &'static str, &'static str);
 
 /// Responses from servers other than Scatter: web servers, captive portals, load balancers and file stores.
-const STRANGERS: [Foreign; 7] = [
+const FOREIGN_RESPONSES: [Foreign; 7] = [
     (
         404,
         &[("content-type", "text/html"), ("server", "nginx/1.22")],
@@ -396,7 +399,7 @@ const STRANGERS: [Foreign; 7] = [
 ];
 
 #[tokio::test]
-async fn an_answer_counts_only_if_it_is_scatters() {
+async fn rejects_responses_from_other_servers() {
     let server = Server::start().await;
     for (line, name, expected) in [
         (&["get", "a"][..], "gateway", 1),
@@ -407,19 +410,19 @@ async fn an_answer_counts_only_if_it_is_scatters() {
         (&["nodes"], "admin server", 1),
         (&["split", "abc"], "admin server", 5),
     ] {
-        for (status, headers, body, told) in STRANGERS {
-            server.next_of_anybody(status, headers, body);
+        for (status, headers, body, message) in FOREIGN_RESPONSES {
+            server.next_raw(status, headers, body);
             let run = server.run(line, b"").await;
             // A load balancer's 503 is retryable for reads.
             let expected = if status == 503 && expected == 1 { 6 } else { expected };
             assert_eq!(run.status.code(), Some(expected), "{line:?}: {run:?}");
-            let start = format!("scatterctl: {} responds but is not a Scatter {name}: {told}; ", server.url);
+            let start = format!("scatterctl: {} responds but is not a Scatter {name}: {message}; ", server.url);
             assert!(run.stdout.is_empty() && text(&run.stderr).starts_with(&start), "{line:?}: {run:?}");
         }
     }
     assert!(server.answers.lock().is_empty(), "each command sent one request and followed no redirect");
     for status in [407, 511] {
-        server.next_of_anybody(status, &[("content-type", "text/html")], "log in first");
+        server.next_raw(status, &[("content-type", "text/html")], "log in first");
         assert_eq!(server.run(&["put", "a", "b"], b"").await.status.code(), Some(6), "the write was not forwarded");
     }
 }
@@ -428,7 +431,7 @@ async fn an_answer_counts_only_if_it_is_scatters() {
 async fn redirects_are_not_followed() {
     let (server, elsewhere) = (Server::start().await, Server::start().await);
     for status in [301, 302, 303, 307, 308] {
-        server.next_of_anybody(status, &[("location", &elsewhere.url)], "");
+        server.next_raw(status, &[("location", &elsewhere.url)], "");
         let run = server.run(&["put", "a", "b"], b"").await;
         assert!(run.status.code() == Some(5) && text(&run.stderr).contains(&elsewhere.url), "{run:?}");
     }
@@ -453,7 +456,7 @@ async fn answer_once(bytes: &'static str) -> String {
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_is_none() {
+async fn truncated_response_is_an_error() {
     let value = "HTTP/1.1 200 OK\r\netag: \"7\"\r\nscatter-group: 1\r\ncontent-length: 99\r\n\r\nhalf";
     let document = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 99\r\n\r\n{\"group\":";
     for (flag, line, bytes, expected) in
@@ -467,16 +470,16 @@ async fn an_answer_that_breaks_off_is_none() {
 }
 
 #[tokio::test]
-async fn what_was_encoded_on_the_way_is_not_taken_for_the_value() {
+async fn rejects_compressed_response() {
     let server = Server::start().await;
-    server.next_of_anybody(200, &[("etag", "W/\"7\""), ("scatter-group", "1"), ("content-encoding", "gzip")], "zipped");
+    server.next_raw(200, &[("etag", "W/\"7\""), ("scatter-group", "1"), ("content-encoding", "gzip")], "zipped");
     let run = server.run(&["get", "a"], b"").await;
     assert!(run.status.code() == Some(1) && run.stdout.is_empty() && text(&run.stderr).contains("gzip"), "{run:?}");
     assert!(has(&server.last(), "accept-encoding", "identity"));
 }
 
 #[tokio::test]
-async fn this_machine_is_asked_without_a_proxy_and_others_through_it() {
+async fn localhost_bypasses_proxy() {
     let (server, proxy) = (Server::start().await, Server::start().await);
     let port = server.url.rsplit(':').next().expect("a port");
     for variable in ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"] {
@@ -493,13 +496,13 @@ async fn this_machine_is_asked_without_a_proxy_and_others_through_it() {
         assert!(has(&proxy.last(), "host", "gateway.example:8080"));
         proxy.seen.lock().clear();
     }
-    proxy.next_of_anybody(403, &[("content-type", "text/html")], "not allowed");
+    proxy.next_raw(403, &[("content-type", "text/html")], "not allowed");
     let run = scatterctl(&[("http_proxy", &proxy.url)], &["get", "a", "--gateway", "gateway.example:8080"], b"").await;
     assert!(run.status.code() == Some(1) && text(&run.stderr).contains("$http_proxy"), "{run:?}");
 }
 
 #[tokio::test]
-async fn addresses_are_taken_as_people_write_them() {
+async fn accepts_common_address_forms() {
     let server = Server::start().await;
     let address = server.url.strip_prefix("http://").expect("the scheme");
     for (url, path) in [
@@ -521,7 +524,7 @@ async fn addresses_are_taken_as_people_write_them() {
 }
 
 #[tokio::test]
-async fn keys_arrive_as_they_are_or_not_at_all() {
+async fn keys_are_sent_unchanged_or_rejected() {
     let server = Server::start().await;
     for (key, path) in
         [("users/../42", "/v1/kv/users%2F..%2F42"), ("a/./b", "/v1/kv/a%2F.%2Fb"), ("a//b", "/v1/kv/a//b")]
@@ -545,7 +548,7 @@ async fn shell(server: &Server, script: &str) -> Output {
 }
 
 #[tokio::test]
-async fn a_reader_that_goes_early_is_no_failure() {
+async fn broken_pipe_is_not_an_error() {
     let server = Server::start().await;
     for line in ["completions bash", "completions fish", "get big"] {
         server.answers.lock().clear();
@@ -556,9 +559,9 @@ async fn a_reader_that_goes_early_is_no_failure() {
 }
 
 #[tokio::test]
-async fn output_that_cannot_be_written_is_a_failure_and_says_what_was_done() {
+async fn stdout_error_fails_and_reports_completed_write() {
     let server = Server::start().await;
-    for (line, told) in [
+    for (line, message) in [
         ("get a", "scatterctl: cannot write"),
         ("put a b", "scatterctl: the operation succeeded, but cannot write"),
         ("--help", "scatterctl: cannot write"),
@@ -566,7 +569,7 @@ async fn output_that_cannot_be_written_is_a_failure_and_says_what_was_done() {
         server.next(200, "\"7\"", "value");
         let run = shell(&server, &format!("$SCATTERCTL {line} >/dev/full")).await;
         assert_eq!(run.status.code(), Some(1), "{line}: {run:?}");
-        assert!(text(&run.stderr).starts_with(told), "{line}: {run:?}");
+        assert!(text(&run.stderr).starts_with(message), "{line}: {run:?}");
     }
 }
 

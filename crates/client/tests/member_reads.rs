@@ -67,7 +67,7 @@ async fn a_zone_client_reads_in_its_zone_and_writes_at_the_leader() {
 }
 
 #[tokio::test]
-async fn a_zone_client_moves_to_a_leader_that_reads_by_lease() {
+async fn zone_client_prefers_leader_with_lease() {
     let cluster = cluster().await;
     cluster.group.lock().leader_source = None;
     let client = client(&cluster, "b", LONG).await;
@@ -91,16 +91,16 @@ async fn the_hot_mark_spreads_reads_over_the_voters() {
 #[tokio::test]
 async fn an_old_node_never_gets_a_member_read() {
     let cluster = cluster().await;
-    cluster.speaks.store(3, Ordering::Relaxed);
+    cluster.wire_version.store(3, Ordering::Relaxed);
     let client = client(&cluster, "b", LONG).await;
     assert_eq!(readers(&cluster, &client, 20).await, [LEADER]);
     assert_eq!(cluster.group.lock().member_reads, []);
 }
 
 #[tokio::test]
-async fn a_refusal_by_a_member_does_not_cast_doubt_on_the_leader() {
+async fn follower_rejection_keeps_cached_leader() {
     let cluster = cluster().await;
-    cluster.group.lock().cut_off.insert(NEAR);
+    cluster.group.lock().partitioned.insert(NEAR);
     let client = client(&cluster, "b", LONG).await;
     let searches = count(&client, "searches");
     assert_eq!(readers(&cluster, &client, 1).await, [LEADER]);
@@ -110,7 +110,7 @@ async fn a_refusal_by_a_member_does_not_cast_doubt_on_the_leader() {
 }
 
 #[tokio::test]
-async fn the_leader_answers_for_a_member_that_is_stopped_or_dead() {
+async fn falls_back_to_leader_when_follower_is_down() {
     let cluster = cluster().await;
     let hasty = client(&cluster, "b", Duration::from_millis(20)).await;
     let patient = client(&cluster, "b", LONG).await;
@@ -122,7 +122,7 @@ async fn the_leader_answers_for_a_member_that_is_stopped_or_dead() {
 
 /// Starts a read that gets no reply, and lets three hedge delays pass while the same node replies to other reads. The
 /// blocking task keeps tokio's paused clock from auto-advancing.
-async fn outlast_patience_while_busy(cluster: &Cluster, client: &Client, patience: Duration) {
+async fn delay_read_while_busy(cluster: &Cluster, client: &Client, patience: Duration) {
     cluster.group.lock().holds_slow = true;
     let (_keep, blocked) = std::sync::mpsc::channel::<()>();
     tokio::task::spawn_blocking(move || blocked.recv());
@@ -144,7 +144,7 @@ async fn a_busy_leader_is_not_probed_and_a_busy_member_is_not_bypassed() {
         let cluster = cluster().await;
         let client = client(&cluster, zone, patience).await;
         let searches = count(&client, "searches");
-        outlast_patience_while_busy(&cluster, &client, patience).await;
+        delay_read_while_busy(&cluster, &client, patience).await;
         tokio::time::resume();
         assert_eq!(cluster.group.lock().reads_by, [node; 4]);
         assert_eq!(["searches", "retries"].map(|name| count(&client, name)), [searches, 0]);

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
-/// A mock node. `looks` is the number of polls of `/v1/nodes` that its drain takes.
+/// A mock node. `drain_polls` is the number of polls of `/v1/nodes` that its drain takes.
 #[derive(Clone)]
 struct Node {
     id: &'static str,
     host: &'static str,
     state: &'static str,
-    looks: u32,
+    drain_polls: u32,
 }
 
 #[derive(Default)]
@@ -32,9 +32,9 @@ struct Cluster {
     /// Further fields of nodes in `/v1/nodes`, by id.
     loads: BTreeMap<&'static str, Value>,
     /// The error message for each path whose admin operation is rejected.
-    refusals: BTreeMap<String, &'static str>,
+    rejections: BTreeMap<String, &'static str>,
     /// The executed admin operations and their request bodies, excluding dry runs.
-    orders: Vec<(String, Value)>,
+    operations: Vec<(String, Value)>,
 }
 
 #[derive(Clone)]
@@ -47,7 +47,7 @@ impl Admin {
     async fn start(nodes: &[(&'static str, &'static str, &'static str)]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
-        let nodes = nodes.iter().map(|(id, host, state)| Node { id, host, state, looks: 2 }).collect();
+        let nodes = nodes.iter().map(|(id, host, state)| Node { id, host, state, drain_polls: 2 }).collect();
         let members = vec!["1", "2", "3"];
         let cluster = Cluster { nodes, members, health: Some(json!([])), ..Cluster::default() };
         let admin = Self { url, cluster: Arc::new(Mutex::new(cluster)) };
@@ -60,8 +60,8 @@ impl Admin {
         scatterctl(&[line, &["--admin", &self.url]].concat()).await
     }
 
-    fn orders(&self) -> Vec<(String, Value)> {
-        std::mem::take(&mut self.cluster.lock().orders)
+    fn operations(&self) -> Vec<(String, Value)> {
+        std::mem::take(&mut self.cluster.lock().operations)
     }
 }
 
@@ -75,8 +75,8 @@ async fn answer(State(admin): State<Admin>, request: axum::extract::Request) -> 
     let body = axum::body::to_bytes(body, 1 << 20).await.expect("a body");
     let mut cluster = admin.cluster.lock();
     let (status, kind, document) = match (head.method.as_str(), head.uri.path()) {
-        ("POST", path) => cluster.order(path, head.uri.query() == Some("dry_run=true"), &body),
-        ("GET", "/v1/nodes") => (200, "json", cluster.look()),
+        ("POST", path) => cluster.operation(path, head.uri.query() == Some("dry_run=true"), &body),
+        ("GET", "/v1/nodes") => (200, "json", cluster.poll_nodes()),
         ("GET", "/v1/ring") => {
             let member = |node: &&str| json!({ "node": node, "role": "follower", "reachable": true });
             let members: Vec<Value> = cluster.members.iter().map(member).collect();
@@ -96,14 +96,14 @@ async fn answer(State(admin): State<Admin>, request: axum::extract::Request) -> 
 }
 
 impl Cluster {
-    fn order(&mut self, path: &str, dry_run: bool, body: &[u8]) -> (u16, &'static str, Value) {
-        if let Some(why) = self.refusals.get(path) {
+    fn operation(&mut self, path: &str, dry_run: bool, body: &[u8]) -> (u16, &'static str, Value) {
+        if let Some(why) = self.rejections.get(path) {
             let refusal = json!({ "type": "urn:scatter:problem:conflict", "detail": why, "outcome": "not_applied" });
             return (409, "problem+json", refusal);
         }
         let [_, "v1", "nodes", id, what] = path.split('/').collect::<Vec<_>>()[..] else { panic!("{path}") };
         if !dry_run {
-            self.orders.push((format!("{what} {id}"), serde_json::from_slice(body).expect("JSON")));
+            self.operations.push((format!("{what} {id}"), serde_json::from_slice(body).expect("JSON")));
             let node = self.nodes.iter_mut().find(|node| node.id == id).expect("a node");
             node.state = if what == "drain" { "draining" } else { "alive" };
         }
@@ -111,10 +111,10 @@ impl Cluster {
     }
 
     /// Advances all drains by one step and returns the body of `/v1/nodes`.
-    fn look(&mut self) -> Value {
+    fn poll_nodes(&mut self) -> Value {
         for node in self.nodes.iter_mut().filter(|node| node.state == "draining") {
-            match node.looks.checked_sub(1) {
-                Some(left) => node.looks = left,
+            match node.drain_polls.checked_sub(1) {
+                Some(left) => node.drain_polls = left,
                 None => {
                     node.state = "drained";
                     self.members.retain(|member| *member != node.id);
@@ -148,44 +148,47 @@ const FOUR: [(&str, &str, &str); 4] = [
 ];
 
 #[tokio::test]
-async fn the_last_pods_are_drained_until_they_are_empty() {
+async fn drains_highest_pods_until_empty() {
     let admin = Admin::start(&FOUR).await;
     let run = admin.run(&drain(&["--dry-run"])).await;
-    assert_eq!((run.status.code(), admin.orders()), (Some(0), Vec::new()), "{run:?}");
+    assert_eq!((run.status.code(), admin.operations()), (Some(0), Vec::new()), "{run:?}");
     let run = admin.run(&drain(&["--wait", "-o", "json"])).await;
     assert_eq!(run.status.code(), Some(0), "{run:?}");
     let until_restart = json!({ "until_restart": true });
     let expected = [("drain 3".to_owned(), until_restart.clone()), ("drain 4".to_owned(), until_restart)];
-    assert_eq!(admin.orders(), expected);
+    assert_eq!(admin.operations(), expected);
     let printed: Value = serde_json::from_slice(&run.stdout).expect("JSON alone on standard output");
     let states: Vec<_> = printed["nodes"].as_array().expect("a list").iter().map(|node| &node["state"]).collect();
     assert_eq!(states, ["drained", "drained"]);
     assert!(text(&run.stderr).contains("scatter-2"), "progress is printed: {run:?}");
     // With all pods kept, no node is drained.
     let run = admin.run(&["drain", "--pods", "scatter", "--keep", "4", "--wait"]).await;
-    assert_eq!((run.status.code(), admin.orders()), (Some(0), Vec::new()), "{run:?}");
+    assert_eq!((run.status.code(), admin.operations()), (Some(0), Vec::new()), "{run:?}");
 }
 
 #[tokio::test]
-async fn if_one_pod_cannot_be_spared_none_is_drained() {
+async fn rejected_drain_cancels_earlier_drains() {
     let admin = Admin::start(&FOUR).await;
-    admin.cluster.lock().refusals.insert("/v1/nodes/4/drain".into(), "its replica would have nowhere to go");
+    admin.cluster.lock().rejections.insert("/v1/nodes/4/drain".into(), "its replica would have nowhere to go");
     let run = admin.run(&drain(&["--wait"])).await;
     assert_eq!(run.status.code(), Some(7), "{run:?}");
-    let told = text(&run.stderr);
-    assert!(told.contains("scatter-3") && told.contains("nowhere to go"), "{told}");
-    let orders: Vec<String> = admin.orders().into_iter().map(|(order, _)| order).collect();
-    assert_eq!(orders, ["drain 3", "undrain 3"]);
+    let message = text(&run.stderr);
+    assert!(message.contains("scatter-3") && message.contains("nowhere to go"), "{message}");
+    let operations: Vec<String> = admin.operations().into_iter().map(|(operation, _)| operation).collect();
+    assert_eq!(operations, ["drain 3", "undrain 3"]);
 }
 
 #[tokio::test]
-async fn what_is_in_the_way_is_named_when_the_time_is_over() {
+async fn drain_timeout_reports_blockers() {
     let admin = Admin::start(&FOUR).await;
-    admin.cluster.lock().nodes[2].looks = u32::MAX;
+    admin.cluster.lock().nodes[2].drain_polls = u32::MAX;
     let run = admin.run(&drain(&["--wait", "--timeout", "1s"])).await;
     assert_eq!(run.status.code(), Some(5), "the drain continues: {run:?}");
-    let told = text(&run.stderr);
-    assert!(told.contains("node 3 on scatter-2") && told.contains("abc") && told.contains("no node fits"), "{told}");
+    let message = text(&run.stderr);
+    assert!(
+        message.contains("node 3 on scatter-2") && message.contains("abc") && message.contains("no node fits"),
+        "{message}"
+    );
     // A dead node that is still a group member also blocks the drain.
     admin.cluster.lock().nodes[2].state = "dead";
     let run = admin.run(&drain(&["--wait", "--timeout", "1s"])).await;
@@ -195,7 +198,7 @@ async fn what_is_in_the_way_is_named_when_the_time_is_over() {
 }
 
 #[tokio::test]
-async fn that_nobody_answers_may_be_a_good_end() {
+async fn if_reachable_tolerates_unreachable_cluster() {
     let admin = Admin::start(&[("1", "scatter-0", "unreachable"), ("2", "scatter-1", "dead")]).await;
     let nowhere = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", nowhere.local_addr().expect("bound"));
@@ -211,7 +214,7 @@ async fn that_nobody_answers_may_be_a_good_end() {
 }
 
 #[tokio::test]
-async fn one_node_is_drained_for_good_or_until_its_restart() {
+async fn drains_node_permanently_or_until_restart() {
     let admin = Admin::start(&FOUR).await;
     for (line, body) in [
         (&["drain", "4", "--yes", "--wait"][..], json!({})),
@@ -219,12 +222,12 @@ async fn one_node_is_drained_for_good_or_until_its_restart() {
     ] {
         let run = admin.run(line).await;
         assert_eq!(run.status.code(), Some(0), "{run:?}");
-        assert_eq!(admin.orders(), [("drain 4".to_owned(), body)]);
+        assert_eq!(admin.operations(), [("drain 4".to_owned(), body)]);
     }
 }
 
 #[tokio::test]
-async fn a_healthy_cluster_gets_a_clean_bill() {
+async fn doctor_reports_healthy_cluster() {
     let admin = Admin::start(&FOUR).await;
     let run = admin.run(&["doctor"]).await;
     assert_eq!(
@@ -238,7 +241,7 @@ async fn a_healthy_cluster_gets_a_clean_bill() {
 }
 
 #[tokio::test]
-async fn the_doctor_names_each_trouble_and_the_command_to_run_next() {
+async fn doctor_reports_problems_with_commands() {
     let admin = Admin::start(&FOUR).await;
     {
         let mut cluster = admin.cluster.lock();
@@ -279,18 +282,18 @@ async fn the_doctor_names_each_trouble_and_the_command_to_run_next() {
     assert_eq!(commands[2], format!("{scatterctl} remove-node 3"));
     assert_eq!(commands[7], format!("{scatterctl} undrain 4"));
     let run = admin.run(&["doctor"]).await;
-    let told = text(&run.stdout);
+    let message = text(&run.stdout);
     for line in [
         "Node 3 does not answer: refused.\n",
         "Node 4 is drained and still runs.\n",
         &format!("{scatterctl} undrain 4"),
     ] {
-        assert!(told.contains(line), "`{line}` is missing in:\n{told}");
+        assert!(message.contains(line), "`{line}` is missing in:\n{message}");
     }
 }
 
 #[tokio::test]
-async fn the_doctor_says_what_it_could_not_look_at() {
+async fn doctor_reports_skipped_checks() {
     let admin = Admin::start(&FOUR).await;
     admin.cluster.lock().health = None;
     let run = admin.run(&["doctor"]).await;
@@ -330,42 +333,42 @@ impl Admin {
 }
 
 #[tokio::test]
-async fn the_doctor_asks_for_more_nodes_when_all_are_saturated_and_does_not_fail() {
+async fn doctor_suggests_more_nodes_when_all_are_saturated() {
     let admin = Admin::start(&FOUR).await;
     admin.set_loads([800, 10, 10, 10].map(loaded));
     assert_eq!(admin.notes().await, (Some(0), Vec::new(), "nothing is wrong: 4 nodes, 1 group\n".to_owned()));
     admin.set_loads([930, 900, 1100, 750].map(loaded));
-    let (code, kinds, told) = admin.notes().await;
-    assert_eq!((code, kinds), (Some(0), vec!["all_saturated".to_owned()]), "{told}");
-    assert!(told.contains("Node 1 is saturated, at 93% of its CPU.") && told.contains("Add nodes"), "{told}");
+    let (code, kinds, message) = admin.notes().await;
+    assert_eq!((code, kinds), (Some(0), vec!["all_saturated".to_owned()]), "{message}");
+    assert!(message.contains("Node 1 is saturated, at 93% of its CPU.") && message.contains("Add nodes"), "{message}");
 }
 
 #[tokio::test]
-async fn the_doctor_says_why_nodes_idle_beside_a_saturated_one() {
+async fn doctor_explains_idle_nodes() {
     let admin = Admin::start(&FOUR).await;
     let mut blocked = loaded(930);
     blocked["load"]["blocked"] = json!({ "reason": "policy_off", "text": "the split policy is off" });
     admin.set_loads([blocked.clone(), loaded(20), loaded(20), loaded(20)]);
-    let (code, kinds, told) = admin.notes().await;
-    assert_eq!((code, kinds.join(" ").as_str()), (Some(0), "saturated spare_node"), "{told}");
+    let (code, kinds, message) = admin.notes().await;
+    assert_eq!((code, kinds.join(" ").as_str()), (Some(0), "saturated spare_node"), "{message}");
     for line in ["of its CPU: the split policy is off.", "Node 2 has spare capacity: load 2%, 1 replica."] {
-        assert!(told.contains(line), "`{line}` is missing in:\n{told}");
+        assert!(message.contains(line), "`{line}` is missing in:\n{message}");
     }
     admin.set_loads([blocked, loaded(20), loaded(20)]);
     {
         let mut cluster = admin.cluster.lock();
-        (cluster.nodes[1].state, cluster.nodes[1].looks) = ("draining", u32::MAX);
+        (cluster.nodes[1].state, cluster.nodes[1].drain_polls) = ("draining", u32::MAX);
         cluster.health = Some(json!([{ "id": "3", "disk_full": true }]));
     }
-    let (_, kinds, told) = admin.notes().await;
-    assert_eq!(kinds, ["all_saturated", "unusable_node"], "{told}");
+    let (_, kinds, message) = admin.notes().await;
+    assert_eq!(kinds, ["all_saturated", "unusable_node"], "{message}");
     for (node, reason) in [(2, "it is draining"), (3, "its disk is full"), (4, "its load is unknown")] {
-        assert!(told.contains(&format!("Node {node} takes no load from others: {reason}")), "{told}");
+        assert!(message.contains(&format!("Node {node} takes no load from others: {reason}")), "{message}");
     }
 }
 
 #[tokio::test]
-async fn the_doctor_names_a_hot_spot_only_if_it_is_the_limit() {
+async fn doctor_reports_hot_spot_only_if_bottleneck() {
     let admin = Admin::start(&FOUR).await;
     for (kind, replica_load, expected) in
         [("key", 900, "hot_key"), ("partition", 900, "hot_partition"), ("key", 50, "saturated spare_node")]
@@ -374,10 +377,10 @@ async fn the_doctor_names_a_hot_spot_only_if_it_is_the_limit() {
         hot["replicas"][0]["load_permille"] = replica_load.into();
         hot["replicas"][0]["hot_spot"] = json!({ "kind": kind, "share_permille": 950 });
         admin.set_loads([hot, loaded(200), loaded(200), loaded(0)]);
-        let (code, kinds, told) = admin.notes().await;
-        assert_eq!((code, kinds.join(" ").as_str()), (Some(0), expected), "{told}");
-        let named = told.contains(&format!("A single {kind} takes 95% of the operations of group abc"));
-        assert_eq!(named, replica_load == 900, "{told}");
+        let (code, kinds, message) = admin.notes().await;
+        assert_eq!((code, kinds.join(" ").as_str()), (Some(0), expected), "{message}");
+        let named = message.contains(&format!("A single {kind} takes 95% of the operations of group abc"));
+        assert_eq!(named, replica_load == 900, "{message}");
     }
 }
 
@@ -398,9 +401,9 @@ async fn nodes_are_listed_with_their_load_on_request() {
 }
 
 #[tokio::test]
-async fn nodes_are_added_to_a_running_cluster_only() {
-    let folder = format!("{}/no-cluster", env!("CARGO_TARGET_TMPDIR"));
-    let run = scatterctl(&["dev", "--add", "3", "--data", &folder]).await;
+async fn dev_add_requires_running_cluster() {
+    let dir = format!("{}/no-cluster", env!("CARGO_TARGET_TMPDIR"));
+    let run = scatterctl(&["dev", "--add", "3", "--data", &dir]).await;
     assert_eq!(run.status.code(), Some(6), "{run:?}");
     assert!(text(&run.stderr).contains("no cluster runs on"), "{run:?}");
 }

@@ -1,6 +1,6 @@
 //! Implements the data API's [`Backend`] with the client library.
 
-use crate::follow::Asker;
+use crate::request_client::RequestClient;
 use scatter_api::{
     Backend, Consistency, Epoch, Failure, ReadPath, ReadReply, ReadRequest, Reason, ScanReply, ScanRequest, WriteReply,
     WriteRequest,
@@ -34,29 +34,31 @@ impl ClientBackend {
 
 impl Backend for ClientBackend {
     async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
-        let options = ReadOptions { consistency: consistency(request.consistency), timeout: left(request.deadline) };
-        let asker = Asker::new(&self.client);
-        let reply = asker.client().get(&request.key, options).await;
-        asker.end();
+        let options =
+            ReadOptions { consistency: consistency(request.consistency), timeout: time_left(request.deadline) };
+        let request_client = RequestClient::new(&self.client);
+        let reply = request_client.client().get(&request.key, options).await;
+        request_client.end();
         read(reply, request.consistency)
     }
 
     async fn write(&self, request: Allowed<WriteRequest>) -> Result<WriteReply, Failure> {
         let WriteRequest { operation, idempotency, deadline } = request.into_inner();
-        let asker = Asker::new(&self.client);
-        let reply = asker.client().execute(operation, idempotency, left(deadline)).await;
-        asker.end();
-        written(reply)
+        let request_client = RequestClient::new(&self.client);
+        let reply = request_client.client().execute(operation, idempotency, time_left(deadline)).await;
+        request_client.end();
+        write_result(reply)
     }
 
     async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
-        let ScanRequest { scan, limit, keys_only, consistency: asked, deadline } = request.into_inner();
-        let options = ScanOptions { limit, keys_only, consistency: consistency(asked), timeout: left(deadline) };
-        let asker = Asker::new(&self.client);
-        let page = asker.client().page(&scan, options).await;
-        asker.end();
+        let ScanRequest { scan, limit, keys_only, consistency: requested, deadline } = request.into_inner();
+        let options =
+            ScanOptions { limit, keys_only, consistency: consistency(requested), timeout: time_left(deadline) };
+        let request_client = RequestClient::new(&self.client);
+        let page = request_client.client().page(&scan, options).await;
+        request_client.end();
         let PageReply { rows, rest, served, staleness, .. } = page.map_err(|ReadError { reason }| refused(reason))?;
-        let staleness = staleness.filter(|_| asked != Consistency::Linearizable);
+        let staleness = staleness.filter(|_| requested != Consistency::Linearizable);
         Ok(ScanReply { rows, rest, group: served.group, epoch: epoch(served.epoch), staleness })
     }
 
@@ -67,9 +69,9 @@ impl Backend for ClientBackend {
         until: Instant,
     ) -> Result<ReadReply, Failure> {
         let (wait, timeout) = wait_and_timeout(until, request.deadline);
-        let asker = Asker::new(&self.client);
-        let reply = asker.client().get_when(&request.key, is_wanted, wait, timeout).await;
-        asker.end();
+        let request_client = RequestClient::new(&self.client);
+        let reply = request_client.client().get_when(&request.key, is_wanted, wait, timeout).await;
+        request_client.end();
         read(reply, Consistency::Linearizable)
     }
 
@@ -81,25 +83,25 @@ impl Backend for ClientBackend {
     ) -> Result<WriteReply, Failure> {
         let WriteRequest { operation, idempotency, deadline } = request.into_inner();
         let (wait, timeout) = wait_and_timeout(until, deadline);
-        let asker = Asker::new(&self.client);
-        let reply = asker.client().execute_when(operation, idempotency, wait, timeout, stop).await;
-        asker.end();
-        written(reply)
+        let request_client = RequestClient::new(&self.client);
+        let reply = request_client.client().execute_when(operation, idempotency, wait, timeout, stop).await;
+        request_client.end();
+        write_result(reply)
     }
 }
 
-fn read(reply: Result<scatter_client::ReadReply, ReadError>, asked: Consistency) -> Result<ReadReply, Failure> {
+fn read(reply: Result<scatter_client::ReadReply, ReadError>, requested: Consistency) -> Result<ReadReply, Failure> {
     let reply = reply.map_err(|ReadError { reason }| refused(reason))?;
     Ok(ReadReply {
         found: reply.found,
         group: reply.served.group,
         epoch: epoch(reply.served.epoch),
-        staleness: reply.staleness.filter(|_| asked != Consistency::Linearizable),
+        staleness: reply.staleness.filter(|_| requested != Consistency::Linearizable),
         path: read_path(reply.path),
     })
 }
 
-fn written(reply: Result<scatter_client::WriteReply, WriteError>) -> Result<WriteReply, Failure> {
+fn write_result(reply: Result<scatter_client::WriteReply, WriteError>) -> Result<WriteReply, Failure> {
     match reply {
         Ok(reply) => {
             Ok(WriteReply { outcome: reply.outcome, group: reply.served.group, epoch: epoch(reply.served.epoch) })
@@ -126,7 +128,7 @@ fn wait_and_timeout(until: Instant, deadline: Instant) -> (Duration, Option<Dura
     (until.saturating_duration_since(now), Some(deadline.saturating_duration_since(until.max(now))))
 }
 
-fn left(deadline: Instant) -> Option<Duration> {
+fn time_left(deadline: Instant) -> Option<Duration> {
     Some(deadline.saturating_duration_since(Instant::now()))
 }
 
@@ -142,8 +144,8 @@ pub const fn read_path(path: scatter_client::ReadPath) -> ReadPath {
 
 /// Converts the data API's consistency level to the client library's type.
 #[must_use]
-pub fn consistency(asked: Consistency) -> scatter_client::Consistency {
-    match asked {
+pub fn consistency(requested: Consistency) -> scatter_client::Consistency {
+    match requested {
         Consistency::Linearizable => scatter_client::Consistency::Linearizable,
         Consistency::Bounded { max_staleness } => scatter_client::Consistency::Bounded {
             max_staleness_ms: u64::try_from(max_staleness.as_millis()).unwrap_or(u64::MAX),

@@ -2,8 +2,8 @@
 //! can run in parallel.
 
 mod backend;
-mod follow;
 mod metrics;
+mod request_client;
 mod settings;
 
 pub use backend::{ClientBackend, consistency, epoch, read_path};

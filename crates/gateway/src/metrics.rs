@@ -14,7 +14,7 @@ pub fn register_client(registry: &prometheus::Registry, client: &Client) -> prom
 
 /// Returns the request metrics.
 fn requests(client: &Client) -> Vec<Reading<Client>> {
-    let mut readings: Vec<Reading<Client>> = client.metrics().values().into_iter().map(counted).collect();
+    let mut readings: Vec<Reading<Client>> = client.metrics().values().into_iter().map(client_counter).collect();
     readings.extend([
         Reading::spread(
             "scatter_client_hops",
@@ -39,7 +39,7 @@ fn requests(client: &Client) -> Vec<Reading<Client>> {
 }
 
 /// Exports a client counter as `scatter_client_<name>_total`.
-fn counted((name, help, _): (&'static str, &'static str, u64)) -> Reading<Client> {
+fn client_counter((name, help, _): (&'static str, &'static str, u64)) -> Reading<Client> {
     Reading::counter(format!("scatter_client_{name}_total"), help.trim(), move |client: &Client| {
         client.metrics().value(name).unwrap_or_default() as f64
     })

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sample_is_complete_and_says_the_defaults_of_the_client() {
+    fn sample_is_complete_and_matches_defaults() {
         check_sample::<GatewaySettings>().expect("a valid sample");
         let Ok(Loaded::Run(settings)) = load_with(&[]) else { panic!("the defaults do not load") };
         let defaults = ClientConfig::default();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_set_what_is_often_set() {
+    fn flags_override_settings() {
         let Ok(Loaded::Run(settings)) = load_with(&["--listen", "127.0.0.1:0", "--seeds", "a:1,b:2"]) else {
             panic!("the flags do not load")
         };

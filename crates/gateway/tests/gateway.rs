@@ -3,7 +3,7 @@
 #[path = "../../client/tests/fake/mod.rs"]
 mod fake;
 
-use fake::{Cluster, TIMES, Trick};
+use fake::{Cluster, Fault, TIMES};
 use reqwest::{Client, StatusCode};
 use scatter_core::types::NodeId;
 use scatter_gateway::{GatewaySettings, PROGRAM};
@@ -73,7 +73,7 @@ impl Gateway {
 }
 
 #[tokio::test]
-async fn writes_and_reads_go_through() {
+async fn serves_writes_and_reads() {
     let gateway = Gateway::start().await;
     assert_eq!(gateway.put("/v1/kv/a%2Fb", "one").await.0, StatusCode::CREATED);
     assert_eq!(gateway.put("/v1/kv/a%2Fb", "two").await.0, StatusCode::OK);
@@ -90,7 +90,7 @@ async fn writes_and_reads_go_through() {
 }
 
 #[tokio::test]
-async fn conditions_come_back_as_412() {
+async fn failed_condition_returns_412() {
     let gateway = Gateway::start().await;
     gateway.put("/v1/kv/a", "one").await;
     let request = gateway.http.put(gateway.url("/v1/kv/a")).header("If-None-Match", "*").body("two");
@@ -98,13 +98,13 @@ async fn conditions_come_back_as_412() {
 }
 
 #[tokio::test]
-async fn failures_say_what_became_of_the_write() {
+async fn errors_report_write_outcome() {
     let gateway = Gateway::start().await;
-    gateway.cluster.trick(Trick::Refuse(Refusal::DiskFull));
+    gateway.cluster.inject(Fault::Reject(Refusal::DiskFull));
     let (status, problem) = gateway.put("/v1/kv/a", "one").await;
     assert_eq!((status, &problem["outcome"]), (StatusCode::SERVICE_UNAVAILABLE, &"not_applied".into()));
-    gateway.cluster.trick(Trick::ApplyThenHangUp);
-    gateway.cluster.trick(Trick::Refuse(Refusal::DiskFull));
+    gateway.cluster.inject(Fault::ApplyThenDisconnect);
+    gateway.cluster.inject(Fault::Reject(Refusal::DiskFull));
     let (status, problem) = gateway.put("/v1/kv/a", "one").await;
     assert_eq!((status, &problem["outcome"]), (StatusCode::GATEWAY_TIMEOUT, &"unknown".into()), "{problem}");
 
@@ -121,7 +121,7 @@ async fn failures_say_what_became_of_the_write() {
 }
 
 #[tokio::test]
-async fn a_followed_request_is_told_to_nodes_and_where_its_time_went() {
+async fn propagates_trace_and_reports_timings() {
     let gateway = Gateway::start().await;
     let ask = async |headers: &[(&str, &str)]| {
         let request = gateway.http.put(gateway.url("/v1/kv/a")).body("one");
@@ -143,20 +143,21 @@ async fn a_followed_request_is_told_to_nodes_and_where_its_time_went() {
     for (step, took) in TIMES.steps() {
         assert!(timing.contains(&format!("{step};dur={}", took.as_micros() as f64 / 1000.0)), "{timing}");
     }
-    let told: Vec<_> = gateway.cluster.traces.lock().iter().map(|trace| (trace.id.to_string(), trace.times)).collect();
-    assert_eq!(told, [("r-1".to_owned(), false), ("r-2".to_owned(), true)]);
+    let received: Vec<_> =
+        gateway.cluster.traces.lock().iter().map(|trace| (trace.id.to_string(), trace.times)).collect();
+    assert_eq!(received, [("r-1".to_owned(), false), ("r-2".to_owned(), true)]);
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_not_seen_from_outside() {
+async fn lost_reply_is_retried_transparently() {
     let gateway = Gateway::start().await;
-    gateway.cluster.trick(Trick::ApplyThenHangUp);
+    gateway.cluster.inject(Fault::ApplyThenDisconnect);
     assert_eq!(gateway.put("/v1/kv/a", "one").await.0, StatusCode::CREATED);
     assert_eq!(gateway.cluster.group.lock().applied.len(), 1);
 }
 
 #[tokio::test]
-async fn is_ready_once_the_ring_is_known_and_somebody_leads() {
+async fn ready_once_a_leader_is_known() {
     let cluster = Cluster::start(3).await;
     cluster.depose();
     let address = cluster.kill(1).await;
@@ -174,7 +175,7 @@ async fn is_ready_once_the_ring_is_known_and_somebody_leads() {
 }
 
 #[tokio::test]
-async fn metrics_tell_of_the_client() {
+async fn exports_client_metrics() {
     let gateway = Gateway::start().await;
     gateway.ready().await;
     gateway.put("/v1/kv/a", "one").await;
@@ -193,7 +194,7 @@ async fn metrics_tell_of_the_client() {
 }
 
 #[tokio::test]
-async fn ends_when_asked() {
+async fn stops_on_shutdown_request() {
     let gateway = Gateway::start().await;
     gateway.shutdown.request();
     tokio::time::timeout(Duration::from_secs(20), gateway.task).await.expect("in time").expect("no panic");

@@ -32,7 +32,7 @@ use tokio::time::Instant;
 use waiters::{Ticket, Waiters};
 
 /// The highest recent concurrency at which a caller that finds the connection idle writes its request directly.
-const FEW: usize = 3;
+const DIRECT_WRITE_MAX_CONCURRENCY: usize = 3;
 
 /// Options for a client connection.
 #[derive(Clone, Debug)]
@@ -183,11 +183,11 @@ pub type LocalReply = oneshot::Sender<Result<ReplyBody, CallError>>;
 /// A connection to one node. Clones share the socket, which closes when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Connection {
-    place: Place,
+    transport: Transport,
 }
 
 #[derive(Clone, Debug)]
-enum Place {
+enum Transport {
     /// A node that is reached over TCP.
     Remote(Arc<Handle>),
     /// A node in this process.
@@ -226,12 +226,12 @@ struct State {
     /// Requests of which no byte has been written yet.
     batch: FrameBatch,
     /// The remainder of a partial write, which must be sent before `batch`.
-    rest: BytesMut,
+    partial_write: BytesMut,
     /// True while the connection's task is writing. Callers must not write meanwhile.
     writing: bool,
     waiters: Waiters,
     /// The peak number of requests in flight since the connection was last idle.
-    crowd: usize,
+    peak_in_flight: usize,
     /// The number of requests appended so far, which is also the sequence number of the latest request.
     appended: u64,
     /// Requests up to this sequence number may have reached the socket.
@@ -245,27 +245,27 @@ impl Connection {
     /// which runs the connection's task.
     pub async fn connect(address: &str, options: ConnectionOptions) -> Result<Self, ConnectError> {
         let (dialler, limit) = (options.dialler.clone(), options.connect_timeout);
-        dialler.connect(address, limit, |stream| Self::greet(stream, address, options)).await
+        dialler.connect(address, limit, |stream| Self::establish(stream, address, options)).await
     }
 
-    async fn greet(mut stream: Stream, address: &str, options: ConnectionOptions) -> Result<Self, ConnectError> {
+    async fn establish(mut stream: Stream, address: &str, options: ConnectionOptions) -> Result<Self, ConnectError> {
         let io_error = |error| ConnectError::Io { address: address.to_owned(), error };
         socket::prepare(stream.socket(), options.stall_timeout).map_err(io_error)?;
         let hello = Hello::Client { cluster_name: options.cluster_name.clone(), agent: options.agent.clone() };
-        let welcomed = handshake::connect(&mut stream, &hello)
+        let established = handshake::connect(&mut stream, &hello)
             .await
             .map_err(|error| ConnectError::Handshake { address: address.to_owned(), error })?;
-        let (mut buffer, version) = (welcomed.buffer, welcomed.version);
+        let (mut buffer, version) = (established.buffer, established.version);
         buffer.set_limit(options.frame_limit);
         buffer.trust();
         count(&options.metrics.connected, 1);
         let shared = Arc::new(Shared {
             state: Mutex::new(State {
                 batch: FrameBatch::new(options.frame_limit),
-                rest: BytesMut::new(),
+                partial_write: BytesMut::new(),
                 writing: false,
                 waiters: Waiters::default(),
-                crowd: 0,
+                peak_in_flight: 0,
                 appended: 0,
                 taken: 0,
                 closed: None,
@@ -276,54 +276,54 @@ impl Connection {
             options,
         });
         tokio::spawn(run(Arc::clone(&shared), buffer));
-        Ok(Self { place: Place::Remote(Arc::new(Handle { shared, identity: welcomed.identity, version })) })
+        Ok(Self { transport: Transport::Remote(Arc::new(Handle { shared, identity: established.identity, version })) })
     }
 
     /// Returns a connection to a node in the same process. Such a connection never closes.
     #[must_use]
     pub fn local(node: Arc<dyn LocalNode>) -> Self {
-        Self { place: Place::Local(node) }
+        Self { transport: Transport::Local(node) }
     }
 
     /// Returns the identity that the node sent in the handshake.
     #[must_use]
     pub fn identity(&self) -> &Identity {
-        match &self.place {
-            Place::Remote(handle) => &handle.identity,
-            Place::Local(node) => node.identity(),
+        match &self.transport {
+            Transport::Remote(handle) => &handle.identity,
+            Transport::Local(node) => node.identity(),
         }
     }
 
     /// Returns true if the node supports [`ClientBody::Traced`]. An older node closes the connection on such a request.
     #[must_use]
-    pub fn knows_traces(&self) -> bool {
-        self.speaks(trace::SINCE)
+    pub fn supports_traces(&self) -> bool {
+        self.supports_version(trace::SINCE)
     }
 
     /// Returns true if the node supports wire version `version`. See [`ClientBody::since`].
     #[must_use]
-    pub fn speaks(&self, version: u16) -> bool {
-        match &self.place {
-            Place::Remote(handle) => handle.version >= version,
-            Place::Local(_) => true,
+    pub fn supports_version(&self, version: u16) -> bool {
+        match &self.transport {
+            Transport::Remote(handle) => handle.version >= version,
+            Transport::Local(_) => true,
         }
     }
 
     /// Returns true if the connection has closed. All further calls then fail.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        match &self.place {
-            Place::Remote(handle) => handle.shared.state.lock().closed.is_some(),
-            Place::Local(_) => false,
+        match &self.transport {
+            Transport::Remote(handle) => handle.shared.state.lock().closed.is_some(),
+            Transport::Local(_) => false,
         }
     }
 
     /// Returns the number of requests awaiting a reply. Always 0 for a local node.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        match &self.place {
-            Place::Remote(handle) => handle.shared.state.lock().waiters.len(),
-            Place::Local(_) => 0,
+        match &self.transport {
+            Transport::Remote(handle) => handle.shared.state.lock().waiters.len(),
+            Transport::Local(_) => 0,
         }
     }
 
@@ -332,13 +332,13 @@ impl Connection {
     /// The connection does not enforce `budget_ms`. A caller that times out drops the [`Call`], and a late reply is
     /// ignored.
     pub fn call(&self, body: ClientBody, budget_ms: u32, hops: u8) -> Result<Call, CallError> {
-        match &self.place {
-            Place::Remote(handle) => {
+        match &self.transport {
+            Transport::Remote(handle) => {
                 let frames = handle.shared.frames.load(Ordering::Relaxed);
                 let (ticket, receiver) = handle.shared.start(body, budget_ms, hops)?;
                 Ok(Call { remote: Some((Arc::clone(&handle.shared), ticket)), receiver, frames })
             }
-            Place::Local(node) => {
+            Transport::Local(node) => {
                 let (reply, receiver) = oneshot::channel();
                 node.serve(body, budget_ms, reply);
                 Ok(Call { remote: None, receiver, frames: 0 })
@@ -406,15 +406,16 @@ impl Shared {
             return Err(CallError::NotSent(reason.clone()));
         }
         if state.waiters.len() >= self.options.max_in_flight
-            || state.batch.len() + state.rest.len() >= self.options.max_queued_bytes
+            || state.batch.len() + state.partial_write.len() >= self.options.max_queued_bytes
         {
             count(&self.options.metrics.busy, 1);
             return Err(CallError::Busy);
         }
         // If the last burst was large, more requests will probably follow and can share one write.
-        let alone = state.waiters.len() == 0 && state.crowd <= FEW;
+        let is_idle = state.waiters.len() == 0 && state.peak_in_flight <= DIRECT_WRITE_MAX_CONCURRENCY;
         let (sender, receiver) = oneshot::channel();
-        state.crowd = if state.waiters.len() == 0 { 1 } else { state.crowd.max(state.waiters.len() + 1) };
+        state.peak_in_flight =
+            if state.waiters.len() == 0 { 1 } else { state.peak_in_flight.max(state.waiters.len() + 1) };
         let ticket = state.waiters.insert(state.appended + 1, sender);
         if let Err(error) = state.batch.push(&ClientRequest { id: ticket.id(), budget_ms, hops, body }) {
             state.waiters.remove(ticket);
@@ -427,8 +428,8 @@ impl Shared {
         }
         state.appended += 1;
         count(&self.options.metrics.requests, 1);
-        if alone && !state.writing && state.rest.is_empty() {
-            self.write_here(state);
+        if is_idle && !state.writing && state.partial_write.is_empty() {
+            self.write_directly(state);
         } else {
             self.wake.notify_one();
         }
@@ -436,7 +437,7 @@ impl Shared {
     }
 
     /// Writes the batch on the caller's thread. The connection's task handles partial writes and errors.
-    fn write_here(&self, state: &mut State) {
+    fn write_directly(&self, state: &mut State) {
         let mut bytes = state.batch.take();
         state.taken = state.appended;
         if let Ok(written) = self.stream.try_write(&bytes) {
@@ -444,7 +445,7 @@ impl Shared {
             bytes.advance(written);
         }
         if !bytes.is_empty() || self.stream.has_unsent() {
-            state.rest = bytes;
+            state.partial_write = bytes;
             self.wake.notify_one();
         }
     }
@@ -457,11 +458,11 @@ impl Shared {
             // The queued requests have already failed with `NotSent`, so they must not be written.
             return None;
         }
-        let bytes = if state.rest.is_empty() {
+        let bytes = if state.partial_write.is_empty() {
             state.taken = state.appended;
             state.batch.take()
         } else {
-            std::mem::take(&mut state.rest)
+            std::mem::take(&mut state.partial_write)
         };
         // An empty write flushes the bytes that the TLS layer still buffers.
         state.writing = !bytes.is_empty() || self.stream.has_unsent();
@@ -481,7 +482,7 @@ impl Shared {
         {
             let mut state = self.state.lock();
             for reply in replies {
-                if let Some(sender) = state.waiters.answer(reply.id) {
+                if let Some(sender) = state.waiters.remove_by_id(reply.id) {
                     found.push((sender, reply.body));
                 }
             }

@@ -9,10 +9,10 @@
 //! If the first name server is down, every lookup takes seconds. The connect timeout therefore excludes the lookup. The
 //! timeout applies to each address, from the first packet to the end of the handshake.
 
-mod names;
+mod dns_cache;
 
 use crate::connection::ConnectError;
-use names::{Name, Names};
+use dns_cache::{DnsCache, DnsEntry};
 use scatter_tls::{Stream, Tls};
 use std::fmt;
 use std::future::Future;
@@ -30,7 +30,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 pub const LOOK_UP_LIMIT: Duration = Duration::from_secs(30);
 
 /// How long to wait for a DNS lookup before using the cached addresses.
-const LOOK_UP_HEAD_START: Duration = Duration::from_millis(50);
+const CACHED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The delay before the next address of a name is tried in parallel (RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -46,9 +46,9 @@ pub trait Resolver: fmt::Debug + Send + Sync + 'static {
 
 /// The operating system's resolver.
 #[derive(Debug)]
-struct System;
+struct SystemResolver;
 
-impl Resolver for System {
+impl Resolver for SystemResolver {
     fn look_up(&self, address: String) -> LookUp {
         Box::pin(async move { Ok(tokio::net::lookup_host(address).await?.collect()) })
     }
@@ -57,31 +57,31 @@ impl Resolver for System {
 /// Opens connections. Clones share a DNS cache.
 #[derive(Clone, Debug)]
 pub struct Dialler {
-    names: Arc<Names>,
+    dns_cache: Arc<DnsCache>,
     tls: Tls,
 }
 
 impl Default for Dialler {
     /// Returns the process-wide dialler, which uses the system resolver.
     fn default() -> Self {
-        static SHARED: LazyLock<Dialler> = LazyLock::new(|| Dialler::new(Arc::new(System)));
+        static SHARED: LazyLock<Dialler> = LazyLock::new(|| Dialler::new(Arc::new(SystemResolver)));
         SHARED.clone()
     }
 }
 
 /// A TCP connection before the handshake.
-struct Reached {
+struct TcpConnection {
     stream: TcpStream,
     socket: SocketAddr,
     /// The deadline for the handshake.
-    until: Instant,
+    deadline: Instant,
 }
 
 impl Dialler {
     /// Creates a dialler that uses `resolver`.
     #[must_use]
     pub fn new(resolver: Arc<dyn Resolver>) -> Self {
-        Self { names: Arc::new(Names::new(resolver)), tls: Tls::default() }
+        Self { dns_cache: Arc::new(DnsCache::new(resolver)), tls: Tls::default() }
     }
 
     /// Makes the dialler use TLS according to the setting `tls.peers`.
@@ -90,18 +90,18 @@ impl Dialler {
         Self { tls, ..self }
     }
 
-    /// Connects to `address` (host:port) and runs the handshake `greet`. `limit` is the timeout per address for both
-    /// steps. An address whose handshake fails is tried last on the next call.
+    /// Connects to `address` (host:port) and runs the handshake `handshake`. `limit` is the timeout per address for
+    /// both steps. An address whose handshake fails is tried last on the next call.
     pub async fn connect<T, F>(
         &self,
         address: &str,
         limit: Duration,
-        greet: impl FnOnce(Stream) -> F,
+        handshake: impl FnOnce(Stream) -> F,
     ) -> Result<T, ConnectError>
     where
         F: Future<Output = Result<T, ConnectError>>,
     {
-        self.connect_with_hint(address, None, limit, greet).await
+        self.connect_with_hint(address, None, limit, handshake).await
     }
 
     /// Like [`Self::connect`], but tries `hint` first, with a head start. The handshake runs on only one connection.
@@ -110,36 +110,40 @@ impl Dialler {
         address: &str,
         hint: Option<SocketAddr>,
         limit: Duration,
-        greet: impl FnOnce(Stream) -> F,
+        handshake: impl FnOnce(Stream) -> F,
     ) -> Result<T, ConnectError>
     where
         F: Future<Output = Result<T, ConnectError>>,
     {
         let failed = |error| failure(address, limit, error);
-        let by_address = self.reach_address(address, limit);
-        let reached = match hint {
-            Some(hint) => prefer(async { Ok((reach(hint, limit).await?, None)) }, by_address).await,
+        let by_address = self.resolve_and_connect(address, limit);
+        let tcp = match hint {
+            Some(hint) => prefer(async { Ok((connect_socket(hint, limit).await?, None)) }, by_address).await,
             None => by_address.await,
         };
-        let (reached, name) = reached.map_err(failed)?;
-        let greeted = async {
-            let stream = match self.tls.connect(reached.stream).await.map_err(failed)? {
+        let (tcp, name) = tcp.map_err(failed)?;
+        let established = async {
+            let stream = match self.tls.connect(tcp.stream).await.map_err(failed)? {
                 Some(stream) => stream,
-                None => TcpStream::connect(reached.socket).await.map_err(failed)?.into(),
+                None => TcpStream::connect(tcp.socket).await.map_err(failed)?.into(),
             };
-            greet(stream).await
+            handshake(stream).await
         };
-        let greeted = timeout_at(reached.until, greeted).await;
-        let greeted = greeted.unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))?;
+        let established = timeout_at(tcp.deadline, established).await;
+        let established = established.unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))?;
         if let Some(name) = name {
-            name.worked(reached.socket);
+            name.record_success(tcp.socket);
         }
-        Ok(greeted)
+        Ok(established)
     }
 
-    async fn reach_address(&self, address: &str, limit: Duration) -> io::Result<(Reached, Option<Arc<Name>>)> {
+    async fn resolve_and_connect(
+        &self,
+        address: &str,
+        limit: Duration,
+    ) -> io::Result<(TcpConnection, Option<Arc<DnsEntry>>)> {
         if let Ok(socket) = address.parse() {
-            return Ok((reach(socket, limit).await?, None));
+            return Ok((connect_socket(socket, limit).await?, None));
         }
         let (name, candidates) = self.look_up(address).await?;
         Ok((race(&name, candidates, limit).await?, Some(name)))
@@ -154,14 +158,14 @@ impl Dialler {
     }
 
     /// Returns the cache entry of a host name and its addresses, in order of preference.
-    async fn look_up(&self, address: &str) -> io::Result<(Arc<Name>, Vec<SocketAddr>)> {
-        let (name, patience, in_time) = loop {
-            let (name, mut look_up) = self.names.look_up(address);
-            let patience = if name.addresses().is_empty() { LOOK_UP_LIMIT } else { LOOK_UP_HEAD_START };
-            match timeout(patience, look_up.changed()).await {
+    async fn look_up(&self, address: &str) -> io::Result<(Arc<DnsEntry>, Vec<SocketAddr>)> {
+        let (name, max_wait, in_time) = loop {
+            let (name, mut look_up) = self.dns_cache.look_up(address);
+            let max_wait = if name.addresses().is_empty() { LOOK_UP_LIMIT } else { CACHED_LOOKUP_TIMEOUT };
+            match timeout(max_wait, look_up.changed()).await {
                 // The runtime that ran the shared lookup has shut down. Restart the lookup on this runtime.
                 Ok(Err(_)) => {}
-                ended => break (name, patience, ended.is_ok()),
+                ended => break (name, max_wait, ended.is_ok()),
             }
         };
         let addresses = name.addresses();
@@ -170,7 +174,7 @@ impl Dialler {
         }
         Err(match in_time {
             true => name.failure(),
-            false => io::Error::other(format!("the host name was not resolved within {} s", patience.as_secs())),
+            false => io::Error::other(format!("the host name was not resolved within {} s", max_wait.as_secs())),
         })
     }
 }
@@ -186,7 +190,7 @@ async fn prefer<T>(
         Err(_) => tokio::select! {
             result = &mut first => result,
             result = &mut second => return match result {
-                Ok(reached) => Ok(reached),
+                Ok(tcp) => Ok(tcp),
                 Err(error) => first.await.or(Err(error)),
             },
         },
@@ -196,19 +200,19 @@ async fn prefer<T>(
 
 /// Connects to the first of `candidates` that accepts. The attempts are staggered and overlap, so an address that drops
 /// all packets does not block the others.
-async fn race(name: &Name, candidates: Vec<SocketAddr>, limit: Duration) -> io::Result<Reached> {
+async fn race(name: &DnsEntry, candidates: Vec<SocketAddr>, limit: Duration) -> io::Result<TcpConnection> {
     let mut candidates = candidates.into_iter();
     let mut attempts = JoinSet::new();
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
     loop {
         if let Some(socket) = candidates.next() {
             // Record the attempt first, because this future may be cancelled at any time.
-            name.tries(socket);
-            attempts.spawn(reach(socket, limit));
+            name.record_attempt(socket);
+            attempts.spawn(connect_socket(socket, limit));
         }
         tokio::select! {
             Some(ended) = attempts.join_next() => match ended {
-                Ok(Ok(reached)) => return Ok(reached),
+                Ok(Ok(tcp)) => return Ok(tcp),
                 Ok(Err(error)) => failure = error,
                 Err(error) => failure = error.into(),
             },
@@ -218,10 +222,10 @@ async fn race(name: &Name, candidates: Vec<SocketAddr>, limit: Duration) -> io::
     }
 }
 
-async fn reach(socket: SocketAddr, limit: Duration) -> io::Result<Reached> {
-    let until = Instant::now() + limit;
-    let stream = timeout_at(until, TcpStream::connect(socket)).await??;
-    Ok(Reached { stream, socket, until })
+async fn connect_socket(socket: SocketAddr, limit: Duration) -> io::Result<TcpConnection> {
+    let deadline = Instant::now() + limit;
+    let stream = timeout_at(deadline, TcpStream::connect(socket)).await??;
+    Ok(TcpConnection { stream, socket, deadline })
 }
 
 fn failure(address: &str, limit: Duration, error: io::Error) -> ConnectError {

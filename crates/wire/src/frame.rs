@@ -136,7 +136,7 @@ impl Frame {
         let length = u32::try_from(tail.len()).expect("a byte string is under 4 GiB");
         out[length_at..].copy_from_slice(&length.to_le_bytes());
         let end = out.len() + tail.len();
-        seal(&mut out, 0, end);
+        write_length(&mut out, 0, end);
         Self { head: out.freeze(), tail }
     }
 
@@ -147,7 +147,7 @@ impl Frame {
         out.put_u32_le(0);
         write(&mut out);
         let end = out.len();
-        seal(&mut out, 0, end);
+        write_length(&mut out, 0, end);
         Self { head: out.freeze(), tail: Bytes::new() }
     }
 
@@ -194,7 +194,7 @@ impl Frame {
 }
 
 /// Fills in the length prefix of the frame at `start..end`.
-fn seal(out: &mut BytesMut, start: usize, end: usize) {
+fn write_length(out: &mut BytesMut, start: usize, end: usize) {
     let length = end - start - HEADER_BYTES;
     // A length that overflows is sent as `u32::MAX`, which every receiver rejects.
     let length = u32::try_from(length).unwrap_or(u32::MAX);
@@ -208,14 +208,14 @@ pub struct FrameBuffer {
     limit: usize,
     read_bytes: usize,
     /// True if space for a whole frame is allocated as soon as its length is known.
-    trusts: bool,
+    is_trusted: bool,
 }
 
 impl FrameBuffer {
     /// Creates an empty buffer that rejects frames of more than `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Self {
-        Self { bytes: BytesMut::new(), limit, read_bytes: *READ_BYTES.start(), trusts: false }
+        Self { bytes: BytesMut::new(), limit, read_bytes: *READ_BYTES.start(), is_trusted: false }
     }
 
     /// Changes the size limit for all frames that have not been returned yet.
@@ -226,7 +226,7 @@ impl FrameBuffer {
     /// Makes the buffer allocate space for a whole frame as soon as its length is known, which avoids reallocations.
     /// Use this only for peers that are trusted to send the bytes they announce.
     pub fn trust(&mut self) {
-        self.trusts = true;
+        self.is_trusted = true;
     }
 
     /// Returns true if no bytes are buffered, so that closing the connection would not truncate a frame.
@@ -252,12 +252,13 @@ impl FrameBuffer {
     /// Returns true if [`Self::next_frame`] would return a frame or an error.
     #[must_use]
     pub fn has_frame(&self) -> bool {
-        self.announced().map_or(true, |length| length.is_some_and(|length| self.bytes.len() >= HEADER_BYTES + length))
+        self.next_frame_len()
+            .map_or(true, |length| length.is_some_and(|length| self.bytes.len() >= HEADER_BYTES + length))
     }
 
     /// Consumes the next frame and returns its payload, or returns `None` if the frame is incomplete.
     pub fn next_frame(&mut self) -> Result<Option<Bytes>, FrameError> {
-        let Some(length) = self.announced()? else { return Ok(None) };
+        let Some(length) = self.next_frame_len()? else { return Ok(None) };
         if self.bytes.len() < HEADER_BYTES + length {
             return Ok(None);
         }
@@ -266,7 +267,7 @@ impl FrameBuffer {
     }
 
     /// Returns the length of the next frame if its length prefix has arrived.
-    fn announced(&self) -> Result<Option<usize>, FrameError> {
+    fn next_frame_len(&self) -> Result<Option<usize>, FrameError> {
         let Some(header) = self.bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
         let length = u32::from_le_bytes(*header) as usize;
         if length > self.limit {
@@ -278,11 +279,11 @@ impl FrameBuffer {
     /// Returns the buffer for the next read to append to. Unless the peer is [trusted](Self::trust), this reserves at
     /// most the size of one read or the bytes already received of the next frame, whichever is larger.
     pub fn space(&mut self) -> &mut BytesMut {
-        let missing = match self.announced() {
+        let missing = match self.next_frame_len() {
             Ok(Some(length)) => (HEADER_BYTES + length).saturating_sub(self.bytes.len()),
             Ok(None) | Err(_) => 0,
         };
-        let wanted = match self.trusts {
+        let wanted = match self.is_trusted {
             // Reserve little beyond a large frame, because the start of the next frame would have to be copied.
             true if missing > 0 && self.bytes.len() + missing >= LARGE_BYTES => missing + READ_BYTES.start(),
             true => missing.max(self.read_bytes),
@@ -378,7 +379,7 @@ impl FrameBatch {
         let end = self.bytes.len();
         self.bytes.put_u32_le(0);
         self.bytes.copy_within(item_start..end, item_start + HEADER_BYTES);
-        seal(&mut self.bytes, start, item_start);
+        write_length(&mut self.bytes, start, item_start);
         self.open = Some(item_start);
         self.items_in_open = 1;
     }
@@ -387,7 +388,7 @@ impl FrameBatch {
     pub fn take(&mut self) -> BytesMut {
         if let Some(start) = self.open.take() {
             let end = self.bytes.len();
-            seal(&mut self.bytes, start, end);
+            write_length(&mut self.bytes, start, end);
         }
         self.items_in_open = 0;
         self.bytes.split()
@@ -431,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_agree_on_the_highest_in_common() {
+    fn negotiates_highest_common_version() {
         let ours = Versions { lowest: 2, highest: 4 };
         assert_eq!(ours.agree(Versions { lowest: 3, highest: 9 }), Ok(4));
         assert_eq!(ours.agree(Versions { lowest: 1, highest: 2 }), Ok(2));
@@ -444,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_preamble_is_refused_at_its_first_wrong_byte() {
+    fn rejects_preamble_at_first_wrong_byte() {
         assert_eq!(
             received(b"GET / HTTP/1.1\r\n", LIMIT).preamble(),
             Err(FrameError::NotScatter("GET / HTTP/1.1\\r\\n".into()))
@@ -457,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announced_length_allocates_nothing() {
+    fn announced_length_allocates_nothing() {
         let mut buffer = received(&(LIMIT as u32).to_le_bytes(), LIMIT);
         assert_eq!(buffer.next_frame(), Ok(None));
         assert!(buffer.space().capacity() < 64 << 10);
@@ -466,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_never_grows_far_past_what_arrived() {
+    fn buffer_grows_with_received_bytes() {
         let mut buffer = received(&(LIMIT as u32).to_le_bytes(), LIMIT);
         let mut arrived = HEADER_BYTES;
         while arrived < HEADER_BYTES + LIMIT {
@@ -481,17 +482,17 @@ mod tests {
     }
 
     #[test]
-    fn a_large_frame_that_is_trusted_gets_its_room_at_once_and_little_more() {
+    fn trusted_frame_is_allocated_once() {
         let length = 100_000;
         let mut buffer = received(&(length as u32).to_le_bytes(), LIMIT);
         buffer.trust();
         (0..8).for_each(|_| buffer.filled(LIMIT));
-        let room = buffer.space().capacity();
-        assert!((length..length + 2 * READ_BYTES.start()).contains(&room), "{room}");
+        let capacity = buffer.space().capacity();
+        assert!((length..length + 2 * READ_BYTES.start()).contains(&capacity), "{capacity}");
     }
 
     #[test]
-    fn an_item_over_the_limit_leaves_the_batch_as_it_was() {
+    fn oversized_item_leaves_batch_unchanged() {
         let mut batch = FrameBatch::new(100);
         let large = Bytes::from(vec![1; 200]);
         assert!(batch.push(&large).is_err());
@@ -505,13 +506,13 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_of_too_many_items_is_refused() {
+    fn rejects_batch_with_too_many_items() {
         let frame = Bytes::from(vec![0; MAX_BATCH_ITEMS + 1]);
         assert!(matches!(decode_batch::<u8>(frame), Err(FrameError::Malformed(DecodeError::TooLong { .. }))));
     }
 
     #[test]
-    fn a_batch_of_many_items_goes_on_in_another_frame() {
+    fn full_batch_continues_in_new_frame() {
         let mut batch = FrameBatch::new(LIMIT);
         for _ in 0..=MAX_BATCH_ITEMS {
             batch.push(&7_u8).expect("fits");
@@ -524,7 +525,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn batches_read_back_however_they_are_cut(
+        fn batches_round_trip_across_partial_reads(
             sizes in prop::collection::vec(prop_oneof![0..300_usize, 100_000..400_000_usize], 0..30),
             cut in 1..5000_usize,
         ) {
@@ -549,17 +550,17 @@ mod tests {
         }
 
         #[test]
-        fn what_is_large_need_not_be_copied(
+        fn frame_with_tail_round_trips(
             rest in any::<u64>(),
             tail in prop::collection::vec(any::<u8>(), 0..100),
             step in 1..50_usize,
-            trusts in any::<bool>(),
+            is_trusted in any::<bool>(),
         ) {
             let tail = Bytes::from(tail);
             let mut frame = Frame::encode_with_tail(&Pair(rest, Bytes::new()), tail.clone());
             prop_assert_eq!(frame.to_bytes(), Frame::encode(&Pair(rest, tail.clone())).to_bytes());
             let mut buffer = FrameBuffer::new(LIMIT);
-            if trusts {
+            if is_trusted {
                 buffer.trust();
             }
             while !frame.is_empty() {
@@ -574,7 +575,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_frames_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
             let mut buffer = received(&bytes, 256);
             let mut taken = 0;
             while let Ok(Some(frame)) = buffer.next_frame() {

@@ -1,7 +1,7 @@
 //! The connection handshake, over any byte stream. The caller must apply a timeout.
 
 use crate::frame::{Frame, FrameBuffer, FrameError, HANDSHAKE_FRAME_LIMIT, Versions};
-use crate::hello::{Answer, Hello, Identity, Refused, RefusedReason, decode_open};
+use crate::hello::{Answer, Hello, Identity, Refused, RefusedReason, decode_extensible};
 use bytes::{Bytes, BytesMut};
 use scatter_core::codec::Encode;
 use std::io;
@@ -48,11 +48,11 @@ pub async fn connect<S>(stream: &mut S, hello: &Hello) -> Result<Welcomed, Hands
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    stream.write_all(&opening(Versions::OURS, hello)).await?;
+    stream.write_all(&with_preamble(Versions::OURS, hello)).await?;
     stream.flush().await?;
     let mut buffer = FrameBuffer::new(HANDSHAKE_FRAME_LIMIT);
     let theirs = read_preamble(stream, &mut buffer).await?;
-    match decode_open(read_frame(stream, &mut buffer).await?).map_err(FrameError::from)? {
+    match decode_extensible(read_frame(stream, &mut buffer).await?).map_err(FrameError::from)? {
         Answer::Welcome { identity } => Ok(Welcomed { identity, version: Versions::OURS.agree(theirs)?, buffer }),
         Answer::Refused { refused } => Err(HandshakeError::Refused(refused)),
     }
@@ -68,16 +68,16 @@ where
     let theirs = read_preamble(stream, &mut buffer).await?;
     let version = match Versions::OURS.agree(theirs) {
         Ok(version) => version,
-        Err(error) => return Err(decline(stream, RefusedReason::Version, error).await),
+        Err(error) => return Err(reject_with_error(stream, RefusedReason::Version, error).await),
     };
     let hello = match read_frame(stream, &mut buffer).await {
-        Ok(frame) => decode_open(frame).map_err(FrameError::from),
+        Ok(frame) => decode_extensible(frame).map_err(FrameError::from),
         Err(HandshakeError::Frame(error)) => Err(error),
         Err(error) => return Err(error),
     };
     match hello {
         Ok(hello) => Ok(Introduced { hello, version, buffer }),
-        Err(error) => Err(decline(stream, RefusedReason::Malformed, error).await),
+        Err(error) => Err(reject_with_error(stream, RefusedReason::Malformed, error).await),
     }
 }
 
@@ -86,7 +86,7 @@ pub async fn welcome<S>(stream: &mut S, identity: Identity) -> io::Result<()>
 where
     S: AsyncWrite + Unpin,
 {
-    stream.write_all(&opening(Versions::OURS, &Answer::Welcome { identity })).await?;
+    stream.write_all(&with_preamble(Versions::OURS, &Answer::Welcome { identity })).await?;
     stream.flush().await
 }
 
@@ -96,7 +96,7 @@ pub async fn refuse<S>(stream: &mut S, refused: Refused) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    stream.write_all(&opening(Versions::OURS, &Answer::Refused { refused })).await?;
+    stream.write_all(&with_preamble(Versions::OURS, &Answer::Refused { refused })).await?;
     stream.shutdown().await?;
     let mut ignored = [0; 1024];
     let mut left = HANDSHAKE_FRAME_LIMIT * 2;
@@ -110,13 +110,13 @@ where
 }
 
 /// Concatenates the preamble and the first frame, so that they take one write.
-fn opening(versions: Versions, first: &impl Encode) -> Bytes {
+fn with_preamble(versions: Versions, first: &impl Encode) -> Bytes {
     let mut bytes = BytesMut::from(&versions.preamble()[..]);
     bytes.extend_from_slice(&Frame::encode(first).to_bytes());
     bytes.freeze()
 }
 
-async fn decline<S>(stream: &mut S, reason: RefusedReason, error: FrameError) -> HandshakeError
+async fn reject_with_error<S>(stream: &mut S, reason: RefusedReason, error: FrameError) -> HandshakeError
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {

@@ -146,6 +146,6 @@ pub enum Answer {
 codec_enum!(Answer { 1 => Welcome { identity }, 2 => Refused { refused } });
 
 /// Decodes a handshake frame. Trailing bytes are ignored, because a later version may append fields.
-pub(crate) fn decode_open<T: Decode + Encode>(mut frame: bytes::Bytes) -> Result<T, DecodeError> {
+pub(crate) fn decode_extensible<T: Decode + Encode>(mut frame: bytes::Bytes) -> Result<T, DecodeError> {
     T::decode(&mut frame)
 }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The backoff after the first failed attempt. Each further failure doubles it, up to [`LONGEST_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
+/// The backoff after the first failed attempt. Each further failure doubles it, up to [`MAX_BACKOFF`].
+const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
 
 /// The maximum backoff between connection attempts.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The maximum number of addresses. At the limit, all addresses without an open connection are evicted.
 const MAX_ADDRESSES: usize = 4096;
@@ -54,17 +54,17 @@ impl Pool {
     #[must_use]
     pub fn existing(&self, address: &str) -> Option<Connection> {
         let entry = self.inner.addresses.lock().get(address).map(Arc::clone)?;
-        entry.living()
+        entry.open_connection()
     }
 
     /// Returns the connection to `address`, and connects first if necessary.
     pub async fn connection(&self, address: &str) -> Result<Connection, ConnectError> {
         let entry = self.entry(address);
-        if let Some(connection) = entry.living() {
+        if let Some(connection) = entry.open_connection() {
             return Ok(connection);
         }
         let mut attempts = entry.attempt.lock().await;
-        if let Some(connection) = entry.living() {
+        if let Some(connection) = entry.open_connection() {
             return Ok(connection);
         }
         if attempts.not_before.is_some_and(|moment| Instant::now() < moment) {
@@ -77,7 +77,7 @@ impl Pool {
                 Ok(connection)
             }
             Err(error) => {
-                attempts.failed(&error);
+                attempts.record_failure(&error);
                 Err(error)
             }
         }
@@ -95,7 +95,7 @@ impl Pool {
             return Arc::clone(entry);
         }
         if addresses.len() >= MAX_ADDRESSES {
-            addresses.retain(|_, entry| entry.living().is_some());
+            addresses.retain(|_, entry| entry.open_connection().is_some());
         }
         let entry = Arc::<Address>::default();
         addresses.insert(address.to_owned(), Arc::clone(&entry));
@@ -104,7 +104,7 @@ impl Pool {
 }
 
 impl Address {
-    fn living(&self) -> Option<Connection> {
+    fn open_connection(&self) -> Option<Connection> {
         let mut current = self.current.lock();
         if current.as_ref().is_some_and(Connection::is_closed) {
             *current = None;
@@ -114,11 +114,11 @@ impl Address {
 }
 
 impl Attempts {
-    fn failed(&mut self, error: &ConnectError) {
-        let pause = FIRST_PAUSE.saturating_mul(1 << self.failures.min(10)).min(LONGEST_PAUSE);
+    fn record_failure(&mut self, error: &ConnectError) {
+        let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(10)).min(MAX_BACKOFF);
         self.failures += 1;
         // Add jitter, so that the clients of a restarted node do not all reconnect at once.
-        self.not_before = Some(Instant::now() + pause.mul_f64(rand::random_range(0.5..1.0)));
+        self.not_before = Some(Instant::now() + backoff.mul_f64(rand::random_range(0.5..1.0)));
         self.last = error.to_string();
     }
 }

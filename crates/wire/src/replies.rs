@@ -9,13 +9,13 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 
 /// The offset of a page's rows in the frame: after the request ID, the reply's tag, `keys_only` and the rows' length.
-const ROWS_AT: usize = HEADER_BYTES + 8 + 1 + 1 + 4;
+const ROWS_OFFSET: usize = HEADER_BYTES + 8 + 1 + 1 + 4;
 
 /// The offset of a value in the frame: after the request ID, two tags, the version, the time and the value's length.
-const VALUE_AT: usize = HEADER_BYTES + 8 + 1 + 1 + 8 + 8 + 4;
+const VALUE_OFFSET: usize = HEADER_BYTES + 8 + 1 + 1 + 8 + 8 + 4;
 
 /// The maximum number of buffers in one vectored write.
-const MOST_SLICES: usize = 16;
+const MAX_IO_SLICES: usize = 16;
 
 /// Encoded replies that are queued for the next write.
 #[derive(Debug)]
@@ -42,9 +42,9 @@ impl Replies {
     /// Adds a reply. If the reply alone exceeds the limit, returns an error and leaves the queue unchanged.
     pub fn push(&mut self, mut reply: ClientReply) -> Result<(), FrameError> {
         let (large, at) = match &mut reply.body {
-            ReplyBody::Page { page, .. } if page.rows.bytes() >= LARGE_BYTES => (page.rows.take_packed(), ROWS_AT),
+            ReplyBody::Page { page, .. } if page.rows.bytes() >= LARGE_BYTES => (page.rows.take_packed(), ROWS_OFFSET),
             ReplyBody::Value { found: Some(found), .. } if found.value.len() >= LARGE_BYTES => {
-                (std::mem::take(&mut found.value), VALUE_AT)
+                (std::mem::take(&mut found.value), VALUE_OFFSET)
             }
             _ => return self.batch.push(&reply),
         };
@@ -87,7 +87,7 @@ impl Unsent {
 
     /// Passes the first buffers to `write`, and consumes the bytes that it reports as written.
     pub fn write(&mut self, write: impl FnOnce(&[IoSlice<'_>]) -> std::io::Result<usize>) -> std::io::Result<usize> {
-        let mut slices = [IoSlice::new(&[]); MOST_SLICES];
+        let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
         let parts = self.parts.iter().map(|part| &part[..]).chain([&self.last[..]]);
         let count = slices.iter_mut().zip(parts).map(|(slice, part)| *slice = IoSlice::new(part)).count();
         let written = write(&slices[..count])?;
@@ -149,10 +149,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn replies_read_back_however_writes_are_cut(
+        fn replies_round_trip_across_partial_writes(
             sizes in prop::collection::vec(prop_oneof![0..300_usize, 60_000..400_000_usize], 0..16),
             step in prop_oneof![1_000..5_000_usize, Just(usize::MAX)],
-            trusts: bool,
+            is_trusted: bool,
         ) {
             let (mut replies, mut expected) = (Replies::new(LIMIT), Vec::new());
             for reply in sizes.iter().enumerate().map(|(id, bytes)| [page, value][bytes % 2](id, *bytes)) {
@@ -162,7 +162,7 @@ mod tests {
             }
             let (mut left, mut unsent) = (replies.bytes(), replies.take());
             let (mut buffer, mut read) = (FrameBuffer::new(LIMIT), Vec::new());
-            if trusts {
+            if is_trusted {
                 buffer.trust();
             }
             while unsent.bytes() > 0 {

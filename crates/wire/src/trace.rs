@@ -18,8 +18,8 @@ pub const SINCE: u16 = 2;
 pub const MAX_ID_BYTES: usize = 128;
 
 /// The tags of [`ClientBody::Traced`] and [`ReplyBody::Timed`], used to detect nested wrappers.
-const TRACED: u8 = 6;
-const TIMED: u8 = 7;
+const TRACED_TAG: u8 = 6;
+const TIMED_TAG: u8 = 7;
 
 /// The ID of a request in logs, spans and replies. An ID has 1 to [`MAX_ID_BYTES`] visible ASCII characters, so it is
 /// safe to embed in all three.
@@ -102,7 +102,7 @@ impl Encode for Box<Traced> {
 impl Decode for Box<Traced> {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         let trace = Trace::decode(from)?;
-        refuse(TRACED, from)?;
+        reject_nested(TRACED_TAG, from)?;
         Ok(Self::new(Traced { trace, body: ClientBody::decode(from)? }))
     }
 }
@@ -169,13 +169,13 @@ impl Encode for Box<Timed> {
 impl Decode for Box<Timed> {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         let times = Times::decode(from)?;
-        refuse(TIMED, from)?;
+        reject_nested(TIMED_TAG, from)?;
         Ok(Self::new(Timed { times, body: ReplyBody::decode(from)? }))
     }
 }
 
 /// Rejects nested wrappers, because deep nesting would overflow the decoder's stack.
-fn refuse(tag: u8, from: &Bytes) -> Result<(), DecodeError> {
+fn reject_nested(tag: u8, from: &Bytes) -> Result<(), DecodeError> {
     if from.first() == Some(&tag) { Err(DecodeError::Invalid("a nested traced message")) } else { Ok(()) }
 }
 
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_short_and_visible() {
+    fn validates_id_length_and_characters() {
         for id in ["a", "4bf92f3577b34da6a3ce929d0e0e4736", "Root=1-67891233-abc;\"\\"] {
             assert_eq!(TraceId::new(id.into()).expect(id).as_str(), id);
         }
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_wrapped_twice() {
+    fn rejects_nested_wrappers() {
         let trace = Trace { id: TraceId::new("a".into()).expect("an id"), span: None, times: true };
         let once =
             ClientBody::Traced { request: Box::new(Traced { trace: trace.clone(), body: ClientBody::Describe }) };

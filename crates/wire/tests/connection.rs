@@ -46,12 +46,12 @@ async fn listen() -> (TcpListener, String) {
 }
 
 /// The node's side of one client connection.
-struct Served {
+struct FakeNode {
     stream: TcpStream,
     buffer: FrameBuffer,
 }
 
-impl Served {
+impl FakeNode {
     async fn accept(listener: &TcpListener) -> Self {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         let Introduced { hello, mut buffer, .. } = handshake::accept(&mut stream).await.expect("a hello");
@@ -102,7 +102,7 @@ fn text(body: &ClientBody) -> String {
     }
 }
 
-fn answered(json: impl Into<String>) -> Result<ReplyBody, CallError> {
+fn ok_reply(json: impl Into<String>) -> Result<ReplyBody, CallError> {
     Ok(ReplyBody::Administered { json: json.into() })
 }
 
@@ -110,13 +110,13 @@ fn answered(json: impl Into<String>) -> Result<ReplyBody, CallError> {
 async fn thousands_of_callers_share_a_connection() {
     let (listener, address) = listen().await;
     let server = tokio::spawn(async move {
-        let mut served = Served::accept(&listener).await;
+        let mut fake_node = FakeNode::accept(&listener).await;
         let mut frames = 0;
-        while let Some(mut requests) = served.requests().await {
+        while let Some(mut requests) = fake_node.requests().await {
             frames += 1;
             // Reply out of order, so that the client must match replies by ID.
             requests.reverse();
-            served.reply(requests.iter().map(|request| (request.id, text(&request.body)))).await;
+            fake_node.reply(requests.iter().map(|request| (request.id, text(&request.body)))).await;
         }
         frames
     });
@@ -129,8 +129,8 @@ async fn thousands_of_callers_share_a_connection() {
         let connection = connection.clone();
         tokio::spawn(async move {
             for round in 0..5 {
-                let said = format!("{caller}/{round}/{}", "x".repeat(caller % 300));
-                assert_eq!(connection.request(write(said.as_str()), 1000, 0).await, answered(said));
+                let payload = format!("{caller}/{round}/{}", "x".repeat(caller % 300));
+                assert_eq!(connection.request(write(payload.as_str()), 1000, 0).await, ok_reply(payload));
             }
         })
     });
@@ -146,35 +146,35 @@ async fn thousands_of_callers_share_a_connection() {
 }
 
 #[tokio::test]
-async fn a_request_larger_than_every_buffer_arrives() {
+async fn request_larger_than_socket_buffers_arrives() {
     let (listener, address) = listen().await;
     let server = tokio::spawn(async move {
-        let mut served = Served::accept(&listener).await;
-        while let Some(requests) = served.requests().await {
-            served.reply(requests.iter().map(|request| (request.id, text(&request.body)))).await;
+        let mut fake_node = FakeNode::accept(&listener).await;
+        while let Some(requests) = fake_node.requests().await {
+            fake_node.reply(requests.iter().map(|request| (request.id, text(&request.body)))).await;
         }
     });
     let connection = Connection::connect(&address, options()).await.expect("connected");
     let large = "y".repeat(20 << 20);
     let small = connection.request(write("small"), 1000, 0);
     let (large_reply, small_reply) = tokio::join!(connection.request(write(large.clone()), 1000, 0), small);
-    assert_eq!(large_reply, answered(large));
-    assert_eq!(small_reply, answered("small"));
+    assert_eq!(large_reply, ok_reply(large));
+    assert_eq!(small_reply, ok_reply("small"));
     drop(connection);
     server.await.expect("no panic");
 }
 
 #[tokio::test]
-async fn everyone_who_waits_hears_of_a_lost_connection() {
+async fn lost_connection_fails_all_calls() {
     let (listener, address) = listen().await;
     let server = tokio::spawn(async move {
-        let mut served = Served::accept(&listener).await;
+        let mut fake_node = FakeNode::accept(&listener).await;
         let mut seen = 0;
         while seen < 3 {
-            seen += served.requests().await.expect("requests").len();
+            seen += fake_node.requests().await.expect("requests").len();
         }
         // Send a truncated frame and close the connection.
-        served.stream.write_all(&[200, 0, 0, 0, 1, 2, 3]).await.expect("written");
+        fake_node.stream.write_all(&[200, 0, 0, 0, 1, 2, 3]).await.expect("written");
     });
     let connection = Connection::connect(&address, options()).await.expect("connected");
     let calls: Vec<_> = (0..3).map(|_| connection.call(write("hello"), 1000, 0).expect("sent")).collect();
@@ -188,42 +188,43 @@ async fn everyone_who_waits_hears_of_a_lost_connection() {
 }
 
 #[tokio::test]
-async fn a_node_that_talks_nonsense_is_left() {
+async fn malformed_reply_closes_connection() {
     let (listener, address) = listen().await;
-    for nonsense in [vec![0xff; 64], vec![2, 0, 0, 0, 9, 9]] {
+    for garbage in [vec![0xff; 64], vec![2, 0, 0, 0, 9, 9]] {
         let connecting = Connection::connect(&address, options());
-        let (mut served, connection) = tokio::join!(Served::accept(&listener), connecting);
+        let (mut fake_node, connection) = tokio::join!(FakeNode::accept(&listener), connecting);
         let connection = connection.expect("connected");
         let call = connection.call(write("hello"), 1000, 0).expect("sent");
-        served.stream.write_all(&nonsense).await.expect("written");
+        fake_node.stream.write_all(&garbage).await.expect("written");
         assert!(matches!(call.await, Err(CallError::Lost(_))));
         // Wait until the client closes the connection.
-        while served.stream.read(&mut [0; 100]).await.is_ok_and(|read| read > 0) {}
+        while fake_node.stream.read(&mut [0; 100]).await.is_ok_and(|read| read > 0) {}
     }
 }
 
 #[tokio::test]
-async fn replies_to_nobody_are_ignored() {
+async fn ignores_replies_with_unknown_ids() {
     let (listener, address) = listen().await;
-    let (mut served, connection) = tokio::join!(Served::accept(&listener), Connection::connect(&address, options()));
+    let (mut fake_node, connection) =
+        tokio::join!(FakeNode::accept(&listener), Connection::connect(&address, options()));
     let connection = connection.expect("connected");
-    let given_up = connection.call(write("first"), 1000, 0).expect("sent");
-    let first = served.requests().await.expect("requests").remove(0);
-    drop(given_up);
+    let cancelled = connection.call(write("first"), 1000, 0).expect("sent");
+    let first = fake_node.requests().await.expect("requests").remove(0);
+    drop(cancelled);
     assert_eq!(connection.in_flight(), 0);
     let call = connection.call(write("second"), 1000, 0).expect("sent");
-    let second = served.requests().await.expect("requests").remove(0);
+    let second = fake_node.requests().await.expect("requests").remove(0);
     assert_ne!(first.id, second.id);
-    let made_up = RequestId(u64::MAX);
-    served.reply([(first.id, "late".into()), (made_up, "odd".into()), (second.id, "right".into())]).await;
-    assert_eq!(call.await, answered("right"));
+    let unknown_id = RequestId(u64::MAX);
+    fake_node.reply([(first.id, "late".into()), (unknown_id, "odd".into()), (second.id, "right".into())]).await;
+    assert_eq!(call.await, ok_reply("right"));
 }
 
 #[tokio::test]
-async fn what_waits_is_bounded() {
+async fn limits_request_size_and_concurrency() {
     let (listener, address) = listen().await;
     let bounded = ConnectionOptions { max_in_flight: 2, frame_limit: 1000, ..options() };
-    let (mut served, connection) = tokio::join!(Served::accept(&listener), Connection::connect(&address, bounded));
+    let (mut fake_node, connection) = tokio::join!(FakeNode::accept(&listener), Connection::connect(&address, bounded));
     let connection = connection.expect("connected");
     assert!(matches!(connection.call(write("z".repeat(2000)), 1000, 0), Err(CallError::TooLarge { limit: 1000, .. })));
     let first = connection.call(write("1"), 1000, 0).expect("sent");
@@ -231,19 +232,20 @@ async fn what_waits_is_bounded() {
     assert!(matches!(connection.call(write("3"), 1000, 0), Err(CallError::Busy)));
     let mut requests = Vec::new();
     while requests.len() < 2 {
-        requests.extend(served.requests().await.expect("requests"));
+        requests.extend(fake_node.requests().await.expect("requests"));
     }
-    served.reply(requests.iter().map(|request| (request.id, text(&request.body)))).await;
-    assert_eq!(first.await, answered("1"));
-    assert_eq!(second.await, answered("2"));
+    fake_node.reply(requests.iter().map(|request| (request.id, text(&request.body)))).await;
+    assert_eq!(first.await, ok_reply("1"));
+    assert_eq!(second.await, ok_reply("2"));
     connection.call(write("4"), 1000, 0).expect("capacity is available again");
 }
 
 #[tokio::test]
-async fn a_node_that_takes_no_bytes_is_left() {
+async fn write_stall_closes_connection() {
     let (listener, address) = listen().await;
-    let impatient = ConnectionOptions { stall_timeout: Duration::from_millis(100), ..options() };
-    let (_served, connection) = tokio::join!(Served::accept(&listener), Connection::connect(&address, impatient));
+    let short_timeout = ConnectionOptions { stall_timeout: Duration::from_millis(100), ..options() };
+    let (_fake_node, connection) =
+        tokio::join!(FakeNode::accept(&listener), Connection::connect(&address, short_timeout));
     let connection = connection.expect("connected");
     // Send more than both socket buffers can hold.
     let calls: Vec<_> =
@@ -254,7 +256,7 @@ async fn a_node_that_takes_no_bytes_is_left() {
 }
 
 #[tokio::test]
-async fn a_refusal_reaches_the_client() {
+async fn reports_handshake_rejection() {
     let (listener, address) = listen().await;
     let server = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.expect("a connection");
@@ -273,7 +275,7 @@ async fn a_refusal_reaches_the_client() {
 }
 
 #[tokio::test]
-async fn something_else_at_the_address_is_told_apart() {
+async fn detects_non_scatter_server() {
     let (listener, address) = listen().await;
     let server = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.expect("a connection");
@@ -285,7 +287,7 @@ async fn something_else_at_the_address_is_told_apart() {
 }
 
 #[tokio::test]
-async fn a_newer_version_hears_why_it_is_refused() {
+async fn rejects_newer_version_with_reason() {
     let (listener, address) = listen().await;
     let server = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.expect("a connection");
@@ -304,7 +306,7 @@ async fn a_newer_version_hears_why_it_is_refused() {
 }
 
 #[tokio::test]
-async fn a_node_of_the_first_version_is_known_not_to_know_traces() {
+async fn version_1_node_does_not_support_traces() {
     let (listener, address) = listen().await;
     for (highest, knows) in [(1, false), (trace::SINCE, true)] {
         let node = async {
@@ -315,22 +317,22 @@ async fn a_node_of_the_first_version_is_known_not_to_know_traces() {
             stream
         };
         let (connection, _stream) = tokio::join!(Connection::connect(&address, options()), node);
-        assert_eq!(connection.expect("connected").knows_traces(), knows, "1 to {highest}");
+        assert_eq!(connection.expect("connected").supports_traces(), knows, "1 to {highest}");
     }
 }
 
 #[tokio::test]
-async fn a_pool_shares_connections_and_remembers_failures() {
+async fn pool_shares_connections_and_backs_off() {
     let (listener, address) = listen().await;
     let pool = Pool::new(options());
     assert!(pool.existing(&address).is_none());
-    let (served, first, second) =
-        tokio::join!(Served::accept(&listener), pool.connection(&address), pool.connection(&address));
+    let (fake_node, first, second) =
+        tokio::join!(FakeNode::accept(&listener), pool.connection(&address), pool.connection(&address));
     let (first, second) = (first.expect("connected"), second.expect("shared"));
     let call = first.call(write("hello"), 1000, 0).expect("sent");
     assert_eq!(second.in_flight(), 1);
     // Stop the node and close its port.
-    drop((served, listener));
+    drop((fake_node, listener));
     assert!(matches!(call.await, Err(CallError::Lost(_))));
     assert!(pool.existing(&address).is_none());
     assert!(matches!(pool.connection(&address).await, Err(ConnectError::Io { .. })));

@@ -13,68 +13,68 @@ use tokio::sync::{Semaphore, watch};
 const NAME: &str = "node-1.example:7000";
 
 /// A timeout that a passing test never reaches.
-const PATIENT: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state of a fake resolver. Each lookup consumes a permit from `answers` and returns `found`.
 #[derive(Debug)]
-struct Names {
+struct DnsState {
     found: watch::Sender<Vec<SocketAddr>>,
     answers: Semaphore,
     /// The delay of each lookup after it has acquired a permit.
-    slowness: Duration,
-    asked: AtomicUsize,
+    delay: Duration,
+    lookups: AtomicUsize,
 }
 
 #[derive(Clone, Debug)]
-struct Handle(Arc<Names>);
+struct FakeResolver(Arc<DnsState>);
 
-impl Resolver for Handle {
+impl Resolver for FakeResolver {
     fn look_up(&self, address: String) -> LookUp {
         assert_eq!(address, NAME);
-        let names = Arc::clone(&self.0);
-        names.asked.fetch_add(1, Ordering::Relaxed);
+        let dns = Arc::clone(&self.0);
+        dns.lookups.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {
-            names.answers.acquire().await.expect("never closed").forget();
-            tokio::time::sleep(names.slowness).await;
-            let found = names.found.borrow().clone();
+            dns.answers.acquire().await.expect("never closed").forget();
+            tokio::time::sleep(dns.delay).await;
+            let found = dns.found.borrow().clone();
             if found.is_empty() { Err(io::Error::other("no such name")) } else { Ok(found) }
         })
     }
 }
 
-fn names(found: &[SocketAddr], answers: usize, slowness: Duration) -> (Arc<Names>, Dialler) {
-    let names = Arc::new(Names {
+fn fake_dns(found: &[SocketAddr], answers: usize, delay: Duration) -> (Arc<DnsState>, Dialler) {
+    let dns = Arc::new(DnsState {
         found: watch::Sender::new(found.to_vec()),
         answers: Semaphore::new(answers),
-        slowness,
-        asked: AtomicUsize::new(0),
+        delay,
+        lookups: AtomicUsize::new(0),
     });
-    (Arc::clone(&names), Dialler::new(Arc::new(Handle(names))))
+    (Arc::clone(&dns), Dialler::new(Arc::new(FakeResolver(dns))))
 }
 
 /// Starts a server that sends one byte on every connection.
-async fn speaker(word: u8) -> SocketAddr {
+async fn byte_server(byte: u8) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound");
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            drop(stream.write_all(&[word]).await);
+            drop(stream.write_all(&[byte]).await);
         }
     });
     address
 }
 
-async fn listen(mut stream: scatter_tls::Stream) -> Result<u8, ConnectError> {
-    let said = stream.read_u8().await;
-    said.map_err(|error| ConnectError::Io { address: NAME.to_owned(), error })
+async fn read_byte(mut stream: scatter_tls::Stream) -> Result<u8, ConnectError> {
+    let byte = stream.read_u8().await;
+    byte.map_err(|error| ConnectError::Io { address: NAME.to_owned(), error })
 }
 
-async fn heard(dialler: &Dialler, limit: Duration) -> Result<u8, ConnectError> {
-    dialler.connect(NAME, limit, listen).await
+async fn dial_and_read(dialler: &Dialler, limit: Duration) -> Result<u8, ConnectError> {
+    dialler.connect(NAME, limit, read_byte).await
 }
 
 /// Returns an address that drops all SYN packets, because its accept queue is full.
-async fn swallower() -> (SocketAddr, TcpListener, Vec<tokio::task::JoinHandle<()>>) {
+async fn black_hole() -> (SocketAddr, TcpListener, Vec<tokio::task::JoinHandle<()>>) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
     let listener = socket.listen(1).expect("listening");
@@ -94,47 +94,49 @@ async fn swallower() -> (SocketAddr, TcpListener, Vec<tokio::task::JoinHandle<()
 }
 
 #[tokio::test]
-async fn the_limit_on_connecting_does_not_cover_the_look_up() {
+async fn connect_timeout_excludes_dns_lookup() {
     let limit = Duration::from_millis(50);
-    let (_, dialler) = names(&[speaker(b'a').await], Semaphore::MAX_PERMITS, limit * 5);
+    let (_, dialler) = fake_dns(&[byte_server(b'a').await], Semaphore::MAX_PERMITS, limit * 5);
     // Retry, because a slow host may exceed the short timeout for other reasons.
-    while heard(&dialler, limit).await.is_err() {}
+    while dial_and_read(&dialler, limit).await.is_err() {}
 }
 
 #[tokio::test]
-async fn a_look_up_goes_on_for_whoever_comes_later() {
-    let (names, dialler) = names(&[speaker(b'a').await], 0, Duration::ZERO);
+async fn lookup_survives_cancellation_and_is_shared() {
+    let (dns, dialler) = fake_dns(&[byte_server(b'a').await], 0, Duration::ZERO);
     for _ in 0..10 {
-        tokio::time::timeout(Duration::from_millis(1), heard(&dialler, PATIENT))
+        tokio::time::timeout(Duration::from_millis(1), dial_and_read(&dialler, LONG_TIMEOUT))
             .await
             .expect_err("the lookup is still pending");
     }
-    let waiting = futures::future::join_all((0..10).map(|_| heard(&dialler, PATIENT)));
-    let (answers, ()) = tokio::join!(waiting, async { names.answers.add_permits(1) });
+    let waiting = futures::future::join_all((0..10).map(|_| dial_and_read(&dialler, LONG_TIMEOUT)));
+    let (answers, ()) = tokio::join!(waiting, async { dns.answers.add_permits(1) });
     assert!(answers.iter().all(|answer| matches!(answer, Ok(b'a'))), "{answers:?}");
-    assert_eq!(names.asked.load(Ordering::Relaxed), 1, "all callers share one lookup");
+    assert_eq!(dns.lookups.load(Ordering::Relaxed), 1, "all callers share one lookup");
 }
 
 #[test]
-fn a_look_up_outlives_the_runtime_of_who_asked_first() {
+fn lookup_restarts_after_runtime_shutdown() {
     let runtime =
         || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
     let (first, second) = (runtime(), runtime());
     second.block_on(async {
-        let (names, dialler) = names(&[speaker(b'a').await], 0, Duration::ZERO);
-        let asked = first.spawn({
+        let (dns, dialler) = fake_dns(&[byte_server(b'a').await], 0, Duration::ZERO);
+        let lookups = first.spawn({
             let dialler = dialler.clone();
-            async move { tokio::time::timeout(Duration::from_millis(1), heard(&dialler, PATIENT)).await.is_err() }
+            async move {
+                tokio::time::timeout(Duration::from_millis(1), dial_and_read(&dialler, LONG_TIMEOUT)).await.is_err()
+            }
         });
-        assert!(asked.await.expect("no panic"), "the lookup is still pending");
-        let mut waiting = Box::pin(heard(&dialler, PATIENT));
+        assert!(lookups.await.expect("no panic"), "the lookup is still pending");
+        let mut waiting = Box::pin(dial_and_read(&dialler, LONG_TIMEOUT));
         assert!(futures::poll!(&mut waiting).is_pending());
         first.shutdown_background();
         let answered = tokio::spawn(async move {
-            while names.asked.load(Ordering::Relaxed) < 2 {
+            while dns.lookups.load(Ordering::Relaxed) < 2 {
                 tokio::task::yield_now().await;
             }
-            names.answers.add_permits(Semaphore::MAX_PERMITS / 2);
+            dns.answers.add_permits(Semaphore::MAX_PERMITS / 2);
         });
         assert_eq!(waiting.await.expect("the lookup was restarted"), b'a');
         answered.await.expect("no panic");
@@ -142,53 +144,53 @@ fn a_look_up_outlives_the_runtime_of_who_asked_first() {
 }
 
 #[tokio::test]
-async fn without_an_answer_what_was_found_last_is_tried() {
-    let (names, dialler) = names(&[speaker(b'a').await], 1, Duration::ZERO);
-    assert_eq!(heard(&dialler, PATIENT).await.expect("found"), b'a');
+async fn failed_lookup_uses_cached_addresses() {
+    let (dns, dialler) = fake_dns(&[byte_server(b'a').await], 1, Duration::ZERO);
+    assert_eq!(dial_and_read(&dialler, LONG_TIMEOUT).await.expect("found"), b'a');
     // First the name servers stop responding. Then they report that the name does not exist.
-    assert_eq!(heard(&dialler, PATIENT).await.expect("known"), b'a');
-    names.found.send_replace(Vec::new());
-    names.answers.add_permits(Semaphore::MAX_PERMITS / 2);
-    assert_eq!(heard(&dialler, PATIENT).await.expect("known"), b'a');
-    assert_eq!(heard(&dialler, PATIENT).await.expect("known"), b'a');
+    assert_eq!(dial_and_read(&dialler, LONG_TIMEOUT).await.expect("known"), b'a');
+    dns.found.send_replace(Vec::new());
+    dns.answers.add_permits(Semaphore::MAX_PERMITS / 2);
+    assert_eq!(dial_and_read(&dialler, LONG_TIMEOUT).await.expect("known"), b'a');
+    assert_eq!(dial_and_read(&dialler, LONG_TIMEOUT).await.expect("known"), b'a');
 }
 
 #[tokio::test]
-async fn a_name_that_moved_is_found_again() {
-    let (names, dialler) = names(&[speaker(b'a').await], Semaphore::MAX_PERMITS, Duration::ZERO);
-    assert_eq!(heard(&dialler, PATIENT).await.expect("found"), b'a');
-    names.found.send_replace(vec![speaker(b'b').await]);
+async fn follows_changed_dns_record() {
+    let (dns, dialler) = fake_dns(&[byte_server(b'a').await], Semaphore::MAX_PERMITS, Duration::ZERO);
+    assert_eq!(dial_and_read(&dialler, LONG_TIMEOUT).await.expect("found"), b'a');
+    dns.found.send_replace(vec![byte_server(b'b').await]);
     // The old address still accepts connections. Retry, because a slow lookup only affects the next attempt.
-    while heard(&dialler, PATIENT).await.expect("a server replies") != b'b' {}
+    while dial_and_read(&dialler, LONG_TIMEOUT).await.expect("a server replies") != b'b' {}
 }
 
 #[tokio::test]
-async fn an_address_that_swallows_packets_does_not_hide_the_next() {
-    let (silent, _listener, _waiting) = swallower().await;
-    let (_, dialler) = names(&[silent, speaker(b'b').await], Semaphore::MAX_PERMITS, Duration::ZERO);
-    assert_eq!(heard(&dialler, PATIENT).await.expect("the second address replies"), b'b');
+async fn black_hole_does_not_block_next_address() {
+    let (silent, _listener, _waiting) = black_hole().await;
+    let (_, dialler) = fake_dns(&[silent, byte_server(b'b').await], Semaphore::MAX_PERMITS, Duration::ZERO);
+    assert_eq!(dial_and_read(&dialler, LONG_TIMEOUT).await.expect("the second address replies"), b'b');
 }
 
 #[tokio::test]
-async fn who_connects_and_says_nothing_is_the_last_to_be_tried_again() {
+async fn unresponsive_address_is_retried_last() {
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let addresses = [silent.local_addr().expect("bound"), speaker(b'b').await];
-    let (_, dialler) = names(&addresses, Semaphore::MAX_PERMITS, Duration::ZERO);
+    let addresses = [silent.local_addr().expect("bound"), byte_server(b'b').await];
+    let (_, dialler) = fake_dns(&addresses, Semaphore::MAX_PERMITS, Duration::ZERO);
     // The caller cancels the attempt before the connect timeout.
-    let impatient = || tokio::time::timeout(Duration::from_millis(50), heard(&dialler, PATIENT));
-    impatient().await.expect_err("the first address does not reply");
-    while impatient().await.is_err() {}
-    assert_eq!(heard(&dialler, PATIENT).await.expect("the working address is tried first"), b'b');
+    let dial_briefly = || tokio::time::timeout(Duration::from_millis(50), dial_and_read(&dialler, LONG_TIMEOUT));
+    dial_briefly().await.expect_err("the first address does not reply");
+    while dial_briefly().await.is_err() {}
+    assert_eq!(dial_and_read(&dialler, LONG_TIMEOUT).await.expect("the working address is tried first"), b'b');
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_told() {
-    let (names, dialler) = names(&[], Semaphore::MAX_PERMITS, Duration::ZERO);
-    let error = heard(&dialler, PATIENT).await.expect_err("the name does not resolve").to_string();
+async fn errors_report_their_cause() {
+    let (dns, dialler) = fake_dns(&[], Semaphore::MAX_PERMITS, Duration::ZERO);
+    let error = dial_and_read(&dialler, LONG_TIMEOUT).await.expect_err("the name does not resolve").to_string();
     assert!(error.contains(NAME) && error.contains("no such name"), "{error}");
-    let nobody = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("bound");
-    names.found.send_replace(vec![nobody]);
-    let error = heard(&dialler, PATIENT).await.expect_err("the port is closed");
+    let closed_port = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("bound");
+    dns.found.send_replace(vec![closed_port]);
+    let error = dial_and_read(&dialler, LONG_TIMEOUT).await.expect_err("the port is closed");
     assert!(
         matches!(&error, ConnectError::Io { error, .. } if error.kind() == io::ErrorKind::ConnectionRefused),
         "{error}"
@@ -196,19 +198,23 @@ async fn what_is_wrong_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_that_is_never_found_is_given_up() {
-    let (_, dialler) = names(&[], 0, Duration::ZERO);
-    let error = heard(&dialler, Duration::from_millis(500)).await.expect_err("the name does not resolve").to_string();
+async fn lookup_times_out() {
+    let (_, dialler) = fake_dns(&[], 0, Duration::ZERO);
+    let error =
+        dial_and_read(&dialler, Duration::from_millis(500)).await.expect_err("the name does not resolve").to_string();
     assert!(error.contains("was not resolved within 30 s"), "{error}");
 }
 
 #[tokio::test]
-async fn a_hint_replaces_a_stale_name_and_a_stale_hint_does_not_hide_the_name() {
-    let (silent, _listener, _waiting) = swallower().await;
-    let right = speaker(b'a').await;
+async fn connects_if_either_hint_or_name_is_valid() {
+    let (silent, _listener, _waiting) = black_hole().await;
+    let right = byte_server(b'a').await;
     for (found, hint) in [(vec![silent], right), (vec![], right), (vec![right], silent)] {
-        let (_, dialler) = names(&found, Semaphore::MAX_PERMITS, Duration::ZERO);
-        let connected = tokio::time::timeout(PATIENT, dialler.connect_with_hint(NAME, Some(hint), PATIENT * 2, listen));
+        let (_, dialler) = fake_dns(&found, Semaphore::MAX_PERMITS, Duration::ZERO);
+        let connected = tokio::time::timeout(
+            LONG_TIMEOUT,
+            dialler.connect_with_hint(NAME, Some(hint), LONG_TIMEOUT * 2, read_byte),
+        );
         assert_eq!(connected.await.expect("no timeout").expect("connected"), b'a');
     }
 }

@@ -128,7 +128,7 @@ fn recovery() -> impl Strategy<Value = RecoveryOrder> {
 
 fn admin() -> impl Strategy<Value = AdminRequest> {
     let group = || any::<u64>().prop_map(GroupId);
-    let newcomer = (node(), ".{0,20}").prop_map(|(node, address)| NewMember { node, address });
+    let new_member = (node(), ".{0,20}").prop_map(|(node, address)| NewMember { node, address });
     prop_oneof![
         Just(AdminRequest::Status),
         any::<bool>().prop_map(|on| AdminRequest::Drain { on }),
@@ -141,7 +141,7 @@ fn admin() -> impl Strategy<Value = AdminRequest> {
             .prop_map(|nodes| AdminRequest::Condemn { nodes: nodes.into_iter().map(NodeId).collect() }),
         (
             group(),
-            prop::collection::vec(newcomer, 0..4),
+            prop::collection::vec(new_member, 0..4),
             prop::collection::vec(node(), 0..4),
             option::of(any::<u64>().prop_map(ConfigurationVersion)),
             any::<bool>(),
@@ -419,27 +419,27 @@ fn decode_everything(bytes: &Bytes) {
 
 proptest! {
     #[test]
-    fn hellos_read_back(hello in hello(), cut: usize) {
+    fn hellos_round_trip(hello in hello(), cut: usize) {
         check(&hello, cut)?;
     }
 
     #[test]
-    fn answers_read_back(answer in answer(), cut: usize) {
+    fn handshake_replies_round_trip(answer in answer(), cut: usize) {
         check(&answer, cut)?;
     }
 
     #[test]
-    fn requests_read_back(request in request(), cut: usize) {
+    fn requests_round_trip(request in request(), cut: usize) {
         check(&request, cut)?;
     }
 
     #[test]
-    fn replies_read_back(reply in reply(), cut: usize) {
+    fn replies_round_trip(reply in reply(), cut: usize) {
         check(&reply, cut)?;
     }
 
     #[test]
-    fn a_downgraded_reply_has_a_path_that_version_3_decodes(reply in reply()) {
+    fn version_3_decodes_downgraded_reply(reply in reply()) {
         let (mut old, mut new) = (reply.body.clone(), reply.body.clone());
         old.downgrade(3);
         new.downgrade(4);
@@ -453,21 +453,21 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_message_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         decode_everything(&Bytes::from(bytes));
     }
 
     #[test]
-    fn a_damaged_message_is_another_or_an_error(
+    fn corrupt_messages_never_panic(
         reply in reply(),
         request in request(),
         at: usize,
-        damage in prop::collection::vec(any::<u8>(), 1..8),
+        corruption in prop::collection::vec(any::<u8>(), 1..8),
     ) {
         for bytes in [reply.to_bytes(), request.to_bytes()] {
             let mut bytes = BytesMut::from(&bytes[..]);
             let start = at % bytes.len();
-            for (byte, wrong) in bytes[start..].iter_mut().zip(&damage) {
+            for (byte, wrong) in bytes[start..].iter_mut().zip(&corruption) {
                 *byte = *wrong;
             }
             decode_everything(&bytes.freeze());
@@ -484,7 +484,7 @@ fn version_4_has_fixed_tags() {
 }
 
 #[test]
-fn only_unknown_leaves_doubt() {
+fn only_unknown_is_indefinite() {
     assert!(!Refusal::Unknown.is_definite());
     for refusal in [Refusal::NotLeader, Refusal::Overloaded, Refusal::Deadline, Refusal::TooLarge { limit: 1 }] {
         assert!(refusal.is_definite());
@@ -492,7 +492,7 @@ fn only_unknown_leaves_doubt() {
 }
 
 #[test]
-fn a_boundary_longer_than_any_position_is_refused() {
+fn rejects_oversized_boundary() {
     let position = |length: usize| Position(Bytes::from(vec![7; length]));
     assert_eq!(Boundary::new(position(MAX_BOUNDARY_BYTES + 1)), None);
     assert!(Boundary::new(position(MAX_BOUNDARY_BYTES)).is_some());

@@ -14,7 +14,7 @@ pub(crate) struct Address {
     /// The base URL without credentials, for display.
     pub(crate) shown: String,
     /// True for the local host. Such requests must bypass proxies, which would connect to their own host.
-    pub(crate) is_here: bool,
+    pub(crate) is_local: bool,
 }
 
 impl Address {
@@ -31,16 +31,16 @@ impl Address {
         if url.path_segments().is_some_and(|mut segments| segments.any(|segment| segment == FIRST_SEGMENT)) {
             return Err(format!("`{text}` contains an API path; remove /{FIRST_SEGMENT} and everything after it"));
         }
-        let is_here = url.host_str().is_some_and(is_here);
+        let is_local = url.host_str().is_some_and(is_local);
         let base = url.as_str().trim_end_matches('/').to_owned();
         // Neither call can fail for a URL with a host.
         let _ = url.set_username("").and_then(|()| url.set_password(None));
-        Ok(Self { base, shown: url.as_str().trim_end_matches('/').to_owned(), is_here })
+        Ok(Self { base, shown: url.as_str().trim_end_matches('/').to_owned(), is_local })
     }
 }
 
 /// Returns true if a URL's host refers to the local host.
-fn is_here(host: &str) -> bool {
+fn is_local(host: &str) -> bool {
     match host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
         Ok(address) => address.to_canonical().is_loopback() || address.is_unspecified(),
         Err(_) => {
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_that_cannot_work_are_refused() {
+    fn rejects_invalid_addresses() {
         for text in [
             "",
             "http://",
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_taken_as_people_write_them() {
+    fn accepts_common_address_forms() {
         for (text, base) in [
             ("http://a:1", "http://a:1"),
             ("http://a:1/", "http://a:1"),
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_is_known_by_all_its_names() {
+    fn detects_local_hosts() {
         for (host, expected) in [
             ("127.0.0.1", true),
             ("127.1.2.3", true),
@@ -105,7 +105,7 @@ mod tests {
             ("localhost.example", false),
             ("notlocalhost", false),
         ] {
-            assert_eq!(Address::parse(host).expect(host).is_here, expected, "{host}");
+            assert_eq!(Address::parse(host).expect(host).is_local, expected, "{host}");
         }
     }
 }

@@ -7,21 +7,21 @@ use crate::server::Effect;
 use reqwest::RequestBuilder;
 use serde_json::Value;
 
-/// Sends a read-only request to the admin server. The JSON reply must contain the field `member`.
-pub(crate) async fn ask(remote: &Remote, request: RequestBuilder, member: &str) -> Result<Value, Failure> {
-    document(remote, request, Effect::Reads, member).await
+/// Sends a read-only request to the admin server. The JSON reply must contain the field `field`.
+pub(crate) async fn query(remote: &Remote, request: RequestBuilder, field: &str) -> Result<Value, Failure> {
+    document(remote, request, Effect::Read, field).await
 }
 
-/// Sends an admin operation to the admin server. The JSON reply must contain the field `member`.
-pub(crate) async fn order(remote: &Remote, request: RequestBuilder, member: &str) -> Result<Value, Failure> {
-    document(remote, request, Effect::Writes, member).await
+/// Sends an admin operation to the admin server. The JSON reply must contain the field `field`.
+pub(crate) async fn execute(remote: &Remote, request: RequestBuilder, field: &str) -> Result<Value, Failure> {
+    document(remote, request, Effect::Write, field).await
 }
 
-async fn document(remote: &Remote, request: RequestBuilder, effect: Effect, member: &str) -> Result<Value, Failure> {
+async fn document(remote: &Remote, request: RequestBuilder, effect: Effect, field: &str) -> Result<Value, Failure> {
     let answer = remote.send(request, effect).await?;
     let document: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
     // An unrelated server may also reply with JSON.
-    if document.get(member).is_none() {
+    if document.get(field).is_none() {
         return Err(remote.foreign(answer.status, &answer.headers, effect));
     }
     Ok(document)
@@ -39,7 +39,7 @@ pub(crate) fn range(range: &Value) -> String {
 }
 
 /// Copies the field `name` from a dry run's plan into the request, so that the request fails if the group has changed.
-pub(crate) fn for_version(mut body: Value, plan: &Value, name: &str) -> Value {
+pub(crate) fn pin_from_plan(mut body: Value, plan: &Value, name: &str) -> Value {
     // An older admin server omits the field.
     if let Some(version) = plan.get(name) {
         body[name] = version.clone();

@@ -56,9 +56,9 @@ pub(crate) enum Command {
     /// Drains a node: transfers its leaderships immediately, and moves its replicas as capacity allows
     Drain(Drain),
     /// Cancels the drain of a node
-    Undrain(NodeOrder),
+    Undrain(NodeOperation),
     /// Removes a dead or drained node from all groups
-    RemoveNode(NodeOrder),
+    RemoveNode(NodeOperation),
     /// Recovers a group that has permanently lost its majority; writes that no survivor has are lost
     Recover(Recover),
     /// Shows recent admin and automatic operations with their results
@@ -287,7 +287,7 @@ pub(crate) struct Members {
 
 /// The options that split, merge and repartition share.
 #[derive(Args, Debug)]
-pub(crate) struct Order {
+pub(crate) struct ReshapeOptions {
     /// Proceeds only if the group has this range version
     #[arg(long, value_name = "VERSION")]
     pub(crate) range_version: Option<u64>,
@@ -301,7 +301,7 @@ pub(crate) struct Order {
 
 /// A position on the ring.
 #[derive(Args, Debug)]
-pub(crate) struct Place {
+pub(crate) struct PositionOptions {
     /// Ring position of the new boundary, in hexadecimal
     #[arg(long, visible_alias = "boundary", value_name = "HEX", conflicts_with = "key")]
     pub(crate) at: Option<String>,
@@ -323,9 +323,9 @@ pub(crate) struct Split {
     /// ID of the group
     pub(crate) group: String,
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) place: PositionOptions,
     #[command(flatten)]
-    pub(crate) order: Order,
+    pub(crate) order: ReshapeOptions,
 }
 
 #[derive(Args, Debug)]
@@ -336,7 +336,7 @@ pub(crate) struct Merge {
     #[arg(long, value_enum)]
     pub(crate) side: Option<Side>,
     #[command(flatten)]
-    pub(crate) order: Order,
+    pub(crate) order: ReshapeOptions,
 }
 
 #[derive(Args, Debug)]
@@ -345,12 +345,12 @@ pub(crate) struct Repartition {
     /// ID of the group
     pub(crate) group: String,
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) place: PositionOptions,
     /// Which of the group's two boundaries moves [default: successor]
     #[arg(long, value_enum)]
     pub(crate) side: Option<Side>,
     #[command(flatten)]
-    pub(crate) order: Order,
+    pub(crate) order: ReshapeOptions,
 }
 
 #[derive(Args, Debug)]
@@ -376,7 +376,7 @@ pub(crate) struct Migrate {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct NodeOrder {
+pub(crate) struct NodeOperation {
     /// ID of the node
     pub(crate) node: String,
     /// Only shows what would be done
@@ -423,12 +423,12 @@ pub(crate) struct Nodes {
 }
 
 /// The maximum number of nodes in a local cluster, which keeps the peer and HTTP port ranges apart.
-pub(crate) const MOST_NODES: u16 = 99;
+pub(crate) const MAX_NODES: u16 = 99;
 
 #[derive(Args, Debug)]
 pub(crate) struct Dev {
     /// Number of nodes [default: the number found in --data, or 3]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_NODES)))]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_NODES)))]
     pub(crate) nodes: Option<u16>,
     /// Directory for data, logs and PID files; the next run reuses the data
     #[arg(long, value_name = "DIR", default_value = "data")]
@@ -440,11 +440,11 @@ pub(crate) struct Dev {
     #[arg(long)]
     pub(crate) secure: bool,
     /// Runs only this node in the foreground, to restart a node that has exited
-    #[arg(long, value_name = "NUMBER", conflicts_with = "nodes", value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_NODES)))]
+    #[arg(long, value_name = "NUMBER", conflicts_with = "nodes", value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_NODES)))]
     pub(crate) only: Option<u16>,
     /// Adds this many nodes to the cluster that runs on --data, and returns when they are ready
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["nodes", "only"])]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..i64::from(MOST_NODES)))]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..i64::from(MAX_NODES)))]
     pub(crate) add: Option<u16>,
 }
 
@@ -519,12 +519,12 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_is_sound() {
+    fn clap_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn good_lines_are_taken() {
+    fn accepts_valid_arguments() {
         for line in [
             "scatterctl put a b",
             "scatterctl put a --file - --ttl 30s --if-version 7",
@@ -569,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_lines_are_refused() {
+    fn rejects_invalid_arguments() {
         for line in [
             "scatterctl",
             "scatterctl put",

@@ -3,7 +3,7 @@
 use crate::arguments::Bench;
 use crate::connections::Connections;
 use crate::error::{Exit, Failure};
-use crate::output::{Output, talk};
+use crate::output::{Output, print_stderr};
 use crate::remote::Remote;
 use crate::server::Effect;
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Histograms record latencies of up to two minutes, with three significant digits.
-const HIGHEST_MICROS: u64 = 120_000_000;
+const MAX_MICROS: u64 = 120_000_000;
 const DIGITS: u8 = 3;
 
 const PERCENTILES: [(&str, f64); 5] = [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.9), ("p99.99", 99.99)];
@@ -41,7 +41,7 @@ struct Progress {
 }
 
 /// The measurements of one worker, or their sum over all workers.
-struct Measured {
+struct Measurements {
     reads: Histogram<u64>,
     writes: Histogram<u64>,
     failed: u64,
@@ -62,13 +62,13 @@ pub(crate) async fn bench(connections: &Connections, output: &Output, bench: Ben
     let shown = tokio::spawn(show(Arc::clone(&progress), begin, end));
     let results = join_all(workers).await;
     shown.abort();
-    let mut whole = Measured::new()?;
+    let mut whole = Measurements::new()?;
     for result in results {
         let measured = result.map_err(|error| Failure::new(Exit::Error, error.to_string()))??;
         whole.add(measured)?;
     }
     if let Some(failure) = &whole.last_failure {
-        talk(&format!("{} requests failed; last error: {failure}", whole.failed));
+        print_stderr(&format!("{} requests failed; last error: {failure}", whole.failed));
     }
     report(output, &bench, &whole)?;
     if whole.reads.is_empty() && whole.writes.is_empty() {
@@ -81,7 +81,7 @@ async fn target(connections: &Connections, bench: &Bench) -> Result<Target, Fail
     if bench.native.is_empty() {
         let remote = connections.gateway()?;
         // Probe the gateway first, so that a wrong address fails immediately.
-        match remote.send(remote.data(Method::GET, OsStr::new(&format!("{}0", bench.prefix)))?, Effect::Reads).await {
+        match remote.send(remote.data(Method::GET, OsStr::new(&format!("{}0", bench.prefix)))?, Effect::Read).await {
             Err(failure) if failure.exit != Exit::NotFound => return Err(failure),
             Ok(_) | Err(_) => return Ok(Target::Http(remote)),
         }
@@ -107,8 +107,8 @@ struct Worker {
 }
 
 impl Worker {
-    async fn run(self, progress: Arc<Progress>) -> Result<Measured, Failure> {
-        let mut measured = Measured::new()?;
+    async fn run(self, progress: Arc<Progress>) -> Result<Measurements, Failure> {
+        let mut measured = Measurements::new()?;
         let mut random = SmallRng::from_rng(&mut rand::rng());
         loop {
             let started = Instant::now();
@@ -161,7 +161,7 @@ impl Worker {
     }
 
     async fn http(&self, remote: &Remote, method: Method, key: &str, body: Option<Bytes>) -> Result<(), String> {
-        let effect = if method == Method::GET { Effect::Reads } else { Effect::Writes };
+        let effect = if method == Method::GET { Effect::Read } else { Effect::Write };
         let mut request = remote.data(method, OsStr::new(key)).map_err(|failure| failure.text)?;
         if let Some(body) = body {
             request = request.body(body);
@@ -198,10 +198,10 @@ async fn show(progress: Arc<Progress>, begin: Instant, end: Instant) {
     }
 }
 
-impl Measured {
+impl Measurements {
     fn new() -> Result<Self, Failure> {
         let histogram = || {
-            Histogram::new_with_bounds(1, HIGHEST_MICROS, DIGITS)
+            Histogram::new_with_bounds(1, MAX_MICROS, DIGITS)
                 .map_err(|error| Failure::new(Exit::Error, error.to_string()))
         };
         Ok(Self { reads: histogram()?, writes: histogram()?, failed: 0, last_failure: None })
@@ -217,7 +217,7 @@ impl Measured {
     }
 }
 
-fn report(output: &Output, bench: &Bench, measured: &Measured) -> Result<(), Failure> {
+fn report(output: &Output, bench: &Bench, measured: &Measurements) -> Result<(), Failure> {
     if output.is_json() {
         return output.json(&document(bench, measured));
     }
@@ -239,7 +239,7 @@ fn report(output: &Output, bench: &Bench, measured: &Measured) -> Result<(), Fai
     output.table(&head, &rows)
 }
 
-fn document(bench: &Bench, measured: &Measured) -> Value {
+fn document(bench: &Bench, measured: &Measurements) -> Value {
     let seconds = bench.duration.as_secs_f64();
     let kind = |histogram: &Histogram<u64>| {
         let percentiles: serde_json::Map<String, Value> = PERCENTILES
@@ -268,9 +268,9 @@ mod tests {
 
     #[test]
     fn workers_results_add_up_and_are_reported_as_json() {
-        let mut whole = Measured::new().expect("valid bounds");
+        let mut whole = Measurements::new().expect("valid bounds");
         for worker in 0..2 {
-            let mut measured = Measured::new().expect("valid bounds");
+            let mut measured = Measurements::new().expect("valid bounds");
             for micros in 1..=50 {
                 measured.reads.saturating_record(worker * 50 + micros);
             }

@@ -37,13 +37,13 @@ impl Connections {
 
     /// Returns an admin client with default timeouts, and the value of `--timeout`. Commands that poll apply that value
     /// to the whole command.
-    pub(crate) fn admin_for_long(&self) -> Result<(Remote, Option<Duration>), Failure> {
+    pub(crate) fn admin_for_polling(&self) -> Result<(Remote, Option<Duration>), Failure> {
         let each = Self { timeout: None, ..self.clone() };
         Ok((each.admin()?, self.timeout))
     }
 
     /// Returns the start of a suggested command that uses the same admin server.
-    pub(crate) fn same_admin(&self) -> String {
+    pub(crate) fn command_prefix(&self) -> String {
         self.admin.as_ref().map_or_else(|| "scatterctl".to_owned(), |url| format!("scatterctl --admin {url}"))
     }
 
@@ -60,8 +60,8 @@ impl Connections {
 
     fn remote(&self, server: Server) -> Result<Remote, Failure> {
         let address = self.address(server)?;
-        let proof = self.credentials.for_server(&address)?;
-        Remote::new(server, address, &proof, self.timeout)
+        let server_credentials = self.credentials.for_server(&address)?;
+        Remote::new(server, address, &server_credentials, self.timeout)
     }
 
     /// Returns the explicitly configured servers, or both if neither is configured. This keeps a token for a configured

@@ -2,7 +2,7 @@
 
 use crate::address::Address;
 use crate::error::{Exit, Failure};
-use crate::output::talk;
+use crate::output::print_stderr;
 use clap::Args;
 use scatter_tls::{FileError, is_open_to_all};
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ pub(crate) struct Credentials {
 
 /// The credentials for one server.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Proof {
+pub(crate) struct ServerCredentials {
     pub(crate) token: Option<String>,
     pub(crate) authority: Option<PathBuf>,
     #[serde(skip)]
@@ -42,36 +42,41 @@ fn variable(name: &str) -> Option<std::ffi::OsString> {
 
 impl Credentials {
     /// Returns the credentials from flags and environment variables.
-    pub(crate) fn given(&self) -> Result<Proof, Failure> {
+    pub(crate) fn given(&self) -> Result<ServerCredentials, Failure> {
         let token = match self.token_file.clone().or_else(|| variable("SCATTER_TOKEN_FILE").map(PathBuf::from)) {
-            Some(path) => Some(token_in(&read_secret(&path)?, &path.display().to_string())?),
-            None => {
-                variable("SCATTER_TOKEN").map(|text| token_in(text.as_encoded_bytes(), "$SCATTER_TOKEN")).transpose()?
-            }
+            Some(path) => Some(parse_token(&read_secret(&path)?, &path.display().to_string())?),
+            None => variable("SCATTER_TOKEN")
+                .map(|text| parse_token(text.as_encoded_bytes(), "$SCATTER_TOKEN"))
+                .transpose()?,
         };
         let authority = self.authority.clone().or_else(|| variable("SCATTER_AUTHORITY").map(PathBuf::from));
-        Ok(Proof { token, authority, identity: self.client_certificate.clone().zip(self.client_key.clone()) })
+        Ok(ServerCredentials {
+            token,
+            authority,
+            identity: self.client_certificate.clone().zip(self.client_key.clone()),
+        })
     }
 
     /// Returns the credentials from flags and environment variables, falling back to the saved login for `address`.
-    pub(crate) fn for_server(&self, address: &Address) -> Result<Proof, Failure> {
-        let Proof { token, authority, identity } = self.given()?;
+    pub(crate) fn for_server(&self, address: &Address) -> Result<ServerCredentials, Failure> {
+        let ServerCredentials { token, authority, identity } = self.given()?;
         let login = Logins::read()?.0.remove(&address.shown).unwrap_or_default();
         let token = token.or(login.token.filter(|_| identity.is_none()));
-        Ok(Proof { token, authority: authority.or(login.authority), identity })
+        Ok(ServerCredentials { token, authority: authority.or(login.authority), identity })
     }
 }
 
 fn read_secret(path: &Path) -> Result<Vec<u8>, Failure> {
     static WARNED: std::sync::Once = std::sync::Once::new();
     if is_open_to_all(path) && path.is_file() {
-        WARNED.call_once(|| talk(&format!("{0} is world-readable; fix it with: chmod o-r {0}", path.display())));
+        WARNED
+            .call_once(|| print_stderr(&format!("{0} is world-readable; fix it with: chmod o-r {0}", path.display())));
     }
     Ok(FileError::read(None, path)?)
 }
 
 /// Parses a bare token, or an `Authorization` header as stored for curl.
-pub(crate) fn token_in(text: &[u8], origin: &str) -> Result<String, Failure> {
+pub(crate) fn parse_token(text: &[u8], origin: &str) -> Result<String, Failure> {
     let text = std::str::from_utf8(text).unwrap_or_default().trim_start_matches('\u{feff}').trim();
     let token = text.strip_prefix("Authorization: Bearer ").unwrap_or(text);
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -82,16 +87,17 @@ pub(crate) fn token_in(text: &[u8], origin: &str) -> Result<String, Failure> {
 
 /// The credentials that `login` has saved, keyed by server URL.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Logins(pub(crate) BTreeMap<String, Proof>);
+pub(crate) struct Logins(pub(crate) BTreeMap<String, ServerCredentials>);
 
 impl Logins {
-    fn folder() -> Option<PathBuf> {
+    fn directory() -> Option<PathBuf> {
         let config = variable("XDG_CONFIG_HOME").map(PathBuf::from);
         Some(config.or_else(|| Some(Path::new(&variable("HOME")?).join(".config")))?.join("scatter"))
     }
 
     pub(crate) fn read() -> Result<Self, Failure> {
-        let Some(path) = Self::folder().map(|folder| folder.join("logins.json")).filter(|path| path.exists()) else {
+        let Some(path) = Self::directory().map(|directory| directory.join("logins.json")).filter(|path| path.exists())
+        else {
             return Ok(Self::default());
         };
         let damaged = |_| FileError::new(None, &path, "the file is corrupt; remove it and log in again");
@@ -99,11 +105,11 @@ impl Logins {
     }
 
     pub(crate) fn write(&self) -> Result<PathBuf, Failure> {
-        let folder = Self::folder()
+        let directory = Self::directory()
             .ok_or_else(|| Failure::new(Exit::Usage, "$HOME is not set, so the login cannot be saved"))?;
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
         let (path, text) =
-            (folder.join("logins.json"), serde_json::to_string_pretty(self).map_err(std::io::Error::other)?);
+            (directory.join("logins.json"), serde_json::to_string_pretty(self).map_err(std::io::Error::other)?);
         scatter_tls::issue::write(&path, &text, true)?;
         Ok(path)
     }

@@ -1,12 +1,12 @@
 //! `scatterctl put`, `get` and `delete`.
 
-use crate::answer::{Answer, header, version};
 use crate::arguments::{Delete, Get, Put};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::remote::Remote;
+use crate::response::{HttpResponse, header, version};
 use crate::server::Effect;
-use crate::trace::{Follow, Told};
+use crate::trace::{Timings, Tracer};
 use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH, LAST_MODIFIED};
 use serde_json::json;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The maximum size of a value read from a file or standard input. The server enforces its own lower limit, with an
 /// error that names the setting.
-const MOST_VALUE_BYTES: u64 = 64 << 20;
+const MAX_VALUE_BYTES: u64 = 64 << 20;
 
 pub(crate) async fn put(remote: &Remote, output: &Output, put: Put) -> Result<(), Failure> {
     let key = put.key.clone();
@@ -35,29 +35,29 @@ pub(crate) async fn put(remote: &Remote, output: &Output, put: Put) -> Result<()
     if let Some(idempotency) = &put.idempotency_key {
         request = request.header("Idempotency-Key", quoted(idempotency));
     }
-    let mut follow = Follow::new(put.trace);
+    let mut tracer = Tracer::new(put.trace);
     let value = tokio::task::spawn_blocking(move || value_of(put))
         .await
         .map_err(|error| Failure::new(Exit::Error, error.to_string()))??;
-    let answer = remote.send(follow.mark(request.body(value)), Effect::Writes).await;
-    let answer = answer.inspect_err(|_| follow.failed())?;
+    let answer = remote.send(tracer.start(request.body(value)), Effect::Write).await;
+    let answer = answer.inspect_err(|_| tracer.failed())?;
     let created = answer.status == reqwest::StatusCode::CREATED;
     let version = version(&answer.headers);
     let mut document = json!({ "key": shown(&key), "version": version, "created": created });
-    let told = follow.told(&answer.headers);
-    if let Some(told) = &told {
-        document["trace"] = told.document();
+    let timings = tracer.finish(&answer.headers);
+    if let Some(timings) = &timings {
+        document["trace"] = timings.document();
     }
     let version = version.map_or_else(|| "-".to_owned(), |version| version.to_string());
     output.done(&document, &format!("{} version {version}", if created { "created" } else { "replaced" }))?;
-    talk_of(told, output);
+    print_timings(timings, output);
     Ok(())
 }
 
 /// Prints the latency breakdown to standard error, unless the JSON output already contains it.
-fn talk_of(told: Option<Told>, output: &Output) {
-    if let Some(told) = told.filter(|_| !output.is_json()) {
-        crate::output::talk(told.text().trim_end());
+fn print_timings(timings: Option<Timings>, output: &Output) {
+    if let Some(timings) = timings.filter(|_| !output.is_json()) {
+        crate::output::print_stderr(timings.text().trim_end());
     }
 }
 
@@ -70,32 +70,32 @@ fn value_of(put: Put) -> Result<Vec<u8>, Failure> {
         Some(path) if path != Path::new("-") => {
             let wrong = |error| Failure::new(Exit::Error, format!("cannot read {}: {error}", path.display()));
             let file = std::fs::File::open(path).map_err(wrong)?;
-            file.take(MOST_VALUE_BYTES + 1).read_to_end(&mut value).map_err(wrong)?;
+            file.take(MAX_VALUE_BYTES + 1).read_to_end(&mut value).map_err(wrong)?;
         }
         _ => {
             if std::io::stdin().is_terminal() {
-                crate::output::talk("reading the value from the terminal; end with Ctrl-D");
+                crate::output::print_stderr("reading the value from the terminal; end with Ctrl-D");
             }
             let wrong = |error| Failure::new(Exit::Error, format!("cannot read standard input: {error}"));
             let input = std::io::stdin().lock();
-            input.take(MOST_VALUE_BYTES + 1).read_to_end(&mut value).map_err(wrong)?;
+            input.take(MAX_VALUE_BYTES + 1).read_to_end(&mut value).map_err(wrong)?;
         }
     }
-    if value.len() as u64 > MOST_VALUE_BYTES {
-        return Err(Failure::new(Exit::Error, format!("the value exceeds {MOST_VALUE_BYTES} bytes")));
+    if value.len() as u64 > MAX_VALUE_BYTES {
+        return Err(Failure::new(Exit::Error, format!("the value exceeds {MAX_VALUE_BYTES} bytes")));
     }
     Ok(value)
 }
 
 pub(crate) async fn get(remote: &Remote, output: &Output, get: Get) -> Result<(), Failure> {
     let request = remote.data(Method::GET, &get.key)?.query(&get.freshness.query());
-    let mut follow = Follow::new(get.trace);
-    let answer = remote.send(follow.mark(request), Effect::Reads).await;
-    let Answer { headers, body: value, .. } = answer.inspect_err(|_| follow.failed())?;
-    let told = follow.told(&headers);
+    let mut tracer = Tracer::new(get.trace);
+    let answer = remote.send(tracer.start(request), Effect::Read).await;
+    let HttpResponse { headers, body: value, .. } = answer.inspect_err(|_| tracer.failed())?;
+    let timings = tracer.finish(&headers);
     if !output.is_json() {
         output.value(&value)?;
-        talk_of(told, output);
+        print_timings(timings, output);
         return Ok(());
     }
     let mut document = json!({
@@ -110,8 +110,8 @@ pub(crate) async fn get(remote: &Remote, output: &Output, get: Get) -> Result<()
         // JSON strings cannot hold arbitrary bytes.
         Err(_) => document["value_hex"] = value.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into(),
     }
-    if let Some(told) = told {
-        document["trace"] = told.document();
+    if let Some(timings) = timings {
+        document["trace"] = timings.document();
     }
     output.json(&document)
 }
@@ -128,7 +128,7 @@ pub(crate) async fn delete(remote: &Remote, output: &Output, delete: Delete) -> 
     if let Some(idempotency) = &delete.idempotency_key {
         request = request.header("Idempotency-Key", quoted(idempotency));
     }
-    remote.send(request, Effect::Writes).await?;
+    remote.send(request, Effect::Write).await?;
     output.done(&json!({ "key": shown(&key), "deleted": true }), "deleted")
 }
 

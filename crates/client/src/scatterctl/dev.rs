@@ -4,7 +4,7 @@
 //! server 8081. Data, logs and PID files are in one directory, which the next run reuses. A process that exits is
 //! reported but not restarted. The processes inherit settings from the environment.
 
-mod folder;
+mod cluster_dir;
 mod grow;
 mod layout;
 mod process;
@@ -12,10 +12,10 @@ mod secure;
 
 use crate::arguments::Dev;
 use crate::error::{Exit, Failure};
-use crate::output::{Output, talk};
-use folder::Folder;
+use crate::output::{Output, print_stderr};
+use cluster_dir::ClusterDir;
 use layout::{Layout, Member};
-use process::{Running, is_ready, living, terminate};
+use process::{ChildProcess, is_ready, running_pid, terminate};
 use serde_json::json;
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
@@ -23,34 +23,34 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
 /// The timeouts for the cluster to become ready and to stop.
-const READY_LIMIT: Duration = Duration::from_secs(120);
-const STOP_LIMIT: Duration = Duration::from_secs(20);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The intervals for polling the processes and for printing progress.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-const TELL_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The polling interval when only manually restarted processes remain.
-const OTHERS_EVERY: Duration = Duration::from_secs(1);
+const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> {
-    let folder = Folder::open(&arguments.data)?;
+    let dir = ClusterDir::open(&arguments.data)?;
     if let Some(number) = arguments.only {
-        return run_alone(&folder, &arguments, number);
+        return exec_node(&dir, &arguments, number);
     }
     if let Some(count) = arguments.add {
-        return grow::add(&folder, output, count).await;
+        return grow::add(&dir, output, count).await;
     }
-    let _lock = folder.lock()?;
+    let _lock = dir.lock()?;
     // Discard any `--add` request that is left over from an earlier run.
-    grow::requested(&folder);
-    let layout = Layout::settle(&folder, arguments.nodes, arguments.ports)?;
+    grow::requested(&dir);
+    let layout = Layout::load_or_create(&dir, arguments.nodes, arguments.ports)?;
     if arguments.secure {
-        secure::prepare(&folder)?;
+        secure::prepare(&dir)?;
     }
     let members = layout.members(arguments.secure);
     for member in &members {
-        if let Some(pid) = living(&folder, &member.name) {
+        if let Some(pid) = running_pid(&dir, &member.name) {
             let text = format!(
                 "{} still runs as pid {pid}, left over from an earlier run; stop it with: kill {pid}",
                 member.name
@@ -59,9 +59,9 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
         }
     }
     let mut signals = Signals::new()?;
-    folder.write_pid("run", std::process::id())?;
-    talk(&format!("starting {} nodes, a gateway and the admin page on {}", layout.nodes, folder.shown()));
-    let mut cluster = Cluster { folder: &folder, layout, members, running: Vec::new() };
+    dir.write_pid("run", std::process::id())?;
+    print_stderr(&format!("starting {} nodes, a gateway and the admin page on {}", layout.nodes, dir.shown()));
+    let mut cluster = Cluster { dir: &dir, layout, members, running: Vec::new() };
     let ended = tokio::select! {
         ended = cluster.serve(output, &arguments) => ended,
         () = signals.next() => Ok(()),
@@ -71,19 +71,19 @@ pub(crate) async fn dev(output: &Output, arguments: Dev) -> Result<(), Failure> 
 }
 
 /// Replaces this process with one node, using `exec`.
-fn run_alone(folder: &Folder, arguments: &Dev, number: u16) -> Result<(), Failure> {
-    let layout = Layout::known(folder, arguments.ports)?;
+fn exec_node(dir: &ClusterDir, arguments: &Dev, number: u16) -> Result<(), Failure> {
+    let layout = Layout::load(dir, arguments.ports)?;
     let name = layout::node_name(number);
     let Some(member) = layout.members(arguments.secure).into_iter().find(|member| member.name == name) else {
-        let text = format!("there are {} nodes on {}, and no {name}", layout.nodes, folder.shown());
+        let text = format!("there are {} nodes on {}, and no {name}", layout.nodes, dir.shown());
         return Err(Failure::new(Exit::Usage, text));
     };
-    if let Some(pid) = living(folder, &name) {
+    if let Some(pid) = running_pid(dir, &name) {
         return Err(Failure::new(Exit::Error, format!("{name} already runs as pid {pid}")));
     }
-    let mut command = member.command(folder)?;
-    talk(&format!("{name} in the foreground: {}", member.url()));
-    folder.write_pid(&name, std::process::id())?;
+    let mut command = member.command(dir)?;
+    print_stderr(&format!("{name} in the foreground: {}", member.url()));
+    dir.write_pid(&name, std::process::id())?;
     Err(Failure::from(command.exec()))
 }
 
@@ -106,32 +106,30 @@ impl Signals {
 }
 
 struct Cluster<'a> {
-    folder: &'a Folder,
+    dir: &'a ClusterDir,
     layout: Layout,
     members: Vec<Member>,
-    running: Vec<Running>,
+    running: Vec<ChildProcess>,
 }
 
 impl Cluster<'_> {
     /// Starts and monitors all processes. Returns an error when none is left running.
     async fn serve(&mut self, output: &Output, arguments: &Dev) -> Result<(), Failure> {
         for member in &self.members {
-            self.running.push(Running::start(self.folder, member)?);
+            self.running.push(ChildProcess::start(self.dir, member)?);
         }
         self.wait_ready().await?;
-        self.tell(output, arguments)?;
+        self.print_summary(output, arguments)?;
         self.watch(arguments).await
     }
 
     async fn wait_ready(&mut self) -> Result<(), Failure> {
-        let (began, mut told) = (Instant::now(), Instant::now());
+        let (began, mut last_progress) = (Instant::now(), Instant::now());
         let mut waiting: Vec<&Member> = self.members.iter().collect();
         loop {
-            if let Some((name, how)) = self.running.iter_mut().find_map(Running::ended) {
-                let text = format!(
-                    "{name} exited {how} before it was ready; last log lines:\n{}",
-                    self.folder.last_words(&name)
-                );
+            if let Some((name, how)) = self.running.iter_mut().find_map(ChildProcess::exit_status) {
+                let text =
+                    format!("{name} exited {how} before it was ready; last log lines:\n{}", self.dir.log_tail(&name));
                 return Err(Failure::new(Exit::Error, text));
             }
             let mut still = Vec::new();
@@ -142,28 +140,29 @@ impl Cluster<'_> {
             }
             let Some((first, why)) = still.first() else { return Ok(()) };
             let names = still.iter().map(|(member, _)| member.name.as_str()).collect::<Vec<_>>().join(", ");
-            if began.elapsed() >= READY_LIMIT {
-                let text = format!("not ready after {} s: {names}; {} says: {why}", READY_LIMIT.as_secs(), first.name);
+            if began.elapsed() >= READY_TIMEOUT {
+                let text =
+                    format!("not ready after {} s: {names}; {} says: {why}", READY_TIMEOUT.as_secs(), first.name);
                 return Err(Failure::new(Exit::Error, text));
             }
-            if told.elapsed() >= TELL_EVERY {
-                talk(&format!("waiting for: {names}"));
-                told = Instant::now();
+            if last_progress.elapsed() >= PROGRESS_INTERVAL {
+                print_stderr(&format!("waiting for: {names}"));
+                last_progress = Instant::now();
             }
             waiting = still.into_iter().map(|(member, _)| member).collect();
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Prints the cluster's addresses and example commands.
-    fn tell(&self, output: &Output, arguments: &Dev) -> Result<(), Failure> {
+    fn print_summary(&self, output: &Output, arguments: &Dev) -> Result<(), Failure> {
         let url = Member::url;
-        let pid = |member: &Member| living(self.folder, &member.name);
+        let pid = |member: &Member| running_pid(self.dir, &member.name);
         if output.is_json() {
             let shown = self.members.iter().map(
                 |member| json!({ "name": member.name, "http": url(member), "peer": member.peer, "pid": pid(member) }),
             );
-            return output.json(&json!({ "programs": shown.collect::<Vec<_>>(), "data": self.folder.shown() }));
+            return output.json(&json!({ "programs": shown.collect::<Vec<_>>(), "data": self.dir.shown() }));
         }
         let mut text = "\nScatter is ready. Ctrl-C stops it.\n".to_owned();
         let (mut gateway, mut admin) = (String::new(), String::new());
@@ -183,14 +182,14 @@ impl Cluster<'_> {
         let mut flags = if admin == "http://127.0.0.1:8081" { String::new() } else { format!(" --admin {admin}") };
         let mut curl = "curl".to_owned();
         if self.members.iter().any(|member| member.is_secure) {
-            let files = secure::folder(self.folder).display().to_string();
+            let files = secure::security_dir(self.dir).display().to_string();
             flags.push_str(&format!(" --authority {files}/authority.pem --token-file {files}/operator.token"));
             curl.push_str(&format!(" --cacert {files}/authority.pem -H @{files}/app.header"));
             text.push_str(&format!(
                 "  users     {files}/auth.toml; log in to the admin page with {files}/operator.token\n"
             ));
         }
-        text.push_str(&format!("  command   {own}{flags} ring\n  logs      {}/*.log\n", self.folder.shown()));
+        text.push_str(&format!("  command   {own}{flags} ring\n  logs      {}/*.log\n", self.dir.shown()));
         text.push_str(&format!("  grow      {own} dev --add 3 --data {}\n", arguments.data.display()));
         text.push_str(&format!(
             "Try:  {curl} -X PUT --data hello {gateway}/v1/kv/greeting\n      {curl} {gateway}/v1/kv/greeting"
@@ -202,8 +201,8 @@ impl Cluster<'_> {
     fn grow(&mut self, count: u16, is_secure: bool) -> Result<&[Member], Failure> {
         let first = self.members.len();
         for member in self.layout.grow(count, is_secure)? {
-            self.running.push(Running::start(self.folder, &member)?);
-            talk(&format!("added {}: {}", member.name, member.url()));
+            self.running.push(ChildProcess::start(self.dir, &member)?);
+            print_stderr(&format!("added {}: {}", member.name, member.url()));
             self.members.push(member);
         }
         Ok(&self.members[first..])
@@ -212,52 +211,56 @@ impl Cluster<'_> {
     /// Adds nodes on request and reports processes that exit, until none is left.
     async fn watch(&mut self, arguments: &Dev) -> Result<(), Failure> {
         loop {
-            while let Some((name, how)) = self.running.iter_mut().find_map(Running::ended) {
+            while let Some((name, how)) = self.running.iter_mut().find_map(ChildProcess::exit_status) {
                 self.running.retain(|running| running.name != name);
-                talk(&format!("{name} exited {how}; its log: {}", self.folder.log(&name).display()));
+                print_stderr(&format!("{name} exited {how}; its log: {}", self.dir.log(&name).display()));
                 if let Some(number) = layout::node_number(&name) {
-                    talk(&format!("start it again with: {}", again(arguments, number)));
+                    print_stderr(&format!("start it again with: {}", restart_command(arguments, number)));
                 }
             }
-            if let Some(count) = grow::requested(self.folder)
-                && let Err(error) = grow::reply(self.folder, self.grow(count, arguments.secure))
+            if let Some(count) = grow::requested(self.dir)
+                && let Err(error) = grow::reply(self.dir, self.grow(count, arguments.secure))
             {
-                talk(&format!("cannot reply to `scatterctl dev --add`: {error}"));
+                print_stderr(&format!("cannot reply to `scatterctl dev --add`: {error}"));
             }
             // Manually restarted nodes may still be running after all child processes have exited.
             let is_over = self.running.is_empty()
-                && !self.members.iter().any(|member| living(self.folder, &member.name).is_some());
+                && !self.members.iter().any(|member| running_pid(self.dir, &member.name).is_some());
             if is_over {
                 return Err(Failure::new(Exit::Error, "all processes have exited"));
             }
-            tokio::time::sleep(if self.running.is_empty() { OTHERS_EVERY } else { LOOK_EVERY }).await;
+            tokio::time::sleep(if self.running.is_empty() { SLOW_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
 
     /// Stops all processes, including manually restarted nodes.
     async fn stop(&mut self, signals: &mut Signals) -> Result<(), Failure> {
-        let folder = self.folder;
+        let dir = self.dir;
         let alive = |cluster: &mut Self| -> Vec<String> {
             // Reap the children that have exited.
-            cluster.running.iter_mut().for_each(|running| drop(running.ended()));
+            cluster.running.iter_mut().for_each(|running| drop(running.exit_status()));
             let names = cluster.members.iter().map(|member| &member.name);
-            names.filter(|name| living(folder, name).is_some()).cloned().collect()
+            names.filter(|name| running_pid(dir, name).is_some()).cloned().collect()
         };
         let mut left = alive(self);
         if !left.is_empty() {
-            talk(&format!("stopping: {}", left.join(", ")));
+            print_stderr(&format!("stopping: {}", left.join(", ")));
         }
-        let end = |left: &[String], signal| left.iter().for_each(|name| terminate(folder, name, signal));
+        let end = |left: &[String], signal| left.iter().for_each(|name| terminate(dir, name, signal));
         end(&left, libc::SIGTERM);
         let (began, mut killed) = (Instant::now(), false);
         while !left.is_empty() {
-            if began.elapsed() >= STOP_LIMIT && !killed {
-                talk(&format!("still running after {} s, killing: {}", STOP_LIMIT.as_secs(), left.join(", ")));
+            if began.elapsed() >= STOP_TIMEOUT && !killed {
+                print_stderr(&format!(
+                    "still running after {} s, killing: {}",
+                    STOP_TIMEOUT.as_secs(),
+                    left.join(", ")
+                ));
                 end(&left, libc::SIGKILL);
                 killed = true;
             }
             tokio::select! {
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
                 // A second SIGTERM makes the programs exit immediately.
                 () = signals.next() => end(&left, libc::SIGTERM),
             }
@@ -267,14 +270,14 @@ impl Cluster<'_> {
             .iter()
             .map(|member| member.name.as_str())
             .chain(["run"])
-            .for_each(|name| self.folder.forget_pid(name));
-        talk(&format!("stopped; the data stays in {}", self.folder.shown()));
+            .for_each(|name| self.dir.remove_pid(name));
+        print_stderr(&format!("stopped; the data stays in {}", self.dir.shown()));
         if killed { Err(Failure::new(Exit::Error, "some processes had to be killed")) } else { Ok(()) }
     }
 }
 
 /// Returns the command that restarts a node of this cluster.
-fn again(arguments: &Dev, number: u16) -> String {
+fn restart_command(arguments: &Dev, number: u16) -> String {
     let mut command = std::env::args().next().unwrap_or_else(|| "scatterctl".to_owned());
     command.push_str(&format!(" dev --only {number} --data {}", arguments.data.display()));
     if arguments.secure {

@@ -3,7 +3,7 @@
 mod advice;
 mod load;
 
-use crate::admin_api::{ask, list};
+use crate::admin_api::{list, query};
 use crate::connections::Connections;
 use crate::error::{Exit, Failure};
 use crate::output::{Output, cell};
@@ -13,22 +13,22 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of problems of one kind in the text output.
-const MOST_TOLD: usize = 5;
+const MAX_LISTED: usize = 5;
 
-/// A disk is nearly full if less than `1 / LOW_PART` of it is free.
-const LOW_PART: u64 = 10;
+/// A disk is nearly full if less than `1 / LOW_DISK_DIVISOR` of it is free.
+const LOW_DISK_DIVISOR: u64 = 10;
 
 /// The maximum clock skew between two nodes that is not reported.
-const MOST_APART_MS: i64 = 1000;
+const MAX_CLOCK_SKEW_MS: i64 = 1000;
 
 /// The minimum number of voters per group, if no node reports its setting.
-const USUAL_VOTERS: u64 = 3;
+const DEFAULT_MIN_VOTERS: u64 = 3;
 
 /// A node that starts or restarts can be unreachable for this long, DNS caches included.
-const START_MS: u64 = 60_000;
+const STARTUP_GRACE_MS: u64 = 60_000;
 
 /// The kinds of problem that a starting node can cause.
-const KINDS_OF_A_START: [&str; 7] =
+const STARTUP_KINDS: [&str; 7] =
     ["no_ring", "gap", "no_majority", "dead_node", "unreachable", "under_replicated", "silent_seed"];
 
 /// All problems of one kind, with the affected groups and nodes.
@@ -61,7 +61,7 @@ impl Findings {
     }
 
     /// Returns the findings with their advice, the most severe first.
-    fn in_order(self) -> Vec<(Advice, String, Finding)> {
+    fn by_severity(self) -> Vec<(Advice, String, Finding)> {
         let mut all: Vec<_> = self.0.into_iter().map(|(kind, finding)| (advice(&kind), kind, finding)).collect();
         all.sort_by_key(|(advice, _, _)| advice.rank);
         all
@@ -70,15 +70,15 @@ impl Findings {
 
 pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result<(), Failure> {
     let remote = connections.admin()?;
-    let (mut findings, mut notes, mut seen) = (Findings::default(), Findings::default(), String::new());
+    let (mut findings, mut notes, mut summary) = (Findings::default(), Findings::default(), String::new());
     match examine(&remote, &mut findings, &mut notes).await {
-        Ok(counts) => seen = counts,
-        Err(failure) if failure.exit == Exit::Refused => return Err(failure),
+        Ok(counts) => summary = counts,
+        Err(failure) if failure.exit == Exit::Denied => return Err(failure),
         Err(failure) => findings.add("no_admin", failure.text, None, None),
     }
-    let findings = findings.in_order();
+    let findings = findings.by_severity();
     let count = findings.len();
-    tell(output, &findings, &notes.in_order(), &connections.same_admin(), &seen)?;
+    print_report(output, &findings, &notes.by_severity(), &connections.command_prefix(), &summary)?;
     match count {
         0 => Ok(()),
         1 => Err(Failure::new(Exit::Error, "found 1 problem")),
@@ -88,73 +88,73 @@ pub(crate) async fn doctor(connections: &Connections, output: &Output) -> Result
 
 /// Runs all checks. Returns a summary such as "3 nodes, 1 group".
 async fn examine(remote: &Remote, findings: &mut Findings, notes: &mut Findings) -> Result<String, Failure> {
-    let ring = ask(remote, remote.question("/v1/ring"), "groups").await?;
-    let nodes = ask(remote, remote.question("/v1/nodes"), "nodes").await?;
+    let ring = query(remote, remote.get("/v1/ring"), "groups").await?;
+    let nodes = query(remote, remote.get("/v1/nodes"), "nodes").await?;
     let (groups, nodes) = (list(&ring, "groups"), list(&nodes, "nodes"));
     for node in nodes.iter().filter(|node| node["state"] == "drained") {
         let id = cell(&node["id"]);
         findings.add("idle_node", format!("node {id} is drained and still runs"), None, Some(&id));
     }
-    let health = match ask(remote, remote.question("/v1/health"), "nodes").await {
+    let health = match query(remote, remote.get("/v1/health"), "nodes").await {
         Ok(health) => health,
         Err(failure) => {
             findings.add("not_examined", failure.text, None, None);
             json!({})
         }
     };
-    problems(&ring, nodes, health["at_ms"].as_u64(), findings);
-    let told = list(&health, "nodes");
+    add_reported_problems(&ring, nodes, health["at_ms"].as_u64(), findings);
+    let statuses = list(&health, "nodes");
     if groups.is_empty() {
-        waits(told, findings);
+        check_bootstrap(statuses, findings);
     } else {
-        unready(told, findings);
+        check_readiness(statuses, findings);
     }
-    disks(told, findings);
-    releases(told, findings);
-    clocks(told, findings);
-    sizes(groups, told, findings);
-    *notes = load::notes(nodes, told);
+    check_disks(statuses, findings);
+    check_releases(statuses, findings);
+    check_clocks(statuses, findings);
+    check_group_sizes(groups, statuses, findings);
+    *notes = load::notes(nodes, statuses);
     let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     Ok(format!(
         "{}, {}",
-        counted(nodes.iter().filter(|node| answers(node)).count(), "node"),
+        counted(nodes.iter().filter(|node| is_reachable(node)).count(), "node"),
         counted(groups.len(), "group")
     ))
 }
 
-fn answers(node: &Value) -> bool {
+fn is_reachable(node: &Value) -> bool {
     node["state"] != "dead" && node["state"] != "unreachable"
 }
 
 /// Returns a message if another node now responds at the address of the unreachable node `id`.
-fn successor(id: &str, nodes: &[Value]) -> Option<String> {
+fn replacement(id: &str, nodes: &[Value]) -> Option<String> {
     let address = nodes.iter().find(|node| node["id"] == id)?["peer"].as_str()?;
-    let other = nodes.iter().find(|node| node["id"] != id && node["peer"] == address && answers(node))?;
+    let other = nodes.iter().find(|node| node["id"] != id && node["peer"] == address && is_reachable(node))?;
     Some(format!("node {id} is gone from {address}: node {} answers there now", cell(&other["id"])))
 }
 
 /// Adds the problems that the admin server reports.
-fn problems(ring: &Value, nodes: &[Value], now_ms: Option<u64>, findings: &mut Findings) {
+fn add_reported_problems(ring: &Value, nodes: &[Value], now_ms: Option<u64>, findings: &mut Findings) {
     let is_dead = |id: &str| nodes.iter().any(|node| node["id"] == id && node["state"] == "dead");
     for problem in list(ring, "problems") {
         let (kind, text) = (cell(&problem["kind"]), cell(&problem["text"]));
         let (group, node) = (problem["group"].as_str(), problem["node"].as_str());
-        let successor = node.filter(|_| kind == "unreachable").and_then(|node| successor(node, nodes));
+        let replacement = node.filter(|_| kind == "unreachable").and_then(|node| replacement(node, nodes));
         let kind = match (kind.as_str(), node) {
-            _ if successor.is_some() => "superseded_node",
+            _ if replacement.is_some() => "superseded_node",
             ("unreachable", None) => "silent_seed",
             ("unreachable", Some(node)) if is_dead(node) => "dead_node",
             (kind, _) => kind,
         };
-        findings.add(kind, successor.unwrap_or(text), group, node);
-        if let Some(finding) = findings.0.get_mut(kind).filter(|_| KINDS_OF_A_START.contains(&kind)) {
+        findings.add(kind, replacement.unwrap_or(text), group, node);
+        if let Some(finding) = findings.0.get_mut(kind).filter(|_| STARTUP_KINDS.contains(&kind)) {
             let age_ms = now_ms.zip(problem["since_ms"].as_u64()).map(|(now, since)| now.saturating_sub(since));
             finding.age_ms = finding.age_ms.max(age_ms);
         }
     }
 }
 
-fn unready(nodes: &[Value], findings: &mut Findings) {
+fn check_readiness(nodes: &[Value], findings: &mut Findings) {
     for node in nodes {
         if let (id, Some(reason)) = (cell(&node["id"]), node["unready"].as_str()) {
             findings.add("not_ready", format!("node {id} is not ready: {reason}"), None, Some(&id));
@@ -163,7 +163,7 @@ fn unready(nodes: &[Value], findings: &mut Findings) {
 }
 
 /// Adds each node's reason why the cluster has no groups yet.
-fn waits(nodes: &[Value], findings: &mut Findings) {
+fn check_bootstrap(nodes: &[Value], findings: &mut Findings) {
     for node in nodes {
         if let (id, Some(problem)) = (cell(&node["id"]), node["problem"].as_str()) {
             findings.add("no_ring", format!("node {id}: {problem}"), None, Some(&id));
@@ -171,7 +171,7 @@ fn waits(nodes: &[Value], findings: &mut Findings) {
     }
 }
 
-fn disks(nodes: &[Value], findings: &mut Findings) {
+fn check_disks(nodes: &[Value], findings: &mut Findings) {
     for node in nodes {
         let id = cell(&node["id"]);
         if node["disk_full"] == true {
@@ -180,7 +180,7 @@ fn disks(nodes: &[Value], findings: &mut Findings) {
         }
         let disk = &node["disk"];
         let (Some(all), Some(free)) = (disk["bytes"].as_u64(), disk["available_bytes"].as_u64()) else { continue };
-        if free < all / LOW_PART {
+        if free < all / LOW_DISK_DIVISOR {
             let text = format!("the disk of node {id} has {} of {} free", size(free), size(all));
             findings.add("disk_low", text, None, Some(&id));
         }
@@ -192,7 +192,7 @@ fn size(bytes: u64) -> String {
     format!("{gib:.1} GiB")
 }
 
-fn releases(nodes: &[Value], findings: &mut Findings) {
+fn check_releases(nodes: &[Value], findings: &mut Findings) {
     let mut releases: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     for node in nodes {
         *releases.entry(node["version"].as_str()).or_default() += 1;
@@ -211,7 +211,7 @@ fn releases(nodes: &[Value], findings: &mut Findings) {
 }
 
 /// Reports clock skew, but only if network delay cannot explain the difference.
-fn clocks(nodes: &[Value], findings: &mut Findings) {
+fn check_clocks(nodes: &[Value], findings: &mut Findings) {
     let read = |node: &Value| {
         let (ahead, within) = (node["clock"]["ahead_ms"].as_i64()?, node["clock"]["within_ms"].as_i64()?);
         Some((ahead.saturating_sub(within), ahead.saturating_add(within), cell(&node["id"])))
@@ -220,23 +220,23 @@ fn clocks(nodes: &[Value], findings: &mut Findings) {
     let first = read.iter().max_by_key(|(least, _, _)| *least);
     let last = read.iter().min_by_key(|(_, most, _)| *most);
     let (Some((least, _, ahead)), Some((_, most, behind))) = (first, last) else { return };
-    let apart = least.saturating_sub(*most);
-    if apart > MOST_APART_MS {
-        let text = format!("the clock of node {ahead} is at least {} s ahead of that of node {behind}", apart / 1000);
+    let skew = least.saturating_sub(*most);
+    if skew > MAX_CLOCK_SKEW_MS {
+        let text = format!("the clock of node {ahead} is at least {} s ahead of that of node {behind}", skew / 1000);
         findings.add("clocks", text, None, Some(ahead));
     }
 }
 
 /// Reports groups that have too few voters and no spare node. The admin server reports other under-replicated groups.
-fn sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings) {
-    let wanted = nodes.iter().filter_map(|node| node["min_size"].as_u64()).max().unwrap_or(USUAL_VOTERS);
+fn check_group_sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings) {
+    let wanted = nodes.iter().filter_map(|node| node["min_size"].as_u64()).max().unwrap_or(DEFAULT_MIN_VOTERS);
     for group in groups {
         let (id, members) = (cell(&group["id"]), list(group, "members"));
         let learners = members.iter().filter(|member| member["role"] == "learner").count();
         let voters = (members.len() - learners) as u64;
-        let is_told = findings.has(&["under_replicated", "no_majority"], &id);
+        let is_reported = findings.has(&["under_replicated", "no_majority"], &id);
         // Skip groups with a learner, which will soon become a voter.
-        if voters < wanted && learners == 0 && !is_told {
+        if voters < wanted && learners == 0 && !is_reported {
             let text = format!("group {id} has {voters} of {wanted} voters, and no spare node is available");
             findings.add("below_target", text, Some(&id), None);
         }
@@ -244,12 +244,12 @@ fn sizes(groups: &[Value], nodes: &[Value], findings: &mut Findings) {
 }
 
 /// Prints the findings, which make the cluster unhealthy, and the notes, which do not.
-fn tell(
+fn print_report(
     output: &Output,
     findings: &[(Advice, String, Finding)],
     notes: &[(Advice, String, Finding)],
     scatterctl: &str,
-    seen: &str,
+    summary: &str,
 ) -> Result<(), Failure> {
     let is_healthy = findings.is_empty();
     if output.is_json() {
@@ -266,7 +266,8 @@ fn tell(
         }
         return output.json(&report);
     }
-    let mut text = if is_healthy { format!("nothing is wrong: {seen}\n\n") } else { paragraphs(findings, scatterctl) };
+    let mut text =
+        if is_healthy { format!("nothing is wrong: {summary}\n\n") } else { paragraphs(findings, scatterctl) };
     if !notes.is_empty() {
         text.push_str(&format!("Notes on load:\n\n{}", paragraphs(notes, scatterctl)));
     }
@@ -276,11 +277,11 @@ fn tell(
 fn paragraphs(findings: &[(Advice, String, Finding)], scatterctl: &str) -> String {
     let mut text = String::new();
     for (advice, _, finding) in findings {
-        for what in finding.what.iter().take(MOST_TOLD) {
+        for what in finding.what.iter().take(MAX_LISTED) {
             text.push_str(&format!("{}\n", sentence(what)));
         }
-        if finding.what.len() > MOST_TOLD {
-            text.push_str(&format!("And {} more of this kind.\n", finding.what.len() - MOST_TOLD));
+        if finding.what.len() > MAX_LISTED {
+            text.push_str(&format!("And {} more of this kind.\n", finding.what.len() - MAX_LISTED));
         }
         let command = command(advice, finding, scatterctl);
         text.push_str(&format!("  {}\n  {}\n      {command}\n\n", advice.why, next(advice, finding)));
@@ -290,7 +291,9 @@ fn paragraphs(findings: &[(Advice, String, Finding)], scatterctl: &str) -> Strin
 
 /// Returns the suggested next step. If a starting node could explain the problem, the first step is to wait.
 fn next(advice: &Advice, finding: &Finding) -> String {
-    let Some(age_ms) = finding.age_ms.filter(|age_ms| *age_ms < START_MS) else { return advice.next.to_owned() };
+    let Some(age_ms) = finding.age_ms.filter(|age_ms| *age_ms < STARTUP_GRACE_MS) else {
+        return advice.next.to_owned();
+    };
     format!(
         "First seen {} s ago. If nodes were just started or restarted, wait a minute and check again. Otherwise: {}",
         age_ms / 1000,
@@ -331,9 +334,9 @@ mod tests {
     }
 
     #[test]
-    fn clocks_differ_only_if_no_delay_explains_it() {
+    fn reports_clock_skew_only_beyond_network_delay() {
         let node = |id: &str, ahead: i64, within: i64| json!({ "id": id, "clock": { "ahead_ms": ahead, "within_ms": within } });
-        let found = |nodes: &[Value]| kinds(|findings| clocks(nodes, findings));
+        let found = |nodes: &[Value]| kinds(|findings| check_clocks(nodes, findings));
         assert!(found(&[]).is_empty());
         assert!(found(&[node("1", 0, 5), node("2", 900, 5), json!({ "id": "3", "clock": null })]).is_empty());
         assert!(found(&[node("1", 0, 5), node("2", 5000, 4000)]).is_empty());
@@ -341,10 +344,10 @@ mod tests {
     }
 
     #[test]
-    fn releases_are_mixed_only_if_some_node_runs_another() {
+    fn detects_mixed_releases() {
         let found = |versions: &[Value]| {
             let nodes: Vec<Value> = versions.iter().map(|version| json!({ "version": version })).collect();
-            kinds(|findings| releases(&nodes, findings))
+            kinds(|findings| check_releases(&nodes, findings))
         };
         assert!(found(&[Value::Null, Value::Null]).is_empty());
         assert!(found(&["1".into(), "1".into()]).is_empty());
@@ -352,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_advice_on_a_silent_node_depends_on_its_address_and_on_the_time() {
+    fn advice_for_unreachable_node_depends_on_address_and_age() {
         let ring = json!({ "problems": [{ "kind": "unreachable", "text": "silent", "node": "1", "since_ms": 1000 }] });
         for (other, now_ms, expected, beginning) in [
             ("a:1", Some(5000), "superseded_node", "After a lost disk"),
@@ -365,15 +368,15 @@ mod tests {
                 json!({ "id": "2", "peer": other, "state": "alive" }),
             ];
             let mut findings = Findings::default();
-            problems(&ring, &nodes, now_ms, &mut findings);
-            let (advice, kind, finding) = &findings.in_order()[0];
+            add_reported_problems(&ring, &nodes, now_ms, &mut findings);
+            let (advice, kind, finding) = &findings.by_severity()[0];
             assert_eq!(kind, expected);
             assert!(next(advice, finding).starts_with(beginning), "{}", next(advice, finding));
         }
     }
 
     #[test]
-    fn sentences_begin_and_end_as_such() {
+    fn sentence_adds_capital_and_full_stop() {
         for (text, expected) in [("a b", "A b."), ("A.", "A."), ("", "."), ("é", "É.")] {
             assert_eq!(sentence(text), expected);
         }

@@ -1,33 +1,33 @@
 //! `scatterctl drain`: drains one node, or the nodes on the pods that a StatefulSet scale-down will remove.
 
-use crate::admin_api::{ask, list, order};
-use crate::arguments::{Drain, NodeOrder};
+use crate::admin_api::{execute, list, query};
+use crate::arguments::{Drain, NodeOperation};
 use crate::connections::Connections;
 use crate::error::{Exit, Failure};
-use crate::membership::give_node_order;
-use crate::output::{Output, cell, talk};
+use crate::membership::run_node_operation;
+use crate::output::{Output, cell, print_stderr};
 use crate::remote::{Remote, encoded};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The default timeout for `--wait`.
-const WAIT_LIMIT: Duration = Duration::from_secs(600);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long to retry before the cluster counts as unreachable, because DNS or a load balancer may fail briefly.
-const REACH_LIMIT: Duration = Duration::from_secs(15);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The interval between polls of the nodes' states.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum number of groups or hosts listed in a message.
-const MOST_NAMED: usize = 5;
+const MAX_LISTED: usize = 5;
 
 /// The variable in which the Helm chart passes the deployed number of `--pods`.
 const CURRENT_PODS: &str = "SCATTER_CURRENT_PODS";
 
 /// Selects the nodes to drain.
-enum Whom {
+enum Selector {
     Node(String),
     /// The nodes on the hosts `name-i` with `i >= from`.
     Pods {
@@ -38,7 +38,7 @@ enum Whom {
 
 /// A node to be drained.
 #[derive(Clone)]
-struct Leaving {
+struct DrainTarget {
     id: String,
     host: String,
     state: String,
@@ -48,20 +48,20 @@ struct Leaving {
 
 pub(crate) async fn drain(connections: &Connections, output: &Output, arguments: Drain) -> Result<(), Failure> {
     if let (Some(name), Some(from)) = (&arguments.pods, arguments.keep) {
-        let whom = Whom::Pods { name: name.clone(), from };
-        return drain_pods(connections, output, &arguments, &whom).await;
+        let selector = Selector::Pods { name: name.clone(), from };
+        return drain_pods(connections, output, &arguments, &selector).await;
     }
-    let (long, limit) = connections.admin_for_long()?;
+    let (long, limit) = connections.admin_for_polling()?;
     let remote = if arguments.wait { long } else { connections.admin()? };
     let node = arguments.node.unwrap_or_default();
-    let options = NodeOrder { node, dry_run: arguments.dry_run, yes: arguments.yes };
+    let options = NodeOperation { node, dry_run: arguments.dry_run, yes: arguments.yes };
     let body = if arguments.until_restart { until_restart() } else { json!({}) };
-    let Some(done) = give_node_order(&remote, output, &options, "drain", &body).await? else { return Ok(()) };
+    let Some(done) = run_node_operation(&remote, output, &options, "drain", &body).await? else { return Ok(()) };
     if !arguments.wait {
         return output.done(&done, "drain started; `scatterctl nodes` shows the progress");
     }
-    let whom = Whom::Node(cell(&done["node"]));
-    wait(&remote, &whom, Instant::now() + limit.unwrap_or(WAIT_LIMIT)).await?;
+    let selector = Selector::Node(cell(&done["node"]));
+    wait(&remote, &selector, Instant::now() + limit.unwrap_or(WAIT_TIMEOUT)).await?;
     output.done(&done, "done: the node is empty")
 }
 
@@ -70,36 +70,41 @@ fn until_restart() -> Value {
     json!({ "until_restart": true })
 }
 
-async fn drain_pods(connections: &Connections, output: &Output, arguments: &Drain, whom: &Whom) -> Result<(), Failure> {
+async fn drain_pods(
+    connections: &Connections,
+    output: &Output,
+    arguments: &Drain,
+    selector: &Selector,
+) -> Result<(), Failure> {
     let removes_pods = current_pods()?.zip(arguments.keep).map(|(current, keep)| current > keep);
     let reached = async {
-        let (remote, limit) = connections.admin_for_long()?;
-        let deadline = Instant::now() + limit.unwrap_or(WAIT_LIMIT);
-        reach(&remote, whom, deadline).await.map(|leaving| (remote, deadline, leaving))
+        let (remote, limit) = connections.admin_for_polling()?;
+        let deadline = Instant::now() + limit.unwrap_or(WAIT_TIMEOUT);
+        fetch_with_retries(&remote, selector, deadline).await.map(|targets| (remote, deadline, targets))
     };
-    let (remote, deadline, leaving) = match reached.await {
+    let (remote, deadline, targets) = match reached.await {
         Ok(reached) => reached,
         Err(failure) if arguments.if_reachable && may_skip(removes_pods, &failure) => {
-            talk(&format!("warning: no node was drained: {}", failure.text));
+            print_stderr(&format!("warning: no node was drained: {}", failure.text));
             return output.done(&json!({ "nodes": [] }), "the cluster is unreachable");
         }
         Err(failure) => return Err(failure),
     };
     if arguments.dry_run {
-        for node in leaving.iter().filter(|node| node.answers()) {
+        for node in targets.iter().filter(|node| node.is_reachable()) {
             let path = format!("/v1/nodes/{}/drain?dry_run=true", encoded(node.id.as_bytes()));
-            ask(&remote, remote.order(&path, &until_restart()), "node").await?;
+            query(&remote, remote.post(&path, &until_restart()), "node").await?;
         }
-        return tell(output, &leaving, "would be drained");
+        return print_nodes(output, &targets, "would be drained");
     }
-    order_all(&remote, &leaving).await?;
+    drain_all(&remote, &targets).await?;
     if !arguments.wait {
-        if let Some(silent) = leaving.iter().find(|node| !node.answers() && !node.is_empty()) {
-            return Err(Failure::new(Exit::Unavailable, silent.in_words()));
+        if let Some(unreachable) = targets.iter().find(|node| !node.is_reachable() && !node.is_empty()) {
+            return Err(Failure::new(Exit::Unavailable, unreachable.describe()));
         }
-        return tell(output, &leaving, "are draining (`scatterctl nodes` shows the progress)");
+        return print_nodes(output, &targets, "are draining (`scatterctl nodes` shows the progress)");
     }
-    tell(output, &wait(&remote, whom, deadline).await?, "are empty")
+    print_nodes(output, &wait(&remote, selector, deadline).await?, "are empty")
 }
 
 fn current_pods() -> Result<Option<u64>, Failure> {
@@ -116,9 +121,9 @@ fn may_skip(removes_pods: Option<bool>, failure: &Failure) -> bool {
 }
 
 /// Prints the nodes and a summary of their status.
-fn tell(output: &Output, nodes: &[Leaving], what: &str) -> Result<(), Failure> {
+fn print_nodes(output: &Output, nodes: &[DrainTarget], what: &str) -> Result<(), Failure> {
     // Omit nodes that are already empty and stopped.
-    let nodes: Vec<&Leaving> = nodes.iter().filter(|node| node.answers() || !node.is_empty()).collect();
+    let nodes: Vec<&DrainTarget> = nodes.iter().filter(|node| node.is_reachable() || !node.is_empty()).collect();
     if output.is_json() {
         let shown = nodes
             .iter()
@@ -131,70 +136,74 @@ fn tell(output: &Output, nodes: &[Leaving], what: &str) -> Result<(), Failure> {
     let rows: Vec<Vec<String>> =
         nodes.iter().map(|node| vec![node.id.clone(), node.host.clone(), node.groups.len().to_string()]).collect();
     output.table(&["node", "host", "groups"], &rows)?;
-    talk(&format!("nodes that {what}: {}", nodes.len()));
+    print_stderr(&format!("nodes that {what}: {}", nodes.len()));
     Ok(())
 }
 
-/// Fetches the selected nodes, retrying for [`REACH_LIMIT`] while the cluster is unreachable.
-async fn reach(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Leaving>, Failure> {
-    let patience = deadline.min(Instant::now() + REACH_LIMIT);
+/// Fetches the selected nodes, retrying for [`UNREACHABLE_TIMEOUT`] while the cluster is unreachable.
+async fn fetch_with_retries(
+    remote: &Remote,
+    selector: &Selector,
+    deadline: Instant,
+) -> Result<Vec<DrainTarget>, Failure> {
+    let retry_until = deadline.min(Instant::now() + UNREACHABLE_TIMEOUT);
     loop {
-        match look(remote, whom).await {
-            Err(failure) if failure.exit == Exit::Unavailable && Instant::now() < patience => {}
+        match fetch_nodes(remote, selector).await {
+            Err(failure) if failure.exit == Exit::Unavailable && Instant::now() < retry_until => {}
             found => return found,
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Fetches the current state of the selected nodes.
-async fn look(remote: &Remote, whom: &Whom) -> Result<Vec<Leaving>, Failure> {
-    let nodes = ask(remote, remote.question("/v1/nodes"), "nodes").await?;
-    let ring = ask(remote, remote.question("/v1/ring"), "groups").await?;
+async fn fetch_nodes(remote: &Remote, selector: &Selector) -> Result<Vec<DrainTarget>, Failure> {
+    let nodes = query(remote, remote.get("/v1/nodes"), "nodes").await?;
+    let ring = query(remote, remote.get("/v1/ring"), "groups").await?;
     let groups_of = |id: &str| {
         let has = |group: &&Value| list(group, "members").iter().any(|member| member["node"] == id);
         list(&ring, "groups").iter().filter(has).map(|group| cell(&group["id"])).collect()
     };
-    let nodes: Vec<Leaving> = list(&nodes, "nodes")
+    let nodes: Vec<DrainTarget> = list(&nodes, "nodes")
         .iter()
         .map(|node| {
             let (id, peer) = (cell(&node["id"]), cell(&node["peer"]));
             let host = peer.rsplit_once(':').map_or(peer.as_str(), |(host, _)| host).to_owned();
-            Leaving { groups: groups_of(&id), host, state: cell(&node["state"]), id }
+            DrainTarget { groups: groups_of(&id), host, state: cell(&node["state"]), id }
         })
         .collect();
-    if !nodes.iter().any(Leaving::answers) {
+    if !nodes.iter().any(DrainTarget::is_reachable) {
         return Err(Failure::new(Exit::Unavailable, "the admin server cannot reach any node"));
     }
     // Reject a name that matches no host. Otherwise a typo would let pods be removed without a drain.
-    if let Whom::Pods { name, .. } = whom
-        && !nodes.iter().any(|node| number(&node.host, name).is_some())
+    if let Selector::Pods { name, .. } = selector
+        && !nodes.iter().any(|node| ordinal(&node.host, name).is_some())
     {
-        let hosts: Vec<&str> = nodes.iter().take(MOST_NAMED).map(|node| node.host.as_str()).collect();
+        let hosts: Vec<&str> = nodes.iter().take(MAX_LISTED).map(|node| node.host.as_str()).collect();
         let text = format!("no node is on a host called {name}-0, {name}-1 …; their hosts are {}", hosts.join(", "));
         return Err(Failure::new(Exit::NotFound, text));
     }
-    Ok(nodes.into_iter().filter(|node| whom.means(node)).collect())
+    Ok(nodes.into_iter().filter(|node| selector.matches(node)).collect())
 }
 
-impl Whom {
-    fn means(&self, node: &Leaving) -> bool {
+impl Selector {
+    fn matches(&self, node: &DrainTarget) -> bool {
         match self {
             Self::Node(id) => node.id == *id,
-            Self::Pods { name, from } => number(&node.host, name).is_some_and(|number| number >= *from),
+            Self::Pods { name, from } => ordinal(&node.host, name).is_some_and(|ordinal| ordinal >= *from),
         }
     }
 }
 
 /// Returns the ordinal `i` of a host called `name-i` or `name-i.domain`.
-fn number(host: &str, name: &str) -> Option<u64> {
+fn ordinal(host: &str, name: &str) -> Option<u64> {
     let digits = host.split('.').next()?.strip_prefix(name)?.strip_prefix('-')?;
     if digits.bytes().all(|byte| byte.is_ascii_digit()) { digits.parse().ok() } else { None }
 }
 
-impl Leaving {
+impl DrainTarget {
     /// Returns true if the admin server can reach the node.
-    fn answers(&self) -> bool {
+    fn is_reachable(&self) -> bool {
         !matches!(self.state.as_str(), "unreachable" | "dead")
     }
 
@@ -209,11 +218,11 @@ impl Leaving {
     }
 
     /// Describes why the node cannot be removed yet.
-    fn in_words(&self) -> String {
-        let named = self.groups.iter().take(MOST_NAMED).map(String::as_str).collect::<Vec<_>>().join(", ");
-        let more = if self.groups.len() > MOST_NAMED { " …" } else { "" };
+    fn describe(&self) -> String {
+        let named = self.groups.iter().take(MAX_LISTED).map(String::as_str).collect::<Vec<_>>().join(", ");
+        let more = if self.groups.len() > MAX_LISTED { " …" } else { "" };
         let (id, host, count) = (&self.id, &self.host, self.groups.len());
-        if self.answers() {
+        if self.is_reachable() {
             return format!("node {id} on {host} still hosts {count} groups: {named}{more}");
         }
         format!(
@@ -224,16 +233,16 @@ impl Leaving {
 }
 
 /// Starts draining every reachable node. If one request fails, cancels the drains that this call has started.
-async fn order_all(remote: &Remote, nodes: &[Leaving]) -> Result<(), Failure> {
-    let mut told: Vec<&Leaving> = Vec::new();
-    for node in nodes.iter().filter(|node| node.answers() && node.state != "joining") {
-        let Err(refused) = give(remote, node, "drain", &until_restart()).await else {
-            told.push(node);
+async fn drain_all(remote: &Remote, nodes: &[DrainTarget]) -> Result<(), Failure> {
+    let mut started: Vec<&DrainTarget> = Vec::new();
+    for node in nodes.iter().filter(|node| node.is_reachable() && node.state != "joining") {
+        let Err(refused) = send_operation(remote, node, "drain", &until_restart()).await else {
+            started.push(node);
             continue;
         };
-        for before in told.into_iter().filter(|before| before.state == "alive") {
-            if let Err(failure) = give(remote, before, "undrain", &json!({})).await {
-                talk(&format!("cannot cancel the drain of node {}: {}", before.id, failure.text));
+        for before in started.into_iter().filter(|before| before.state == "alive") {
+            if let Err(failure) = send_operation(remote, before, "undrain", &json!({})).await {
+                print_stderr(&format!("cannot cancel the drain of node {}: {}", before.id, failure.text));
             }
         }
         let text = format!("node {} on {} cannot be drained: {}", node.id, node.host, refused.text);
@@ -242,26 +251,26 @@ async fn order_all(remote: &Remote, nodes: &[Leaving]) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn give(remote: &Remote, node: &Leaving, what: &str, body: &Value) -> Result<Value, Failure> {
+async fn send_operation(remote: &Remote, node: &DrainTarget, what: &str, body: &Value) -> Result<Value, Failure> {
     let path = format!("/v1/nodes/{}/{what}", encoded(node.id.as_bytes()));
-    order(remote, remote.order(&path, body), "node").await
+    execute(remote, remote.post(&path, body), "node").await
 }
 
 /// Waits until all selected nodes are drained, and prints the progress. With `--pods`, a node that restarts is drained
 /// again.
-async fn wait(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Leaving>, Failure> {
+async fn wait(remote: &Remote, selector: &Selector, deadline: Instant) -> Result<Vec<DrainTarget>, Failure> {
     let (mut waiting, mut shown) = (Vec::new(), String::new());
     loop {
-        match look(remote, whom).await {
+        match fetch_nodes(remote, selector).await {
             Ok(nodes) => {
-                let back: Vec<Leaving> = nodes.iter().filter(|node| node.state == "alive").cloned().collect();
-                match whom {
-                    Whom::Node(_) if !back.is_empty() => {
+                let undrained: Vec<DrainTarget> = nodes.iter().filter(|node| node.state == "alive").cloned().collect();
+                match selector {
+                    Selector::Node(_) if !undrained.is_empty() => {
                         let text = "the node is no longer draining: it restarted, or the drain was cancelled";
                         return Err(Failure::new(Exit::Conflict, text));
                     }
-                    Whom::Node(_) => {}
-                    Whom::Pods { .. } => order_all(remote, &back).await?,
+                    Selector::Node(_) => {}
+                    Selector::Pods { .. } => drain_all(remote, &undrained).await?,
                 }
                 waiting = nodes.iter().filter(|node| !node.is_empty()).cloned().collect();
                 if waiting.is_empty() {
@@ -269,39 +278,39 @@ async fn wait(remote: &Remote, whom: &Whom, deadline: Instant) -> Result<Vec<Lea
                 }
                 shown = progress(&waiting, shown);
             }
-            Err(failure) if failure.exit == Exit::Unavailable => shown = say(failure.text, shown),
+            Err(failure) if failure.exit == Exit::Unavailable => shown = print_if_changed(failure.text, shown),
             Err(failure) => return Err(failure),
         }
         if Instant::now() >= deadline {
-            let held_back = held_back(remote, &waiting).await;
-            let text = format!("timed out, but the drain continues; waiting for: {shown}{held_back}");
+            let blocked_reasons = blocked_reasons(remote, &waiting).await;
+            let text = format!("timed out, but the drain continues; waiting for: {shown}{blocked_reasons}");
             return Err(Failure::new(Exit::Unknown, text));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn progress(waiting: &[Leaving], shown: String) -> String {
-    say(waiting.iter().map(Leaving::in_words).collect::<Vec<_>>().join("\n"), shown)
+fn progress(waiting: &[DrainTarget], shown: String) -> String {
+    print_if_changed(waiting.iter().map(DrainTarget::describe).collect::<Vec<_>>().join("\n"), shown)
 }
 
 /// Prints `text` if it differs from `before`, and returns it.
-fn say(text: String, before: String) -> String {
+fn print_if_changed(text: String, before: String) -> String {
     if text != before {
-        talk(&text);
+        print_stderr(&text);
     }
     text
 }
 
 /// Describes why the placement policies cannot move these nodes' replicas yet.
-async fn held_back(remote: &Remote, nodes: &[Leaving]) -> String {
+async fn blocked_reasons(remote: &Remote, nodes: &[DrainTarget]) -> String {
     // Ignore errors, because the result only adds detail to a message.
-    let Ok(found) = ask(remote, remote.question("/v1/operations"), "operations").await else { return String::new() };
+    let Ok(found) = query(remote, remote.get("/v1/operations"), "operations").await else { return String::new() };
     let concerns = |entry: &&Value| {
         entry["state"] == "waiting"
             && nodes.iter().any(|node| node.groups.iter().any(|group| entry["group"] == **group))
     };
-    let waiting = list(&found, "operations").iter().filter(concerns).take(MOST_NAMED);
+    let waiting = list(&found, "operations").iter().filter(concerns).take(MAX_LISTED);
     waiting.map(|entry| format!("\ngroup {} waits: {}", cell(&entry["group"]), cell(&entry["reason"]))).collect()
 }
 
@@ -311,7 +320,7 @@ mod tests {
 
     #[test]
     fn a_drain_is_never_skipped_when_pods_are_known_to_be_removed() {
-        let failures = [Exit::Unavailable, Exit::Refused].map(|exit| Failure::new(exit, ""));
+        let failures = [Exit::Unavailable, Exit::Denied].map(|exit| Failure::new(exit, ""));
         let skipped = |removes_pods| failures.each_ref().map(|failure| may_skip(removes_pods, failure));
         assert_eq!(skipped(Some(true)), [false, false]);
         assert_eq!(skipped(Some(false)), [true, true]);
@@ -319,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_known_by_their_first_label() {
+    fn parses_ordinal_from_first_dns_label() {
         for (host, expected) in [
             ("scatter-0", Some(0)),
             ("scatter-12.peers.default.svc", Some(12)),
@@ -331,7 +340,7 @@ mod tests {
             ("10.0.0.1", None),
             ("[::1]", None),
         ] {
-            assert_eq!(number(host, "scatter"), expected, "{host}");
+            assert_eq!(ordinal(host, "scatter"), expected, "{host}");
         }
     }
 }

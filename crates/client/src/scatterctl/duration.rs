@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 /// The maximum duration other than a time to live: about 49 days.
-const LONGEST_MS: u64 = u32::MAX as u64;
+const MAX_DURATION_MS: u64 = u32::MAX as u64;
 
 /// The maximum time to live that the data API accepts: 100 years.
-pub(crate) const LONGEST_TTL_MS: u64 = 36_500 * 86_400_000;
+pub(crate) const MAX_TTL_MS: u64 = 36_500 * 86_400_000;
 
 /// Parses a duration such as `500ms`, `5s`, `2m`, `1h`, `1d`, `1w` or `2h30m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let ms = milliseconds(text)?.filter(|ms| (1..=LONGEST_MS).contains(ms));
+    let ms = milliseconds(text)?.filter(|ms| (1..=MAX_DURATION_MS).contains(ms));
     ms.map(Duration::from_millis).ok_or_else(|| "a duration must be between 1ms and 49 days".to_owned())
 }
 
 /// Parses a time to live, which has the syntax of [`duration`] and a higher limit.
 pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
-    let ms = milliseconds(text)?.filter(|ms| (1..=LONGEST_TTL_MS).contains(ms));
+    let ms = milliseconds(text)?.filter(|ms| (1..=MAX_TTL_MS).contains(ms));
     ms.map(Duration::from_millis).ok_or_else(|| "a time to live must be between 1ms and 36500d".to_owned())
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_a_number_and_a_unit() {
+    fn duration_requires_number_and_unit() {
         for (text, ms) in [("1ms", 1), ("500ms", 500), ("5s", 5000), ("2m", 120_000), ("1h", 3_600_000)] {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)));
         }
@@ -64,13 +64,13 @@ mod tests {
     }
 
     #[test]
-    fn values_may_live_for_days_and_years() {
+    fn ttl_accepts_up_to_100_years() {
         for (text, ms) in [
             ("1d", 86_400_000),
             ("2h30m", 9_000_000),
             ("1w2d", 9 * 86_400_000),
             ("1m1ms", 60_001),
-            ("36500d", LONGEST_TTL_MS),
+            ("36500d", MAX_TTL_MS),
         ] {
             assert_eq!(time_to_live(text), Ok(Duration::from_millis(ms)), "{text}");
         }

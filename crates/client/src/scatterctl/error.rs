@@ -31,7 +31,7 @@ pub(crate) enum Exit {
     /// The admin operation conflicts with the group's current state; nothing changed.
     Conflict = 7,
     /// Authentication or authorization failed; nothing changed.
-    Refused = 8,
+    Denied = 8,
 }
 
 /// The exit code and error message of a failed command.

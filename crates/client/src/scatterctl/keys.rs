@@ -1,10 +1,10 @@
 //! The bulk commands (`scan`, `export`, `import` and `delete --prefix`) and their shared helpers.
 
-mod bookmark;
+mod checkpoint;
 mod delete;
+mod detect_format;
 mod export;
 mod export_file;
-mod foreign;
 mod framing;
 mod import;
 mod lines;
@@ -31,7 +31,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
 /// The maximum number of writes in flight.
-const WRITES_AT_ONCE: usize = 64;
+const MAX_CONCURRENT_WRITES: usize = 64;
 
 /// A key with its value and metadata, in the JSON format of scans and exports.
 #[derive(Serialize, Deserialize, Default, Debug)]
@@ -104,22 +104,22 @@ impl<'a> Pages<'a> {
         parameters.into_iter().fold(self, |pages, (name, value)| pages.with(name, Some(value)))
     }
 
-    /// Fetches the next page, which has at most `most` keys and may be empty. Returns `None` after the last page.
-    async fn next(&mut self, most: u64) -> Result<Option<Vec<Row>>, Failure> {
+    /// Fetches the next page, which has at most `max_keys` keys and may be empty. Returns `None` after the last page.
+    async fn next(&mut self, max_keys: u64) -> Result<Option<Vec<Row>>, Failure> {
         let Some(cursor) = &self.cursor else { return Ok(None) };
-        let limit = most.min(MAX_PAGE_ROWS.into());
+        let limit = max_keys.min(MAX_PAGE_ROWS.into());
         let query = format!("?limit={limit}&cursor={}{}", encoded(cursor.as_bytes()), self.query);
         let remote = self.pacer.remote;
-        let answer = self.pacer.send(|| remote.data_at(Method::GET, &query), Effect::Reads).await?;
+        let answer = self.pacer.send(|| remote.data_at(Method::GET, &query), Effect::Read).await?;
         let page = serde_json::from_slice(&answer.body);
-        let Page { keys, cursor } = page.map_err(|_| remote.foreign(answer.status, &answer.headers, Effect::Reads))?;
+        let Page { keys, cursor } = page.map_err(|_| remote.foreign(answer.status, &answer.headers, Effect::Read))?;
         self.cursor = cursor;
         Ok(Some(keys))
     }
 }
 
 /// Creates a progress bar if the number of keys is known, and a spinner otherwise.
-fn progress(doing: &'static str, keys: Option<u64>) -> ProgressBar {
+fn progress(action: &'static str, keys: Option<u64>) -> ProgressBar {
     let (bar, template) = match keys {
         Some(keys) => (ProgressBar::new(keys), "{msg} {bar:40} {human_pos} of {human_len} keys, {eta} left"),
         None => (ProgressBar::no_length(), "{msg} {spinner} {human_pos} keys in {elapsed}"),
@@ -127,7 +127,7 @@ fn progress(doing: &'static str, keys: Option<u64>) -> ProgressBar {
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);
     }
-    bar.with_message(doing).with_finish(indicatif::ProgressFinish::AndClear)
+    bar.with_message(action).with_finish(indicatif::ProgressFinish::AndClear)
 }
 
 /// Formats bytes on one line, escaping unprintable characters and invalid UTF-8.
@@ -145,16 +145,16 @@ fn printable(bytes: &[u8]) -> String {
     text
 }
 
-fn counted(keys: u64) -> String {
+fn key_count(keys: u64) -> String {
     format!("{keys} key{}", if keys == 1 { "" } else { "s" })
 }
 
-fn damaged(text: String) -> Failure {
+fn invalid_row(text: String) -> Failure {
     Failure::new(Exit::Error, format!("the server returned an invalid row: {text}"))
 }
 
 /// Returns the exit code of a bulk command after one write failed with `exit`. `Unavailable` becomes `Unknown`, because
 /// other writes may have been applied.
-fn of_many(exit: Exit) -> Exit {
+fn bulk_exit_code(exit: Exit) -> Exit {
     if exit == Exit::Unavailable { Exit::Unknown } else { exit }
 }

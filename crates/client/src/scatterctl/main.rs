@@ -4,7 +4,6 @@
 
 mod address;
 mod admin_api;
-mod answer;
 mod arguments;
 mod bench;
 mod connections;
@@ -23,6 +22,7 @@ mod membership;
 mod output;
 mod remote;
 mod reshape;
+mod response;
 mod ring;
 mod security;
 mod server;
@@ -37,7 +37,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
-        Err(told) => return tell(&told),
+        Err(message) => return print_clap_message(&message),
     };
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -50,23 +50,24 @@ fn main() -> ExitCode {
 }
 
 /// Prints clap's help, version or usage error, and returns the exit code.
-fn tell(told: &clap::Error) -> ExitCode {
+fn print_clap_message(message: &clap::Error) -> ExitCode {
     // clap echoes an invalid argument without escaping control characters.
-    if told.use_stderr() && std::env::args_os().any(|argument| argument.to_string_lossy().contains(escape::is_control))
+    if message.use_stderr()
+        && std::env::args_os().any(|argument| argument.to_string_lossy().contains(escape::is_control))
     {
-        output::talk(told.to_string().trim_end());
+        output::print_stderr(message.to_string().trim_end());
         return ExitCode::from(Exit::Usage as u8);
     }
-    match told.print() {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe && !told.use_stderr() => {
-            fail(&output::unwritten(&error))
+    match message.print() {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe && !message.use_stderr() => {
+            fail(&output::stdout_error(&error))
         }
-        Ok(()) | Err(_) => ExitCode::from(if told.use_stderr() { Exit::Usage as u8 } else { 0 }),
+        Ok(()) | Err(_) => ExitCode::from(if message.use_stderr() { Exit::Usage as u8 } else { 0 }),
     }
 }
 
 fn fail(failure: &Failure) -> ExitCode {
-    output::talk(&format!("scatterctl: {}", failure.text));
+    output::print_stderr(&format!("scatterctl: {}", failure.text));
     ExitCode::from(failure.exit as u8)
 }
 
@@ -86,12 +87,16 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Lookup(lookup) => ring::lookup(&connections.admin()?, &output, lookup).await,
         Command::Split(split) => reshape::split(&connections.admin()?, &output, split).await,
         Command::Merge(merge) => reshape::merge(&connections.admin()?, &output, merge).await,
-        Command::Repartition(shift) => reshape::repartition(&connections.admin()?, &output, shift).await,
+        Command::Repartition(arguments) => reshape::repartition(&connections.admin()?, &output, arguments).await,
         Command::Migrate(migrate) => membership::migrate(&connections.admin()?, &output, migrate).await,
-        Command::Drain(order) => drain::drain(connections, &output, order).await,
-        Command::Recover(order) => membership::recover(&connections.admin()?, &output, order).await,
-        Command::Undrain(order) => membership::order_node(&connections.admin()?, &output, order, "undrain").await,
-        Command::RemoveNode(order) => membership::order_node(&connections.admin()?, &output, order, "remove").await,
+        Command::Drain(arguments) => drain::drain(connections, &output, arguments).await,
+        Command::Recover(arguments) => membership::recover(&connections.admin()?, &output, arguments).await,
+        Command::Undrain(arguments) => {
+            membership::node_operation(&connections.admin()?, &output, arguments, "undrain").await
+        }
+        Command::RemoveNode(arguments) => {
+            membership::node_operation(&connections.admin()?, &output, arguments, "remove").await
+        }
         Command::Operations => ring::operations(&connections.admin()?, &output).await,
         Command::Doctor => doctor::doctor(connections, &output).await,
         Command::Members(members) => membership::members(&connections.admin()?, &output, members).await,

@@ -8,12 +8,12 @@ use std::io;
 use std::path::Path;
 
 /// Writes all man pages into a directory, creating it if necessary.
-pub(crate) fn write(command: Command, folder: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(folder)?;
+pub(crate) fn write(command: Command, directory: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(directory)?;
     let mut command = command.disable_help_subcommand(true);
     command.build();
     for one in command.get_subcommands().filter(|one| !one.is_hide_set()) {
-        Man::new(one.clone()).manual("Scatter").generate_to(folder)?;
+        Man::new(one.clone()).manual("Scatter").generate_to(directory)?;
     }
     let man = Man::new(command).manual("Scatter");
     let mut page = Vec::new();
@@ -24,7 +24,7 @@ pub(crate) fn write(command: Command, folder: &Path) -> io::Result<()> {
     man.render_options_section(&mut page)?;
     man.render_subcommands_section(&mut page)?;
     exit_codes().to_writer(&mut page)?;
-    std::fs::write(folder.join(man.get_filename()), page)
+    std::fs::write(directory.join(man.get_filename()), page)
 }
 
 /// Renders the exit codes from `--help` as an EXIT STATUS section.
@@ -47,9 +47,9 @@ mod tests {
 
     #[test]
     fn each_command_has_a_page() {
-        let folder = std::env::temp_dir().join(format!("scatterctl-manual-{}", std::process::id()));
-        write(Arguments::command(), &folder).expect("written");
-        let page = |name: &str| std::fs::read_to_string(folder.join(name)).expect("a page");
+        let directory = std::env::temp_dir().join(format!("scatterctl-manual-{}", std::process::id()));
+        write(Arguments::command(), &directory).expect("written");
+        let page = |name: &str| std::fs::read_to_string(directory.join(name)).expect("a page");
         let whole = page("scatterctl.1");
         for command in Arguments::command().get_subcommands() {
             let name = command.get_name();
@@ -57,6 +57,6 @@ mod tests {
             assert!(page(&format!("scatterctl-{name}.1")).contains(".SH SYNOPSIS"), "{name}");
         }
         assert!(whole.contains(".SH \"EXIT STATUS\"") && whole.contains("the outcome is unknown"), "{whole}");
-        std::fs::remove_dir_all(folder).expect("removed");
+        std::fs::remove_dir_all(directory).expect("removed");
     }
 }

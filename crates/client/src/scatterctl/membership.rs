@@ -1,7 +1,7 @@
 //! The commands that change the members or leaders of groups, including node removal and unsafe recovery.
 
-use crate::admin_api::{ask, for_version, group_path, list, order};
-use crate::arguments::{Members, Migrate, NodeOrder, Recover, TransferLeader};
+use crate::admin_api::{execute, group_path, list, pin_from_plan, query};
+use crate::arguments::{Members, Migrate, NodeOperation, Recover, TransferLeader};
 use crate::error::{Exit, Failure};
 use crate::output::{Output, cell, confirm};
 use crate::remote::{Remote, encoded};
@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// The interval between polls of a migration's progress.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) async fn members(remote: &Remote, output: &Output, arguments: Members) -> Result<(), Failure> {
     let Some((_, body)) = plan_change(remote, output, &arguments).await? else { return Ok(()) };
-    let done = order(remote, remote.order(&group_path(&arguments.group, "members"), &body), "group").await?;
+    let done = execute(remote, remote.post(&group_path(&arguments.group, "members"), &body), "group").await?;
     output.done(&done, "done")
 }
 
@@ -26,7 +26,7 @@ async fn plan_change(remote: &Remote, output: &Output, arguments: &Members) -> R
         body["configuration_version"] = version.into();
     }
     let path = group_path(&arguments.group, "members?dry_run=true");
-    let plan = ask(remote, remote.order(&path, &body), "group").await?;
+    let plan = query(remote, remote.post(&path, &body), "group").await?;
     let after = list(&plan, "members").iter().map(cell).collect::<Vec<_>>().join(" ");
     if arguments.dry_run {
         return output.show(&plan, &format!("the members would be {after}")).map(|()| None);
@@ -34,7 +34,7 @@ async fn plan_change(remote: &Remote, output: &Output, arguments: &Members) -> R
     if !arguments.yes {
         confirm(&format!("Group {} would then have the members {after}.", cell(&plan["group"])))?;
     }
-    let body = for_version(body, &plan, "configuration_version");
+    let body = pin_from_plan(body, &plan, "configuration_version");
     Ok(Some((plan, body)))
 }
 
@@ -45,10 +45,10 @@ pub(crate) async fn migrate(remote: &Remote, output: &Output, arguments: Migrate
     let Some((plan, body)) = plan_change(remote, output, &arguments).await? else { return Ok(()) };
     let added: Vec<String> = list(&plan, "add").iter().map(cell).collect();
     let bar = progress_bar();
-    let ordered = order(remote, remote.order(&group_path(&arguments.group, "members"), &body), "group");
-    let watched = watch(remote, &arguments.group, &added, &bar);
+    let change = execute(remote, remote.post(&group_path(&arguments.group, "members"), &body), "group");
+    let watched = show_progress(remote, &arguments.group, &added, &bar);
     let done = tokio::select! {
-        done = ordered => done,
+        done = change => done,
         never = watched => match never {},
     };
     bar.finish_and_clear();
@@ -64,12 +64,12 @@ fn progress_bar() -> ProgressBar {
 }
 
 /// Updates the progress bar with the applied slot of the slowest new learner, until the future is dropped.
-async fn watch(remote: &Remote, group: &str, added: &[String], bar: &ProgressBar) -> std::convert::Infallible {
+async fn show_progress(remote: &Remote, group: &str, added: &[String], bar: &ProgressBar) -> std::convert::Infallible {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        let asked = remote.question(&format!("/v1/groups/{}", encoded(group.as_bytes())));
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let request = remote.get(&format!("/v1/groups/{}", encoded(group.as_bytes())));
         // Ignore errors, because they only affect the progress bar.
-        let Ok(found) = ask(remote, asked, "replicas").await else { continue };
+        let Ok(found) = query(remote, request, "replicas").await else { continue };
         let replicas = list(&found, "replicas");
         let decided = replicas.iter().filter_map(|replica| replica["decided"].as_u64()).max().unwrap_or(0);
         let of = |node: &String| {
@@ -94,24 +94,24 @@ pub(crate) async fn transfer_leader(
     let path = format!("/v1/groups/{}/transfer-leader", encoded(arguments.group.as_bytes()));
     let body = json!({ "to": arguments.to });
     if arguments.dry_run {
-        let plan = ask(remote, remote.order(&format!("{path}?dry_run=true"), &body), "group").await?;
+        let plan = query(remote, remote.post(&format!("{path}?dry_run=true"), &body), "group").await?;
         if output.is_json() {
             return output.json(&plan);
         }
         return output.line(&format!("node {} would lead", cell(&plan["to"])));
     }
-    let done = order(remote, remote.order(&path, &body), "group").await?;
+    let done = execute(remote, remote.post(&path, &body), "group").await?;
     output.done(&done, "done")
 }
 
 /// Runs a node operation that has no further options: `undrain` or `remove`.
-pub(crate) async fn order_node(
+pub(crate) async fn node_operation(
     remote: &Remote,
     output: &Output,
-    arguments: NodeOrder,
+    arguments: NodeOperation,
     what: &str,
 ) -> Result<(), Failure> {
-    match give_node_order(remote, output, &arguments, what, &json!({})).await? {
+    match run_node_operation(remote, output, &arguments, what, &json!({})).await? {
         Some(done) => output.done(&done, "done"),
         None => Ok(()),
     }
@@ -119,15 +119,15 @@ pub(crate) async fn order_node(
 
 /// Runs a node operation after confirmation, and returns the server's reply. For a dry run, prints the plan and returns
 /// `None`.
-pub(crate) async fn give_node_order(
+pub(crate) async fn run_node_operation(
     remote: &Remote,
     output: &Output,
-    arguments: &NodeOrder,
+    arguments: &NodeOperation,
     what: &str,
     body: &Value,
 ) -> Result<Option<Value>, Failure> {
     let path = format!("/v1/nodes/{}/{what}", encoded(arguments.node.as_bytes()));
-    let plan = ask(remote, remote.order(&format!("{path}?dry_run=true"), body), "node").await?;
+    let plan = query(remote, remote.post(&format!("{path}?dry_run=true"), body), "node").await?;
     let count = list(&plan, "groups").len() + list(&plan, "changes").len();
     if arguments.dry_run {
         if output.is_json() {
@@ -138,18 +138,18 @@ pub(crate) async fn give_node_order(
             output.line(&cell(group))?;
         }
         for change in list(&plan, "changes") {
-            let heir = match &change["replaced_by"] {
+            let replacement = match &change["replaced_by"] {
                 Value::Null => "no node; the group shrinks".to_owned(),
                 node => cell(node),
             };
-            output.line(&format!("{}: replaced by {heir}", cell(&change["group"])))?;
+            output.line(&format!("{}: replaced by {replacement}", cell(&change["group"])))?;
         }
         return Ok(None);
     }
     if !arguments.yes && what != "undrain" {
         confirm(&format!("The members of {count} groups would change ({what} {}).", cell(&plan["node"])))?;
     }
-    order(remote, remote.order(&path, body), "node").await.map(Some)
+    execute(remote, remote.post(&path, body), "node").await.map(Some)
 }
 
 /// Runs an unsafe recovery, after showing the possible data loss and asking for confirmation.
@@ -163,15 +163,15 @@ pub(crate) async fn recover(remote: &Remote, output: &Output, arguments: Recover
     if let Some(survivors) = survivors {
         body["survivors"] = json!(survivors);
     }
-    let plan = ask(remote, remote.order("/v1/recover?dry_run=true", &body), "group").await?;
+    let plan = query(remote, remote.post("/v1/recover?dry_run=true", &body), "group").await?;
     let names = |name| list(&plan, name).iter().map(cell).collect::<Vec<_>>().join(" ");
-    let (survivors, condemned) = (names("survivors"), names("condemned"));
+    let (survivors, fenced) = (names("survivors"), names("condemned"));
     let lost = cell(&plan["may_be_lost"]);
     if arguments.dry_run {
         if output.is_json() {
             return output.json(&plan);
         }
-        output.line(&format!("survivors: {survivors}\nfenced: {condemned}\nmay be lost: {lost}"))?;
+        output.line(&format!("survivors: {survivors}\nfenced: {fenced}\nmay be lost: {lost}"))?;
         for owned in list(&plan, "owned_since") {
             let (range, group) = (&owned["range"], cell(&owned["group"]));
             let (start, end) = (cell(&range["start"]), cell(&range["end"]));
@@ -181,10 +181,10 @@ pub(crate) async fn recover(remote: &Remote, output: &Output, arguments: Recover
     }
     if !arguments.yes {
         confirm(&format!(
-            "The group would continue with {survivors} and permanently fence {condemned}. May be lost: {lost}."
+            "The group would continue with {survivors} and permanently fence {fenced}. May be lost: {lost}."
         ))?;
     }
     body["unsafe"] = json!(true);
-    let done = order(remote, remote.order("/v1/recover", &body), "group").await?;
+    let done = execute(remote, remote.post("/v1/recover", &body), "group").await?;
     output.done(&done, &format!("the recovered group is {}", cell(&done["child"])))
 }

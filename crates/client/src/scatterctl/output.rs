@@ -30,14 +30,14 @@ impl Output {
 
     /// Writes bytes unchanged. A broken pipe, as caused by `head`, is not an error.
     pub(crate) fn raw(&self, bytes: &[u8]) -> Result<(), Failure> {
-        self.offer(bytes).map(drop)
+        self.write_if_open(bytes).map(drop)
     }
 
     /// Like [`Self::raw`], but returns false if the reader has closed the pipe.
-    pub(crate) fn offer(&self, bytes: &[u8]) -> Result<bool, Failure> {
+    pub(crate) fn write_if_open(&self, bytes: &[u8]) -> Result<bool, Failure> {
         let mut out = io::stdout().lock();
         match out.write_all(bytes).and_then(|()| out.flush()) {
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(unwritten(&error)),
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(stdout_error(&error)),
             written => Ok(written.is_ok()),
         }
     }
@@ -61,15 +61,15 @@ impl Output {
         self.raw(escape::json(&format!("{value:#}\n")).as_bytes())
     }
 
-    /// Prints `document` for JSON output, and `words` otherwise.
-    pub(crate) fn show(&self, document: &Value, words: &str) -> Result<(), Failure> {
-        if self.is_json() { self.json(document) } else { self.line(words) }
+    /// Prints `document` for JSON output, and `message` otherwise.
+    pub(crate) fn show(&self, document: &Value, message: &str) -> Result<(), Failure> {
+        if self.is_json() { self.json(document) } else { self.line(message) }
     }
 
     /// Prints the result of a successful write or admin operation as JSON or text. If printing fails, the error states
     /// that the operation itself succeeded.
-    pub(crate) fn done(&self, document: &Value, words: &str) -> Result<(), Failure> {
-        self.show(document, words)
+    pub(crate) fn done(&self, document: &Value, message: &str) -> Result<(), Failure> {
+        self.show(document, message)
             .map_err(|failure| Failure::new(failure.exit, format!("the operation succeeded, but {}", failure.text)))
     }
 
@@ -79,12 +79,12 @@ impl Output {
     }
 }
 
-pub(crate) fn unwritten(error: &io::Error) -> Failure {
+pub(crate) fn stdout_error(error: &io::Error) -> Failure {
     Failure::new(Exit::Error, format!("cannot write to standard output: {error}"))
 }
 
 /// Prints a message to standard error.
-pub(crate) fn talk(text: &str) {
+pub(crate) fn print_stderr(text: &str) {
     // There is nowhere to report a failure to write to standard error.
     let _ = writeln!(io::stderr(), "{}", escape::multiline(text));
 }
@@ -125,7 +125,7 @@ pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::new(Exit::Usage, format!("{what} Pass --yes to confirm without a terminal")));
     }
-    talk(&format!("{what} Continue? Type yes:"));
+    print_stderr(&format!("{what} Continue? Type yes:"));
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     if matches!(answer.trim(), "y" | "yes") {
@@ -140,14 +140,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_they_need_to_be() {
+    fn columns_fit_widest_cell() {
         let rows = [vec!["1".into(), "long cell".into(), String::new()], vec!["22".into(), "x".into(), "é".into()]];
         let expected = "A   B          C\n1   long cell\n22  x          é\n";
         assert_eq!(table(&["a", "b", "c"], &rows), expected);
     }
 
     #[test]
-    fn nothing_is_a_dash() {
+    fn empty_cell_is_a_dash() {
         let cells: Vec<_> = [Value::Null, "".into(), "a".into(), 7.into()].iter().map(cell).collect();
         assert_eq!(cells, ["-", "-", "a", "7"]);
     }

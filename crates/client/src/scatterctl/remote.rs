@@ -1,9 +1,9 @@
 //! The HTTP client for the gateway and the admin server, which maps failed requests to exit codes.
 
 use crate::address::Address;
-use crate::answer::{self, Answer, Problem};
-use crate::credentials::Proof;
+use crate::credentials::ServerCredentials;
 use crate::error::{Exit, Failure};
+use crate::response::{self, HttpResponse, Problem};
 use crate::server::{Effect, Server};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderMap, HeaderValue};
@@ -19,10 +19,10 @@ use std::time::Duration;
 const PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~').remove(b'.').remove(b'/');
 
 /// Added to the server's timeout, so that the server times out first and reports the outcome of a write.
-const GRACE: Duration = Duration::from_secs(2);
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The environment variables that configure a proxy.
 const PROXIES: [&str; 6] = ["http_proxy", "HTTP_PROXY", "https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
@@ -40,7 +40,7 @@ impl Remote {
     pub(crate) fn new(
         server: Server,
         address: Address,
-        proof: &Proof,
+        server_credentials: &ServerCredentials,
         timeout: Option<Duration>,
     ) -> Result<Self, Failure> {
         let usage = |text: String| Failure::new(Exit::Usage, text);
@@ -48,8 +48,8 @@ impl Remote {
         // Redirects are reported instead of followed, because a redirect can turn a write into a GET. Compression is
         // disabled, so that values are printed as the server sent them.
         let mut headers = HeaderMap::from_iter([(ACCEPT_ENCODING, HeaderValue::from_static("identity"))]);
-        if let Some(token) = &proof.token {
-            if !is_tls && !address.is_here {
+        if let Some(token) = &server_credentials.token {
+            if !is_tls && !address.is_local {
                 return Err(usage(format!(
                     "tokens are sent only over https or to localhost, not to {}",
                     address.shown
@@ -60,17 +60,22 @@ impl Remote {
             value.set_sensitive(true);
             headers.insert(AUTHORIZATION, value);
         }
-        let identity = proof.identity.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
-        let tls = if is_tls { client::config(proof.authority.as_deref(), identity)? } else { client::without_roots() };
+        let identity =
+            server_credentials.identity.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
+        let tls = if is_tls {
+            client::config(server_credentials.authority.as_deref(), identity)?
+        } else {
+            client::without_roots()
+        };
         let http = Client::builder().tcp_nodelay(true).redirect(Policy::none()).default_headers(headers);
-        let http = if address.is_here { http.no_proxy() } else { http }.use_preconfigured_tls(tls);
+        let http = if address.is_local { http.no_proxy() } else { http }.use_preconfigured_tls(tls);
         Ok(Self { server, http: http.build().map_err(|error| usage(error.to_string()))?, address, timeout })
     }
 
     /// Fetches the current user's identity and roles from `/v1/auth`, which all Scatter servers serve as plain JSON.
-    pub(crate) async fn own_rights(&self) -> Result<serde_json::Value, Failure> {
-        let answer = self.send(self.question("/v1/auth"), Effect::Reads).await?;
-        serde_json::from_slice(&answer.body).map_err(|_| self.foreign(answer.status, &answer.headers, Effect::Reads))
+    pub(crate) async fn current_user(&self) -> Result<serde_json::Value, Failure> {
+        let answer = self.send(self.get("/v1/auth"), Effect::Read).await?;
+        serde_json::from_slice(&answer.body).map_err(|_| self.foreign(answer.status, &answer.headers, Effect::Read))
     }
 
     /// Builds a data API request for a key from the command line.
@@ -89,52 +94,53 @@ impl Remote {
     /// Builds a request for `/v1/kv` followed by `rest`.
     pub(crate) fn data_at(&self, method: Method, rest: &str) -> RequestBuilder {
         let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT);
-        let request = self.http.request(method, format!("{}/v1/kv{rest}", self.address.base)).timeout(timeout + GRACE);
+        let request =
+            self.http.request(method, format!("{}/v1/kv{rest}", self.address.base)).timeout(timeout + TIMEOUT_MARGIN);
         request.header("Request-Timeout", format!("{}ms", timeout.as_millis()))
     }
 
     /// Builds a GET request to the admin server.
-    pub(crate) fn question(&self, path: &str) -> RequestBuilder {
-        let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT) + GRACE;
+    pub(crate) fn get(&self, path: &str) -> RequestBuilder {
+        let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT) + TIMEOUT_MARGIN;
         self.http.get(format!("{}{path}", self.address.base)).timeout(timeout)
     }
 
     /// Builds a POST request for an admin operation.
-    pub(crate) fn order(&self, path: &str, body: &serde_json::Value) -> RequestBuilder {
-        let timeout = self.timeout.unwrap_or(ORDER_TIMEOUT) + GRACE;
+    pub(crate) fn post(&self, path: &str, body: &serde_json::Value) -> RequestBuilder {
+        let timeout = self.timeout.unwrap_or(ADMIN_TIMEOUT) + TIMEOUT_MARGIN;
         self.http.post(format!("{}{path}", self.address.base)).timeout(timeout).json(body)
     }
 
     /// Sends a request and reads the whole response. An unsuccessful response becomes an error with the matching exit
     /// code.
-    pub(crate) async fn send(&self, request: RequestBuilder, effect: Effect) -> Result<Answer, Failure> {
+    pub(crate) async fn send(&self, request: RequestBuilder, effect: Effect) -> Result<HttpResponse, Failure> {
         self.finish(self.begin(request, effect).await?, effect).await
     }
 
     /// The first half of [`Self::send`]: returns once the response headers have arrived.
     pub(crate) async fn begin(&self, request: RequestBuilder, effect: Effect) -> Result<Response, Failure> {
-        request.send().await.map_err(|error| self.unsent(&error, effect))
+        request.send().await.map_err(|error| self.send_error(&error, effect))
     }
 
     /// The second half of [`Self::send`]: reads and checks the response.
-    pub(crate) async fn finish(&self, response: Response, effect: Effect) -> Result<Answer, Failure> {
+    pub(crate) async fn finish(&self, response: Response, effect: Effect) -> Result<HttpResponse, Failure> {
         let (status, headers) = (response.status(), response.headers().clone());
-        let is_page = response.url().path().ends_with("/v1/kv") && answer::is_page(status, &headers);
-        let like = if response.url().path().ends_with("/v1/auth") && !is_key(response.url()) {
+        let is_page = response.url().path().ends_with("/v1/kv") && response::is_page(status, &headers);
+        let format_of = if response.url().path().ends_with("/v1/auth") && !is_key(response.url()) {
             Server::Admin
         } else {
             self.server
         };
-        if !is_page && !answer::is_own(like, status, &headers) {
+        if !is_page && !response::is_from_scatter(format_of, status, &headers) {
             return Err(self.foreign(status, &headers, effect));
         }
-        if let Some(encoding) = answer::encoding(&headers) {
+        if let Some(encoding) = response::encoding(&headers) {
             let text = format!("a proxy applied {encoding} encoding to the response from {}", self.address.shown);
-            return Err(self.unheard(text, effect, Exit::Error));
+            return Err(self.no_response_error(text, effect, Exit::Error));
         }
-        let body = response.bytes().await.map_err(|error| self.broken_off(&error, effect))?;
+        let body = response.bytes().await.map_err(|error| self.truncated_error(&error, effect))?;
         if status.is_success() {
-            return Ok(Answer { status, headers, body });
+            return Ok(HttpResponse { status, headers, body });
         }
         let Some(problem) = Problem::read(&body) else { return Err(self.foreign(status, &headers, effect)) };
         if problem.is_unknown_path() {
@@ -146,42 +152,43 @@ impl Remote {
 
     /// Returns the error for a response that is not from Scatter.
     pub(crate) fn foreign(&self, status: StatusCode, headers: &HeaderMap, effect: Effect) -> Failure {
-        let (name, told) = (self.server.name(), answer::description(status, headers));
-        let text = format!("{} responds but is not a Scatter {name}: {told}; {}", self.address.shown, self.hint());
-        let exit = answer::foreign_exit(status, effect);
-        if exit == Exit::Unknown { self.unheard(text, effect, exit) } else { Failure::new(exit, text) }
+        let (name, description) = (self.server.name(), response::description(status, headers));
+        let text =
+            format!("{} responds but is not a Scatter {name}: {description}; {}", self.address.shown, self.hint());
+        let exit = response::foreign_exit(status, effect);
+        if exit == Exit::Unknown { self.no_response_error(text, effect, exit) } else { Failure::new(exit, text) }
     }
 
     /// Returns the error for a request that got no response.
-    fn unsent(&self, error: &reqwest::Error, effect: Effect) -> Failure {
-        let (name, cause, place) = (self.server.name(), cause(error), &self.address.shown);
+    fn send_error(&self, error: &reqwest::Error, effect: Effect) -> Failure {
+        let (name, cause, url) = (self.server.name(), cause(error), &self.address.shown);
         if error.is_builder() {
             return Failure::new(Exit::Usage, format!("cannot build the HTTP request: {cause}"));
         }
         if error.is_connect() {
-            let text = format!("cannot reach the {name} at {place}: {cause}; {}", self.hint());
+            let text = format!("cannot reach the {name} at {url}: {cause}; {}", self.hint());
             // A TLS mismatch is a usage error, because a retry cannot fix it.
             return Failure::new(if client::is_mismatch(error) { Exit::Usage } else { Exit::Unavailable }, text);
         }
-        self.unheard(format!("no response from the {name} at {place}: {cause}"), effect, Exit::Unavailable)
+        self.no_response_error(format!("no response from the {name} at {url}: {cause}"), effect, Exit::Unavailable)
     }
 
     /// Returns the error for a truncated response.
-    fn broken_off(&self, error: &reqwest::Error, effect: Effect) -> Failure {
+    fn truncated_error(&self, error: &reqwest::Error, effect: Effect) -> Failure {
         let text = format!(
             "the response from the {} at {} is truncated: {}",
             self.server.name(),
             self.address.shown,
             cause(error)
         );
-        self.unheard(text, effect, Exit::Unavailable)
+        self.no_response_error(text, effect, Exit::Unavailable)
     }
 
     /// Returns the error for a missing or unusable response: an unknown outcome for writes, and `otherwise` for reads.
-    fn unheard(&self, text: String, effect: Effect, otherwise: Exit) -> Failure {
+    fn no_response_error(&self, text: String, effect: Effect, otherwise: Exit) -> Failure {
         match effect {
-            Effect::Reads => Failure::new(otherwise, text),
-            Effect::Writes => Failure::new(Exit::Unknown, format!("{text}; the request may still have been applied")),
+            Effect::Read => Failure::new(otherwise, text),
+            Effect::Write => Failure::new(Exit::Unknown, format!("{text}; the request may still have been applied")),
         }
     }
 
@@ -189,7 +196,7 @@ impl Remote {
     fn hint(&self) -> String {
         let hint = self.server.hint();
         let is_set = |name: &&&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        match PROXIES.iter().find(is_set).filter(|_| !self.address.is_here) {
+        match PROXIES.iter().find(is_set).filter(|_| !self.address.is_local) {
             Some(variable) => format!("{hint}; the proxy in ${variable} is used for hosts not in $no_proxy"),
             None => hint,
         }

@@ -1,7 +1,7 @@
 //! `scatterctl split`, `merge` and `repartition`.
 
-use crate::admin_api::{ask, for_version, group_path, order, range};
-use crate::arguments::{Merge, Order, Place, Repartition, Side, Split};
+use crate::admin_api::{execute, group_path, pin_from_plan, query, range};
+use crate::arguments::{Merge, PositionOptions, Repartition, ReshapeOptions, Side, Split};
 use crate::error::{Exit, Failure};
 use crate::output::{Output, cell, confirm};
 use crate::remote::Remote;
@@ -15,10 +15,10 @@ pub(crate) async fn split(remote: &Remote, output: &Output, arguments: Split) ->
     let path = group_path(&arguments.group, "split");
     // A split needs no confirmation, because it loses nothing and a merge undoes it.
     if arguments.order.dry_run {
-        let plan = ask(remote, remote.order(&format!("{path}?dry_run=true"), &body), "group").await?;
-        return output.show(&plan, &in_words(&plan));
+        let plan = query(remote, remote.post(&format!("{path}?dry_run=true"), &body), "group").await?;
+        return output.show(&plan, &describe(&plan));
     }
-    let done = order(remote, remote.order(&path, &body), "group").await?;
+    let done = execute(remote, remote.post(&path, &body), "group").await?;
     output.done(&done, &format!("done: the new group is {}", cell(&done["child"])))
 }
 
@@ -39,25 +39,25 @@ async fn reshape(
     output: &Output,
     path: &str,
     mut body: Value,
-    options: &Order,
+    options: &ReshapeOptions,
 ) -> Result<(), Failure> {
     if options.dry_run || !options.yes {
-        let plan = ask(remote, remote.order(&format!("{path}?dry_run=true"), &body), "group").await?;
+        let plan = query(remote, remote.post(&format!("{path}?dry_run=true"), &body), "group").await?;
         if options.dry_run {
-            return output.show(&plan, &in_words(&plan));
+            return output.show(&plan, &describe(&plan));
         }
-        confirm(&format!("Plan: {}.", in_words(&plan)))?;
-        body = for_version(body, &plan, "range_version");
+        confirm(&format!("Plan: {}.", describe(&plan)))?;
+        body = pin_from_plan(body, &plan, "range_version");
         // For a merge, also pin the source group that the user confirmed.
         if path.ends_with("/merge") {
-            body = for_version(for_version(body, &plan, "loser"), &plan, "loser_version");
+            body = pin_from_plan(pin_from_plan(body, &plan, "loser"), &plan, "loser_version");
         }
     }
-    let done = order(remote, remote.order(path, &body), "group").await?;
+    let done = execute(remote, remote.post(path, &body), "group").await?;
     output.done(&done, "done")
 }
 
-impl Place {
+impl PositionOptions {
     /// Returns the position in hexadecimal, if `--at` or `--key` was given.
     fn position(&self) -> Result<Option<String>, Failure> {
         let Some(key) = &self.key else { return Ok(self.at.clone()) };
@@ -74,14 +74,14 @@ fn side(side: Side) -> Value {
 }
 
 /// Builds a request body from the fields that are set.
-fn body<const COUNT: usize>(order: &Order, members: [(&str, Option<Value>); COUNT]) -> Value {
+fn body<const COUNT: usize>(order: &ReshapeOptions, members: [(&str, Option<Value>); COUNT]) -> Value {
     let version = ("range_version", order.range_version.map(Value::from));
     let given = members.into_iter().chain([version]).filter_map(|(name, value)| Some((name.to_owned(), value?)));
     Value::Object(given.collect())
 }
 
 /// Describes the effect of a dry run's plan.
-fn in_words(plan: &Value) -> String {
+fn describe(plan: &Value) -> String {
     let result = &plan["result"];
     let group = |name: &str| cell(&result[name]);
     match result["operation"].as_str() {

@@ -1,15 +1,15 @@
 //! The read-only cluster commands: `scatterctl ring`, `groups`, `nodes`, `lookup` and `operations`.
 
-use crate::admin_api::{ask, list, range};
+use crate::admin_api::{list, query, range};
 use crate::arguments::{Groups, Lookup, Nodes, Ring};
 use crate::error::{Exit, Failure};
-use crate::output::{Output, cell, talk};
+use crate::output::{Output, cell, print_stderr};
 use crate::remote::{Remote, encoded};
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStrExt as _;
 
 pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> Result<(), Failure> {
-    let ring = ask(remote, remote.question("/v1/ring"), "groups").await?;
+    let ring = query(remote, remote.get("/v1/ring"), "groups").await?;
     let problems = list(&ring, "problems");
     if output.is_json() {
         output.json(&ring)?;
@@ -19,7 +19,7 @@ pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> R
             output.line(&format!("problem: {} ({})", cell(&problem["text"]), cell(&problem["kind"])))?;
         }
         if problems.is_empty() {
-            talk("nothing is wrong");
+            print_stderr("nothing is wrong");
         }
     }
     // Ignore unprotected ports, because scripts also use `--check` to wait for clusters without TLS.
@@ -33,13 +33,13 @@ pub(crate) async fn ring(remote: &Remote, output: &Output, arguments: Ring) -> R
 
 pub(crate) async fn groups(remote: &Remote, output: &Output, arguments: Groups) -> Result<(), Failure> {
     let Some(id) = arguments.group else {
-        let ring = ask(remote, remote.question("/v1/ring"), "groups").await?;
+        let ring = query(remote, remote.get("/v1/ring"), "groups").await?;
         if output.is_json() {
             return output.json(&json!({ "groups": ring["groups"] }));
         }
         return output.table(&GROUP_HEAD, &group_rows(list(&ring, "groups")));
     };
-    let group = ask(remote, remote.question(&format!("/v1/groups/{}", encoded(id.as_bytes()))), "id").await?;
+    let group = query(remote, remote.get(&format!("/v1/groups/{}", encoded(id.as_bytes()))), "id").await?;
     if output.is_json() {
         return output.json(&group);
     }
@@ -60,7 +60,7 @@ pub(crate) async fn groups(remote: &Remote, output: &Output, arguments: Groups) 
 }
 
 pub(crate) async fn nodes(remote: &Remote, output: &Output, arguments: Nodes) -> Result<(), Failure> {
-    let nodes = ask(remote, remote.question("/v1/nodes"), "nodes").await?;
+    let nodes = query(remote, remote.get("/v1/nodes"), "nodes").await?;
     if output.is_json() {
         return output.json(&nodes);
     }
@@ -82,7 +82,7 @@ pub(crate) async fn nodes(remote: &Remote, output: &Output, arguments: Nodes) ->
 
 pub(crate) async fn lookup(remote: &Remote, output: &Output, arguments: Lookup) -> Result<(), Failure> {
     let key = encoded(arguments.key.as_bytes());
-    let found = ask(remote, remote.question(&format!("/v1/lookup?key={key}")), "partition").await?;
+    let found = query(remote, remote.get(&format!("/v1/lookup?key={key}")), "partition").await?;
     if output.is_json() {
         return output.json(&found);
     }
@@ -98,9 +98,9 @@ const GROUP_HEAD: [&str; 9] = ["group", "range", "versions", "leader", "members"
 fn group_rows(groups: &[Value]) -> Vec<Vec<String>> {
     let row = |group: &Value| {
         let members = list(group, "members").iter().map(|member| {
-            let silent = if member["reachable"] == json!(false) { " (unreachable)" } else { "" };
+            let unreachable = if member["reachable"] == json!(false) { " (unreachable)" } else { "" };
             let learner = if member["role"] == json!("learner") { " (learner)" } else { "" };
-            format!("{}{learner}{silent}", cell(&member["node"]))
+            format!("{}{learner}{unreachable}", cell(&member["node"]))
         });
         vec![
             cell(&group["id"]),
@@ -118,7 +118,7 @@ fn group_rows(groups: &[Value]) -> Vec<Vec<String>> {
 }
 
 pub(crate) async fn operations(remote: &Remote, output: &Output) -> Result<(), Failure> {
-    let found = ask(remote, remote.question("/v1/operations"), "operations").await?;
+    let found = query(remote, remote.get("/v1/operations"), "operations").await?;
     if output.is_json() {
         return output.json(&found);
     }
@@ -137,15 +137,18 @@ pub(crate) async fn operations(remote: &Remote, output: &Output) -> Result<(), F
 fn nodes_of(entry: &Value) -> String {
     let detail = &entry["detail"];
     // A policy decision nests its fields under `action`. Its `node` is the deciding node, which is not shown.
-    let (ordered, own) =
+    let (action, own) =
         if detail["action"].is_object() { (&detail["action"], &Value::Null) } else { (detail, &detail["node"]) };
     let all = |name: &str, sign: &str| {
-        list(ordered, name).iter().map(|node| format!("{sign}{}", cell(node))).collect::<Vec<_>>()
+        list(action, name).iter().map(|node| format!("{sign}{}", cell(node))).collect::<Vec<_>>()
     };
     let mut nodes = all("add", "+");
     nodes.extend(all("remove", "-"));
-    let heirs = list(detail, "changes").iter().map(|change| &change["replaced_by"]).filter(|heir| heir.is_string());
-    nodes.extend(heirs.map(|heir| format!("+{}", cell(heir))));
-    nodes.extend([&ordered["to"], own].into_iter().filter(|node| node.is_string()).map(cell));
+    let replacements = list(detail, "changes")
+        .iter()
+        .map(|change| &change["replaced_by"])
+        .filter(|replacement| replacement.is_string());
+    nodes.extend(replacements.map(|replacement| format!("+{}", cell(replacement))));
+    nodes.extend([&action["to"], own].into_iter().filter(|node| node.is_string()).map(cell));
     if nodes.is_empty() { "-".to_owned() } else { nodes.join(" ") }
 }

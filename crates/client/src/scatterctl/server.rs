@@ -36,6 +36,6 @@ impl Server {
 /// Whether a request changes state, which determines if a failure can leave its outcome unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Effect {
-    Reads,
-    Writes,
+    Read,
+    Write,
 }

@@ -19,81 +19,81 @@ const STEPS: [(&str, &str); 8] = [
 ];
 
 /// Traces a request if `--trace` was given, and otherwise does nothing.
-pub(crate) struct Follow(Option<Following>);
+pub(crate) struct Tracer(Option<ActiveTrace>);
 
-struct Following {
+struct ActiveTrace {
     /// The request ID. The client generates it, so that it is known even without a response.
     id: String,
     begun: Instant,
 }
 
 /// The timings of a traced request.
-pub(crate) struct Told {
+pub(crate) struct Timings {
     id: String,
     total: f64,
     /// The entries of the `Server-Timing` header, each with a duration in milliseconds or a description.
-    notes: Vec<(String, Note)>,
+    metrics: Vec<(String, Metric)>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-enum Note {
-    Took(f64),
-    Is(String),
+enum Metric {
+    Duration(f64),
+    Description(String),
 }
 
-impl Follow {
-    pub(crate) fn new(is_asked: bool) -> Self {
-        Self(is_asked.then(|| Following { id: format!("{:032x}", rand::random::<u128>()), begun: Instant::now() }))
+impl Tracer {
+    pub(crate) fn new(is_enabled: bool) -> Self {
+        Self(is_enabled.then(|| ActiveTrace { id: format!("{:032x}", rand::random::<u128>()), begun: Instant::now() }))
     }
 
     /// Adds the headers that request timings, and starts the timer.
-    pub(crate) fn mark(&mut self, request: RequestBuilder) -> RequestBuilder {
-        let Some(following) = &mut self.0 else { return request };
-        following.begun = Instant::now();
-        request.header("X-Request-Id", &following.id).header("Scatter-Trace", "times")
+    pub(crate) fn start(&mut self, request: RequestBuilder) -> RequestBuilder {
+        let Some(active) = &mut self.0 else { return request };
+        active.begun = Instant::now();
+        request.header("X-Request-Id", &active.id).header("Scatter-Trace", "times")
     }
 
     /// Prints the ID of a failed request, so that the user can find it in the logs.
     pub(crate) fn failed(&self) {
-        if let Some(following) = &self.0 {
-            output::talk(&format!("request {}", following.id));
+        if let Some(active) = &self.0 {
+            output::print_stderr(&format!("request {}", active.id));
         }
     }
 
     /// Reads the timings from the response headers.
-    pub(crate) fn told(self, headers: &HeaderMap) -> Option<Told> {
-        let Following { id, begun } = self.0?;
+    pub(crate) fn finish(self, headers: &HeaderMap) -> Option<Timings> {
+        let ActiveTrace { id, begun } = self.0?;
         let total = begun.elapsed().as_secs_f64() * 1000.0;
         let timing = headers.get_all("server-timing").iter().filter_map(|value| value.to_str().ok());
-        Some(Told { id, total, notes: timing.flat_map(notes).collect() })
+        Some(Timings { id, total, metrics: timing.flat_map(metrics).collect() })
     }
 }
 
 /// Parses a `Server-Timing` header such as `name;dur=1.5, name;desc="text"`.
-fn notes(value: &str) -> impl Iterator<Item = (String, Note)> {
+fn metrics(value: &str) -> impl Iterator<Item = (String, Metric)> {
     value.split(',').filter_map(|entry| {
-        let (name, told) = entry.trim().split_once(';')?;
-        let note = match told.trim().split_once('=')? {
-            ("dur", milliseconds) => Note::Took(milliseconds.parse().ok()?),
-            ("desc", text) => Note::Is(text.trim_matches('"').to_owned()),
+        let (name, timings) = entry.trim().split_once(';')?;
+        let metric = match timings.trim().split_once('=')? {
+            ("dur", milliseconds) => Metric::Duration(milliseconds.parse().ok()?),
+            ("desc", text) => Metric::Description(text.trim_matches('"').to_owned()),
             _ => return None,
         };
-        Some((name.to_owned(), note))
+        Some((name.to_owned(), metric))
     })
 }
 
-impl Told {
+impl Timings {
     fn took(&self, name: &str) -> Option<f64> {
-        self.notes.iter().find_map(|(known, note)| match note {
-            Note::Took(took) if known == name => Some(*took),
-            Note::Took(_) | Note::Is(_) => None,
+        self.metrics.iter().find_map(|(known, metric)| match metric {
+            Metric::Duration(took) if known == name => Some(*took),
+            Metric::Duration(_) | Metric::Description(_) => None,
         })
     }
 
-    fn is(&self, name: &str) -> Option<&str> {
-        self.notes.iter().find_map(|(known, note)| match note {
-            Note::Is(what) if known == name => Some(what.as_str()),
-            Note::Took(_) | Note::Is(_) => None,
+    fn description(&self, name: &str) -> Option<&str> {
+        self.metrics.iter().find_map(|(known, metric)| match metric {
+            Metric::Description(what) if known == name => Some(what.as_str()),
+            Metric::Duration(_) | Metric::Description(_) => None,
         })
     }
 
@@ -114,9 +114,9 @@ impl Told {
             self.steps().into_iter().map(|(name, took, _)| json!({ "step": name, "ms": rounded(took) })).collect();
         json!({
             "request_id": self.id,
-            "node": self.is("node"),
-            "group": self.is("group"),
-            "attempts": self.is("attempts").and_then(|count| count.parse::<u64>().ok()),
+            "node": self.description("node"),
+            "group": self.description("group"),
+            "attempts": self.description("attempts").and_then(|count| count.parse::<u64>().ok()),
             "ms": rounded(self.total),
             "steps": steps,
         })
@@ -125,7 +125,7 @@ impl Told {
     pub(crate) fn text(&self) -> String {
         let mut text = format!("request {}", self.id);
         for name in ["node", "group", "attempts"] {
-            text.extend(self.is(name).map(|what| format!(", {name} {what}")));
+            text.extend(self.description(name).map(|what| format!(", {name} {what}")));
         }
         text.push('\n');
         let row =
@@ -150,23 +150,23 @@ mod tests {
         "total;dur=2, attempts;desc=\"1\", node;desc=\"7f\", group;desc=\"1\", wait;dur=0.25, way;dur=0.5, sync;dur=1";
 
     #[test]
-    fn steps_add_up_to_the_whole() {
-        let told = Told { id: "r".into(), total: 3.0, notes: notes(TIMING).collect() };
-        let steps: Vec<_> = told.steps().into_iter().map(|(name, took, _)| (name, took)).collect();
+    fn steps_add_up_to_total() {
+        let timings = Timings { id: "r".into(), total: 3.0, metrics: metrics(TIMING).collect() };
+        let steps: Vec<_> = timings.steps().into_iter().map(|(name, took, _)| (name, took)).collect();
         assert_eq!(steps, [("client", 1.0), ("server", 0.25), ("wait", 0.25), ("way", 0.5), ("sync", 1.0)]);
-        let document = told.document();
+        let document = timings.document();
         assert_eq!((&document["node"], &document["attempts"], &document["ms"]), (&json!("7f"), &json!(1), &json!(3.0)));
         assert_eq!(document["steps"][4], json!({ "step": "sync", "ms": 1.0 }));
-        let text = told.text();
+        let text = timings.text();
         assert!(text.starts_with("request r, node 7f, group 1, attempts 1\nSTEP "), "{text}");
         assert!(text.ends_with("total   3.000\n"), "{text}");
     }
 
     #[test]
-    fn a_server_that_tells_nothing_leaves_the_whole() {
-        let told = Told { id: "r".into(), total: 3.0, notes: notes("cdn-cache;desc=HIT, x").collect() };
-        assert!(told.steps().is_empty());
-        assert_eq!(told.text(), "request r\nSTEP   MS     WHAT\ntotal  3.000  the server reports no details\n");
-        assert_eq!(told.document()["steps"], json!([]));
+    fn shows_only_total_without_server_timing() {
+        let timings = Timings { id: "r".into(), total: 3.0, metrics: metrics("cdn-cache;desc=HIT, x").collect() };
+        assert!(timings.steps().is_empty());
+        assert_eq!(timings.text(), "request r\nSTEP   MS     WHAT\ntotal  3.000  the server reports no details\n");
+        assert_eq!(timings.document()["steps"], json!([]));
     }
 }

@@ -23,12 +23,12 @@ impl Server {
     fn page(&self, keys: &str, cursor: Option<&str>) {
         let rows: Vec<_> = keys.chars().map(row).collect();
         let body = format!(r#"{{"keys":[{}],"cursor":{}}}"#, rows.join(","), json!(cursor));
-        self.next_of_anybody(200, &[("scatter-group", "1"), ("content-type", "application/json")], body);
+        self.next_raw(200, &[("scatter-group", "1"), ("content-type", "application/json")], body);
     }
 
-    fn refuse(&self, status: u16, retry_after: &str, times: usize) {
+    fn reject(&self, status: u16, retry_after: &str, times: usize) {
         let headers = [("content-type", "application/problem+json"), ("retry-after", retry_after)];
-        (0..times).for_each(|_| self.next_of_anybody(status, &headers, PROBLEM));
+        (0..times).for_each(|_| self.next_raw(status, &headers, PROBLEM));
     }
 
     fn accept(&self, writes: usize) {
@@ -50,12 +50,12 @@ impl Server {
 }
 
 #[tokio::test]
-async fn every_bulk_command_outlasts_a_rate_limit_and_empty_pages() {
+async fn bulk_commands_survive_rate_limits_and_empty_pages() {
     let server = Server::start().await;
     let listing = || {
-        server.refuse(429, "0", 1);
+        server.reject(429, "0", 1);
         server.page("", Some("c1"));
-        server.refuse(429, "0", 7);
+        server.reject(429, "0", 7);
         server.page("a", Some("c2"));
     };
     for (line, expected) in [(&["export"][..], server.export("a").await), (&["scan", "--keys-only"], "a\n".into())] {
@@ -65,22 +65,22 @@ async fn every_bulk_command_outlasts_a_rate_limit_and_empty_pages() {
     }
     server.page("a", None);
     listing();
-    server.refuse(429, "0", 7);
+    server.reject(429, "0", 7);
     server.next(204, "", "");
     server.page("", None);
     assert_eq!(server.expect(0, &["delete", "--prefix", "a", "--yes"], "").await.0, "deleted 1 key\n");
     // Reject more requests than the concurrency window has permits.
-    server.refuse(429, "0", 70);
+    server.reject(429, "0", 70);
     server.accept(10);
     let lines: Vec<_> = ('0'..='9').map(row).collect();
     assert_eq!(server.expect(0, &["import"], lines.join("\n")).await.0, "imported 10 keys\n");
 }
 
 #[tokio::test]
-async fn no_retry_comes_earlier_than_the_server_asks() {
+async fn honours_retry_after() {
     let waits = async |status| {
         let (server, begun) = (Server::start().await, Instant::now());
-        server.refuse(status, "2", 1);
+        server.reject(status, "2", 1);
         server.export("a").await;
         assert!(begun.elapsed() >= Duration::from_secs(2), "{status}");
     };
@@ -88,7 +88,7 @@ async fn no_retry_comes_earlier_than_the_server_asks() {
 }
 
 #[tokio::test]
-async fn a_truncated_export_is_refused_from_a_file_and_from_a_pipe() {
+async fn rejects_truncated_export_from_file_and_pipe() {
     let (server, file) = (Server::start().await, tempfile::NamedTempFile::new().expect("a file"));
     let whole = server.export("abc").await;
     let ends = whole.match_indices('\n').take(2).flat_map(|(at, _)| [at - 1, at, at + 1, at + 2]);
@@ -96,8 +96,8 @@ async fn a_truncated_export_is_refused_from_a_file_and_from_a_pipe() {
     let joined = format!("{}\n{whole}", whole.lines().next().expect("a line"));
     for input in cuts.map(|length| &whole.as_bytes()[..length]).chain([joined.as_bytes()]) {
         fs::write(&file, input).expect("written");
-        let said = server.expect(1, &["import", file.path().to_str().expect("UTF-8")], "").await.1;
-        assert!(said.contains("cut off") && said.contains("nothing was written"), "{said}");
+        let message = server.expect(1, &["import", file.path().to_str().expect("UTF-8")], "").await.1;
+        assert!(message.contains("cut off") && message.contains("nothing was written"), "{message}");
         server.accept(4);
         assert!(server.expect(1, &["import"], input).await.1.contains("cut off"));
     }
@@ -142,8 +142,8 @@ async fn the_output_of_a_failed_export_or_scan_shows_the_failure() {
 
 #[tokio::test]
 async fn an_export_file_is_private_follows_links_and_resumes() {
-    let (server, folder) = (Server::start().await, tempfile::tempdir().expect("a directory"));
-    let path = |name: &str| folder.path().join(name);
+    let (server, dir) = (Server::start().await, tempfile::tempdir().expect("a directory"));
+    let path = |name: &str| dir.path().join(name);
     let read = |name| fs::read_to_string(path(name)).expect("a file");
     fs::write(path("other"), "untouched").expect("written");
     for (link, target) in [("link", "out"), ("out.partial", "other"), ("out.partial.resume.new", "other")] {
@@ -177,7 +177,7 @@ async fn an_export_file_is_private_follows_links_and_resumes() {
 }
 
 #[tokio::test]
-async fn other_formats_are_named() {
+async fn import_error_names_unsupported_format() {
     let server = Server::start().await;
     for (input, name) in [
         (&b"\x1f\x8b\x08\0"[..], "gzip"),
@@ -194,7 +194,7 @@ async fn other_formats_are_named() {
         (br#"{"key":"YQ==","mod_revision":2,"value":"Yg=="}"#, "etcd export"),
         (PROBLEM.as_bytes(), "cut off"),
     ] {
-        let said = server.expect(1, &["import"], input).await.1;
-        assert!(said.contains(name) && said.contains("does not read"), "{said}");
+        let message = server.expect(1, &["import"], input).await.1;
+        assert!(message.contains(name) && message.contains("does not read"), "{message}");
     }
 }

@@ -45,13 +45,13 @@ pub(crate) const TIMES: Times = Times {
 
 /// A fault to inject into the next write that the leader receives.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Trick {
+pub(crate) enum Fault {
     /// Applies the write, then closes the connection without a reply.
-    ApplyThenHangUp,
+    ApplyThenDisconnect,
     /// Closes the connection without applying the write.
-    HangUp,
+    Disconnect,
     /// Rejects the write without applying it.
-    Refuse(Refusal),
+    Reject(Refusal),
     /// Replies with this outcome without applying or recording the write.
     Answer(Outcome),
     /// Applies the write, but reports an unknown outcome.
@@ -68,7 +68,7 @@ pub(crate) struct Group {
     pub(crate) applied: Vec<(LaneUse, Operation)>,
     /// The deduplication ID of every write that reached the leader, including rejected writes.
     pub(crate) arrived: Vec<LaneUse>,
-    pub(crate) tricks: VecDeque<Trick>,
+    pub(crate) faults: VecDeque<Fault>,
     pub(crate) leader: Option<NodeId>,
     pub(crate) round: u64,
     pub(crate) orders: Vec<AdminRequest>,
@@ -78,11 +78,11 @@ pub(crate) struct Group {
     pub(crate) heir: Option<GroupId>,
     pub(crate) reads_by: Vec<NodeId>,
     /// True if followers also serve bounded-staleness reads.
-    pub(crate) bounded_anywhere: bool,
+    pub(crate) followers_serve_bounded: bool,
     /// How the leader serves linearizable reads. `None` means lease reads.
     pub(crate) leader_source: Option<ReadSource>,
     /// Nodes that know no leader and reject member reads.
-    pub(crate) cut_off: BTreeSet<NodeId>,
+    pub(crate) partitioned: BTreeSet<NodeId>,
     /// The node that received each member read.
     pub(crate) member_reads: Vec<NodeId>,
     /// While true, reads of the key `slow` get no reply.
@@ -102,7 +102,7 @@ pub(crate) const NEIGHBOUR: GroupId = GroupId(0xabd);
 /// The start of the neighbour's range.
 const NEIGHBOUR_START: u8 = 0xf0;
 
-struct Running {
+struct RunningNode {
     id: NodeId,
     address: String,
     stopped: watch::Sender<bool>,
@@ -114,10 +114,10 @@ pub(crate) struct Cluster {
     /// A loopback address unique to this cluster, so that no other test takes a port while its node restarts.
     pub(crate) host: String,
     pub(crate) group: Mutex<Group>,
-    nodes: Mutex<Vec<Running>>,
+    nodes: Mutex<Vec<RunningNode>>,
     members: Mutex<Vec<Member>>,
     /// Nodes that appear in descriptions but are not members of the group.
-    strangers: Mutex<Vec<(NodeId, String)>>,
+    non_members: Mutex<Vec<(NodeId, String)>>,
     /// The reported state of each node. The default is `Alive`.
     states: Mutex<BTreeMap<NodeId, NodeState>>,
     /// The policy decisions in each node's status, as a JSON array.
@@ -128,7 +128,7 @@ pub(crate) struct Cluster {
     pub(crate) zones: Mutex<BTreeMap<NodeId, String>>,
     pub(crate) neighbour: Mutex<Option<Neighbour>>,
     /// The highest wire version that nodes offer on new connections.
-    pub(crate) speaks: AtomicU16,
+    pub(crate) wire_version: AtomicU16,
     /// The trace contexts that nodes have received.
     pub(crate) traces: Mutex<Vec<Trace>>,
 }
@@ -142,13 +142,13 @@ impl Cluster {
             group: Mutex::new(group),
             nodes: Mutex::default(),
             members: Mutex::default(),
-            strangers: Mutex::default(),
+            non_members: Mutex::default(),
             states: Mutex::default(),
             decisions: Mutex::default(),
             told: Mutex::default(),
             zones: Mutex::default(),
             neighbour: Mutex::default(),
-            speaks: AtomicU16::new(Versions::OURS.highest),
+            wire_version: AtomicU16::new(Versions::OURS.highest),
             traces: Mutex::default(),
         });
         for id in 1..=count {
@@ -189,7 +189,7 @@ impl Cluster {
                 tokio::spawn(served);
             }
         });
-        self.nodes.lock().push(Running { id, address: address.clone(), stopped: stop, alive: live, accepting });
+        self.nodes.lock().push(RunningNode { id, address: address.clone(), stopped: stop, alive: live, accepting });
         address
     }
 
@@ -226,19 +226,19 @@ impl Cluster {
         self.group.lock().leader = None;
     }
 
-    pub(crate) fn trick(&self, trick: Trick) {
-        self.group.lock().tricks.push_back(trick);
+    pub(crate) fn inject(&self, fault: Fault) {
+        self.group.lock().faults.push_back(fault);
     }
 
     /// Changes the address that nodes report for a member.
-    pub(crate) fn readdress(&self, id: u64, address: &str) {
+    pub(crate) fn set_address(&self, id: u64, address: &str) {
         let mut members = self.members.lock();
         members.iter_mut().find(|member| member.node == NodeId(id)).expect("a member").address = address.to_owned();
     }
 
     /// Adds a node that is not a member to all descriptions.
     pub(crate) fn introduce(&self, id: u64, address: &str) {
-        self.strangers.lock().push((NodeId(id), address.to_owned()));
+        self.non_members.lock().push((NodeId(id), address.to_owned()));
     }
 
     /// Sets the state that all nodes report for node `id`.
@@ -255,14 +255,14 @@ impl Cluster {
     }
 
     pub(crate) fn descriptor(&self) -> Descriptor {
-        let parted = self.neighbour.lock().is_some();
+        let is_split = self.neighbour.lock().is_some();
         let group = self.group.lock();
         let heir = group.heir.filter(|_| !group.orders.is_empty());
         Descriptor {
             group: heir.unwrap_or(GROUP),
             configuration: Configuration { version: ConfigurationVersion(1), members: self.members.lock().clone() },
-            range_version: RangeVersion(1 + u64::from(parted) + u64::from(heir.is_some()) + group.takeovers()),
-            range: if parted {
+            range_version: RangeVersion(1 + u64::from(is_split) + u64::from(heir.is_some()) + group.range_transfers()),
+            range: if is_split {
                 KeyRange { start: Position::first(), end: neighbour_start() }
             } else {
                 KeyRange::whole()
@@ -275,16 +275,16 @@ impl Cluster {
     /// Returns the neighbour's descriptor, and whether the neighbour has a pending operation.
     fn described_neighbour(&self) -> Option<(Descriptor, bool)> {
         let mut own = self.descriptor();
-        let takeovers = self.group.lock().takeovers();
+        let range_transfers = self.group.lock().range_transfers();
         let mut neighbour = self.neighbour.lock();
         let neighbour = neighbour.as_mut()?;
         for member in own.configuration.members.iter_mut().filter(|_| neighbour.all_vote) {
             member.role = Role::Voter;
         }
-        let held = takeovers > 0 && neighbour.held_for > 0;
+        let held = range_transfers > 0 && neighbour.held_for > 0;
         neighbour.held_for -= u32::from(held);
         // The descriptor already shows the new range version while the operation is still pending.
-        let range_version = RangeVersion(2 + takeovers);
+        let range_version = RangeVersion(2 + range_transfers);
         let range = KeyRange { start: neighbour_start(), end: Position::first() };
         Some((Descriptor { group: NEIGHBOUR, range_version, range, ..own }, held))
     }
@@ -304,7 +304,7 @@ impl Cluster {
         let Hello::Client { cluster_name, .. } = introduced.hello else { panic!("expected a client hello") };
         assert_eq!(cluster_name, "fake");
         let identity = identity(cluster_name, id, address.clone());
-        let versions = Versions { lowest: 1, highest: self.speaks.load(Ordering::Relaxed) };
+        let versions = Versions { lowest: 1, highest: self.wire_version.load(Ordering::Relaxed) };
         let welcome = Frame::encode(&Answer::Welcome { identity }).to_bytes();
         if stream.write_all(&[&versions.preamble(), &welcome[..]].concat()).await.is_err() {
             return;
@@ -363,7 +363,7 @@ impl Cluster {
             ClientBody::Scan { .. } | ClientBody::Wait { .. } | ClientBody::Leave { .. } => None,
             ClientBody::Locate { .. } => Some(ReplyBody::Located { descriptors: vec![self.descriptor()] }),
             ClientBody::Traced { request: traced } => {
-                if self.speaks.load(Ordering::Relaxed) < trace::SINCE {
+                if self.wire_version.load(Ordering::Relaxed) < trace::SINCE {
                     // An old node cannot decode the request and closes the connection.
                     return None;
                 }
@@ -377,9 +377,10 @@ impl Cluster {
             }
             ClientBody::Read { key, consistency } => {
                 let stale = *consistency == Consistency::Any
-                    || (matches!(consistency, Consistency::Bounded { .. }) && self.group.lock().bounded_anywhere);
+                    || (matches!(consistency, Consistency::Bounded { .. })
+                        && self.group.lock().followers_serve_bounded);
                 if !stale && !self.leads(id) {
-                    return Some(self.refuse(Refusal::NotLeader));
+                    return Some(self.reject(Refusal::NotLeader));
                 }
                 let leader_source = self.group.lock().leader_source.unwrap_or(ReadSource::Lease);
                 let path = if *consistency == Consistency::Linearizable { leader_source } else { ReadSource::Stale };
@@ -388,7 +389,7 @@ impl Cluster {
             ClientBody::Write { command } => {
                 let command = Command::from_all(command.clone()).expect("a command");
                 if !self.leads(id) {
-                    return Some(self.refuse(Refusal::NotLeader));
+                    return Some(self.reject(Refusal::NotLeader));
                 }
                 self.write(command)
             }
@@ -410,14 +411,14 @@ impl Cluster {
             ClientBody::Administer { request } => {
                 let held = self.neighbour.lock().as_ref().is_some_and(|neighbour| neighbour.held_for > 0);
                 if group_of(request) == Some(NEIGHBOUR) && held {
-                    return Some(self.refuse(Refusal::Conflict { text: "another operation holds the group".into() }));
+                    return Some(self.reject(Refusal::Conflict { text: "another operation holds the group".into() }));
                 }
                 if !self.leads(id) {
-                    return Some(self.refuse(Refusal::NotLeader));
+                    return Some(self.reject(Refusal::NotLeader));
                 }
                 let refusal = self.group.lock().refusals.pop_front();
                 if let Some(refusal) = refusal {
-                    return Some(self.refuse(refusal));
+                    return Some(self.reject(refusal));
                 }
                 self.group.lock().orders.push(request.clone());
                 if let AdminRequest::TransferLeader { to, dry_run: true, .. } = request {
@@ -425,7 +426,7 @@ impl Cluster {
                     return Some(ReplyBody::Administered { json: format!("{{\"dry_run\":true,\"to\":\"{to}\"}}") });
                 }
                 if self.group.lock().heir.is_some() {
-                    return Some(self.refuse(Refusal::NoLeader));
+                    return Some(self.reject(Refusal::NoLeader));
                 }
                 Some(ReplyBody::Administered { json: "{\"done\":true}".into() })
             }
@@ -446,11 +447,11 @@ impl Cluster {
 
     fn member_read(&self, id: NodeId, body: &ClientBody) -> Option<ReplyBody> {
         self.group.lock().member_reads.push(id);
-        if self.speaks.load(Ordering::Relaxed) < body.since() {
+        if self.wire_version.load(Ordering::Relaxed) < body.since() {
             // An old node cannot decode the request and closes the connection.
             return None;
         }
-        if self.group.lock().cut_off.contains(&id) {
+        if self.group.lock().partitioned.contains(&id) {
             let mut own = Descriptor { leader: None, ..self.descriptor() };
             own.ballot.round += 1;
             let (refusal, descriptors) = (Refusal::NoLeader, vec![own]);
@@ -468,22 +469,22 @@ impl Cluster {
 
     fn write(&self, command: Command) -> Option<ReplyBody> {
         let lane = command.lane.expect("every write has a lane");
-        let trick = {
+        let fault = {
             let mut group = self.group.lock();
             group.arrived.push(lane);
-            group.tricks.pop_front()
+            group.faults.pop_front()
         };
-        match trick {
-            Some(Trick::HangUp) => None,
-            Some(Trick::Refuse(refusal)) => Some(self.refuse(refusal)),
-            Some(Trick::Answer(outcome)) => Some(self.outcome(outcome)),
-            Some(Trick::ApplyThenHangUp) => {
+        match fault {
+            Some(Fault::Disconnect) => None,
+            Some(Fault::Reject(refusal)) => Some(self.reject(refusal)),
+            Some(Fault::Answer(outcome)) => Some(self.outcome(outcome)),
+            Some(Fault::ApplyThenDisconnect) => {
                 self.apply(lane, command.operation);
                 None
             }
-            Some(Trick::ApplyThenUnknown) => {
+            Some(Fault::ApplyThenUnknown) => {
                 self.apply(lane, command.operation);
-                Some(self.refuse(Refusal::Unknown))
+                Some(self.reject(Refusal::Unknown))
             }
             None => {
                 let outcome = self.apply(lane, command.operation);
@@ -533,7 +534,7 @@ impl Cluster {
         ReplyBody::Outcome { outcome, group: GROUP, epoch: epoch(), stamp: Version(self.group.lock().version) }
     }
 
-    fn refuse(&self, refusal: Refusal) -> ReplyBody {
+    fn reject(&self, refusal: Refusal) -> ReplyBody {
         let stamp = Version(self.group.lock().version);
         ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors: vec![self.descriptor()], stamp }
     }
@@ -582,7 +583,7 @@ impl Cluster {
             },
             nodes: members
                 .map(|member| (member.node, member.address.clone()))
-                .chain(self.strangers.lock().iter().cloned())
+                .chain(self.non_members.lock().iter().cloned())
                 .filter(|(node, _)| *node != id)
                 .map(|(node, peer_address)| NodeInfo {
                     node,
@@ -600,9 +601,9 @@ impl Cluster {
 
 impl Group {
     /// Returns the number of executed range transfers.
-    fn takeovers(&self) -> u64 {
-        let is_takeover = |order: &&AdminRequest| matches!(order, AdminRequest::TakeOver { dry_run: false, .. });
-        self.orders.iter().filter(is_takeover).count() as u64
+    fn range_transfers(&self) -> u64 {
+        let is_transfer = |order: &&AdminRequest| matches!(order, AdminRequest::TakeOver { dry_run: false, .. });
+        self.orders.iter().filter(is_transfer).count() as u64
     }
 }
 
@@ -622,13 +623,13 @@ fn identity(cluster_name: String, node: NodeId, peer_address: String) -> Identit
 
 /// A node of the fake cluster that is called in-process.
 #[derive(Clone)]
-pub(crate) struct Inside {
+pub(crate) struct InProcessNode {
     cluster: Arc<Cluster>,
     identity: Identity,
     writes: Arc<Mutex<usize>>,
 }
 
-impl Inside {
+impl InProcessNode {
     /// Creates a local node that advertises `address`, which need not be reachable.
     pub(crate) fn new(cluster: &Arc<Cluster>, id: u64, address: &str) -> Self {
         let identity = identity(String::new(), NodeId(id), address.to_owned());
@@ -641,13 +642,13 @@ impl Inside {
     }
 }
 
-impl std::fmt::Debug for Inside {
+impl std::fmt::Debug for InProcessNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.identity.fmt(f)
     }
 }
 
-impl LocalNode for Inside {
+impl LocalNode for InProcessNode {
     fn identity(&self) -> &Identity {
         &self.identity
     }

@@ -3,10 +3,10 @@
 //! The command writes a request file into the cluster's directory. The process that runs the cluster starts the nodes
 //! and writes a reply file. The new nodes thus share its port offset, security and environment, and stop with it.
 
-use super::folder::{Folder, RUN_LOCK};
+use super::cluster_dir::{ClusterDir, RUN_LOCK};
 use super::layout::Member;
-use super::process::{is_ready, living};
-use super::{LOOK_EVERY, READY_LIMIT};
+use super::process::{is_ready, running_pid};
+use super::{POLL_INTERVAL, READY_TIMEOUT};
 use crate::admin_api::list;
 use crate::error::{Exit, Failure};
 use crate::output::{Output, cell};
@@ -18,58 +18,58 @@ const REQUEST: &str = "add.request";
 const REPLY: &str = "add.reply";
 
 /// How long the running cluster may take to reply.
-const REPLY_LIMIT: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks the running cluster for `count` more nodes, and waits until they are ready.
-pub(super) async fn add(folder: &Folder, output: &Output, count: u16) -> Result<(), Failure> {
-    if folder.try_lock(RUN_LOCK)?.is_some() {
-        let text = format!("no cluster runs on {}; start one with `make run` or `scatterctl dev`", folder.shown());
+pub(super) async fn add(dir: &ClusterDir, output: &Output, count: u16) -> Result<(), Failure> {
+    if dir.try_lock(RUN_LOCK)?.is_some() {
+        let text = format!("no cluster runs on {}; start one with `make run` or `scatterctl dev`", dir.shown());
         return Err(Failure::new(Exit::Unavailable, text));
     }
-    let Some(_lock) = folder.try_lock("add.lock")? else {
+    let Some(_lock) = dir.try_lock("add.lock")? else {
         return Err(Failure::new(Exit::Error, "another command is adding nodes to this cluster"));
     };
-    let reply = request(folder, count).await?;
+    let reply = request(dir, count).await?;
     if let Some(error) = reply["error"].as_str() {
         return Err(Failure::new(Exit::Error, error));
     }
-    let (nodes, deadline) = (list(&reply, "nodes"), Instant::now() + READY_LIMIT);
+    let (nodes, deadline) = (list(&reply, "nodes"), Instant::now() + READY_TIMEOUT);
     for node in nodes {
-        wait_ready(folder, node, deadline).await?;
+        wait_ready(dir, node, deadline).await?;
     }
     let added: Vec<_> =
         nodes.iter().map(|node| format!("{} is ready: {}", cell(&node["name"]), cell(&node["http"]))).collect();
     if output.is_json() { output.json(&reply) } else { output.line(&added.join("\n")) }
 }
 
-async fn request(folder: &Folder, count: u16) -> Result<Value, Failure> {
+async fn request(dir: &ClusterDir, count: u16) -> Result<Value, Failure> {
     // Discard any reply that is left over from an interrupted command.
-    take(folder, REPLY);
-    put(folder, REQUEST, &count.into())?;
-    let deadline = Instant::now() + REPLY_LIMIT;
+    take(dir, REPLY);
+    put(dir, REQUEST, &count.into())?;
+    let deadline = Instant::now() + REPLY_TIMEOUT;
     while Instant::now() < deadline {
-        if let Some(reply) = take(folder, REPLY) {
+        if let Some(reply) = take(dir, REPLY) {
             return Ok(reply);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    take(folder, REQUEST);
-    let text = format!("the cluster on {} does not reply: it is not ready or runs an older release", folder.shown());
+    take(dir, REQUEST);
+    let text = format!("the cluster on {} does not reply: it is not ready or runs an older release", dir.shown());
     Err(Failure::new(Exit::Unavailable, text))
 }
 
-async fn wait_ready(folder: &Folder, node: &Value, deadline: Instant) -> Result<(), Failure> {
+async fn wait_ready(dir: &ClusterDir, node: &Value, deadline: Instant) -> Result<(), Failure> {
     let name = cell(&node["name"]);
     let port = node["port"].as_u64().and_then(|port| u16::try_from(port).ok());
     let port = port.ok_or_else(|| Failure::new(Exit::Error, format!("the reply has no port for {name}")))?;
     loop {
         let readiness = is_ready(port).await;
         let text = match readiness {
-            _ if living(folder, &name).is_none() => format!("{name} exited; its log:\n{}", folder.last_words(&name)),
+            _ if running_pid(dir, &name).is_none() => format!("{name} exited; its log:\n{}", dir.log_tail(&name)),
             Ok(()) => return Ok(()),
             Err(why) if Instant::now() >= deadline => format!("{name} is not ready: {why}"),
             Err(_) => {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
         };
@@ -78,30 +78,30 @@ async fn wait_ready(folder: &Folder, node: &Value, deadline: Instant) -> Result<
 }
 
 /// Consumes a pending request and returns the number of nodes to add.
-pub(super) fn requested(folder: &Folder) -> Option<u16> {
-    take(folder, REQUEST)?.as_u64()?.try_into().ok()
+pub(super) fn requested(dir: &ClusterDir) -> Option<u16> {
+    take(dir, REQUEST)?.as_u64()?.try_into().ok()
 }
 
 /// Replies to a request with the nodes that were started.
-pub(super) fn reply(folder: &Folder, started: Result<&[Member], Failure>) -> std::io::Result<()> {
+pub(super) fn reply(dir: &ClusterDir, started: Result<&[Member], Failure>) -> std::io::Result<()> {
     let shown = |node: &Member| json!({ "name": node.name, "http": node.url(), "port": node.port, "peer": node.peer });
     let reply = match started {
         Ok(nodes) => json!({ "nodes": nodes.iter().map(shown).collect::<Vec<_>>() }),
         Err(failure) => json!({ "error": failure.text }),
     };
-    put(folder, REPLY, &reply)
+    put(dir, REPLY, &reply)
 }
 
 /// Writes a message file atomically, by renaming a temporary file.
-fn put(folder: &Folder, name: &str, message: &Value) -> std::io::Result<()> {
-    let draft = folder.path(&format!("{name}.new"));
+fn put(dir: &ClusterDir, name: &str, message: &Value) -> std::io::Result<()> {
+    let draft = dir.path(&format!("{name}.new"));
     std::fs::write(&draft, message.to_string())?;
-    std::fs::rename(draft, folder.path(name))
+    std::fs::rename(draft, dir.path(name))
 }
 
 /// Reads and removes a message.
-fn take(folder: &Folder, name: &str) -> Option<Value> {
-    let message = std::fs::read(folder.path(name)).ok()?;
-    std::fs::remove_file(folder.path(name)).ok()?;
+fn take(dir: &ClusterDir, name: &str) -> Option<Value> {
+    let message = std::fs::read(dir.path(name)).ok()?;
+    std::fs::remove_file(dir.path(name)).ok()?;
     serde_json::from_slice(&message).ok()
 }

@@ -1,7 +1,7 @@
 //! The programs of a local cluster, with their ports and settings.
 
-use super::folder::Folder;
-use crate::arguments::MOST_NODES;
+use super::cluster_dir::ClusterDir;
+use crate::arguments::MAX_NODES;
 use crate::error::{Exit, Failure};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -13,10 +13,10 @@ pub(super) const ADMIN: &str = "admin";
 const ZONES: [&str; 3] = ["a", "b", "c"];
 
 /// The maximum number of initial members that bootstrap the cluster. Further nodes join afterwards.
-const MOST_FOUNDERS: u16 = 3;
+const MAX_INITIAL_MEMBERS: u16 = 3;
 
 /// The file that stores the number of initial members, which must not change when a later run has more nodes.
-const FOUNDERS: &str = "founders";
+const INITIAL_MEMBERS_FILE: &str = "founders";
 
 /// The memory budget of each node (1 GiB).
 const MEMORY_BYTES: &str = "1073741824";
@@ -29,16 +29,16 @@ const PLANNED_NODES: u16 = 6;
 const MILLICORES_PER_CORE: usize = 375;
 
 /// The largest CPU share of a node. With more, the default `scatterctl bench` would not make a node busy.
-const MOST_MILLICORES: usize = 500;
+const MAX_MILLICORES: usize = 500;
 
 /// The smallest CPU share of a node. With less, an idle node could count as busy.
-const LEAST_MILLICORES: usize = 100;
+const MIN_MILLICORES: usize = 100;
 
 /// The number of nodes, the number of initial members and the port offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Layout {
     pub(super) nodes: u16,
-    founders: u16,
+    initial_members: u16,
     offset: u16,
 }
 
@@ -65,48 +65,51 @@ pub(super) fn node_number(name: &str) -> Option<u16> {
 /// Returns the CPU share of each node. A node measures its load against this share but is not throttled.
 fn cpu_millicores(cores: usize, nodes: u16) -> usize {
     let shares = usize::from(nodes.max(PLANNED_NODES));
-    (cores * MILLICORES_PER_CORE / shares).clamp(LEAST_MILLICORES, MOST_MILLICORES)
+    (cores * MILLICORES_PER_CORE / shares).clamp(MIN_MILLICORES, MAX_MILLICORES)
 }
 
 impl Layout {
     /// Returns the layout for `wanted` nodes, or for the nodes found in the directory. For a new cluster, also stores
     /// the number of initial members.
-    pub(super) fn settle(folder: &Folder, wanted: Option<u16>, offset: u16) -> Result<Self, Failure> {
-        let known = Self::known(folder, offset)?;
+    pub(super) fn load_or_create(dir: &ClusterDir, wanted: Option<u16>, offset: u16) -> Result<Self, Failure> {
+        let known = Self::load(dir, offset)?;
         let layout = Self { nodes: wanted.unwrap_or(known.nodes), ..known };
-        if folder.path(&node_name(1)).exists() {
+        if dir.path(&node_name(1)).exists() {
             return Ok(layout);
         }
-        let layout = Self { founders: layout.nodes.min(MOST_FOUNDERS), ..layout };
-        std::fs::write(folder.path(FOUNDERS), format!("{}\n", layout.founders))?;
+        let layout = Self { initial_members: layout.nodes.min(MAX_INITIAL_MEMBERS), ..layout };
+        std::fs::write(dir.path(INITIAL_MEMBERS_FILE), format!("{}\n", layout.initial_members))?;
         Ok(layout)
     }
 
     /// Reads the layout from the directory. An empty directory yields three nodes.
-    pub(super) fn known(folder: &Folder, offset: u16) -> Result<Self, Failure> {
-        let nodes = (1..).take_while(|number| folder.path(&node_name(*number)).exists()).last();
-        let path = folder.path(FOUNDERS);
-        let founders = match std::fs::read_to_string(&path) {
-            Ok(text) => {
-                text.trim().parse().ok().filter(|founders| (1..=MOST_FOUNDERS).contains(founders)).ok_or_else(|| {
+    pub(super) fn load(dir: &ClusterDir, offset: u16) -> Result<Self, Failure> {
+        let nodes = (1..).take_while(|number| dir.path(&node_name(*number)).exists()).last();
+        let path = dir.path(INITIAL_MEMBERS_FILE);
+        let initial_members = match std::fs::read_to_string(&path) {
+            Ok(text) => text
+                .trim()
+                .parse()
+                .ok()
+                .filter(|initial_members| (1..=MAX_INITIAL_MEMBERS).contains(initial_members))
+                .ok_or_else(|| {
                     Failure::new(
                         Exit::Error,
                         format!("{} does not contain a valid number of initial members", path.display()),
                     )
-                })?
-            }
+                })?,
             // Clusters of earlier releases lack this file and have three initial members.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => MOST_FOUNDERS,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => MAX_INITIAL_MEMBERS,
             Err(error) => return Err(error.into()),
         };
-        Ok(Self { nodes: nodes.unwrap_or(founders), founders, offset })
+        Ok(Self { nodes: nodes.unwrap_or(initial_members), initial_members, offset })
     }
 
     /// Adds `count` nodes to the layout and returns them.
     pub(super) fn grow(&mut self, count: u16, is_secure: bool) -> Result<Vec<Member>, Failure> {
         let (before, after) = (self.nodes, self.nodes.saturating_add(count));
-        if after > MOST_NODES {
-            let text = format!("the cluster has {before} nodes, and a local cluster has at most {MOST_NODES}");
+        if after > MAX_NODES {
+            let text = format!("the cluster has {before} nodes, and a local cluster has at most {MAX_NODES}");
             return Err(Failure::new(Exit::Usage, text));
         }
         self.nodes = after;
@@ -135,7 +138,7 @@ impl Layout {
             ("node.zone", zone.into()),
             ("peer.listen", self.peer(number).into()),
             ("http.listen", format!("127.0.0.1:{port}").into()),
-            ("cluster.seeds", self.peers(self.founders)),
+            ("cluster.seeds", self.peers(self.initial_members)),
         ];
         if std::env::var_os("SCATTER_NODE__MEMORY_BYTES").is_none() {
             // By default each node would size its memory use for the whole host.
@@ -145,8 +148,8 @@ impl Layout {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             settings.push(("node.cpu_millicores", cpu_millicores(cores, self.nodes).to_string().into()));
         }
-        if number <= self.founders {
-            settings.push(("cluster.founders", self.peers(self.founders)));
+        if number <= self.initial_members {
+            settings.push(("cluster.founders", self.peers(self.initial_members)));
         }
         Member {
             name: node_name(number),
@@ -172,15 +175,14 @@ impl Member {
     }
 
     /// Returns the command that starts this program.
-    pub(super) fn command(&self, folder: &Folder) -> Result<Command, Failure> {
+    pub(super) fn command(&self, dir: &ClusterDir) -> Result<Command, Failure> {
         let mut command = Command::new(find(self.program)?);
         if self.peer.is_some() {
             let mut data = OsString::from("node.data_dir=");
-            data.push(folder.path(&self.name));
+            data.push(dir.path(&self.name));
             command.arg("--set").arg(data);
         }
-        let secure =
-            self.is_secure.then(|| super::secure::settings(folder, self.program.trim_start_matches("scatter-")));
+        let secure = self.is_secure.then(|| super::secure::settings(dir, self.program.trim_start_matches("scatter-")));
         for (key, value) in self.settings.iter().chain(secure.iter().flatten()) {
             let mut setting = OsString::from(format!("{key}="));
             setting.push(value);
@@ -194,8 +196,8 @@ impl Member {
 fn find(program: &str) -> Result<PathBuf, Failure> {
     let own = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.to_owned()));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut folders = own.iter().cloned().chain(std::env::split_paths(&path));
-    folders.find_map(|folder| Some(folder.join(program)).filter(|path| path.is_file())).ok_or_else(|| {
+    let mut dirs = own.iter().cloned().chain(std::env::split_paths(&path));
+    dirs.find_map(|dir| Some(dir.join(program)).filter(|path| path.is_file())).ok_or_else(|| {
         let beside = own.as_ref().map(|own| own.display().to_string()).unwrap_or_default();
         let text = format!("{program} is neither in {beside} nor on PATH: install it, or use `make run` in a checkout");
         Failure::new(Exit::Error, text)
@@ -208,7 +210,7 @@ mod tests {
 
     #[test]
     fn three_added_nodes_get_the_same_bounded_cpu_share_as_the_first_three() {
-        assert_eq!([3, 6, 7, 99].map(|nodes| cpu_millicores(2, nodes)), [125, 125, 107, LEAST_MILLICORES]);
-        assert_eq!(cpu_millicores(64, 3), MOST_MILLICORES);
+        assert_eq!([3, 6, 7, 99].map(|nodes| cpu_millicores(2, nodes)), [125, 125, 107, MIN_MILLICORES]);
+        assert_eq!(cpu_millicores(64, 3), MAX_MILLICORES);
     }
 }

@@ -1,6 +1,6 @@
 //! Starts, probes and signals the processes of a local cluster.
 
-use super::folder::Folder;
+use super::cluster_dir::ClusterDir;
 use super::layout::Member;
 use crate::error::{Exit, Failure};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -10,43 +10,43 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// The timeout and the maximum response size of a readiness probe.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-const ANSWER_BYTES: u64 = 4096;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_PROBE_BYTES: u64 = 4096;
 
 /// The index of the thread count in `/proc/PID/stat`, counted from the field after the command name.
 const THREADS_FIELD: usize = 17;
 
 /// The common prefix of the names of Scatter's server binaries.
-const PROGRAMS: &str = "scatter-";
+const PROGRAM_PREFIX: &str = "scatter-";
 
 /// A child process.
-pub(super) struct Running {
+pub(super) struct ChildProcess {
     pub(super) name: String,
     child: Child,
 }
 
-impl Running {
-    pub(super) fn start(folder: &Folder, member: &Member) -> Result<Self, Failure> {
-        let log = folder.new_log(&member.name)?;
-        let mut command = member.command(folder)?;
+impl ChildProcess {
+    pub(super) fn start(dir: &ClusterDir, member: &Member) -> Result<Self, Failure> {
+        let log = dir.new_log(&member.name)?;
+        let mut command = member.command(dir)?;
         // Use a separate process group, so that Ctrl-C reaches only `scatterctl`, which then stops its children.
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let started = command.spawn();
         let child =
             started.map_err(|error| Failure::new(Exit::Error, format!("{} failed to start: {error}", member.name)))?;
-        folder.write_pid(&member.name, child.id())?;
+        dir.write_pid(&member.name, child.id())?;
         Ok(Self { name: member.name.clone(), child })
     }
 
     /// Returns the name and exit status of the process if it has exited.
-    pub(super) fn ended(&mut self) -> Option<(String, String)> {
+    pub(super) fn exit_status(&mut self) -> Option<(String, String)> {
         // `try_wait` fails only for a process that is not a child of this process.
         let status = self.child.try_wait().ok().flatten()?;
-        Some((self.name.clone(), in_words(status)))
+        Some((self.name.clone(), describe(status)))
     }
 }
 
-fn in_words(status: ExitStatus) -> String {
+fn describe(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("with exit code {code}"),
         (None, Some(signal)) => format!("on signal {signal}"),
@@ -56,33 +56,33 @@ fn in_words(status: ExitStatus) -> String {
 
 /// Returns the PID of the named process if it is running, even if it was restarted manually. Zombies and PIDs reused by
 /// other programs do not count.
-pub(super) fn living(folder: &Folder, name: &str) -> Option<u32> {
-    let pid = folder.pid(name)?;
+pub(super) fn running_pid(dir: &ClusterDir, name: &str) -> Option<u32> {
+    let pid = dir.pid(name)?;
     // Use `stat`, not `exe`: an exiting process loses its `exe` link but holds its files until its last thread exits.
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (program, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
     let threads: u32 = rest.split(' ').nth(THREADS_FIELD)?.parse().ok()?;
     let ended = rest.starts_with(['Z', 'X']) && threads <= 1;
-    (program.starts_with(PROGRAMS) && !ended).then_some(pid)
+    (program.starts_with(PROGRAM_PREFIX) && !ended).then_some(pid)
 }
 
 /// Sends a signal to the named process if it is running.
-pub(super) fn terminate(folder: &Folder, name: &str, signal: libc::c_int) {
-    let Some(pid) = living(folder, name).and_then(|pid| libc::pid_t::try_from(pid).ok()) else { return };
+pub(super) fn terminate(dir: &ClusterDir, name: &str, signal: libc::c_int) {
+    let Some(pid) = running_pid(dir, name).and_then(|pid| libc::pid_t::try_from(pid).ok()) else { return };
     // SAFETY: `kill` takes only integers. The call fails harmlessly if the process has just exited.
     unsafe { libc::kill(pid, signal) };
 }
 
 /// Probes `/readyz`. The error contains the reason why the program is not ready.
 pub(super) async fn is_ready(port: u16) -> Result<(), String> {
-    let asked = async {
+    let probe = async {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
         let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES).read_to_end(&mut answer).await?;
+        stream.take(MAX_PROBE_BYTES).read_to_end(&mut answer).await?;
         std::io::Result::Ok(String::from_utf8_lossy(&answer).into_owned())
     };
-    match tokio::time::timeout(ANSWER_LIMIT, asked).await {
+    match tokio::time::timeout(PROBE_TIMEOUT, probe).await {
         Ok(Ok(answer)) if answer.starts_with("HTTP/1.1 200") => Ok(()),
         Ok(Ok(answer)) => Err(answer.lines().last().unwrap_or_default().to_owned()),
         Ok(Err(error)) => Err(error.to_string()),

@@ -1,6 +1,6 @@
 //! The certificates and tokens of a local cluster.
 
-use super::folder::Folder;
+use super::cluster_dir::ClusterDir;
 use crate::error::Failure;
 use scatter_auth::{starter, token};
 use scatter_tls::issue::{self, Authority};
@@ -9,26 +9,26 @@ use std::path::PathBuf;
 
 const CLUSTER: &str = "scatter";
 
-pub(super) fn folder(folder: &Folder) -> PathBuf {
-    folder.path("security")
+pub(super) fn security_dir(dir: &ClusterDir) -> PathBuf {
+    dir.path("security")
 }
 
 /// Creates the certificates and tokens, unless they exist from an earlier run.
-pub(super) fn prepare(data: &Folder) -> Result<(), Failure> {
-    let folder = folder(data);
-    if !folder.join(issue::AUTHORITY).exists() {
+pub(super) fn prepare(data: &ClusterDir) -> Result<(), Failure> {
+    let dir = security_dir(data);
+    if !dir.join(issue::AUTHORITY).exists() {
         let cluster = std::env::var("SCATTER_CLUSTER__NAME").unwrap_or_else(|_| CLUSTER.to_owned());
-        Authority::create(&folder, &cluster)?.sign_programs(&cluster, &issue::LOCAL_HOSTS.map(str::to_owned))?;
+        Authority::create(&dir, &cluster)?.sign_programs(&cluster, &issue::LOCAL_HOSTS.map(str::to_owned))?;
     }
-    if !folder.join(starter::FILE).exists() {
-        starter::create(&folder, token::DAYS)?;
+    if !dir.join(starter::FILE).exists() {
+        starter::create(&dir, token::DAYS)?;
     }
     Ok(())
 }
 
 /// Returns the settings that enable TLS and authentication for `node`, `gateway` or `admin`.
-pub(super) fn settings(data: &Folder, program: &str) -> Vec<(&'static str, OsString)> {
-    let file = |name: &str| folder(data).join(name).into_os_string();
+pub(super) fn settings(data: &ClusterDir, program: &str) -> Vec<(&'static str, OsString)> {
+    let file = |name: &str| security_dir(data).join(name).into_os_string();
     vec![
         ("tls.peers", "require".into()),
         ("tls.http", "require".into()),

@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_advice_on_every_problem_in_the_documents() {
+    fn every_documented_problem_has_advice() {
         let top = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/how-to/operate.md");
         let document = std::fs::read_to_string(top).expect("the document");
         let rows = document.lines().skip_while(|line| !line.starts_with("| kind of problem |")).skip(2);

@@ -1,6 +1,6 @@
 //! `scatterctl delete --prefix`.
 
-use super::{Pacer, Pages, Row, WRITES_AT_ONCE, counted, damaged, of_many, printable, progress};
+use super::{MAX_CONCURRENT_WRITES, Pacer, Pages, Row, bulk_exit_code, invalid_row, key_count, printable, progress};
 use crate::error::{Exit, Failure};
 use crate::output::{self, Output, confirm};
 use crate::remote::Remote;
@@ -12,7 +12,12 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
 /// Counts the keys with the prefix, asks for confirmation, and then scans again and deletes the keys found.
-pub(crate) async fn delete_all(remote: &Remote, output: &Output, prefix: &OsStr, is_sure: bool) -> Result<(), Failure> {
+pub(crate) async fn delete_all(
+    remote: &Remote,
+    output: &Output,
+    prefix: &OsStr,
+    is_confirmed: bool,
+) -> Result<(), Failure> {
     if prefix.is_empty() {
         // An empty prefix most likely comes from an unset shell variable.
         return Err(Failure::new(Exit::Usage, "--prefix is empty, which would match every key"));
@@ -25,33 +30,34 @@ pub(crate) async fn delete_all(remote: &Remote, output: &Output, prefix: &OsStr,
     }
     let (keys, shown) = (bar.position(), printable(prefix.as_bytes()));
     drop(bar);
-    let plan = format!("This would delete {} with the prefix `{shown}`.", counted(keys));
-    match (keys, is_sure) {
+    let plan = format!("This would delete {} with the prefix `{shown}`.", key_count(keys));
+    match (keys, is_confirmed) {
         (0, _) => {}
-        (_, true) => output::talk(&format!("deleting {}", counted(keys))),
+        (_, true) => output::print_stderr(&format!("deleting {}", key_count(keys))),
         (_, false) => confirm(&plan)?,
     }
     let mut deleted = 0;
     if keys > 0 {
         let ended = delete_listed(pacer, listing(), keys, &mut deleted).await;
-        let rest = |text| format!("{text}; {} deleted so far; rerun the command to delete the rest", counted(deleted));
-        ended.map_err(|failure| Failure::new(of_many(failure.exit), rest(failure.text)))?;
+        let rest =
+            |text| format!("{text}; {} deleted so far; rerun the command to delete the rest", key_count(deleted));
+        ended.map_err(|failure| Failure::new(bulk_exit_code(failure.exit), rest(failure.text)))?;
     }
-    output.done(&json!({ "prefix": shown, "deleted": deleted }), &format!("deleted {}", counted(deleted)))
+    output.done(&json!({ "prefix": shown, "deleted": deleted }), &format!("deleted {}", key_count(deleted)))
 }
 
 async fn delete_listed(pacer: &Pacer<'_>, mut pages: Pages<'_>, keys: u64, deleted: &mut u64) -> Result<(), Failure> {
     let bar = progress("deleting", Some(keys));
     let delete = async |row: Row| {
-        let key = row.key().map_err(damaged)?;
-        match pacer.send(|| pacer.remote.data_of(Method::DELETE, &key), Effect::Writes).await {
+        let key = row.key().map_err(invalid_row)?;
+        match pacer.send(|| pacer.remote.data_of(Method::DELETE, &key), Effect::Write).await {
             Ok(_) => Ok(1),
             Err(failure) if failure.exit == Exit::NotFound => Ok(0),
             Err(failure) => Err(failure),
         }
     };
     while let Some(rows) = pages.next(u64::MAX).await? {
-        let mut deletes = futures::stream::iter(rows).map(&delete).buffer_unordered(WRITES_AT_ONCE);
+        let mut deletes = futures::stream::iter(rows).map(&delete).buffer_unordered(MAX_CONCURRENT_WRITES);
         while let Some(gone) = deletes.try_next().await? {
             *deleted += gone;
             bar.inc(1);

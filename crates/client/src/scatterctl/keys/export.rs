@@ -1,8 +1,8 @@
 //! `scatterctl export`. Each page is consistent, but the export as a whole is not a snapshot.
 
-use super::bookmark::{Bookmark, beside, failed};
+use super::checkpoint::{Checkpoint, io_error, with_suffix};
 use super::export_file::{self, PartialFile};
-use super::{Pacer, Pages, counted, framing, printable, progress};
+use super::{Pacer, Pages, framing, key_count, printable, progress};
 use crate::arguments::Export;
 use crate::error::Failure;
 use crate::output::{self, Output};
@@ -19,14 +19,14 @@ pub(crate) async fn export(remote: &Remote, output: &Output, export: Export) -> 
     if let Some(file) = export.file.as_deref().filter(|file| *file != Path::new("-")) {
         let work = format!("export {}", printable(export.prefix.unwrap_or_default().as_bytes()));
         let keys = into_file(pages, file, work, export.resume).await?;
-        let words = format!("exported {} into {}", counted(keys), file.display());
-        return output.done(&json!({ "file": file.to_string_lossy(), "exported": keys }), &words);
+        let message = format!("exported {} into {}", key_count(keys), file.display());
+        return output.done(&json!({ "file": file.to_string_lossy(), "exported": keys }), &message);
     }
     let Some(keys) = to_standard_output(pages, output).await? else { return Ok(()) };
     // The user may have passed a file name as the prefix, because `import` takes a file in that position.
     let mistaken = export.prefix.filter(|_| keys == 0).map(|prefix| printable(prefix.as_bytes()));
     let hint = mistaken.map(|prefix| format!(": no key starts with `{prefix}`; use --file to name an output file"));
-    output::talk(&format!("exported {}{}", counted(keys), hint.unwrap_or_default()));
+    output::print_stderr(&format!("exported {}{}", key_count(keys), hint.unwrap_or_default()));
     Ok(())
 }
 
@@ -35,56 +35,56 @@ async fn to_standard_output(mut pages: Pages<'_>, output: &Output) -> Result<Opt
     let is_terminal = std::io::stdout().is_terminal();
     // On a terminal, the progress bar would overwrite the unfinished last line of the output.
     let bar = if is_terminal { ProgressBar::hidden() } else { progress("exporting", None) };
-    let break_off = |_: &Failure| match (is_terminal, bar.position()) {
+    let mark_incomplete = |_: &Failure| match (is_terminal, bar.position()) {
         // Write invalid JSON, because empty output would look like a complete export of no keys.
         (false, 0) => drop(output.raw(framing::LINE_START)),
         (true, 1..) => drop(output.raw(b"\n")),
         _ => {}
     };
-    while let Some(rows) = pages.next(u64::MAX).await.inspect_err(break_off)? {
+    while let Some(rows) = pages.next(u64::MAX).await.inspect_err(mark_incomplete)? {
         let lines = framing::encode(&rows, bar.position());
-        if !bar.suspend(|| output.offer(&lines))? {
+        if !bar.suspend(|| output.write_if_open(&lines))? {
             return Ok(None);
         }
         bar.inc(rows.len() as u64);
     }
     let keys = bar.position();
     drop(bar);
-    Ok(output.offer(&framing::ending(keys))?.then_some(keys))
+    Ok(output.write_if_open(&framing::ending(keys))?.then_some(keys))
 }
 
 /// Writes `FILE.partial` with a checkpoint after each page, and renames it at the end. Returns the number of keys.
 async fn into_file(mut pages: Pages<'_>, file: &Path, work: String, resumes: bool) -> Result<u64, Failure> {
     let target = export_file::resolve(file)?;
-    let marked = beside(&target, ".partial.resume");
-    let fresh = Bookmark { cursor: Some(String::new()), work, ..Bookmark::default() };
-    let mut bookmark = if resumes { Bookmark::read(&marked, &fresh.work)? } else { fresh };
-    bookmark.has_marks |= bookmark.keys == 0;
+    let checkpoint_path = with_suffix(&target, ".partial.resume");
+    let fresh = Checkpoint { cursor: Some(String::new()), work, ..Checkpoint::default() };
+    let mut checkpoint = if resumes { Checkpoint::read(&checkpoint_path, &fresh.work)? } else { fresh };
+    checkpoint.has_marks |= checkpoint.keys == 0;
     let mut out = PartialFile::open(&target, resumes)?;
-    bookmark.write(&marked).map_err(failed("write", &marked))?;
+    checkpoint.write(&checkpoint_path).map_err(io_error("write", &checkpoint_path))?;
     // For compatibility with earlier releases, the checkpoint's offset includes the unwritten end of the last line.
-    let unwritten = framing::LINE_END.len() as u64;
-    let mut length = bookmark.offset.saturating_sub(unwritten);
+    let stdout_error = framing::LINE_END.len() as u64;
+    let mut length = checkpoint.offset.saturating_sub(stdout_error);
     out.truncate(length)?;
-    pages.cursor.clone_from(&bookmark.cursor);
-    let bar = progress("exporting", None).with_position(bookmark.keys);
+    pages.cursor.clone_from(&checkpoint.cursor);
+    let bar = progress("exporting", None).with_position(checkpoint.keys);
     let mut copy = async || {
         while let Some(rows) = pages.next(u64::MAX).await? {
             if !rows.is_empty() {
-                let lines = framing::encode(&rows, bookmark.keys);
+                let lines = framing::encode(&rows, checkpoint.keys);
                 out.append(&lines)?;
                 length += lines.len() as u64;
-                bookmark.offset = length + unwritten;
-                bookmark.keys += rows.len() as u64;
+                checkpoint.offset = length + stdout_error;
+                checkpoint.keys += rows.len() as u64;
             }
-            bookmark.cursor.clone_from(&pages.cursor);
-            bookmark.write(&marked).map_err(failed("write", &marked))?;
-            bar.set_position(bookmark.keys);
+            checkpoint.cursor.clone_from(&pages.cursor);
+            checkpoint.write(&checkpoint_path).map_err(io_error("write", &checkpoint_path))?;
+            bar.set_position(checkpoint.keys);
         }
-        out.append(&if bookmark.has_marks { framing::ending(bookmark.keys) } else { framing::LINE_END.to_vec() })
+        out.append(&if checkpoint.has_marks { framing::ending(checkpoint.keys) } else { framing::LINE_END.to_vec() })
     };
     copy().await.map_err(|Failure { exit, text }| Failure::new(exit, format!("{text}; continue with --resume")))?;
     out.publish(&target)?;
-    std::fs::remove_file(&marked).map_err(failed("remove", &marked))?;
-    Ok(bookmark.keys)
+    std::fs::remove_file(&checkpoint_path).map_err(io_error("remove", &checkpoint_path))?;
+    Ok(checkpoint.keys)
 }

@@ -1,6 +1,6 @@
 //! The output file of an export. Only its owner can read it, and it gets its final name only when complete.
 
-use super::bookmark::{PRIVATE, beside, create_private, failed};
+use super::checkpoint::{PRIVATE, create_private, io_error, with_suffix};
 use crate::error::{Exit, Failure};
 use std::fs::{File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
@@ -16,10 +16,10 @@ pub(super) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
             return Err(Failure::new(Exit::Usage, text));
         }
         // These errors include symlink loops and links that the kernel refuses to follow.
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("write", path)(error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(io_error("write", path)(error)),
         Ok(_) | Err(_) => {}
     }
-    scatter_tls::follow_links(path).map_err(failed("write", path))
+    scatter_tls::follow_links(path).map_err(io_error("write", path))
 }
 
 /// `FILE.partial`, locked against other exports.
@@ -30,7 +30,7 @@ pub(super) struct PartialFile {
 
 impl PartialFile {
     pub(super) fn open(target: &Path, resumes: bool) -> Result<Self, Failure> {
-        let path = beside(target, ".partial");
+        let path = with_suffix(target, ".partial");
         let open = || {
             let existing = File::options().append(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&path);
             if resumes {
@@ -42,22 +42,22 @@ impl PartialFile {
             let _leftover = existing.ok().map(|file| lock(file, &path)).transpose()?;
             lock(create_private(&path)?, &path)
         };
-        let file = open().map_err(failed("write", &path))?;
+        let file = open().map_err(io_error("write", &path))?;
         Ok(Self { file, path })
     }
 
     /// Discards the bytes that were written after the last checkpoint.
     pub(super) fn truncate(&self, length: u64) -> Result<(), Failure> {
-        if self.file.metadata().map_err(failed("read", &self.path))?.len() < length {
+        if self.file.metadata().map_err(io_error("read", &self.path))?.len() < length {
             let text =
                 format!("cannot resume: {} is shorter than it was; start again without --resume", self.path.display());
             return Err(Failure::new(Exit::Error, text));
         }
-        self.file.set_len(length).map_err(failed("write", &self.path))
+        self.file.set_len(length).map_err(io_error("write", &self.path))
     }
 
     pub(super) fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.file.write_all(bytes).and_then(|()| self.file.sync_data()).map_err(failed("write", &self.path))
+        self.file.write_all(bytes).and_then(|()| self.file.sync_data()).map_err(io_error("write", &self.path))
     }
 
     /// Renames the file. If it replaces a file of the same user, that file's group keeps its access.
@@ -69,7 +69,7 @@ impl PartialFile {
             // On failure the file stays private.
             let _ = self.file.set_permissions(Permissions::from_mode(old.mode() & 0o660));
         }
-        std::fs::rename(&self.path, target).map_err(failed("write", target))
+        std::fs::rename(&self.path, target).map_err(io_error("write", target))
     }
 }
 

@@ -1,8 +1,8 @@
 //! `scatterctl import`: sends one put per line. Puts run concurrently, but puts to the same key keep their order.
 
-use super::bookmark::{Bookmark, beside, failed};
+use super::checkpoint::{Checkpoint, io_error, with_suffix};
 use super::lines::{Lines, Put};
-use super::{Pacer, WRITES_AT_ONCE, counted, of_many, printable, progress};
+use super::{MAX_CONCURRENT_WRITES, Pacer, bulk_exit_code, key_count, printable, progress};
 use crate::arguments::Import;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Output};
@@ -23,80 +23,92 @@ use std::time::{Duration, Instant};
 const BATCH_KEYS: usize = 2_048;
 const BATCH_BYTES: u64 = 32 << 20;
 /// The interval between checkpoints within a slow batch.
-const MARK_EVERY: Duration = Duration::from_secs(1);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn import(remote: &Remote, output: &Output, import: Import) -> Result<(), Failure> {
     let (pacer, allows_incomplete) = (&Pacer::new(remote), import.allow_incomplete);
-    let mut importing = Importing { pacer, creates: import.create, done: Bookmark::default(), marked: None };
+    let mut importer = Importer { pacer, creates: import.create, done: Checkpoint::default(), checkpoint_path: None };
     match import.file.as_deref().filter(|file| *file != Path::new("-")) {
-        Some(path) if path.metadata().map_err(failed("read", path))?.is_file() => {
-            importing.file(path, import.resume, allows_incomplete).await?
+        Some(path) if path.metadata().map_err(io_error("read", path))?.is_file() => {
+            importer.file(path, import.resume, allows_incomplete).await?
         }
         _ if import.resume => return Err(Failure::new(Exit::Usage, "--resume needs a regular file")),
-        Some(path) => importing.all(Lines::open(path, allows_incomplete)?, progress("importing", None)).await?,
+        Some(path) => importer.all(Lines::open(path, allows_incomplete)?, progress("importing", None)).await?,
         None => {
             if std::io::stdin().is_terminal() {
-                output::talk("reading JSON lines from the terminal; end with Ctrl-D");
+                output::print_stderr("reading JSON lines from the terminal; end with Ctrl-D");
             }
             let lines = Lines::new(Box::new(std::io::stdin().lock()), "standard input".to_owned(), allows_incomplete);
-            importing.all(lines, progress("importing", None)).await?;
+            importer.all(lines, progress("importing", None)).await?;
         }
     }
-    let Bookmark { keys, existing, .. } = importing.done;
+    let Checkpoint { keys, existing, .. } = importer.done;
     if keys == 0 {
-        output::talk("the input is empty: the export had no keys, or was cut off before its first byte");
+        output::print_stderr("the input is empty: the export had no keys, or was cut off before its first byte");
     }
     let kept = if import.create { format!("; {existing} already existed and were skipped") } else { String::new() };
-    let words = format!("imported {}{kept}", counted(keys - existing));
-    output.done(&json!({ "imported": keys - existing, "existing": existing }), &words)
+    let message = format!("imported {}{kept}", key_count(keys - existing));
+    output.done(&json!({ "imported": keys - existing, "existing": existing }), &message)
 }
 
-struct Importing<'a> {
+struct Importer<'a> {
     pacer: &'a Pacer<'a>,
     creates: bool,
-    done: Bookmark,
+    done: Checkpoint,
     /// The path of the checkpoint, or `None` if the import cannot be resumed.
-    marked: Option<PathBuf>,
+    checkpoint_path: Option<PathBuf>,
 }
 
-impl Importing<'_> {
+impl Importer<'_> {
     /// Validates every line of a file, and then imports the file with checkpoints.
     async fn file(&mut self, path: &Path, resumes: bool, allows_incomplete: bool) -> Result<(), Failure> {
-        let (found, marked) = (path.metadata().map_err(failed("read", path))?, beside(path, ".resume"));
+        let (found, checkpoint_path) = (path.metadata().map_err(io_error("read", path))?, with_suffix(path, ".resume"));
         let work = format!("import {} {}.{} {}", found.len(), found.mtime(), found.mtime_nsec(), self.creates);
-        self.done = if resumes { Bookmark::read(&marked, &work)? } else { Bookmark { work, ..Bookmark::default() } };
+        self.done = if resumes {
+            Checkpoint::read(&checkpoint_path, &work)?
+        } else {
+            Checkpoint { work, ..Checkpoint::default() }
+        };
         let (mut lines, bar) = (Lines::open(path, allows_incomplete)?, progress("checking", None));
         while lines
             .next()
-            .map_err(|wrong| Failure::new(wrong.exit, format!("{}; nothing was written", wrong.text)))?
+            .map_err(|failure| Failure::new(failure.exit, format!("{}; nothing was written", failure.text)))?
             .is_some()
         {
             bar.inc(1);
         }
         let keys = bar.position();
         drop(bar);
-        self.marked = Some(marked);
-        self.mark();
+        self.checkpoint_path = Some(checkpoint_path);
+        self.save_checkpoint();
         let mut lines = Lines::open(path, allows_incomplete)?;
         while lines.offset < self.done.offset && lines.next()?.is_some() {}
         self.all(lines, progress("importing", Some(keys)).with_position(self.done.keys)).await?;
-        self.marked.as_deref().map_or(Ok(()), |marked| std::fs::remove_file(marked).map_err(failed("remove", marked)))
+        self.checkpoint_path.as_deref().map_or(Ok(()), |checkpoint_path| {
+            std::fs::remove_file(checkpoint_path).map_err(io_error("remove", checkpoint_path))
+        })
     }
 
     /// Saves the checkpoint. On failure, such as in a read-only directory, the import continues without checkpoints.
-    fn mark(&mut self) {
-        if let Some(marked) = &self.marked
-            && let Err(error) = self.done.write(marked)
+    fn save_checkpoint(&mut self) {
+        if let Some(checkpoint_path) = &self.checkpoint_path
+            && let Err(error) = self.done.write(checkpoint_path)
         {
-            output::talk(&format!("cannot write {}: {error}; this import cannot be resumed", marked.display()));
-            self.marked = None;
+            output::print_stderr(&format!(
+                "cannot write {}: {error}; this import cannot be resumed",
+                checkpoint_path.display()
+            ));
+            self.checkpoint_path = None;
         }
     }
 
     async fn all(&mut self, lines: Lines, bar: ProgressBar) -> Result<(), Failure> {
         self.in_batches(lines, &bar).await.map_err(|Failure { exit, text }| {
-            let next = if self.marked.is_some() { "; continue with --resume and the same file" } else { "" };
-            Failure::new(of_many(exit), format!("{text}; processed the first {}{next}", counted(self.done.keys)))
+            let next = if self.checkpoint_path.is_some() { "; continue with --resume and the same file" } else { "" };
+            Failure::new(
+                bulk_exit_code(exit),
+                format!("{text}; processed the first {}{next}", key_count(self.done.keys)),
+            )
         })
     }
 
@@ -120,11 +132,12 @@ impl Importing<'_> {
     async fn write(&mut self, batch: Vec<Put>, bar: &ProgressBar) -> Result<(), Failure> {
         let (pacer, creates) = (self.pacer, self.creates);
         let send = async |(index, put)| (index, Self::put(pacer, put, creates).await);
-        let mut puts = futures::stream::iter(batch.iter().enumerate()).map(&send).buffer_unordered(WRITES_AT_ONCE);
+        let mut puts =
+            futures::stream::iter(batch.iter().enumerate()).map(&send).buffer_unordered(MAX_CONCURRENT_WRITES);
         // Writes finish in any order. The checkpoint advances only up to the first unfinished write.
-        let (mut existed, mut next, mut marked_at) = (vec![None; batch.len()], 0, Instant::now());
+        let (mut existed, mut next, mut saved_at) = (vec![None; batch.len()], 0, Instant::now());
         while let Some((index, result)) = puts.next().await {
-            existed[index] = Some(result.inspect_err(|_| self.mark())?);
+            existed[index] = Some(result.inspect_err(|_| self.save_checkpoint())?);
             bar.inc(1);
             while let Some(Some(existed)) = existed.get(next) {
                 self.done.keys += 1;
@@ -132,9 +145,9 @@ impl Importing<'_> {
                 self.done.offset = batch[next].end;
                 next += 1;
             }
-            if next == batch.len() || marked_at.elapsed() >= MARK_EVERY {
-                self.mark();
-                marked_at = Instant::now();
+            if next == batch.len() || saved_at.elapsed() >= CHECKPOINT_INTERVAL {
+                self.save_checkpoint();
+                saved_at = Instant::now();
             }
         }
         Ok(())
@@ -148,7 +161,7 @@ impl Importing<'_> {
             let request = if creates { request.header(IF_NONE_MATCH, "*") } else { request };
             request.header(CONTENT_TYPE, "application/octet-stream").body(put.value.clone())
         };
-        match pacer.send(request, Effect::Writes).await {
+        match pacer.send(request, Effect::Write).await {
             Ok(_) => Ok(false),
             Err(failure) if failure.exit == Exit::ConditionFailed => Ok(true),
             Err(Failure { exit, text }) => {

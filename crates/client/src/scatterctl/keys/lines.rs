@@ -1,9 +1,9 @@
 //! Reads and validates the JSON lines of an import.
 
-use super::bookmark::failed;
+use super::checkpoint::io_error;
 use super::framing::Marks;
-use super::{bytes_of, foreign};
-use crate::duration::LONGEST_TTL_MS;
+use super::{bytes_of, detect_format};
+use crate::duration::MAX_TTL_MS;
 use crate::error::{Exit, Failure};
 use bytes::Bytes;
 use scatter_client::Key;
@@ -14,7 +14,7 @@ use std::io::{BufRead, BufReader, Read as _};
 use std::path::Path;
 
 /// The maximum length of a line, which fits the largest allowed value with every byte escaped.
-const MOST_LINE_BYTES: u64 = 64 << 20;
+const MAX_LINE_BYTES: u64 = 64 << 20;
 
 /// The last line of a scan that was requested with `end_marker`.
 const END_OF_SCAN: &[u8] = br#"{"end":true}"#;
@@ -67,18 +67,18 @@ impl Lines {
     }
 
     pub(super) fn open(path: &Path, allows_incomplete: bool) -> Result<Self, Failure> {
-        let file = File::open(path).map_err(failed("read", path))?;
+        let file = File::open(path).map_err(io_error("read", path))?;
         Ok(Self::new(Box::new(BufReader::with_capacity(1 << 20, file)), path.display().to_string(), allows_incomplete))
     }
 
     pub(super) fn next(&mut self) -> Result<Option<Put>, Failure> {
         loop {
             let mut raw = Vec::new();
-            let read = (&mut self.input).take(MOST_LINE_BYTES).read_until(b'\n', &mut raw);
-            let read = read.map_err(failed("read", Path::new(&self.name)))? as u64;
+            let read = (&mut self.input).take(MAX_LINE_BYTES).read_until(b'\n', &mut raw);
+            let read = read.map_err(io_error("read", Path::new(&self.name)))? as u64;
             if read == 0 {
                 return if self.marks.is_truncated() && !self.allows_incomplete {
-                    Err(self.wrong(NO_LAST_LINE))
+                    Err(self.line_error(NO_LAST_LINE))
                 } else {
                     Ok(None)
                 };
@@ -86,7 +86,7 @@ impl Lines {
             (self.line, self.offset) = (self.line + 1, self.offset + read);
             let text = raw.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&raw).trim_ascii();
             if !text.is_empty() && text != END_OF_SCAN {
-                let put = if read == MOST_LINE_BYTES {
+                let put = if read == MAX_LINE_BYTES {
                     Err(format!("the line exceeds {read} bytes"))
                 } else {
                     self.parse(text)
@@ -99,15 +99,15 @@ impl Lines {
     /// Returns the error for an invalid line. The error names the input's format if recognised, and otherwise gives
     /// `why`.
     fn explain(&mut self, line: &[u8], why: &str) -> Failure {
-        let mut sample = line[..line.len().min(foreign::SAMPLE_BYTES)].to_vec();
+        let mut sample = line[..line.len().min(detect_format::SAMPLE_BYTES)].to_vec();
         if matches!(line, b"[" | b"{") {
             // The fields of indented JSON are on the next lines. A failed read only makes the message less exact.
-            let _ = (&mut self.input).take(foreign::SAMPLE_BYTES as u64).read_to_end(&mut sample);
+            let _ = (&mut self.input).take(detect_format::SAMPLE_BYTES as u64).read_to_end(&mut sample);
         }
-        self.wrong(&foreign::describe(&sample).unwrap_or_else(|| why.to_owned()))
+        self.line_error(&detect_format::describe(&sample).unwrap_or_else(|| why.to_owned()))
     }
 
-    fn wrong(&self, why: &str) -> Failure {
+    fn line_error(&self, why: &str) -> Failure {
         Failure::new(Exit::Error, format!("{}, line {}: {why}", self.name, self.line))
     }
 
@@ -117,7 +117,7 @@ impl Lines {
             Some(_) => "the line is not UTF-8; save the file as UTF-8, or put binary values in `value_base64`",
         })?;
         if !text.starts_with('{') {
-            return Err(foreign::EXPECTED.to_owned());
+            return Err(detect_format::EXPECTED.to_owned());
         }
         let row: Line = serde_json::from_str(text).map_err(|error| {
             if error.is_eof() { TORN_LINE.to_owned() } else { error.to_string().replace(" at line 1 ", " at ") }
@@ -125,8 +125,8 @@ impl Lines {
         self.marks.note(text);
         let key = Key::new(bytes_of("key", &row.key, &row.key_base64)?).map_err(|error| error.to_string())?;
         let value = bytes_of("value", &row.value, &row.value_base64)?;
-        if row.ttl_ms.is_some_and(|ttl_ms| !(1..=LONGEST_TTL_MS).contains(&ttl_ms)) {
-            return Err(format!("`ttl_ms` must be null or from 1 to {LONGEST_TTL_MS}"));
+        if row.ttl_ms.is_some_and(|ttl_ms| !(1..=MAX_TTL_MS).contains(&ttl_ms)) {
+            return Err(format!("`ttl_ms` must be null or from 1 to {MAX_TTL_MS}"));
         }
         Ok(Put { line: self.line, key, value: value.into(), ttl_ms: row.ttl_ms, end: self.offset })
     }

@@ -1,10 +1,10 @@
 //! Retries and adaptive concurrency for the requests of bulk commands.
 
-use super::WRITES_AT_ONCE;
-use crate::answer::{Answer, header};
+use super::MAX_CONCURRENT_WRITES;
 use crate::error::{Exit, Failure};
 use crate::output;
 use crate::remote::Remote;
+use crate::response::{HttpResponse, header};
 use crate::server::Effect;
 use reqwest::header::RETRY_AFTER;
 use reqwest::{RequestBuilder, StatusCode};
@@ -22,7 +22,7 @@ const DEFAULT_PAUSE: Duration = Duration::from_secs(1);
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(3600);
 /// The window grows by one request after this many have been served.
-const GROW_EVERY: u64 = 16;
+const GROWTH_INTERVAL: u64 = 16;
 
 /// Sends requests within a concurrency window. Each rejection shrinks the window by one, so that requests do not starve
 /// each other under a rate limit.
@@ -36,13 +36,17 @@ pub(super) struct Pacer<'a> {
 
 impl<'a> Pacer<'a> {
     pub(super) fn new(remote: &'a Remote) -> Self {
-        let (permits, window) = (Semaphore::new(WRITES_AT_ONCE), Cell::new(WRITES_AT_ONCE));
+        let (permits, window) = (Semaphore::new(MAX_CONCURRENT_WRITES), Cell::new(MAX_CONCURRENT_WRITES));
         Self { remote, permits, window, served: Cell::new(0), has_warned: Cell::new(false) }
     }
 
     /// Sends a request until it is served or its retries are used up. A write of unknown outcome is not retried,
     /// because that could undo another client's later write.
-    pub(super) async fn send(&self, request: impl Fn() -> RequestBuilder, effect: Effect) -> Result<Answer, Failure> {
+    pub(super) async fn send(
+        &self,
+        request: impl Fn() -> RequestBuilder,
+        effect: Effect,
+    ) -> Result<HttpResponse, Failure> {
         let (mut backoff, mut throttled) =
             (BACKOFF_MS.into_iter().map(Duration::from_millis), 0..MAX_THROTTLED_RETRIES);
         let mut permit = None;
@@ -53,7 +57,8 @@ impl<'a> Pacer<'a> {
             let response = self.remote.begin(request(), effect).await;
             let head = response.as_ref().ok();
             let is_throttled = head.is_some_and(|head| head.status() == StatusCode::TOO_MANY_REQUESTS);
-            let asked = head.and_then(|head| retry_after(header(head.headers(), &RETRY_AFTER)?, SystemTime::now()));
+            let server_delay =
+                head.and_then(|head| retry_after(header(head.headers(), &RETRY_AFTER)?, SystemTime::now()));
             let failure = match async { self.remote.finish(response?, effect).await }.await {
                 Err(failure) if is_throttled || failure.exit == Exit::Unavailable => failure,
                 result => {
@@ -62,16 +67,16 @@ impl<'a> Pacer<'a> {
                 }
             };
             let pause = if is_throttled {
-                throttled.next().map(|_| asked.unwrap_or(DEFAULT_PAUSE))
-            } else if effect == Effect::Reads && asked.is_none() && self.served.get() == 0 {
+                throttled.next().map(|_| server_delay.unwrap_or(DEFAULT_PAUSE))
+            } else if effect == Effect::Read && server_delay.is_none() && self.served.get() == 0 {
                 // Do not retry the first read, so that a wrong address is reported immediately.
                 None
             } else {
-                backoff.next().map(|pause| pause.max(asked.unwrap_or_default()))
+                backoff.next().map(|pause| pause.max(server_delay.unwrap_or_default()))
             };
             let Some(pause) = pause else { return Err(failure) };
-            if (is_throttled || asked.is_some()) && !self.has_warned.replace(true) {
-                output::talk(&format!("waiting to retry: {}", failure.text));
+            if (is_throttled || server_delay.is_some()) && !self.has_warned.replace(true) {
+                output::print_stderr(&format!("waiting to retry: {}", failure.text));
             }
             // The last permit is held through the pause, so that no other request is sent meanwhile.
             if let Some(permit) = permit.take_if(|_| self.window.get() > 1) {
@@ -84,7 +89,7 @@ impl<'a> Pacer<'a> {
 
     fn on_served(&self) {
         self.served.update(|served| served + 1);
-        if self.served.get().is_multiple_of(GROW_EVERY) && self.window.get() < WRITES_AT_ONCE {
+        if self.served.get().is_multiple_of(GROWTH_INTERVAL) && self.window.get() < MAX_CONCURRENT_WRITES {
             self.window.update(|window| window + 1);
             self.permits.add_permits(1);
         }

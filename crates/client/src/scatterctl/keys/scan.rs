@@ -1,13 +1,13 @@
 //! `scatterctl scan`.
 
-use super::{Pacer, Pages, Row, damaged, printable};
+use super::{Pacer, Pages, Row, invalid_row, printable};
 use crate::arguments::Scan;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Output};
 use crate::remote::Remote;
 
 /// The maximum number of characters of a value that a table shows.
-const VALUE_SHOWN: usize = 60;
+const MAX_VALUE_CHARS: usize = 60;
 
 /// The number of rows that are buffered to compute column widths before they are printed.
 const ROWS_ALIGNED: usize = 1_000;
@@ -19,15 +19,17 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
         pages.with("reverse", scan.reverse.then_some("true")).with("keys_only", scan.keys_only.then_some("true"));
     let mut pages = pages.with_all(scan.freshness.query());
     pages.cursor = Some(scan.cursor.unwrap_or_default());
-    let mut listing = Listing { output, keys_only: scan.keys_only, gathered: Vec::new(), has_begun: false };
+    let mut listing = Listing { output, keys_only: scan.keys_only, buffered: Vec::new(), has_begun: false };
     let mut left = if scan.all { u64::MAX } else { scan.limit };
     let mut failure = None;
     while left > 0 {
         match pages.next(left).await {
             Ok(Some(rows)) => {
                 left = left.saturating_sub(rows.len() as u64);
-                listing.gathered.extend(rows);
-                if listing.gathered.len() >= if output.is_json() { 1 } else { ROWS_ALIGNED } || listing.is_heavy() {
+                listing.buffered.extend(rows);
+                if listing.buffered.len() >= if output.is_json() { 1 } else { ROWS_ALIGNED }
+                    || listing.is_over_byte_limit()
+                {
                     // Stop if the reader has closed the pipe.
                     if !listing.write()? {
                         return Ok(());
@@ -52,7 +54,7 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
             Err(Failure::new(failure.exit, format!("{}; continue with --cursor {cursor}", failure.text)))
         }
         (None, Some(cursor)) if !output.is_json() => {
-            output::talk(&format!("there may be more keys: use --all, or --cursor {cursor} to continue"));
+            output::print_stderr(&format!("there may be more keys: use --all, or --cursor {cursor} to continue"));
             Ok(())
         }
         (failure, _) => failure.map_or(Ok(()), Err),
@@ -63,19 +65,19 @@ pub(crate) async fn scan(remote: &Remote, output: &Output, scan: Scan) -> Result
 struct Listing<'a> {
     output: &'a Output,
     keys_only: bool,
-    gathered: Vec<Row>,
+    buffered: Vec<Row>,
     has_begun: bool,
 }
 
 impl Listing<'_> {
     /// Returns true if the buffered values exceed 16 MiB.
-    fn is_heavy(&self) -> bool {
-        !self.keys_only && self.gathered.iter().filter_map(|row| row.bytes).sum::<u64>() > 16 << 20
+    fn is_over_byte_limit(&self) -> bool {
+        !self.keys_only && self.buffered.iter().filter_map(|row| row.bytes).sum::<u64>() > 16 << 20
     }
 
     /// Prints the buffered rows. Returns false if the reader has closed the pipe.
     fn write(&mut self) -> Result<bool, Failure> {
-        let (rows, mut text) = (std::mem::take(&mut self.gathered), Vec::new());
+        let (rows, mut text) = (std::mem::take(&mut self.buffered), Vec::new());
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         if self.output.is_json() {
             for (index, row) in rows.iter().enumerate() {
@@ -84,23 +86,23 @@ impl Listing<'_> {
             }
         } else if self.keys_only {
             for row in &rows {
-                text.extend(printable(&row.key().map_err(damaged)?).bytes().chain(*b"\n"));
+                text.extend(printable(&row.key().map_err(invalid_row)?).bytes().chain(*b"\n"));
             }
         } else {
-            let cells = rows.iter().map(cells).collect::<Result<Vec<_>, _>>().map_err(damaged)?;
+            let cells = rows.iter().map(cells).collect::<Result<Vec<_>, _>>().map_err(invalid_row)?;
             let table = output::table(&["key", "version", "modified", "ttl", "bytes", "value"], &cells);
             text.extend(table.split_inclusive('\n').skip(usize::from(!is_first)).flat_map(str::bytes));
         }
-        self.output.offer(&text)
+        self.output.write_if_open(&text)
     }
 
     fn end(mut self, cursor: Option<&str>) -> Result<(), Failure> {
-        if !self.gathered.is_empty() {
+        if !self.buffered.is_empty() {
             self.write()?;
         }
         if !self.output.is_json() {
             if !self.has_begun && cursor.is_none() {
-                output::talk("no keys");
+                output::print_stderr("no keys");
             }
             return Ok(());
         }
@@ -113,8 +115,8 @@ impl Listing<'_> {
 fn cells(row: &Row) -> Result<Vec<String>, String> {
     let value = row.value()?;
     // A UTF-8 character has at most four bytes.
-    let start = printable(&value[..value.len().min(4 * (VALUE_SHOWN + 1))]);
-    let mut shown: String = start.chars().take(VALUE_SHOWN).collect();
+    let start = printable(&value[..value.len().min(4 * (MAX_VALUE_CHARS + 1))]);
+    let mut shown: String = start.chars().take(MAX_VALUE_CHARS).collect();
     shown.extend((shown.len() < start.len()).then_some('…'));
     Ok(vec![
         printable(&row.key()?),

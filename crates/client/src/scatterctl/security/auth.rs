@@ -2,9 +2,9 @@
 
 use crate::admin_api::list;
 use crate::connections::Connections;
-use crate::credentials::{Logins, Proof, token_in};
+use crate::credentials::{Logins, ServerCredentials, parse_token};
 use crate::error::{Exit, Failure};
-use crate::output::{Output, cell, talk};
+use crate::output::{Output, cell, print_stderr};
 use crate::remote::Remote;
 use clap::{Subcommand, ValueEnum};
 use scatter_auth::{Need, Order, Policy, starter, token};
@@ -67,7 +67,10 @@ pub(crate) async fn auth(connections: &Connections, output: &Output, command: Au
     match command {
         AuthCommand::New { dir, days } => {
             starter::create(&dir, days)?;
-            talk(&format!("the tokens are in {0}/NAME.token, and for curl -H @FILE in {0}/NAME.header", dir.display()));
+            print_stderr(&format!(
+                "the tokens are in {0}/NAME.token, and for curl -H @FILE in {0}/NAME.header",
+                dir.display()
+            ));
             check(output, &dir.join(starter::FILE))
         }
         AuthCommand::Token { days } => {
@@ -75,7 +78,7 @@ pub(crate) async fn auth(connections: &Connections, output: &Output, command: Au
             if output.is_json() {
                 return output.json(&json!({ "token": token, "line": line }));
             }
-            talk(&format!("for the auth file, under [who.NAME]:\ntokens = [\"{line}\"]"));
+            print_stderr(&format!("for the auth file, under [who.NAME]:\ntokens = [\"{line}\"]"));
             output.line(&token)
         }
         AuthCommand::Check { file } => check(output, &file),
@@ -83,8 +86,8 @@ pub(crate) async fn auth(connections: &Connections, output: &Output, command: Au
             explain(output, &file, &caller, action, object.unwrap_or_default().as_bytes())
         }
         AuthCommand::Explain { .. } => {
-            let own = connections.gateway()?.own_rights().await?;
-            output.done(&own, &in_words(&own))
+            let user = connections.gateway()?.current_user().await?;
+            output.done(&user, &describe(&user))
         }
     }
 }
@@ -97,7 +100,7 @@ fn check(output: &Output, file: &Path) -> Result<(), Failure> {
             callers.iter().map(|(name, roles, days)| json!({ "name": name, "roles": roles, "tokens_until": days }));
         return output.json(&json!({ "sha256": policy.hash(), "callers": callers.collect::<Vec<_>>() }));
     }
-    talk(&format!("{} is valid; its sha256 is {}", file.display(), policy.hash()));
+    print_stderr(&format!("{} is valid; its sha256 is {}", file.display(), policy.hash()));
     let rows: Vec<_> =
         callers.into_iter().map(|(name, roles, days)| vec![name, roles.join(", "), days.join(", ")]).collect();
     output.table(&["USER", "ROLES", "TOKENS UNTIL"], &rows)
@@ -118,21 +121,21 @@ fn explain(output: &Output, file: &Path, caller: &str, action: Action, object: &
         Action::Order => Need::Order(Order::named(&String::from_utf8_lossy(object)).map_err(usage)?),
     };
     let missing = || Failure::new(Exit::NotFound, format!("{} has no [who.{caller}]", file.display()));
-    let words = Policy::read(None, file)?.explain(caller, need).ok_or_else(missing)?;
-    let words = words.map_err(|text| Failure::new(Exit::Refused, text))?;
-    output.done(&json!({ "allowed": true, "text": words }), &words)
+    let message = Policy::read(None, file)?.explain(caller, need).ok_or_else(missing)?;
+    let message = message.map_err(|text| Failure::new(Exit::Denied, text))?;
+    output.done(&json!({ "allowed": true, "text": message }), &message)
 }
 
-fn in_words(own: &Value) -> String {
-    if own["mode"] == "off" {
+fn describe(user: &Value) -> String {
+    if user["mode"] == "off" {
         return "all requests are allowed: `auth.mode` is off".to_owned();
     }
-    let roles: Vec<String> = list(own, "roles").iter().map(cell).collect();
-    let until = own["until"].as_str().map(|until| format!(", until {until}")).unwrap_or_default();
-    let (hash, since) = (cell(&own["file"]["sha256"]), cell(&own["file"]["since"]));
+    let roles: Vec<String> = list(user, "roles").iter().map(cell).collect();
+    let until = user["until"].as_str().map(|until| format!(", until {until}")).unwrap_or_default();
+    let (hash, since) = (cell(&user["file"]["sha256"]), cell(&user["file"]["since"]));
     format!(
         "you are {}, with the roles [{}]{until}; auth file {hash:.12}, in effect since {since}",
-        cell(&own["name"]),
+        cell(&user["name"]),
         roles.join(", ")
     )
 }
@@ -142,26 +145,26 @@ pub(crate) async fn login(connections: &Connections, output: &Output) -> Result<
     let given = connections.credentials.given()?;
     let token = given.token.map_or_else(ask_for_token, Ok)?;
     let authority = given.authority.map(std::path::absolute).transpose()?;
-    let proof = Proof { token: Some(token), authority, identity: None };
-    let (mut logins, mut taken, mut refusal) = (Logins::read()?, serde_json::Map::new(), None);
+    let server_credentials = ServerCredentials { token: Some(token), authority, identity: None };
+    let (mut logins, mut accepted, mut first_error) = (Logins::read()?, serde_json::Map::new(), None);
     for server in connections.named_servers() {
         let address = connections.address(server)?;
-        match Remote::new(server, address.clone(), &proof, None)?.own_rights().await {
-            Ok(own) => {
-                talk(&format!("{}: {}", address.shown, in_words(&own)));
-                logins.0.insert(address.shown.clone(), proof.clone());
-                taken.insert(address.shown, own);
+        match Remote::new(server, address.clone(), &server_credentials, None)?.current_user().await {
+            Ok(user) => {
+                print_stderr(&format!("{}: {}", address.shown, describe(&user)));
+                logins.0.insert(address.shown.clone(), server_credentials.clone());
+                accepted.insert(address.shown, user);
             }
-            Err(failure) => refusal = refusal.or(Some(failure)),
+            Err(failure) => first_error = first_error.or(Some(failure)),
         }
     }
-    match refusal {
-        Some(failure) if taken.is_empty() => return Err(failure),
-        Some(failure) => talk(&failure.text),
+    match first_error {
+        Some(failure) if accepted.is_empty() => return Err(failure),
+        Some(failure) => print_stderr(&failure.text),
         None => {}
     }
-    let words = format!("the token is saved in {}", logins.write()?.display());
-    output.done(&taken.into(), &words)
+    let message = format!("the token is saved in {}", logins.write()?.display());
+    output.done(&accepted.into(), &message)
 }
 
 /// Deletes all saved logins.
@@ -183,11 +186,11 @@ fn ask_for_token() -> Result<String, Failure> {
         is_terminal.then(|| unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, state) })
     };
     if set(&libc::termios { c_lflag: before.c_lflag & !libc::ECHO, ..before }).is_some() {
-        talk("paste the token, which is not shown, and press Enter");
+        print_stderr("paste the token, which is not shown, and press Enter");
     }
     let mut line = String::new();
     let read = std::io::stdin().read_line(&mut line);
     set(&before);
     read?;
-    token_in(line.as_bytes(), "standard input")
+    parse_token(line.as_bytes(), "standard input")
 }

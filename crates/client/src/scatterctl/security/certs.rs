@@ -1,7 +1,7 @@
 //! `scatterctl certs`: a certificate authority (CA) stored in a directory.
 
 use crate::error::{Exit, Failure};
-use crate::output::{Output, talk};
+use crate::output::{Output, print_stderr};
 use clap::{Args, Subcommand};
 use scatter_tls::issue::{self, Authority};
 use scatter_tls::{Program, Summary};
@@ -14,7 +14,7 @@ pub(crate) enum CertsCommand {
     /// Creates a root CA, an empty revocation list, and certificates for nodes, gateways and the admin server
     New {
         #[command(flatten)]
-        folder: Folder,
+        directory: CaDirectory,
         /// The cluster's name
         #[arg(long, default_value = "scatter")]
         cluster: String,
@@ -27,7 +27,7 @@ pub(crate) enum CertsCommand {
         /// node, gateway or admin; or a user's DNS name or URI, as in the auth file's `certificate` field
         name: String,
         #[command(flatten)]
-        folder: Folder,
+        directory: CaDirectory,
         /// Writes STEM.pem and STEM.key [default: the name]
         #[arg(long, value_name = "STEM")]
         out: Option<String>,
@@ -46,7 +46,7 @@ pub(crate) enum CertsCommand {
         /// PEM file of the certificate to revoke
         file: PathBuf,
         #[command(flatten)]
-        folder: Folder,
+        directory: CaDirectory,
     },
     /// Shows the certificates of PEM files
     Show {
@@ -57,7 +57,7 @@ pub(crate) enum CertsCommand {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Folder {
+pub(crate) struct CaDirectory {
     /// The CA's directory
     #[arg(long, value_name = "DIR", default_value = "security")]
     dir: PathBuf,
@@ -66,21 +66,21 @@ pub(crate) struct Folder {
 pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failure> {
     let with_local = |hosts: Vec<String>| [issue::LOCAL_HOSTS.map(str::to_owned).into(), hosts].concat();
     match command {
-        CertsCommand::New { folder: Folder { dir }, cluster, hosts } => {
+        CertsCommand::New { directory: CaDirectory { dir }, cluster, hosts } => {
             hosts
                 .iter()
                 .try_for_each(|host| issue::check_name(host))
                 .map_err(|text| Failure::new(Exit::Usage, text))?;
             Authority::create(&dir, &cluster)?.sign_programs(&cluster, &with_local(hosts))?;
-            talk(&format!(
+            print_stderr(&format!(
                 "do not give {} to any server: it is the CA's key",
                 dir.join(issue::AUTHORITY_KEY).display()
             ));
             let programs = Program::ALL.map(|program| dir.join(format!("{}.pem", program.label())));
             show(output, &[&[dir.join(issue::AUTHORITY)], &programs[..]].concat())
         }
-        CertsCommand::Sign { name, folder, out, cluster, hosts, days } => {
-            let (authority, keeps_hosts) = (Authority::open(&folder.dir)?, hosts.is_empty());
+        CertsCommand::Sign { name, directory, out, cluster, hosts, days } => {
+            let (authority, keeps_hosts) = (Authority::open(&directory.dir)?, hosts.is_empty());
             let names = match Program::ALL.into_iter().find(|program| program.label() == name) {
                 Some(program) => {
                     let unknown = || Failure::new(Exit::Usage, "the root CA names no cluster; pass --cluster");
@@ -90,15 +90,15 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
                 None => [vec![name.clone()], hosts].concat(),
             };
             let stem = out.unwrap_or_else(|| name.replace("://", "-").replace('/', "-"));
-            let path = folder.dir.join(format!("{stem}.pem"));
+            let path = directory.dir.join(format!("{stem}.pem"));
             let names = if path.exists() { replace(&path, names, keeps_hosts)? } else { names };
             show(output, &[authority.sign(&stem, &names, issue::validity(SystemTime::now(), days))?])
         }
-        CertsCommand::Revoke { file, folder } => {
-            let (count, list) = (Authority::open(&folder.dir)?.revoke(&file)?, folder.dir.join(issue::REVOKED));
-            let words =
+        CertsCommand::Revoke { file, directory } => {
+            let (count, list) = (Authority::open(&directory.dir)?.revoke(&file)?, directory.dir.join(issue::REVOKED));
+            let message =
                 format!("revoked {} ({count} in total); distribute {} to every server", file.display(), list.display());
-            output.done(&json!({ "revoked": count, "file": list }), &words)
+            output.done(&json!({ "revoked": count, "file": list }), &message)
         }
         CertsCommand::Show { files } => show(output, &files),
     }
@@ -113,7 +113,10 @@ fn replace(path: &Path, names: Vec<String>, keeps_hosts: bool) -> Result<Vec<Str
     }
     let copy = path.with_extension(format!("{:.8}.pem", hexadecimal(&old.serial)));
     std::fs::copy(path, &copy)?;
-    talk(&format!("the previous certificate remains valid; to revoke it: scatterctl certs revoke {}", copy.display()));
+    print_stderr(&format!(
+        "the previous certificate remains valid; to revoke it: scatterctl certs revoke {}",
+        copy.display()
+    ));
     Ok(if keeps_hosts && old.names.first() == names.first() { old.names } else { names })
 }
 

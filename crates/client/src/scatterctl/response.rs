@@ -14,17 +14,17 @@ use serde::Deserialize;
 const PROBLEM: &str = "application/problem+json";
 
 /// The prefix of every Scatter problem type.
-const TYPES: &str = "urn:scatter:problem:";
+const PROBLEM_TYPE_PREFIX: &str = "urn:scatter:problem:";
 
 /// The problem type, without the prefix, for an unknown route.
 const UNKNOWN_PATH: &str = "unknown-path";
 
 /// The prefix of the headers that every successful key request returns.
-const OWN_HEADERS: &str = "scatter-";
+const HEADER_PREFIX: &str = "scatter-";
 
 /// A fully received HTTP response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
@@ -42,8 +42,8 @@ pub(crate) struct Problem {
 }
 
 /// Returns true if the status and headers match a response from this kind of Scatter server.
-pub(crate) fn is_own(server: Server, status: StatusCode, headers: &HeaderMap) -> bool {
-    let known = headers.keys().any(|name| name.as_str().starts_with(OWN_HEADERS));
+pub(crate) fn is_from_scatter(server: Server, status: StatusCode, headers: &HeaderMap) -> bool {
+    let known = headers.keys().any(|name| name.as_str().starts_with(HEADER_PREFIX));
     match (server, status) {
         (Server::Gateway, StatusCode::OK | StatusCode::CREATED) => known && version(headers).is_some(),
         (Server::Gateway, StatusCode::NO_CONTENT) => known,
@@ -86,27 +86,27 @@ pub(crate) fn foreign_exit(status: StatusCode, effect: Effect) -> Exit {
             Exit::Unavailable
         }
         // The write may have been forwarded, and Scatter's response lost or replaced.
-        (_, Effect::Writes) => Exit::Unknown,
+        (_, Effect::Write) => Exit::Unknown,
         (
             StatusCode::TOO_MANY_REQUESTS
             | StatusCode::BAD_GATEWAY
             | StatusCode::SERVICE_UNAVAILABLE
             | StatusCode::GATEWAY_TIMEOUT,
-            Effect::Reads,
+            Effect::Read,
         ) => Exit::Unavailable,
-        (_, Effect::Reads) => Exit::Error,
+        (_, Effect::Read) => Exit::Error,
     }
 }
 
 impl Problem {
     /// Parses an error body. Returns `None` unless it is a Scatter problem document.
     pub(crate) fn read(body: &[u8]) -> Option<Self> {
-        serde_json::from_slice(body).ok().filter(|problem: &Self| problem.kind.starts_with(TYPES))
+        serde_json::from_slice(body).ok().filter(|problem: &Self| problem.kind.starts_with(PROBLEM_TYPE_PREFIX))
     }
 
     /// Returns true if the server lacks the route, which suggests that it is a different Scatter program.
     pub(crate) fn is_unknown_path(&self) -> bool {
-        self.kind.strip_prefix(TYPES) == Some(UNKNOWN_PATH)
+        self.kind.strip_prefix(PROBLEM_TYPE_PREFIX) == Some(UNKNOWN_PATH)
     }
 
     pub(crate) fn failure(&self, status: StatusCode, effect: Effect) -> Failure {
@@ -117,18 +117,18 @@ impl Problem {
         };
         let unknown = match self.outcome.as_deref() {
             Some(outcome) => outcome == "unknown",
-            None => effect == Effect::Writes && status.is_server_error(),
+            None => effect == Effect::Write && status.is_server_error(),
         };
         let exit = match status {
             StatusCode::BAD_REQUEST => Exit::Usage,
             _ if unknown => Exit::Unknown,
             StatusCode::UNAUTHORIZED => {
                 return Failure::new(
-                    Exit::Refused,
+                    Exit::Denied,
                     format!("{text}; provide a token with `scatterctl login` or --token-file"),
                 );
             }
-            StatusCode::FORBIDDEN => Exit::Refused,
+            StatusCode::FORBIDDEN => Exit::Denied,
             StatusCode::NOT_FOUND => Exit::NotFound,
             StatusCode::PRECONDITION_FAILED => Exit::ConditionFailed,
             StatusCode::CONFLICT => Exit::Conflict,
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_known_by_their_heads() {
+    fn recognises_scatter_responses_by_headers() {
         let (etag, group) = (("etag", "\"7\""), ("scatter-group", "1"));
         let (json, problem) = (("content-type", "application/json"), ("content-type", PROBLEM));
         for (server, status, pairs, expected) in [
@@ -182,12 +182,12 @@ mod tests {
             (Server::Admin, 500, &[json], false),
         ] {
             let status = StatusCode::from_u16(status).expect("a status");
-            assert_eq!(is_own(server, status, &headers(pairs)), expected, "{status} {pairs:?}");
+            assert_eq!(is_from_scatter(server, status, &headers(pairs)), expected, "{status} {pairs:?}");
         }
     }
 
     #[test]
-    fn strangers_are_described_by_what_they_say_of_themselves() {
+    fn describes_foreign_responses() {
         for (status, pairs, expected) in [
             (404, &[("content-type", "text/html; charset=utf-8"), ("server", "nginx")][..], "404 text/html from nginx"),
             (302, &[("location", "http://b/login"), ("content-type", "text/html")], "302 to http://b/login"),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_passes_nothing_on_leaves_the_outcome_of_a_write_known() {
+    fn foreign_response_makes_write_unknown_unless_not_forwarded() {
         for (status, write, read) in [
             (200, Exit::Unknown, Exit::Error),
             (302, Exit::Unknown, Exit::Error),
@@ -209,13 +209,13 @@ mod tests {
             (502, Exit::Unknown, Exit::Unavailable),
         ] {
             let status = StatusCode::from_u16(status).expect("a status");
-            let exits = (foreign_exit(status, Effect::Writes), foreign_exit(status, Effect::Reads));
+            let exits = (foreign_exit(status, Effect::Write), foreign_exit(status, Effect::Read));
             assert_eq!(exits, (write, read), "{status}");
         }
     }
 
     #[test]
-    fn refusals_have_their_exit_codes() {
+    fn maps_problems_to_exit_codes() {
         let problem = |outcome: Option<&str>| Problem {
             detail: "D".into(),
             outcome: outcome.map(str::to_owned),
@@ -223,23 +223,23 @@ mod tests {
         };
         let (plain, unknown, not_applied) = (problem(None), problem(Some("unknown")), problem(Some("not_applied")));
         for (status, problem, effect, expected) in [
-            (404, &plain, Effect::Reads, Exit::NotFound),
-            (412, &not_applied, Effect::Writes, Exit::ConditionFailed),
-            (504, &unknown, Effect::Writes, Exit::Unknown),
-            (504, &not_applied, Effect::Writes, Exit::Unavailable),
-            (503, &not_applied, Effect::Writes, Exit::Unavailable),
-            (503, &plain, Effect::Reads, Exit::Unavailable),
-            (500, &plain, Effect::Writes, Exit::Unknown),
-            (413, &not_applied, Effect::Writes, Exit::Error),
-            (409, &not_applied, Effect::Writes, Exit::Conflict),
-            (400, &plain, Effect::Reads, Exit::Usage),
+            (404, &plain, Effect::Read, Exit::NotFound),
+            (412, &not_applied, Effect::Write, Exit::ConditionFailed),
+            (504, &unknown, Effect::Write, Exit::Unknown),
+            (504, &not_applied, Effect::Write, Exit::Unavailable),
+            (503, &not_applied, Effect::Write, Exit::Unavailable),
+            (503, &plain, Effect::Read, Exit::Unavailable),
+            (500, &plain, Effect::Write, Exit::Unknown),
+            (413, &not_applied, Effect::Write, Exit::Error),
+            (409, &not_applied, Effect::Write, Exit::Conflict),
+            (400, &plain, Effect::Read, Exit::Usage),
         ] {
             let status = StatusCode::from_u16(status).expect("a status");
             let failure = problem.failure(status, effect);
             assert_eq!((failure.exit, failure.text.as_str()), (expected, "D"), "{status}");
         }
         let titled = Problem { title: "T".into(), ..Problem::default() };
-        assert_eq!(titled.failure(StatusCode::NOT_FOUND, Effect::Reads).text, "T");
+        assert_eq!(titled.failure(StatusCode::NOT_FOUND, Effect::Read).text, "T");
         assert!(Problem::read(br#"{"type":"urn:scatter:problem:key-not-found"}"#).is_some());
         assert!(Problem::read(br#"{"type":"about:blank","title":"Not Found"}"#).is_none());
         assert!(Problem::read(b"not json").is_none());

@@ -12,7 +12,7 @@ pub(super) const PRIVATE: u32 = 0o600;
 
 /// A checkpoint. The data file has been processed up to `offset`.
 #[derive(Serialize, Deserialize, Clone, Default, Debug)]
-pub(super) struct Bookmark {
+pub(super) struct Checkpoint {
     /// Identifies the job, so that a different job on the same file does not resume from this checkpoint.
     pub(super) work: String,
     pub(super) offset: u64,
@@ -28,7 +28,7 @@ pub(super) struct Bookmark {
 }
 
 /// Appends a suffix to a path.
-pub(super) fn beside(file: &Path, ending: &str) -> PathBuf {
+pub(super) fn with_suffix(file: &Path, ending: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(ending);
     name.into()
@@ -42,11 +42,11 @@ pub(super) fn create_private(path: &Path) -> io::Result<File> {
     }
 }
 
-pub(super) fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| Failure::new(Exit::Error, format!("cannot {doing} {}: {error}", path.display()))
+pub(super) fn io_error(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::new(Exit::Error, format!("cannot {action} {}: {error}", path.display()))
 }
 
-impl Bookmark {
+impl Checkpoint {
     /// Reads the checkpoint at `path`, and checks that it belongs to the job `work`.
     pub(super) fn read(path: &Path, work: &str) -> Result<Self, Failure> {
         let refused = |why: &str| {
@@ -54,15 +54,19 @@ impl Bookmark {
         };
         let text = match std::fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(refused("does not exist")),
-            text => text.map_err(failed("read", path))?,
+            text => text.map_err(io_error("read", path))?,
         };
-        let bookmark: Self = serde_json::from_slice(&text).map_err(|_| refused("is corrupt"))?;
-        if bookmark.work == work { Ok(bookmark) } else { Err(refused("belongs to a different file, prefix or option")) }
+        let checkpoint: Self = serde_json::from_slice(&text).map_err(|_| refused("is corrupt"))?;
+        if checkpoint.work == work {
+            Ok(checkpoint)
+        } else {
+            Err(refused("belongs to a different file, prefix or option"))
+        }
     }
 
     /// Atomically replaces the checkpoint at `path`.
     pub(super) fn write(&self, path: &Path) -> io::Result<()> {
-        let new = beside(path, ".new");
+        let new = with_suffix(path, ".new");
         create_private(&new)?.write_all(&serde_json::to_vec(self)?)?;
         std::fs::rename(new, path)
     }

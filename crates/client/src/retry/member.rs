@@ -3,12 +3,12 @@
 //! A read makes at most one such attempt. If the attempt fails, the read continues like any request to the leader. The
 //! failure says nothing about the leader, so it starts no search, costs no backoff and spends no retry budget.
 
-use super::{Drive, Target};
+use super::{RetryLoop, Target};
 use crate::work::Work;
 use scatter_core::group::Descriptor;
 use scatter_core::types::GroupId;
 
-impl<W: Work> Drive<'_, W> {
+impl<W: Work> RetryLoop<'_, W> {
     /// Sends the first attempt to the follower that the router chooses. Returns false if the read should go to the
     /// leader.
     pub(super) fn send_to_member(&mut self) -> bool {
@@ -18,15 +18,16 @@ impl<W: Work> Drive<'_, W> {
         }
         let view = shared.cache.view();
         let Some(route) = self.route(&view) else { return false };
-        self.counted = shared.reads.begin(route);
-        let Some(node) = self.counted.as_ref().map(|read| read.node).filter(|node| route.leader != Some(*node)) else {
+        self.open_read = shared.reads.begin(route);
+        let Some(node) = self.open_read.as_ref().map(|read| read.node).filter(|node| route.leader != Some(*node))
+        else {
             return false;
         };
         let target = Target { group: route.group, node, ballot: route.ballot, is_member: true };
         drop(view);
         self.member = Some(target);
         match shared.nodes.existing(node) {
-            Some(link) => self.call(&link, target),
+            Some(connection) => self.call(&connection, target),
             None => self.connect(target),
         }
         true
@@ -47,7 +48,7 @@ impl<W: Work> Drive<'_, W> {
 
     /// Caches the routes in a follower's rejection, and falls back to the leader. A report that the group has no leader
     /// is ignored, because a restarted or partitioned follower does not know the leader.
-    pub(super) fn on_member_refused(&mut self, member: Target, mut descriptors: Vec<Descriptor>) {
+    pub(super) fn on_member_rejected(&mut self, member: Target, mut descriptors: Vec<Descriptor>) {
         descriptors.retain(|descriptor| descriptor.group != member.group || descriptor.leader.is_some());
         self.shared.learn(&descriptors);
         self.fall_back_to_leader(Some(member.group));

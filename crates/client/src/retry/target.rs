@@ -1,6 +1,6 @@
 //! Chooses the node for an attempt from the routing cache, and starts searches when the cache is stale.
 
-use super::{Aim, Drive, Place, Target};
+use super::{ReplicaChoice, RetryLoop, RoutingKey, Target};
 use crate::cache::candidates;
 use crate::error::Reason;
 use crate::search::Suspect;
@@ -11,17 +11,17 @@ use scatter_core::types::GroupId;
 use std::sync::Arc;
 
 /// The number of backoffs after which a request also searches for the key's owner, not just the group's leader.
-const PATIENT_PAUSES: u32 = 4;
+const BACKOFFS_BEFORE_OWNER_SEARCH: u32 = 4;
 
-impl<W: Work> Drive<'_, W> {
+impl<W: Work> RetryLoop<'_, W> {
     pub(super) fn target(&mut self) -> Option<Target> {
         let view = self.shared.cache.view();
         let route = self.route(&view)?;
         let target = |node| Target { group: route.group, node, ballot: route.ballot, is_member: false };
-        match self.aim {
-            Aim::Leader => Some(target(route.leader?)),
-            Aim::AnyMember | Aim::AnyMemberFirst => {
-                let avoided = self.asked.map(|(_, node, _)| node);
+        match self.choice {
+            ReplicaChoice::Leader => Some(target(route.leader?)),
+            ReplicaChoice::AnyMember | ReplicaChoice::AnyMemberFirst => {
+                let avoided = self.last_target.map(|(_, node, _)| node);
                 let others = candidates(route).filter(|member| Some(member.node) != avoided);
                 let member = others.choose(&mut rand::rng()).or_else(|| candidates(route).next())?;
                 Some(target(member.node))
@@ -30,22 +30,22 @@ impl<W: Work> Drive<'_, W> {
     }
 
     pub(super) fn route<'v>(&mut self, view: &'v crate::cache::RingView) -> Option<&'v Arc<Descriptor>> {
-        match self.place {
-            Place::Group(group) => view.group(group),
-            Place::Position(position) => view.owner(position),
-            Place::Key(_) if view.whole().is_some() => view.whole(),
-            Place::Key(key) => view.owner(self.position.get_or_insert_with(|| key.position())),
+        match self.routing_key {
+            RoutingKey::Group(group) => view.group(group),
+            RoutingKey::Position(position) => view.owner(position),
+            RoutingKey::Key(_) if view.whole().is_some() => view.whole(),
+            RoutingKey::Key(key) => view.owner(self.position.get_or_insert_with(|| key.position())),
         }
     }
 
     /// Returns true if the cache has a target that this request has not tried yet.
-    pub(super) fn is_better_known(&mut self) -> bool {
-        if self.aim != Aim::Leader {
+    pub(super) fn has_untried_target(&mut self) -> bool {
+        if self.choice != ReplicaChoice::Leader {
             return self.open.is_empty() && self.connecting.is_none() && self.target().is_some();
         }
         let target = self.target();
         target.is_some_and(|target| {
-            self.asked != Some((target.group, target.node, target.ballot))
+            self.last_target != Some((target.group, target.node, target.ballot))
                 && !self.open.iter().any(|open| open.target.node == target.node)
                 && self.connecting.as_ref().is_none_or(|(dialled, _)| dialled.node != target.node)
         })
@@ -53,8 +53,8 @@ impl<W: Work> Drive<'_, W> {
 
     /// Returns the merge target if the requested group was merged: another group covers its whole range with a newer
     /// range version.
-    pub(super) fn heir(&self) -> Option<GroupId> {
-        let Place::Group(group) = self.place else { return None };
+    pub(super) fn merge_target(&self) -> Option<GroupId> {
+        let RoutingKey::Group(group) = self.routing_key else { return None };
         let view = self.shared.cache.view();
         let known = view.group(group)?;
         let owner = view.owner(&known.range.start).filter(|owner| owner.range_version > known.range_version)?;
@@ -68,17 +68,17 @@ impl<W: Work> Drive<'_, W> {
             Some((group, leader, ballot)) => {
                 let suspect = leader.map(|node| Suspect { node, ballot });
                 if leader.is_none() {
-                    self.last = Some(Reason::NoLeader);
+                    self.last_error = Some(Reason::NoLeader);
                 }
                 drop(view);
                 self.shared.search_leader(group, suspect);
-                if self.pauses > PATIENT_PAUSES {
+                if self.backoffs > BACKOFFS_BEFORE_OWNER_SEARCH {
                     self.search_owner();
                 }
             }
             None => {
                 drop(view);
-                self.last.get_or_insert(Reason::NoOwner);
+                self.last_error.get_or_insert(Reason::NoOwner);
                 self.shared.search_ring();
                 self.search_owner();
             }
@@ -87,10 +87,10 @@ impl<W: Work> Drive<'_, W> {
 
     /// Starts a background search for the owner of the request's key or position.
     pub(super) fn search_owner(&mut self) {
-        match self.place {
-            Place::Group(_) => self.shared.search_ring(),
-            Place::Position(position) => self.shared.search_owner(position),
-            Place::Key(key) => {
+        match self.routing_key {
+            RoutingKey::Group(_) => self.shared.search_ring(),
+            RoutingKey::Position(position) => self.shared.search_owner(position),
+            RoutingKey::Key(key) => {
                 let position = self.position.get_or_insert_with(|| key.position());
                 self.shared.search_owner(position);
             }
@@ -98,7 +98,7 @@ impl<W: Work> Drive<'_, W> {
     }
 
     /// Starts a leader search after the connection to `target` failed or closed.
-    pub(super) fn unreachable(&mut self, target: Target) {
+    pub(super) fn on_unreachable(&mut self, target: Target) {
         self.shared.search_leader(target.group, Some(Suspect { node: target.node, ballot: target.ballot }));
     }
 }

@@ -10,9 +10,9 @@ const LAST_LINES: usize = 15;
 /// The lock file that `scatterctl dev` holds while the cluster runs.
 pub(super) const RUN_LOCK: &str = "run.lock";
 
-pub(super) struct Folder(PathBuf);
+pub(super) struct ClusterDir(PathBuf);
 
-impl Folder {
+impl ClusterDir {
     /// Opens the directory, creating it if necessary.
     pub(super) fn open(path: &Path) -> Result<Self, Failure> {
         let made = std::fs::create_dir_all(path).and_then(|()| path.canonicalize());
@@ -40,7 +40,7 @@ impl Folder {
         File::create(path)
     }
 
-    pub(super) fn last_words(&self, name: &str) -> String {
+    pub(super) fn log_tail(&self, name: &str) -> String {
         let log = std::fs::read(self.log(name)).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = log.lines().collect();
@@ -75,7 +75,7 @@ impl Folder {
         std::fs::read_to_string(self.pid_file(name)).ok()?.trim().parse().ok()
     }
 
-    pub(super) fn forget_pid(&self, name: &str) {
+    pub(super) fn remove_pid(&self, name: &str) {
         // The PID file may not exist.
         let _ = std::fs::remove_file(self.pid_file(name));
     }

@@ -10,25 +10,25 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
 /// The maximum number of concurrent lookups. Each lookup blocks a thread for an unbounded time.
-const MOST_LOOK_UPS: usize = 64;
+const MAX_CONCURRENT_LOOKUPS: usize = 64;
 
 /// The maximum number of cached names. At the limit, all names that are not in use are evicted.
-const MOST_NAMES: usize = 4096;
+const MAX_NAMES: usize = 4096;
 
 /// The maximum number of cached addresses per name.
-const MOST_ADDRESSES: usize = 16;
+const MAX_ADDRESSES: usize = 16;
 
 /// The cache entries of all host names.
 #[derive(Debug)]
-pub(super) struct Names {
+pub(super) struct DnsCache {
     resolver: Arc<dyn Resolver>,
-    known: Mutex<HashMap<String, Arc<Name>>>,
-    free: Arc<Semaphore>,
+    known: Mutex<HashMap<String, Arc<DnsEntry>>>,
+    permits: Arc<Semaphore>,
 }
 
 /// The cache entry of one host name.
 #[derive(Default, Debug)]
-pub(super) struct Name {
+pub(super) struct DnsEntry {
     state: Mutex<State>,
 }
 
@@ -49,62 +49,62 @@ struct State {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Candidate {
     socket: SocketAddr,
-    standing: Standing,
+    rank: Rank,
 }
 
 /// The connection history of an address. The variants are in order of preference.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Standing {
+enum Rank {
     /// The most recent successful connection used this address.
-    Worked,
+    LastSuccessful,
     Untried,
     /// The attempt with this number used the address and has not succeeded.
     Tried(u64),
 }
 
-impl Names {
+impl DnsCache {
     pub(super) fn new(resolver: Arc<dyn Resolver>) -> Self {
-        Self { resolver, known: Mutex::default(), free: Arc::new(Semaphore::new(MOST_LOOK_UPS)) }
+        Self { resolver, known: Mutex::default(), permits: Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS)) }
     }
 
     /// Starts a lookup unless one is running for this name. The receiver is notified when the lookup completes. The
     /// lookup continues if the caller is cancelled, so later callers can use its result.
-    pub(super) fn look_up(&self, address: &str) -> (Arc<Name>, watch::Receiver<()>) {
+    pub(super) fn look_up(&self, address: &str) -> (Arc<DnsEntry>, watch::Receiver<()>) {
         let name = self.name(address);
         let mut state = name.state.lock();
-        if let Some(under_way) = state.look_up.as_ref().filter(|look_up| look_up.has_changed().is_ok()) {
-            let under_way = under_way.clone();
+        if let Some(running) = state.look_up.as_ref().filter(|look_up| look_up.has_changed().is_ok()) {
+            let running = running.clone();
             drop(state);
-            return (name, under_way);
+            return (name, running);
         }
         let (ended, look_up) = watch::channel(());
         state.look_up = Some(look_up.clone());
         drop(state);
-        let (resolver, free) = (Arc::clone(&self.resolver), Arc::clone(&self.free));
-        let (address, asked) = (address.to_owned(), Arc::clone(&name));
+        let (resolver, permits) = (Arc::clone(&self.resolver), Arc::clone(&self.permits));
+        let (address, entry) = (address.to_owned(), Arc::clone(&name));
         tokio::spawn(async move {
-            let _taken = free.acquire().await;
-            asked.found(resolver.look_up(address).await);
+            let _permit = permits.acquire().await;
+            entry.store_lookup(resolver.look_up(address).await);
             ended.send_replace(());
         });
         (name, look_up)
     }
 
-    fn name(&self, address: &str) -> Arc<Name> {
+    fn name(&self, address: &str) -> Arc<DnsEntry> {
         let mut known = self.known.lock();
         if let Some(name) = known.get(address) {
             return Arc::clone(name);
         }
-        if known.len() >= MOST_NAMES {
+        if known.len() >= MAX_NAMES {
             known.retain(|_, name| Arc::strong_count(name) > 1);
         }
-        let name = Arc::<Name>::default();
+        let name = Arc::<DnsEntry>::default();
         known.insert(address.to_owned(), Arc::clone(&name));
         name
     }
 }
 
-impl Name {
+impl DnsEntry {
     /// Returns the cached addresses, in order of preference.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         self.state.lock().candidates.iter().map(|candidate| candidate.socket).collect()
@@ -120,34 +120,34 @@ impl Name {
     }
 
     /// Records a connection attempt. The address ranks last until the attempt is reported as successful.
-    pub(super) fn tries(&self, socket: SocketAddr) {
+    pub(super) fn record_attempt(&self, socket: SocketAddr) {
         let mut state = self.state.lock();
         state.attempts += 1;
-        let standing = Standing::Tried(state.attempts);
-        state.judge(socket, standing);
+        let rank = Rank::Tried(state.attempts);
+        state.set_rank(socket, rank);
     }
 
     /// Records a successful handshake at `socket`.
-    pub(super) fn worked(&self, socket: SocketAddr) {
-        self.state.lock().judge(socket, Standing::Worked);
+    pub(super) fn record_success(&self, socket: SocketAddr) {
+        self.state.lock().set_rank(socket, Rank::LastSuccessful);
     }
 
     /// Stores the result of a lookup. Known addresses keep their rank. After a failed or empty lookup the cached
     /// addresses stay, because they may still be valid.
-    fn found(&self, found: io::Result<Vec<SocketAddr>>) {
+    fn store_lookup(&self, found: io::Result<Vec<SocketAddr>>) {
         let mut state = self.state.lock();
         match found {
             Ok(found) if !found.is_empty() => {
-                let standing = |socket| {
+                let rank = |socket| {
                     let known = state.candidates.iter().find(|known| known.socket == socket);
-                    known.map_or(Standing::Untried, |known| known.standing)
+                    known.map_or(Rank::Untried, |known| known.rank)
                 };
-                let mut candidates: Vec<Candidate> = alternate(found)
+                let mut candidates: Vec<Candidate> = interleave_families(found)
                     .into_iter()
-                    .map(|socket| Candidate { socket, standing: standing(socket) })
+                    .map(|socket| Candidate { socket, rank: rank(socket) })
                     .collect();
-                candidates.sort_by_key(|candidate| candidate.standing);
-                candidates.truncate(MOST_ADDRESSES);
+                candidates.sort_by_key(|candidate| candidate.rank);
+                candidates.truncate(MAX_ADDRESSES);
                 state.candidates = candidates;
                 state.failure = None;
             }
@@ -158,32 +158,32 @@ impl Name {
 }
 
 impl State {
-    fn judge(&mut self, socket: SocketAddr, standing: Standing) {
+    fn set_rank(&mut self, socket: SocketAddr, rank: Rank) {
         for candidate in &mut self.candidates {
             if candidate.socket == socket {
-                candidate.standing = standing;
-            } else if standing == Standing::Worked && candidate.standing == Standing::Worked {
-                candidate.standing = Standing::Untried;
+                candidate.rank = rank;
+            } else if rank == Rank::LastSuccessful && candidate.rank == Rank::LastSuccessful {
+                candidate.rank = Rank::Untried;
             }
         }
-        self.candidates.sort_by_key(|candidate| candidate.standing);
+        self.candidates.sort_by_key(|candidate| candidate.rank);
     }
 }
 
 /// Deduplicates the addresses and interleaves IPv4 with IPv6, starting with the family of the first address. An
 /// unreachable family then delays the connection by only one head start.
-fn alternate(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
+fn interleave_families(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let Some(first) = found.first().map(SocketAddr::is_ipv6) else { return found };
-    let mut places: Vec<(usize, bool, SocketAddr)> = Vec::with_capacity(found.len());
+    let mut ranked: Vec<(usize, bool, SocketAddr)> = Vec::with_capacity(found.len());
     for socket in found {
         let is_first = socket.is_ipv6() == first;
-        if places.iter().all(|(_, _, known)| *known != socket) {
-            let place = places.iter().filter(|(_, alike, _)| *alike == is_first).count();
-            places.push((place, is_first, socket));
+        if ranked.iter().all(|(_, _, known)| *known != socket) {
+            let index = ranked.iter().filter(|(_, same_family, _)| *same_family == is_first).count();
+            ranked.push((index, is_first, socket));
         }
     }
-    places.sort_by_key(|(place, is_first, _)| (*place, Reverse(*is_first)));
-    places.into_iter().map(|(_, _, socket)| socket).collect()
+    ranked.sort_by_key(|(index, is_first, _)| (*index, Reverse(*is_first)));
+    ranked.into_iter().map(|(_, _, socket)| socket).collect()
 }
 
 #[cfg(test)]
@@ -195,28 +195,28 @@ mod tests {
     }
 
     #[test]
-    fn families_take_turns_and_nobody_comes_twice() {
+    fn interleaves_families_and_removes_duplicates() {
         let found = sockets(&["[::1]:1", "[::2]:1", "[::1]:1", "[::3]:1", "1.1.1.1:1", "1.1.1.2:1"]);
-        assert_eq!(alternate(found), sockets(&["[::1]:1", "1.1.1.1:1", "[::2]:1", "1.1.1.2:1", "[::3]:1"]));
-        assert_eq!(alternate(Vec::new()), []);
+        assert_eq!(interleave_families(found), sockets(&["[::1]:1", "1.1.1.1:1", "[::2]:1", "1.1.1.2:1", "[::3]:1"]));
+        assert_eq!(interleave_families(Vec::new()), []);
     }
 
     #[test]
-    fn what_worked_goes_first_and_what_was_tried_in_vain_last() {
-        let name = Name::default();
+    fn ranks_successful_address_first_and_failed_last() {
+        let name = DnsEntry::default();
         let all = sockets(&["1.1.1.1:1", "1.1.1.2:1", "1.1.1.3:1"]);
-        name.found(Ok(all.clone()));
-        name.tries(all[0]);
-        name.tries(all[1]);
+        name.store_lookup(Ok(all.clone()));
+        name.record_attempt(all[0]);
+        name.record_attempt(all[1]);
         assert_eq!(name.addresses(), sockets(&["1.1.1.3:1", "1.1.1.1:1", "1.1.1.2:1"]));
-        name.worked(all[1]);
+        name.record_success(all[1]);
         assert_eq!(name.addresses(), sockets(&["1.1.1.2:1", "1.1.1.3:1", "1.1.1.1:1"]));
         // The lookup adds one address and removes another. The remaining addresses keep their rank.
-        name.found(Ok(sockets(&["1.1.1.1:1", "1.1.1.4:1", "1.1.1.2:1"])));
+        name.store_lookup(Ok(sockets(&["1.1.1.1:1", "1.1.1.4:1", "1.1.1.2:1"])));
         assert_eq!(name.addresses(), sockets(&["1.1.1.2:1", "1.1.1.4:1", "1.1.1.1:1"]));
-        name.found(Err(io::ErrorKind::NotFound.into()));
+        name.store_lookup(Err(io::ErrorKind::NotFound.into()));
         assert_eq!(name.addresses().len(), 3, "a failed lookup keeps the cached addresses");
-        name.found(Ok(sockets(&["1.1.1.5:1"])));
+        name.store_lookup(Ok(sockets(&["1.1.1.5:1"])));
         assert_eq!(name.addresses(), sockets(&["1.1.1.5:1"]));
     }
 }

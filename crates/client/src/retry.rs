@@ -23,11 +23,11 @@ mod target;
 use crate::attempts::Certainty;
 use crate::error::Reason;
 use crate::limits::backoff;
-use crate::nodes::Unreached;
+use crate::nodes::NodeError;
 use crate::read_routing::OpenRead;
 use crate::shared::{NO_FORWARDING, Shared};
 use crate::trace::Trace;
-use crate::work::{Ended, Failure, Verdict, Work};
+use crate::work::{AttemptResult, Failure, NextStep, Work};
 use futures::future::BoxFuture;
 use scatter_core::ring::{Key, Position};
 use scatter_core::types::{Ballot, GroupId, NodeId};
@@ -43,7 +43,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The number of backoffs (about a second) after which a request whose key has no known owner may be shed.
-const PAUSES_FOR_AN_OWNER: u32 = 8;
+const BACKOFFS_BEFORE_SHEDDING: u32 = 8;
 
 /// The maximum number of times that the hedge delay is extended for a node that replies to other requests. Without
 /// extensions, overload would cause leader probes and duplicate attempts, which add to the overload.
@@ -51,7 +51,7 @@ const MAX_EXTENSIONS: u32 = 9;
 
 /// The key, position or group by which a request is routed.
 #[derive(Clone, Copy)]
-pub(crate) enum Place<'a> {
+pub(crate) enum RoutingKey<'a> {
     Key(&'a Key),
     Position(&'a Position),
     Group(GroupId),
@@ -59,14 +59,14 @@ pub(crate) enum Place<'a> {
 
 /// The replicas that may serve a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Aim {
+pub(crate) enum ReplicaChoice {
     Leader,
     AnyMember,
     /// Any member, with the leader as the fallback.
     AnyMemberFirst,
 }
 
-impl Aim {
+impl ReplicaChoice {
     /// Returns the replicas that may serve a read at this consistency level.
     pub(crate) const fn of(consistency: Consistency) -> Self {
         match consistency {
@@ -96,76 +96,82 @@ struct OpenCall {
 type OpenCalls = SmallVec<[OpenCall; 1]>;
 
 enum Event {
-    Ended(Target, Result<ReplyBody, CallError>),
-    Connected(Target, Result<Connection, Unreached>),
-    News,
-    Woke,
+    AttemptEnded(Target, Result<ReplyBody, CallError>),
+    Connected(Target, Result<Connection, NodeError>),
+    RouteChanged,
+    Timer,
 }
 
 /// When the next attempt is due.
-enum Pace {
+enum RetryTiming {
     Now,
     After(Duration),
     GiveUp(Reason),
 }
 
-pub(crate) struct Drive<'a, W> {
+pub(crate) struct RetryLoop<'a, W> {
     shared: &'a Arc<Shared>,
-    place: Place<'a>,
+    routing_key: RoutingKey<'a>,
     position: Option<Position>,
-    aim: Aim,
+    choice: ReplicaChoice,
     may_use_member: bool,
     /// The follower that received the first attempt, until the read falls back to the leader.
     member: Option<Target>,
     /// Counts the read as open at the voter that the router chose.
-    counted: Option<OpenRead<'a>>,
+    open_read: Option<OpenRead<'a>>,
     deadline: Instant,
     work: W,
     trace: Option<&'a Trace>,
     open: OpenCalls,
-    connecting: Option<(Target, BoxFuture<'static, Result<Connection, Unreached>>)>,
+    connecting: Option<(Target, BoxFuture<'static, Result<Connection, NodeError>>)>,
     /// The leader that was tried last. The group is included because after a split a node may lead several groups under
     /// the same ballot.
-    asked: Option<(GroupId, NodeId, Ballot)>,
-    news: Option<watch::Receiver<u64>>,
+    last_target: Option<(GroupId, NodeId, Ballot)>,
+    route_changes: Option<watch::Receiver<u64>>,
     resend_at: Option<Instant>,
-    impatient_at: Option<Instant>,
+    hedge_at: Option<Instant>,
     /// Set when no more attempts may be sent. The request fails with this reason unless an open attempt succeeds.
-    closed: Option<Reason>,
-    last: Option<Reason>,
+    stop_reason: Option<Reason>,
+    last_error: Option<Reason>,
     reconnected: bool,
     attempts: u32,
-    pauses: u32,
+    backoffs: u32,
     redirects: u32,
     overloaded: u32,
     renewals: u32,
     extensions: u32,
 }
 
-impl<'a, W: Work> Drive<'a, W> {
-    pub(crate) fn new(shared: &'a Arc<Shared>, place: Place<'a>, aim: Aim, deadline: Instant, work: W) -> Self {
+impl<'a, W: Work> RetryLoop<'a, W> {
+    pub(crate) fn new(
+        shared: &'a Arc<Shared>,
+        routing_key: RoutingKey<'a>,
+        choice: ReplicaChoice,
+        deadline: Instant,
+        work: W,
+    ) -> Self {
         Self {
             shared,
-            place,
+            routing_key,
             position: None,
-            aim,
+            choice,
             may_use_member: false,
             member: None,
-            counted: None,
+            open_read: None,
             deadline,
             work,
             trace: None,
             open: OpenCalls::new(),
             connecting: None,
-            asked: None,
-            news: None,
+            last_target: None,
+            route_changes: None,
             resend_at: None,
-            impatient_at: None,
-            closed: None,
-            last: None,
+            hedge_at: None,
+            stop_reason: None,
+            last_error: None,
             reconnected: false,
             attempts: 0,
-            pauses: 0,
+            backoffs: 0,
             redirects: 0,
             overloaded: 0,
             renewals: 0,
@@ -181,7 +187,7 @@ impl<'a, W: Work> Drive<'a, W> {
 
     /// Lets the first attempt of a linearizable read go to a follower, if `allowed` is true.
     pub(crate) fn or_member(mut self, allowed: bool) -> Self {
-        self.may_use_member = allowed && self.aim == Aim::Leader;
+        self.may_use_member = allowed && self.choice == ReplicaChoice::Leader;
         self
     }
 
@@ -203,109 +209,109 @@ impl<'a, W: Work> Drive<'a, W> {
         }
         loop {
             if self.open.is_empty()
-                && let Some(reason) = self.closed.take()
+                && let Some(reason) = self.stop_reason.take()
             {
                 return Err(self.failure(reason));
             }
             let verdict = match self.next_event().await {
-                Event::Ended(target, result) => self.on_ended(target, result),
+                Event::AttemptEnded(target, result) => self.on_attempt_ended(target, result),
                 Event::Connected(target, result) => {
                     self.on_connected(target, result);
-                    Verdict::Again
+                    NextStep::Retry
                 }
-                Event::News => {
-                    self.on_news();
-                    Verdict::Again
+                Event::RouteChanged => {
+                    self.on_route_changed();
+                    NextStep::Retry
                 }
-                Event::Woke => self.on_woke(),
+                Event::Timer => self.on_timer(),
             };
             match verdict {
-                Verdict::Done(output) => {
+                NextStep::Done(output) => {
                     self.shared.budget.earn();
                     return Ok(output);
                 }
-                Verdict::Failed(failure) => return Err(failure),
-                Verdict::Again | Verdict::Renewed | Verdict::Wait(_) => {}
+                NextStep::Failed(failure) => return Err(failure),
+                NextStep::Retry | NextStep::Renewed | NextStep::Wait(_) => {}
             }
         }
     }
 
     async fn next_event(&mut self) -> Event {
-        let wake = [self.resend_at, self.impatient_at].into_iter().flatten().fold(self.deadline, Instant::min);
-        let Self { open, connecting, news, .. } = self;
+        let wake = [self.resend_at, self.hedge_at].into_iter().flatten().fold(self.deadline, Instant::min);
+        let Self { open, connecting, route_changes, .. } = self;
         tokio::select! {
             biased;
-            (target, result) = poll_fn(|context| poll_open(open, context)) => Event::Ended(target, result),
+            (target, result) = poll_fn(|context| poll_open(open, context)) => Event::AttemptEnded(target, result),
             (target, result) = poll_fn(|context| poll_connecting(connecting, context)) => {
                 Event::Connected(target, result)
             }
-            () = changed(news) => Event::News,
-            () = tokio::time::sleep_until(wake) => Event::Woke,
+            () = changed(route_changes) => Event::RouteChanged,
+            () = tokio::time::sleep_until(wake) => Event::Timer,
         }
     }
 
     /// Sends an attempt to the best known target, or starts a search if there is none.
     fn send(&mut self) {
         self.resend_at = None;
-        if self.closed.is_some() || !self.work.may_repeat() {
+        if self.stop_reason.is_some() || !self.work.may_retry() {
             return;
         }
-        if self.shared.searches.any_leader_in_doubt() {
-            self.watch();
+        if self.shared.searches.has_leader_search() {
+            self.watch_routes();
         }
         let Some(target) = self.target() else {
-            if let Some(heir) = self.heir().filter(|_| self.pauses > 0) {
-                self.closed = Some(Reason::Gone { heir });
+            if let Some(heir) = self.merge_target().filter(|_| self.backoffs > 0) {
+                self.stop_reason = Some(Reason::Gone { heir });
                 return;
             }
             self.search();
-            self.give_way_or_pause();
+            self.shed_or_back_off();
             return;
         };
         if self.open.iter().any(|open| open.target.node == target.node) {
             // This node already has an open attempt.
-            self.pause(self.shared.config.patience);
+            self.back_off(self.shared.config.patience);
             return;
         }
         match self.shared.nodes.existing(target.node) {
-            Some(link) => self.call(&link, target),
+            Some(connection) => self.call(&connection, target),
             None => self.connect(target),
         }
     }
 
     fn connect(&mut self, target: Target) {
-        self.watch();
+        self.watch_routes();
         let shared = Arc::clone(self.shared);
         let connect = async move { shared.nodes.connect(target.node).await };
         self.connecting = Some((target, Box::pin(connect)));
         let (now, patience) = (Instant::now(), self.shared.config.patience);
         // A follower read with a short timeout must leave time to fall back to the leader.
         let left = self.deadline.saturating_duration_since(now);
-        self.impatient_at = Some(now + if target.is_member { patience.min(left / 2) } else { patience });
+        self.hedge_at = Some(now + if target.is_member { patience.min(left / 2) } else { patience });
     }
 
-    fn call(&mut self, link: &Connection, target: Target) {
+    fn call(&mut self, connection: &Connection, target: Target) {
         let now = Instant::now();
         let left = self.deadline.saturating_duration_since(now);
         let budget_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
         let mut body = if target.is_member {
             self.work.member_body()
         } else {
-            self.asked = Some((target.group, target.node, target.ballot));
+            self.last_target = Some((target.group, target.node, target.ballot));
             self.work.body()
         };
-        if !link.speaks(body.since()) {
+        if !connection.supports_version(body.since()) {
             if target.is_member {
                 return self.fall_back_to_leader(None);
             }
             let text = format!("node {} runs a release without scans and long polls; upgrade it", target.node);
-            self.closed = Some(Reason::Unavailable(text));
+            self.stop_reason = Some(Reason::Unavailable(text));
             return;
         }
-        if let Some(trace) = self.trace.filter(|_| link.knows_traces()) {
-            body = trace.mark(body);
+        if let Some(trace) = self.trace.filter(|_| connection.supports_traces()) {
+            body = trace.wrap(body);
         }
-        match link.call(body, budget_ms, NO_FORWARDING) {
+        match connection.call(body, budget_ms, NO_FORWARDING) {
             Ok(call) => {
                 if let Some(trace) = self.trace {
                     trace.sent(target.node, target.group, now.into_std());
@@ -319,13 +325,13 @@ impl<'a, W: Work> Drive<'a, W> {
                 self.attempts += 1;
                 self.extensions = 0;
                 self.work.sent();
-                self.work.sent_over(link);
+                self.work.on_sent_over(connection);
                 self.open.push(OpenCall { call, target });
                 // With a short timeout, search for the leader early enough to use the result.
-                let held_for = self.work.held_for();
-                self.impatient_at = Some(now + held_for + self.shared.config.patience.min(left / 2));
-                if !held_for.is_zero() {
-                    self.watch();
+                let long_poll_duration = self.work.long_poll_duration();
+                self.hedge_at = Some(now + long_poll_duration + self.shared.config.patience.min(left / 2));
+                if !long_poll_duration.is_zero() {
+                    self.watch_routes();
                 }
             }
             Err(_) if target.is_member => {
@@ -333,17 +339,17 @@ impl<'a, W: Work> Drive<'a, W> {
                 self.fall_back_to_leader(None);
             }
             Err(CallError::TooLarge { limit, .. }) => {
-                self.closed = Some(Reason::TooLarge { limit: limit as u64 });
+                self.stop_reason = Some(Reason::TooLarge { limit: limit as u64 });
             }
             Err(CallError::Busy) => {
-                let pace = self.pace_overloaded(Duration::ZERO);
-                self.follow(pace);
+                let timing = self.on_overloaded(Duration::ZERO);
+                self.schedule_retry(timing);
             }
             Err(CallError::NotSent(_) | CallError::Lost(_)) => {
                 // An idle connection can close although the node is healthy, so reconnect once without a backoff.
                 self.shared.nodes.drop_closed(target.node);
                 if std::mem::replace(&mut self.reconnected, true) {
-                    self.pause(Duration::ZERO);
+                    self.back_off(Duration::ZERO);
                 } else {
                     self.connect(target);
                 }
@@ -351,118 +357,120 @@ impl<'a, W: Work> Drive<'a, W> {
         }
     }
 
-    fn on_connected(&mut self, target: Target, result: Result<Connection, Unreached>) {
+    fn on_connected(&mut self, target: Target, result: Result<Connection, NodeError>) {
         match result {
-            Ok(link) => {
-                self.call(&link, target);
+            Ok(connection) => {
+                self.call(&connection, target);
             }
             Err(_) if target.is_member => self.fall_back_to_leader(None),
             Err(error) => {
-                if matches!(error, Unreached::WrongNode { .. }) {
+                if matches!(error, NodeError::WrongNode { .. }) {
                     self.shared.metrics.wrong_node.add();
                 }
-                self.last = Some(Reason::Unreachable(error.to_string()));
-                self.asked = Some((target.group, target.node, target.ballot));
-                self.unreachable(target);
-                self.give_way_or_pause();
+                self.last_error = Some(Reason::Unreachable(error.to_string()));
+                self.last_target = Some((target.group, target.node, target.ballot));
+                self.on_unreachable(target);
+                self.shed_or_back_off();
             }
         }
     }
 
-    fn on_news(&mut self) {
-        if self.member.is_none() && self.is_better_known() {
+    fn on_route_changed(&mut self) {
+        if self.member.is_none() && self.has_untried_target() {
             self.connecting = None;
             self.send();
         }
     }
 
-    fn on_woke(&mut self) -> Verdict<W::Output> {
+    fn on_timer(&mut self) -> NextStep<W::Output> {
         let now = Instant::now();
         if now >= self.deadline {
-            if !self.open.is_empty() && self.member.is_none() && self.work.held_for().is_zero() {
+            if !self.open.is_empty() && self.member.is_none() && self.work.long_poll_duration().is_zero() {
                 // The search is too late for this request, but helps later requests.
                 self.search();
             }
             let reason = match self.work.give_up() {
-                Certainty::NotApplied => self.last.take().unwrap_or(Reason::Deadline),
+                Certainty::NotApplied => self.last_error.take().unwrap_or(Reason::Deadline),
                 Certainty::Unknown => Reason::Deadline,
             };
-            return Verdict::Failed(self.failure(reason));
+            return NextStep::Failed(self.failure(reason));
         }
         if self.resend_at.is_some_and(|moment| moment <= now) {
             self.send();
         }
-        if self.impatient_at.is_some_and(|moment| moment <= now) {
-            self.impatient_at = Some(now + self.shared.config.patience);
-            if self.extend_patience(now) {
+        if self.hedge_at.is_some_and(|moment| moment <= now) {
+            self.hedge_at = Some(now + self.shared.config.patience);
+            if self.extend_hedge_delay(now) {
                 // A leader change in the routing cache still triggers a second attempt.
-                self.watch();
-                if self.aim == Aim::Leader {
-                    self.on_news();
+                self.watch_routes();
+                if self.choice == ReplicaChoice::Leader {
+                    self.on_route_changed();
                 }
             } else if self.member.is_some() {
                 self.fall_back_to_leader(None);
-            } else if self.closed.is_none() {
+            } else if self.stop_reason.is_none() {
                 self.search();
-                self.watch();
-                match self.aim {
-                    Aim::Leader => self.on_news(),
-                    Aim::AnyMember | Aim::AnyMemberFirst => self.send(),
+                self.watch_routes();
+                match self.choice {
+                    ReplicaChoice::Leader => self.on_route_changed(),
+                    ReplicaChoice::AnyMember | ReplicaChoice::AnyMemberFirst => self.send(),
                 }
             }
         }
-        Verdict::Again
+        NextStep::Retry
     }
 
     /// Returns true if the node with the only open attempt is busy but alive, and the request has time to wait for it.
-    fn extend_patience(&mut self, now: Instant) -> bool {
+    fn extend_hedge_delay(&mut self, now: Instant) -> bool {
         let [open] = &mut self.open[..] else { return false };
         let has_time = self.extensions < MAX_EXTENSIONS && now + 3 * self.shared.config.patience < self.deadline;
-        let extends = has_time && self.work.held_for().is_zero() && open.call.take_progress();
+        let extends = has_time && self.work.long_poll_duration().is_zero() && open.call.take_progress();
         // Stop extending after one period without replies. Otherwise the replies to this request's own leader probes
         // would count as progress.
         self.extensions = if extends { self.extensions + 1 } else { MAX_EXTENSIONS };
         extends
     }
 
-    fn follow(&mut self, pace: Pace) {
-        match pace {
-            Pace::Now => self.send(),
-            Pace::After(pause) => self.pause(pause),
-            Pace::GiveUp(reason) => self.closed = Some(reason),
+    fn schedule_retry(&mut self, timing: RetryTiming) {
+        match timing {
+            RetryTiming::Now => self.send(),
+            RetryTiming::After(pause) => self.back_off(pause),
+            RetryTiming::GiveUp(reason) => self.stop_reason = Some(reason),
         }
     }
 
-    /// Schedules the next attempt after an exponential backoff of at least `least`. A route change ends the wait early.
-    fn pause(&mut self, least: Duration) {
-        self.watch();
-        self.resend_at = Some(Instant::now() + backoff(self.pauses).max(least));
-        self.pauses += 1;
+    /// Schedules the next attempt after an exponential backoff of at least `min_delay`. A route change ends the wait
+    /// early.
+    fn back_off(&mut self, min_delay: Duration) {
+        self.watch_routes();
+        self.resend_at = Some(Instant::now() + backoff(self.backoffs).max(min_delay));
+        self.backoffs += 1;
     }
 
-    fn watch(&mut self) {
-        if self.news.is_none() {
-            self.news = Some(self.shared.cache.changes());
+    fn watch_routes(&mut self) {
+        if self.route_changes.is_none() {
+            self.route_changes = Some(self.shared.cache.changes());
         }
     }
 
     /// Backs off or sheds the request when no target is reachable. The request is shed only if the client is short of
     /// capacity, no leader has been found for a long time, and no attempt can have been applied.
-    fn give_way_or_pause(&mut self) {
-        if self.aim != Aim::Leader {
+    fn shed_or_back_off(&mut self) {
+        if self.choice != ReplicaChoice::Leader {
             // Another member may answer.
-            return self.pause(Duration::ZERO);
+            return self.back_off(Duration::ZERO);
         }
         let view = self.shared.cache.view();
         let group = self.route(&view).map(|route| route.group);
         drop(view);
         // A search finds an existing owner within milliseconds.
-        let for_long = group.map_or(self.pauses > PAUSES_FOR_AN_OWNER, |group| self.shared.leaderless.note(group));
-        let crowded = self.shared.in_flight.is_crowded() || self.shared.lanes.are_crowded();
-        if for_long && crowded && self.open.is_empty() && self.work.give_up() == Certainty::NotApplied {
-            self.closed = Some(if group.is_some() { Reason::NoLeader } else { Reason::NoOwner });
+        let is_prolonged = group
+            .map_or(self.backoffs > BACKOFFS_BEFORE_SHEDDING, |group| self.shared.leaderless.record_no_leader(group));
+        let is_half_full = self.shared.in_flight.is_half_full() || self.shared.lanes.is_half_full();
+        if is_prolonged && is_half_full && self.open.is_empty() && self.work.give_up() == Certainty::NotApplied {
+            self.stop_reason = Some(if group.is_some() { Reason::NoLeader } else { Reason::NoOwner });
         } else {
-            self.pause(Duration::ZERO);
+            self.back_off(Duration::ZERO);
         }
     }
 
@@ -480,12 +488,12 @@ fn poll_open(open: &mut OpenCalls, context: &mut Context<'_>) -> Poll<(Target, R
     Poll::Pending
 }
 
-type Connecting = Option<(Target, BoxFuture<'static, Result<Connection, Unreached>>)>;
+type Connecting = Option<(Target, BoxFuture<'static, Result<Connection, NodeError>>)>;
 
 fn poll_connecting(
     connecting: &mut Connecting,
     context: &mut Context<'_>,
-) -> Poll<(Target, Result<Connection, Unreached>)> {
+) -> Poll<(Target, Result<Connection, NodeError>)> {
     let Some((target, future)) = connecting else { return Poll::Pending };
     let target = *target;
     future.as_mut().poll(context).map(|result| {
@@ -495,10 +503,10 @@ fn poll_connecting(
 }
 
 /// Waits for a change of the routing cache. Never completes if there is no subscription.
-async fn changed(news: &mut Option<watch::Receiver<u64>>) {
-    match news {
+async fn changed(route_changes: &mut Option<watch::Receiver<u64>>) {
+    match route_changes {
         // This cannot fail, because the request keeps the client and thus the sender alive.
-        Some(news) => drop(news.changed().await),
+        Some(route_changes) => drop(route_changes.changed().await),
         None => std::future::pending().await,
     }
 }

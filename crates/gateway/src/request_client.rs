@@ -6,47 +6,47 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The client for one HTTP request. If the request is traced, this client sends the trace context to the nodes.
-pub(crate) struct Asker<'a> {
+pub(crate) struct RequestClient<'a> {
     client: &'a Client,
-    followed: Option<Following>,
+    active: Option<ActiveTrace>,
 }
 
-struct Following {
+struct ActiveTrace {
     request: Arc<Followed>,
     trace: Trace,
     client: Client,
-    begun: Instant,
+    started: Instant,
     _call: Option<Call>,
 }
 
-impl<'a> Asker<'a> {
+impl<'a> RequestClient<'a> {
     /// Wraps `client` for the HTTP request that the current task is handling.
     pub(crate) fn new(client: &'a Client) -> Self {
-        let followed = trace::followed().and_then(|request| {
+        let active = trace::followed().and_then(|request| {
             let id = TraceId::new(request.id().to_owned().into())?;
             let call = request.call("call node");
             let parent = call.as_ref().map(Call::context).or(request.context());
             let span = parent.map(|Context { trace, span }| SpanContext { trace, span });
             let trace = Trace::new(id, span, request.asks_times());
-            Some(Following { request, client: client.traced(&trace), trace, begun: Instant::now(), _call: call })
+            Some(ActiveTrace { request, client: client.traced(&trace), trace, started: Instant::now(), _call: call })
         });
-        Self { client, followed }
+        Self { client, active }
     }
 
     pub(crate) fn client(&self) -> &Client {
-        self.followed.as_ref().map_or(self.client, |followed| &followed.client)
+        self.active.as_ref().map_or(self.client, |active| &active.client)
     }
 
     /// Records the timings of a traced request. Call this after the request has succeeded or failed.
     pub(crate) fn end(self) {
-        if let Some(Following { request, trace, begun, .. }) = self.followed {
-            tell(&request, &trace, begun.elapsed());
+        if let Some(ActiveTrace { request, trace, started, .. }) = self.active {
+            record_timings(&request, &trace, started.elapsed());
         }
     }
 }
 
 /// Records the node, group and timings of the last attempt that got a reply, and the time before that attempt.
-fn tell(request: &Followed, trace: &Trace, took: Duration) {
+fn record_timings(request: &Followed, trace: &Trace, took: Duration) {
     let (count, attempts) = trace.attempts();
     request.note("attempts", Note::Is(count.to_string()));
     let answered = attempts.iter().rev().find_map(|attempt| Some((attempt, attempt.took?)));

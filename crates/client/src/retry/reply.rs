@@ -1,0 +1,187 @@
+//! Handles the result of an attempt: caches the hints in the reply and decides when to retry.
+
+use super::{ReplicaChoice, RetryLoop, RetryTiming, RoutingKey, Target};
+use crate::error::Reason;
+use crate::search::Suspect;
+use crate::work::{AttemptResult, NextStep, Work};
+use scatter_core::command::Outcome;
+use scatter_core::types::{GroupId, NodeId, Version};
+use scatter_wire::{CallError, ReadSource, Refusal, ReplyBody};
+use std::time::Duration;
+
+/// The number of redirects that a request follows immediately. Further redirects wait for a backoff.
+const MAX_REDIRECTS: u32 = 8;
+
+/// The maximum number of retries after rejections for overload.
+const MAX_OVERLOAD_RETRIES: u32 = 3;
+
+/// The maximum number of times that a write is restarted with a new sequence number and revision.
+const MAX_RENEWALS: u32 = 8;
+
+impl<W: Work> RetryLoop<'_, W> {
+    pub(super) fn on_attempt_ended(
+        &mut self,
+        target: Target,
+        result: Result<ReplyBody, CallError>,
+    ) -> NextStep<W::Output> {
+        let result = match self.trace {
+            Some(trace) => result.map(|reply| trace.record_reply(target.node, reply)),
+            None => result,
+        };
+        let (ended, timing) = match result {
+            Ok(ReplyBody::Refused { descriptors, .. }) if target.is_member => {
+                self.on_member_rejected(target, descriptors);
+                return NextStep::Retry;
+            }
+            Err(_) if target.is_member => {
+                self.shared.nodes.drop_closed(target.node);
+                self.fall_back_to_leader(None);
+                return NextStep::Retry;
+            }
+            Ok(ReplyBody::Refused { refusal, retry_after_ms, descriptors, stamp }) => {
+                self.shared.lanes.observe_revision(stamp);
+                self.shared.learn(&descriptors);
+                let timing = self.on_rejected(target, &refusal, Duration::from_millis(retry_after_ms.into()));
+                (AttemptResult::Refused(refusal), timing)
+            }
+            Ok(reply) => {
+                let timing = self.learn_reply(target, &reply);
+                (AttemptResult::Reply(reply), timing)
+            }
+            Err(error) => {
+                self.shared.nodes.drop_closed(target.node);
+                self.on_unreachable(target);
+                let timing =
+                    if self.has_untried_target() { RetryTiming::Now } else { RetryTiming::After(Duration::ZERO) };
+                self.last_error = Some(Reason::Unreachable(error.to_string()));
+                (if error.is_definite() { AttemptResult::NotSent } else { AttemptResult::Lost }, timing)
+            }
+        };
+        match self.work.ended(ended) {
+            NextStep::Retry => {
+                self.schedule_retry(timing);
+                NextStep::Retry
+            }
+            NextStep::Renewed => {
+                self.renewals += 1;
+                self.stop_reason = None;
+                if self.renewals > MAX_RENEWALS {
+                    self.stop_reason = Some(Reason::Forgotten)
+                } else {
+                    self.send()
+                }
+                NextStep::Renewed
+            }
+            NextStep::Wait(reason) => {
+                self.stop_reason = Some(reason);
+                NextStep::Retry
+            }
+            verdict @ (NextStep::Done(_) | NextStep::Failed(_)) => verdict,
+        }
+    }
+
+    fn learn_reply(&mut self, target: Target, reply: &ReplyBody) -> RetryTiming {
+        match reply {
+            ReplyBody::Value { group, epoch, stamp, path, .. } => {
+                self.record_read(target.node, *group, *path);
+                self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
+            }
+            ReplyBody::Outcome { outcome, group, epoch, stamp } => {
+                self.record_leader_reply(*group);
+                self.shared.learn_epoch(target.node, *group, *epoch, *stamp);
+                if *outcome == Outcome::NotOwner {
+                    return self.on_rejected(target, &Refusal::NotOwner, Duration::ZERO);
+                }
+            }
+            ReplyBody::Page { group, epoch, path, .. } => {
+                self.record_read(target.node, *group, *path);
+                self.shared.learn_epoch(target.node, *group, *epoch, Version(0));
+            }
+            ReplyBody::Refused { .. }
+            | ReplyBody::Woken { .. }
+            | ReplyBody::Left
+            | ReplyBody::Description { .. }
+            | ReplyBody::Administered { .. }
+            | ReplyBody::Located { .. }
+            | ReplyBody::Timed { .. } => {}
+        }
+        RetryTiming::After(Duration::ZERO)
+    }
+
+    fn on_rejected(&mut self, target: Target, refusal: &Refusal, retry_after: Duration) -> RetryTiming {
+        match refusal {
+            Refusal::NotLeader | Refusal::NoLeader => {
+                // A follower that cannot bound its staleness rejects a bounded read, so try the leader.
+                if self.choice == ReplicaChoice::AnyMemberFirst {
+                    self.choice = ReplicaChoice::Leader;
+                }
+                self.last_error = Some(Reason::NoLeader);
+                self.on_redirected(target, retry_after)
+            }
+            Refusal::NotOwner => {
+                self.last_error = Some(Reason::NoOwner);
+                self.search_owner();
+                let timing = self.on_redirected(target, retry_after);
+                // A request for a group ID has no position to search for, and the group may no longer exist.
+                let gone = matches!(self.routing_key, RoutingKey::Group(_)) && self.redirects > MAX_REDIRECTS;
+                if gone { RetryTiming::GiveUp(Reason::NoOwner) } else { timing }
+            }
+            Refusal::Draining | Refusal::Unavailable { .. } => {
+                self.last_error = Some(match refusal {
+                    Refusal::Unavailable { text } => Reason::Unavailable(text.clone()),
+                    _ => Reason::Unavailable("the server is shutting down".into()),
+                });
+                self.on_redirected(target, retry_after)
+            }
+            Refusal::Overloaded => self.on_overloaded(retry_after),
+            Refusal::Sealed => {
+                self.shared.metrics.sealed.add();
+                self.last_error = Some(Reason::Sealed { retry_after });
+                RetryTiming::After(retry_after)
+            }
+            Refusal::Deadline | Refusal::Unknown => RetryTiming::After(retry_after),
+            Refusal::DiskFull => RetryTiming::GiveUp(Reason::DiskFull),
+            Refusal::Malformed { text } => RetryTiming::GiveUp(Reason::Malformed(text.clone())),
+            Refusal::TooLarge { limit } => RetryTiming::GiveUp(Reason::TooLarge { limit: *limit }),
+            Refusal::Conflict { text } => RetryTiming::GiveUp(Reason::Conflict(text.clone())),
+        }
+    }
+
+    /// Handles a rejection by a node that cannot serve the request: follows a newer route, or starts a leader search.
+    fn on_redirected(&mut self, target: Target, retry_after: Duration) -> RetryTiming {
+        self.shared.metrics.redirects.add();
+        self.shared.cache.distrust_leader(target.group, target.node, target.ballot);
+        self.redirects += 1;
+        if self.redirects <= MAX_REDIRECTS && self.has_untried_target() {
+            return RetryTiming::Now;
+        }
+        self.shared.search_leader(target.group, Some(Suspect { node: target.node, ballot: target.ballot }));
+        RetryTiming::After(retry_after)
+    }
+
+    pub(super) fn on_overloaded(&mut self, retry_after: Duration) -> RetryTiming {
+        self.overloaded += 1;
+        let reason = Reason::Overloaded { retry_after: retry_after.max(Duration::from_millis(100)) };
+        if self.overloaded > MAX_OVERLOAD_RETRIES || !self.shared.budget.spend() {
+            self.shared.metrics.budget_exhausted.add();
+            return RetryTiming::GiveUp(reason);
+        }
+        self.last_error = Some(reason);
+        RetryTiming::After(retry_after)
+    }
+
+    fn record_read(&self, node: NodeId, group: GroupId, source: ReadSource) {
+        self.shared.reads.on_reply(node, group, source);
+        if matches!(source, ReadSource::Member | ReadSource::MemberInLeaseMode) {
+            self.shared.metrics.member_reads.add();
+        } else {
+            self.record_leader_reply(group);
+        }
+    }
+
+    fn record_leader_reply(&self, group: GroupId) {
+        if self.choice == ReplicaChoice::Leader {
+            self.shared.leaderless.record_leader_reply(group);
+        }
+    }
+}
