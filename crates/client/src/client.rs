@@ -219,7 +219,8 @@ impl Client {
         let _window_permit = match large_bytes(&operation) {
             Some(bytes) => {
                 let group = shared.cache.view().owner(&key.position()).map(|route| route.group);
-                // A write that is sent just before its deadline would end with an unknown outcome.
+                // Wait for at most three quarters of the remaining time, because a write that is sent just before its
+                // deadline would end with an unknown outcome.
                 let max_wait = deadline.saturating_duration_since(Instant::now()) / 4 * 3;
                 // Writes that wait for one slow group must not exhaust the client's limit on requests in flight.
                 let max_wait = if shared.in_flight.is_half_full() { Duration::ZERO } else { max_wait };

@@ -40,7 +40,7 @@ pub enum Reason {
     #[error("malformed: {0}")]
     Malformed(String),
     /// The request exceeds a size limit.
-    #[error("the request exceeds the limit of {limit} bytes")]
+    #[error("the request is over the limit of {limit} bytes")]
     TooLarge {
         /// The limit in bytes.
         limit: u64,

@@ -92,7 +92,7 @@ struct OpenCall {
     target: Target,
 }
 
-/// Most requests have one attempt.
+/// The open attempts of a request. Most requests have only one, which is stored inline.
 type OpenCalls = SmallVec<[OpenCall; 1]>;
 
 enum Event {
@@ -457,7 +457,7 @@ impl<'a, W: Work> RetryLoop<'a, W> {
     /// capacity, no leader has been found for a long time, and no attempt can have been applied.
     fn shed_or_back_off(&mut self) {
         if self.choice != ReplicaChoice::Leader {
-            // Another member may answer.
+            // Never shed a stale read, because another member may be able to serve it.
             return self.back_off(Duration::ZERO);
         }
         let view = self.shared.cache.view();

@@ -357,11 +357,14 @@ async fn operations_are_listed() {
     let server = Server::start().await;
     let body = r#"{"operations":[{"id":1,"kind":"split","group":"abc","origin":"ordered","state":"refused",
         "operation":null,"reason":"busy"},
-        {"id":2,"kind":"members","group":"abc","state":"done","detail":{"add":["4"],"remove":["2","3"],"members":["1"]}},
-        {"id":3,"kind":"members","group":"abc","state":"done","detail":{"node":"9","action":{"add":["5"],"remove":["6"]}}},
+        {"id":2,"kind":"members","group":"abc","state":"done",
+         "detail":{"add":["4"],"remove":["2","3"],"members":["1"]}},
+        {"id":3,"kind":"members","group":"abc","state":"done",
+         "detail":{"node":"9","action":{"add":["5"],"remove":["6"]}}},
         {"id":4,"kind":"transfer-leader","group":"abc","state":"done","detail":{"to":"7"}},
         {"id":5,"kind":"drain","group":"","state":"done","detail":{"node":"8"}},
-        {"id":6,"kind":"remove","group":"","state":"done","detail":{"node":"8","changes":[{"group":"abc","replaced_by":"7"},
+        {"id":6,"kind":"remove","group":"","state":"done",
+         "detail":{"node":"8","changes":[{"group":"abc","replaced_by":"7"},
             {"group":"def","replaced_by":null}]}}]}"#;
     server.next(200, "", body);
     let run = server.run(&["operations"], b"").await;

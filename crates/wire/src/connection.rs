@@ -142,7 +142,7 @@ pub enum CallError {
     #[error("too many requests are waiting on the connection")]
     Busy,
     /// The request exceeds the frame limit and was not sent.
-    #[error("a request of {length} bytes exceeds the limit of {limit}")]
+    #[error("a request of {length} bytes is over the limit of {limit}")]
     TooLarge {
         /// The size of the request in bytes.
         length: usize,

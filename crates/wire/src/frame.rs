@@ -40,7 +40,7 @@ pub enum FrameError {
     #[error("not a Scatter connection: it begins with \"{0}\"")]
     NotScatter(String),
     /// A frame exceeds the size limit.
-    #[error("a frame of {length} bytes exceeds the limit of {limit}")]
+    #[error("a frame of {length} bytes is over the limit of {limit}")]
     TooLong {
         /// The frame's length in bytes.
         length: usize,
@@ -48,7 +48,7 @@ pub enum FrameError {
         limit: usize,
     },
     /// The two sides have no wire version in common.
-    #[error("no version in common: the peer supports {theirs}, this side {ours}")]
+    #[error("no version in common: theirs are {theirs}, ours {ours}")]
     Version {
         /// The versions that the peer supports.
         theirs: Versions,

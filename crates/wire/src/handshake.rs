@@ -17,7 +17,7 @@ pub enum HandshakeError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The peer rejected the connection.
-    #[error("rejected: {0}")]
+    #[error("refused: {0}")]
     Refused(Refused),
 }
 

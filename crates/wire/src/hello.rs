@@ -94,7 +94,8 @@ pub enum RefusedReason {
 }
 
 codec_enum!(RefusedReason {
-    1 => OtherCluster, 2 => OtherNode, 3 => OldBoot, 4 => ClonedDisk, 5 => Condemned, 6 => Version, 7 => Busy, 8 => Malformed,
+    1 => OtherCluster, 2 => OtherNode, 3 => OldBoot, 4 => ClonedDisk, 5 => Condemned, 6 => Version, 7 => Busy,
+    8 => Malformed,
 });
 
 impl RefusedReason {

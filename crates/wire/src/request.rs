@@ -17,8 +17,8 @@ use scatter_core::{codec_enum, codec_struct};
 pub struct ClientRequest {
     /// The ID that the reply echoes. Must be unique among the connection's requests in flight.
     pub id: RequestId,
-    /// The time until the client's deadline, in milliseconds. The node derives its own deadline for the request from
-    /// this value.
+    /// The time until the client's deadline, in milliseconds. The node may drop queued work for the request after
+    /// this time.
     pub budget_ms: u32,
     /// Sent but not read, because nodes never forward requests of this protocol. Removing the field would change the
     /// wire format.

@@ -91,7 +91,7 @@ pub(crate) enum Command {
     /// Writes the man pages into a directory
     Manual {
         /// The output directory
-        folder: PathBuf,
+        dir: PathBuf,
     },
 }
 
@@ -440,7 +440,8 @@ pub(crate) struct Dev {
     #[arg(long)]
     pub(crate) secure: bool,
     /// Runs only this node in the foreground, to restart a node that has exited
-    #[arg(long, value_name = "NUMBER", conflicts_with = "nodes", value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_NODES)))]
+    #[arg(long, value_name = "NUMBER", conflicts_with = "nodes")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_NODES)))]
     pub(crate) only: Option<u16>,
     /// Adds this many nodes to the cluster that runs on --data, and returns when they are ready
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["nodes", "only"])]
@@ -490,13 +491,15 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1s")]
     pub(crate) warm_up: Duration,
     /// Percentage of requests that are reads
-    #[arg(short, long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u8).range(0..=100))]
+    #[arg(short, long, value_name = "PERCENT", default_value_t = 50)]
+    #[arg(value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(crate) reads: u8,
     /// Number of distinct keys under --prefix; the keys are not deleted afterwards
     #[arg(short, long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub(crate) keys: u64,
     /// Size of each value in bytes
-    #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=8_388_608))]
+    #[arg(long, value_name = "BYTES", default_value_t = 256)]
+    #[arg(value_parser = clap::value_parser!(u32).range(0..=8_388_608))]
     pub(crate) value_bytes: u32,
     /// Prefix of the keys
     #[arg(long, default_value = "scatterctl-bench-")]

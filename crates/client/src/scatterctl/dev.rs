@@ -227,7 +227,7 @@ impl Cluster<'_> {
             let is_over = self.running.is_empty()
                 && !self.members.iter().any(|member| running_pid(self.dir, &member.name).is_some());
             if is_over {
-                return Err(Failure::new(Exit::Error, "all processes have exited"));
+                return Err(Failure::new(Exit::Error, "nothing is left running"));
             }
             tokio::time::sleep(if self.running.is_empty() { SLOW_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }

@@ -24,7 +24,7 @@ const MAX_CLOCK_SKEW_MS: i64 = 1000;
 /// The minimum number of voters per group, if no node reports its setting.
 const DEFAULT_MIN_VOTERS: u64 = 3;
 
-/// A node that starts or restarts can be unreachable for this long, DNS caches included.
+/// How long a starting or restarting node can be unreachable, including the delay from DNS caches.
 const STARTUP_GRACE_MS: u64 = 60_000;
 
 /// The kinds of problem that a starting node can cause.
@@ -335,7 +335,10 @@ mod tests {
 
     #[test]
     fn reports_clock_skew_only_beyond_network_delay() {
-        let node = |id: &str, ahead: i64, within: i64| json!({ "id": id, "clock": { "ahead_ms": ahead, "within_ms": within } });
+        let node = |id: &str, ahead: i64, within: i64| {
+            let clock = json!({ "ahead_ms": ahead, "within_ms": within });
+            json!({ "id": id, "clock": clock })
+        };
         let found = |nodes: &[Value]| kinds(|findings| check_clocks(nodes, findings));
         assert!(found(&[]).is_empty());
         assert!(found(&[node("1", 0, 5), node("2", 900, 5), json!({ "id": "3", "clock": null })]).is_empty());

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of groups or hosts listed in a message.
 const MAX_LISTED: usize = 5;
 
-/// The variable in which the Helm chart passes the deployed number of `--pods`.
+/// The environment variable in which the Helm chart passes the currently deployed number of pods.
 const CURRENT_PODS: &str = "SCATTER_CURRENT_PODS";
 
 /// Selects the nodes to drain.
@@ -226,8 +226,8 @@ impl DrainTarget {
             return format!("node {id} on {host} still hosts {count} groups: {named}{more}");
         }
         format!(
-            "node {id} on {host} is unreachable and a member of {count} groups: {named}{more}; restart it, or if it will \
-             not come back: scatterctl remove-node {id}"
+            "node {id} on {host} is unreachable and a member of {count} groups: {named}{more}; restart it, or if it \
+             will not come back: scatterctl remove-node {id}"
         )
     }
 }

@@ -114,6 +114,6 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
             clap_complete::generate(shell, &mut Arguments::command(), "scatterctl", &mut script);
             output.raw(&script)
         }
-        Command::Manual { folder } => Ok(manual::write(Arguments::command(), &folder)?),
+        Command::Manual { dir } => Ok(manual::write(Arguments::command(), &dir)?),
     }
 }

@@ -1,4 +1,4 @@
-//! Bulk commands: rate limits, truncated exports, the files of an export, and input in other formats.
+//! Tests the bulk commands: rate limits, truncated exports, export files and unsupported input formats.
 
 use super::{Server, text};
 use serde_json::{Value, json};

@@ -40,7 +40,7 @@ const ALL: [(&str, &str, &str, &str); 31] = [
     (
         "overlap",
         "Two groups may return different values for the same key.",
-        "The overlap ends when both groups learn the result of their last operation. If it persists, find that operation:",
+        "The overlap ends when both groups learn of their last operation. If it persists, find that operation:",
         "scatterctl operations",
     ),
     (
@@ -64,7 +64,7 @@ const ALL: [(&str, &str, &str, &str); 31] = [
     (
         "superseded_node",
         "A node that loses its disk gets a new ID. Groups that still list the old ID tolerate one failure fewer.",
-        "After a lost disk the groups replace the old ID in seconds. If the ID remains and its data is gone, remove it:",
+        "After a lost disk the groups replace the old ID in seconds. If it remains and its data is gone, remove it:",
         "scatterctl remove-node {node}",
     ),
     (

@@ -11,12 +11,12 @@ use serde_json::Value;
 /// A node above this load is busy and has no capacity to spare.
 const BUSY_PERMILLE: u64 = 700;
 
-/// Examines the `nodes` of `/v1/nodes` together with the `health` of `/v1/health`.
+/// Returns the notes about load, given the node lists from `/v1/nodes` and `/v1/health`.
 pub(super) fn notes(nodes: &[Value], health: &[Value]) -> Findings {
     let mut notes = Findings::default();
     let running = nodes.iter().filter(|node| node["state"] != "dead" && node["state"] != "unreachable");
     let (saturated, others): (Vec<&Value>, Vec<&Value>) = running.partition(|node| node["load"]["saturated"] == true);
-    // Spare capacity elsewhere does not help a node that a hot spot limits.
+    // Exclude nodes whose bottleneck is a hot spot, because spare capacity elsewhere cannot help them.
     let mut overloaded = Vec::new();
     for node in saturated {
         if !note_hot_spot(node, &mut notes) {
@@ -63,13 +63,13 @@ fn saturation(node: &Value) -> String {
     load["blocked"]["text"].as_str().map_or_else(|| text.clone(), |blocked| format!("{text}: {blocked}"))
 }
 
-/// Adds a note and returns true if a single key or partition is the limit of a saturated node.
+/// Adds a note and returns true if a single key or partition is the bottleneck of a saturated node.
 fn note_hot_spot(node: &Value, notes: &mut Findings) -> bool {
     let (id, load) = (cell(&node["id"]), &node["load"]);
     let is_blocked = load["blocked"]["reason"] == "hot_key";
     let share = |replica: &Value| replica["load_permille"].as_u64().unwrap_or(0);
     let hot = list(node, "replicas").iter().filter(|replica| replica["hot_spot"].is_object());
-    // A hot spot in a group that causes little of the node's load is not the limit.
+    // A hot spot is the bottleneck only if its group causes at least half of the node's load.
     let dominates = |replica: &&Value| share(replica) >= load["permille"].as_u64().unwrap_or(0) / 2;
     match hot.max_by_key(|replica| share(replica)).filter(|replica| is_blocked || dominates(replica)) {
         Some(replica) => {

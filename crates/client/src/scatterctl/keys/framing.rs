@@ -52,7 +52,7 @@ impl Marks {
             LAST_MARK => &mut self.last,
             _ => return,
         };
-        // A hand-written line may have the same spaces for alignment.
+        // Count only lines in the export format, because a hand-written line may contain the same spaces.
         *count += u64::from(line.as_bytes().starts_with(LINE_START) && line.contains(r#","modified":"#));
     }
 

@@ -134,7 +134,7 @@ fn describe(user: &Value) -> String {
     let until = user["until"].as_str().map(|until| format!(", until {until}")).unwrap_or_default();
     let (hash, since) = (cell(&user["file"]["sha256"]), cell(&user["file"]["since"]));
     format!(
-        "you are {}, with the roles [{}]{until}; auth file {hash:.12}, in effect since {since}",
+        "you are {}, with the roles [{}]{until}; auth file {hash:.12}, in force since {since}",
         cell(&user["name"]),
         roles.join(", ")
     )

@@ -109,7 +109,7 @@ pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failur
 fn replace(path: &Path, names: Vec<String>, keeps_hosts: bool) -> Result<Vec<String>, Failure> {
     let old = Summary::read(path)?.swap_remove(0);
     if old.is_authority {
-        return Err(Failure::new(Exit::Usage, format!("{} is a root CA and cannot be replaced", path.display())));
+        return Err(Failure::new(Exit::Usage, format!("{} is a root CA and is not overwritten", path.display())));
     }
     let copy = path.with_extension(format!("{:.8}.pem", hexadecimal(&old.serial)));
     std::fs::copy(path, &copy)?;
@@ -135,8 +135,8 @@ fn show(output: &Output, files: &[PathBuf]) -> Result<(), Failure> {
             let named = if is_authority { format!("root: {subject}") } else { names.join(", ") };
             rows.push(vec![file.display().to_string(), named, from[..10].to_owned(), until.clone(), left]);
             documents.push(json!({
-                "file": file.display().to_string(), "subject": subject, "issuer": issuer, "serial": serial, "names": names,
-                "from": from, "until": until, "authority": is_authority,
+                "file": file.display().to_string(), "subject": subject, "issuer": issuer, "serial": serial,
+                "names": names, "from": from, "until": until, "authority": is_authority,
             }));
         }
     }
