@@ -27,7 +27,7 @@ use crate::nodes::NodeError;
 use crate::read_routing::OpenRead;
 use crate::shared::{NO_FORWARDING, Shared};
 use crate::trace::Trace;
-use crate::work::{AttemptResult, Failure, NextStep, Work};
+use crate::work::{Failure, NextStep, Work};
 use futures::future::BoxFuture;
 use scatter_core::ring::{Key, Position};
 use scatter_core::types::{Ballot, GroupId, NodeId};

@@ -2,6 +2,7 @@
 
 use crate::connections::Connections;
 use crate::duration::{duration, time_to_live};
+use crate::error::EXIT_CODES;
 use crate::output::Format;
 use crate::security::{AuthCommand, CertsCommand};
 use clap::{Args, Parser, Subcommand, ValueEnum};
