@@ -14,17 +14,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A value of this size costs more to transfer than a round trip within a zone takes.
+/// The value size from which reads are shared. Transferring such a value takes longer than a round trip within a zone.
 const LARGE_BYTES: usize = 32 << 10;
 
-/// The most keys that are remembered as large.
+/// The maximum number of keys that are tracked as having a large value.
 const LARGE_KEYS: usize = 256;
 
-/// The keys that are being read together. There is at most one entry for each open read.
+/// The keys with shared reads in progress. The number of reads in flight bounds the table's size.
 #[derive(Debug)]
 pub(crate) struct SharedReads {
     queues: Mutex<HashMap<Key, (usize, Arc<Queue>)>>,
-    /// The hashes of keys with large values, each at its hash modulo the length.
+    /// A direct-mapped table of the hashes of keys with large values.
     large: [AtomicU64; LARGE_KEYS],
     hasher: RandomState,
 }
@@ -34,12 +34,12 @@ pub(crate) struct SharedReads {
 struct Queue {
     /// The number of requests that have begun.
     begun: AtomicU64,
-    /// The number and reply of the last successful request. The read that makes a request holds the lock meanwhile.
+    /// The number and reply of the last successful request. A read holds this lock while its request is in flight.
     last: tokio::sync::Mutex<Option<(u64, ReadReply)>>,
 }
 
 /// Keeps a key's queue in the table.
-struct Joined<'a> {
+struct QueueGuard<'a> {
     reads: &'a SharedReads,
     key: &'a Key,
     queue: Arc<Queue>,
@@ -52,7 +52,7 @@ impl Default for SharedReads {
 }
 
 impl SharedReads {
-    /// Whether the key's value was large at its last read.
+    /// Returns true if the key's value was large at its last read.
     pub(crate) fn is_large(&self, key: &Key) -> bool {
         let hash = self.hasher.hash_one(key);
         self.large[hash as usize % LARGE_KEYS].load(Ordering::Relaxed) == hash
@@ -67,8 +67,9 @@ impl SharedReads {
         }
     }
 
-    /// Returns the reply of a request that began after this call: another read's, or that of `request`, which must not
-    /// begin before it is polled. Failures are not shared, and after `max_wait` the read stops waiting for others.
+    /// Returns the reply to a request that began after this call, either another read's request or `request`. `request`
+    /// must not start before it is polled. Errors are not shared. After `max_wait`, the read stops waiting and sends
+    /// `request`.
     pub(crate) async fn read(
         &self,
         key: &Key,
@@ -86,15 +87,15 @@ impl SharedReads {
         request.await.inspect(|reply| *last = Some((number, reply.clone())))
     }
 
-    fn join<'a>(&'a self, key: &'a Key) -> Joined<'a> {
+    fn join<'a>(&'a self, key: &'a Key) -> QueueGuard<'a> {
         let mut queues = self.queues.lock();
         let (readers, queue) = queues.entry(key.clone()).or_default();
         *readers += 1;
-        Joined { reads: self, key, queue: queue.clone() }
+        QueueGuard { reads: self, key, queue: queue.clone() }
     }
 }
 
-impl Drop for Joined<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
         let mut queues = self.reads.queues.lock();
         match queues.get_mut(self.key) {
@@ -119,7 +120,8 @@ mod tests {
         ReadReply { found: None, served, path: ReadPath::Quorum, staleness: None }
     }
 
-    /// The number of the request that answered each of five concurrent reads, if the request `failing` fails.
+    /// Runs five concurrent reads and returns the number of the request that served each. Request number `failing`
+    /// fails.
     async fn five_reads(failing: u64) -> Vec<Option<u64>> {
         let (reads, key, requests) = (SharedReads::default(), Key::new("k").expect("a key"), Cell::new(0));
         let request = async || {

@@ -1,14 +1,16 @@
-//! Reads and writes that wait for a key: the leader is asked to say when they are worth making, and they are made as
-//! any other ([`scatter_core::wait`]). Dropping one gives its place up, and nothing is written for it afterwards but
-//! what was sent already.
+//! Long polls: reads and writes that wait for a condition on a key ([`scatter_core::wait`]).
+//!
+//! The leader notifies the client when the condition may hold, and the client then sends an ordinary read or write.
+//! Dropping the future leaves the wait queue. After that, only an attempt that was already sent can be applied.
 
 use crate::attempts::Certainty;
 use crate::client::{Client, SHED_RETRY_AFTER};
-use crate::drive::{Aim, Drive, Ended, Failure, Place, Verdict, Work};
 use crate::error::{ReadError, Reason, WriteError};
-use crate::limits::{Admitted, backoff};
-use crate::requests::{ReadReply, WriteOptions, WriteReply, Written, odd_reply, put};
+use crate::limits::{InFlightPermit, backoff};
+use crate::requests::{ReadReply, WriteOptions, WriteReply, Written, put};
+use crate::retry::{ReplicaChoice, RetryLoop, RoutingKey};
 use crate::shared::NO_FORWARDING;
+use crate::work::{AttemptResult, Failure, NextStep, Work, unexpected_reply};
 use bytes::Bytes;
 use scatter_core::command::{Idempotency, Operation, Outcome};
 use scatter_core::ring::Key;
@@ -19,12 +21,9 @@ use scatter_wire::{ClientBody, Connection, ReplyBody};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most requests of one client that wait at a time. They take none of [`ClientConfig::max_in_flight`](crate::ClientConfig) meanwhile.
-pub const MAX_WAITING: usize = 16_384;
-
 impl Client {
-    /// Reads a key as soon as `is_wanted` says so of its version, which is `None` while it is not there, or as it is after `wait`. Either
-    /// way the read is linearizable. `timeout` counts from the end of the wait.
+    /// Waits until `is_wanted` accepts the key's version or `wait` elapses, and returns a linearizable read of the key.
+    /// The version is `None` if the key does not exist. `timeout` counts from the end of the wait.
     pub async fn get_when(
         &self,
         key: &Key,
@@ -32,29 +31,29 @@ impl Client {
         wait: Duration,
         timeout: Option<Duration>,
     ) -> Result<ReadReply, ReadError> {
-        let mut line = InLine::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
-        // The leader ends the wait, so it has already applied the change.
+        let mut poll = LongPoll::new(self, key, wait, timeout).map_err(|reason| ReadError { reason })?;
+        // Read from the leader: it sends the notification, so it has already applied the change.
         let leader = self.with_leader_reads();
         loop {
-            let is_last = line.is_over();
+            let is_last = poll.is_expired();
             self.shared.metrics.reads.add();
-            let reply = match leader.get_shared(key, line.deadline).await {
+            let reply = match leader.get_shared(key, poll.deadline).await {
                 Ok(reply) => reply,
-                Err(error) if line.outlasts(&error.reason).await => continue,
+                Err(error) if poll.retry_after_failure(&error.reason).await => continue,
                 Err(error) => return Err(error),
             };
             let seen = reply.found.as_ref().map(|found| found.version);
             if is_last || is_wanted(seen) {
                 return Ok(reply);
             }
-            // No value is held while it waits.
+            // Free the value before waiting.
             drop(reply);
-            line.until(&Until::Differs { seen }).await.map_err(|reason| ReadError { reason })?;
+            poll.until(&Until::Differs { seen }).await.map_err(|reason| ReadError { reason })?;
         }
     }
 
-    /// Sets a key as soon as the condition of `options` holds and all who waited for that before have had their turn. After `wait` it is
-    /// tried a last time; the timeout counts from then.
+    /// Sets a key once the condition in `options` holds. Waiters on the same key are served in FIFO order. After
+    /// `wait`, a final attempt is made, and the timeout counts from then.
     pub async fn put_when(
         &self,
         key: Key,
@@ -68,10 +67,13 @@ impl Client {
             .written()
     }
 
-    /// [`Client::put_when`] for a put or a delete, with what the group recorded of it. Under an idempotency key the first attempt is
-    /// the only one, since its outcome is recorded: it fails if another write comes between its turn and itself.
+    /// Like [`Client::put_when`], but accepts a put or a delete and returns the recorded outcome.
     ///
-    /// `stop` ends the wait early, but no attempt that is under way: unlike dropping the call it leaves no doubt of the outcome.
+    /// With an idempotency key the write is tried only once, because its outcome is recorded. The condition then fails
+    /// if another write intervenes between the notification and this write.
+    ///
+    /// `stop` ends the wait early but does not cancel a write in flight. Unlike dropping the future, it leaves the
+    /// outcome known.
     pub async fn execute_when(
         &self,
         operation: Operation,
@@ -82,47 +84,47 @@ impl Client {
     ) -> Result<WriteReply, WriteError> {
         let refused = |reason| WriteError::NotApplied { reason };
         let (Operation::Put { key, condition, .. } | Operation::Delete { key, condition }) = &operation else {
-            return Err(refused(Reason::Malformed("a batch does not wait".into())));
+            return Err(refused(Reason::Malformed("a batch cannot wait for its conditions".into())));
         };
         let until = Until::Holds { condition: *condition, idempotency: idempotency.clone() };
-        let mut line = InLine::new(self, key, wait, timeout).map_err(refused)?;
+        let mut poll = LongPoll::new(self, key, wait, timeout).map_err(refused)?;
         let mut stop = std::pin::pin!(stop);
         loop {
             tokio::select! {
-                turn = line.until(&until) => turn.map_err(refused)?,
-                () = &mut stop => return Err(refused(Reason::Unavailable("it is about to stop".into()))),
+                turn = poll.until(&until) => turn.map_err(refused)?,
+                () = &mut stop => return Err(refused(Reason::Unavailable("the server is shutting down".into()))),
             }
-            let is_last = line.is_over() || idempotency.is_some();
-            match self.execute(operation.clone(), idempotency.clone(), Some(line.left())).await {
+            let is_last = poll.is_expired() || idempotency.is_some();
+            match self.execute(operation.clone(), idempotency.clone(), Some(poll.left())).await {
                 Ok(WriteReply { outcome: Outcome::ConditionFailed { .. }, .. }) if !is_last => {}
-                Err(WriteError::NotApplied { reason }) if line.outlasts(&reason).await => {}
+                Err(WriteError::NotApplied { reason }) if poll.retry_after_failure(&reason).await => {}
                 result => return result,
             }
         }
     }
 }
 
-/// One request that waits.
-struct InLine<'a> {
+/// The state of one long poll.
+struct LongPoll<'a> {
     client: &'a Client,
     key: &'a Key,
     waiting: Waiting,
     begun: Instant,
     timeout: Duration,
-    /// When the last attempt must have ended.
+    /// The deadline of the final attempt.
     deadline: Instant,
-    /// The way to the node where it may have a place.
-    asked: Option<Connection>,
-    /// When it was last told to go ahead.
+    /// The connection to the node whose wait queue may contain this request.
+    queued_at: Option<Connection>,
+    /// The time of the last notification from the leader.
     woken: Option<Instant>,
-    /// How often in a row something came to nothing at once.
-    vain: u32,
-    _admitted: Admitted,
+    /// The number of consecutive quick failures or spurious notifications, which determines the backoff.
+    quick_retries: u32,
+    _permit: InFlightPermit,
 }
 
-impl<'a> InLine<'a> {
+impl<'a> LongPoll<'a> {
     fn new(client: &'a Client, key: &'a Key, wait: Duration, timeout: Option<Duration>) -> Result<Self, Reason> {
-        let Some(_admitted) = client.shared.waiting.admit() else {
+        let Some(_permit) = client.shared.waiting.admit() else {
             client.shared.metrics.shed.add();
             return Err(Reason::Overloaded { retry_after: SHED_RETRY_AFTER });
         };
@@ -130,27 +132,38 @@ impl<'a> InLine<'a> {
         let (waiting, timeout) =
             (Waiting::new(rand::random(), key.clone(), ends), timeout.unwrap_or(client.shared.config.timeout));
         let deadline = begun + Duration::from_nanos(ends.0) + timeout;
-        Ok(Self { client, key, waiting, begun, timeout, deadline, asked: None, woken: None, vain: 0, _admitted })
+        Ok(Self {
+            client,
+            key,
+            waiting,
+            begun,
+            timeout,
+            deadline,
+            queued_at: None,
+            woken: None,
+            quick_retries: 0,
+            _permit,
+        })
     }
 
     fn now(&self) -> time::Instant {
         time::Instant(nanos(self.begun.elapsed()))
     }
 
-    fn is_over(&self) -> bool {
+    fn is_expired(&self) -> bool {
         self.waiting.left(self.now()).is_zero()
     }
 
-    /// The time for a read or write that begins now.
+    /// Returns the timeout for a read or write that starts now.
     fn left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Whether the wait goes on after a refusal; then a moment has passed.
-    async fn outlasts(&mut self, reason: &Reason) -> bool {
-        // Overload is not final: one change wakes many, who all read at once.
+    /// Returns true, after a backoff, if the long poll should continue despite this failure.
+    async fn retry_after_failure(&mut self, reason: &Reason) -> bool {
+        // Overload is transient: one change wakes many waiters, which all read at once.
         let is_final = matches!(reason, Reason::DiskFull | Reason::Unavailable(_));
-        if is_final || !reason.is_retryable() || self.is_over() {
+        if is_final || !reason.is_retryable() || self.is_expired() {
             return false;
         }
         self.pause().await;
@@ -158,32 +171,35 @@ impl<'a> InLine<'a> {
     }
 
     async fn pause(&mut self) {
-        self.vain = self.vain.saturating_add(1);
-        tokio::time::sleep(backoff(self.vain).min(self.waiting.left(self.now()))).await;
+        self.quick_retries = self.quick_retries.saturating_add(1);
+        tokio::time::sleep(backoff(self.quick_retries).min(self.waiting.left(self.now()))).await;
     }
 
-    /// Returns when the request is worth making, or the time is over.
+    /// Waits until the condition may hold or the long poll expires.
     async fn until(&mut self, until: &Until) -> Result<(), Reason> {
         while let Some(ask) = self.waiting.ask(until, self.now()) {
-            let (sent, patience) = (Instant::now(), Duration::from_millis(ask.patience_ms.into()));
-            // A leader that is silent does not keep the last word waiting.
-            let deadline = sent + (patience + self.timeout).min(self.waiting.left(self.now()));
-            let (client, work) = (self.client, AskWork { ask, asked: &mut self.asked });
-            let drive = Drive::new(&client.shared, Place::Key(self.key), Aim::Leader, deadline, work);
-            match drive.run().await {
+            let (sent, max_wait) = (Instant::now(), Duration::from_millis(ask.patience_ms.into()));
+            // An unresponsive leader must not delay the final attempt.
+            let deadline = sent + (max_wait + self.timeout).min(self.waiting.left(self.now()));
+            let (client, work) = (self.client, WaitWork { ask, queued_at: &mut self.queued_at });
+            let retry =
+                RetryLoop::new(&client.shared, RoutingKey::Key(self.key), ReplicaChoice::Leader, deadline, work);
+            match retry.run().await {
                 Ok(woken) if self.waiting.hear(woken) => {
-                    // A new leader that has yet to catch up says so again and again.
+                    // Back off on rapid notifications, which a new leader sends until it has caught up.
                     match self.woken.replace(Instant::now()) {
-                        Some(before) if before.elapsed() < SHED_RETRY_AFTER && self.vain > 1 => self.pause().await,
-                        Some(before) if before.elapsed() < SHED_RETRY_AFTER => self.vain += 1,
-                        Some(_) | None => self.vain = 0,
+                        Some(before) if before.elapsed() < SHED_RETRY_AFTER && self.quick_retries > 1 => {
+                            self.pause().await
+                        }
+                        Some(before) if before.elapsed() < SHED_RETRY_AFTER => self.quick_retries += 1,
+                        Some(_) | None => self.quick_retries = 0,
                     }
                     return Ok(());
                 }
                 Ok(_) => {}
-                // The leader has no place for it.
+                // The leader's wait queue is full.
                 Err(Failure { reason: reason @ Reason::Overloaded { .. }, .. }) => return Err(reason),
-                Err(failure) if self.outlasts(&failure.reason).await || self.is_over() => {}
+                Err(failure) if self.retry_after_failure(&failure.reason).await || self.is_expired() => {}
                 Err(failure) => return Err(failure.reason),
             }
         }
@@ -191,25 +207,25 @@ impl<'a> InLine<'a> {
     }
 }
 
-impl Drop for InLine<'_> {
+impl Drop for LongPoll<'_> {
     fn drop(&mut self) {
-        // Nobody waits for the answer: if this is lost, the place ends by itself.
-        if let Some(link) = self.asked.take() {
-            leave(&link, self.waiting.waiter());
+        // Leaving is best effort: if the message is lost, the queue entry expires.
+        if let Some(connection) = self.queued_at.take() {
+            leave(&connection, self.waiting.waiter());
         }
     }
 }
 
-fn leave(link: &Connection, waiter: u64) {
-    drop(link.call(ClientBody::Leave { waiter }, 0, NO_FORWARDING));
+fn leave(connection: &Connection, waiter: u64) {
+    drop(connection.call(ClientBody::Leave { waiter }, 0, NO_FORWARDING));
 }
 
-struct AskWork<'a> {
+struct WaitWork<'a> {
     ask: Ask,
-    asked: &'a mut Option<Connection>,
+    queued_at: &'a mut Option<Connection>,
 }
 
-impl Work for AskWork<'_> {
+impl Work for WaitWork<'_> {
     type Output = Woken;
 
     fn body(&self) -> ClientBody {
@@ -218,26 +234,26 @@ impl Work for AskWork<'_> {
 
     fn sent(&mut self) {}
 
-    fn sent_over(&mut self, link: &Connection) {
-        let before = self.asked.replace(link.clone());
-        if let Some(before) = before.filter(|before| before.identity().node != link.identity().node) {
+    fn on_sent_over(&mut self, connection: &Connection) {
+        let before = self.queued_at.replace(connection.clone());
+        if let Some(before) = before.filter(|before| before.identity().node != connection.identity().node) {
             leave(&before, self.ask.waiter);
         }
     }
 
-    fn held_for(&self) -> Duration {
+    fn long_poll_duration(&self) -> Duration {
         Duration::from_millis(self.ask.patience_ms.into())
     }
 
-    fn ended(&mut self, ended: Ended) -> Verdict<Woken> {
+    fn ended(&mut self, ended: AttemptResult) -> NextStep<Woken> {
         match ended {
-            Ended::NotSent | Ended::Lost | Ended::Refused(_) => Verdict::Again,
-            Ended::Reply(ReplyBody::Woken { woken }) => {
-                // Only writers keep a place once they are answered.
-                self.asked.take_if(|_| matches!(self.ask.until, Until::Differs { .. }));
-                Verdict::Done(woken)
+            AttemptResult::NotSent | AttemptResult::Lost | AttemptResult::Refused(_) => NextStep::Retry,
+            AttemptResult::Reply(ReplyBody::Woken { woken }) => {
+                // Only writers stay in the wait queue after a reply.
+                self.queued_at.take_if(|_| matches!(self.ask.until, Until::Differs { .. }));
+                NextStep::Done(woken)
             }
-            Ended::Reply(_) => Verdict::Failed(odd_reply(Certainty::NotApplied)),
+            AttemptResult::Reply(_) => NextStep::Failed(unexpected_reply(Certainty::NotApplied)),
         }
     }
 

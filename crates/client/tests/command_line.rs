@@ -1,4 +1,4 @@
-//! `scatterctl` as a process, against a made-up server that answers what each test tells it to.
+//! Tests the `scatterctl` binary against a mock HTTP server with scripted responses.
 
 #[path = "command_line/bulk.rs"]
 mod bulk;
@@ -14,10 +14,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
-/// One request as the server saw it: method, path with query, chosen headers, body.
-type Seen = (String, String, Vec<(String, String)>, Bytes);
+/// A request that the server received: method, path with query, headers and body.
+type RecordedRequest = (String, String, Vec<(String, String)>, Bytes);
 
-/// One answer.
+/// A scripted response.
 struct Answer {
     status: u16,
     headers: Vec<(&'static str, String)>,
@@ -27,7 +27,7 @@ struct Answer {
 #[derive(Clone)]
 struct Server {
     url: String,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    seen: Arc<Mutex<Vec<RecordedRequest>>>,
     answers: Arc<Mutex<Vec<Answer>>>,
 }
 
@@ -41,7 +41,7 @@ impl Server {
         server
     }
 
-    /// The next answer, as Scatter gives it: a value or the word of a write with an `ETag`, a document, or a refusal.
+    /// Queues a response with the headers that Scatter would send for this status and `ETag`.
     fn next(&self, status: u16, etag: &'static str, body: impl Into<Bytes>) {
         let headers: &[_] = match (status, etag) {
             (204, _) => &[("scatter-group", "1")],
@@ -49,11 +49,11 @@ impl Server {
             (200..300, _) => &[("scatter-group", "1"), ("etag", etag)],
             _ => &[("content-type", "application/problem+json")],
         };
-        self.next_of_anybody(status, headers, body);
+        self.next_raw(status, headers, body);
     }
 
-    /// The next answer, as somebody else may give it.
-    fn next_of_anybody(&self, status: u16, headers: &[(&'static str, &str)], body: impl Into<Bytes>) {
+    /// Queues a response with arbitrary headers.
+    fn next_raw(&self, status: u16, headers: &[(&'static str, &str)], body: impl Into<Bytes>) {
         let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
         self.answers.lock().push(Answer { status, headers, body: body.into() });
     }
@@ -63,12 +63,12 @@ impl Server {
         scatterctl(&[], &[line, &urls[..]].concat(), input).await
     }
 
-    fn last(&self) -> Seen {
+    fn last(&self) -> RecordedRequest {
         self.seen.lock().last().cloned().expect("a request came")
     }
 }
 
-/// What may send requests elsewhere.
+/// The environment variables that configure a proxy.
 const PROXY_VARIABLES: [&str; 5] = ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY", "no_proxy"];
 
 async fn scatterctl(variables: &[(&str, &str)], line: &[&str], input: &[u8]) -> Output {
@@ -78,12 +78,12 @@ async fn scatterctl(variables: &[(&str, &str)], line: &[&str], input: &[u8]) -> 
     }
     command.args(line).envs(variables.iter().copied());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("it starts");
+    let mut child = command.spawn().expect("scatterctl starts");
     let mut stdin = child.stdin.take().expect("piped");
-    // A command that reads nothing may have ended already.
+    // A command that does not read standard input may already have exited.
     let _ = stdin.write_all(input).await;
     drop(stdin);
-    child.wait_with_output().await.expect("it ends")
+    child.wait_with_output().await.expect("scatterctl exits")
 }
 
 async fn answer(State(server): State<Server>, request: axum::extract::Request) -> Response {
@@ -110,7 +110,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn has(seen: &Seen, name: &str, value: &str) -> bool {
+fn has(seen: &RecordedRequest, name: &str, value: &str) -> bool {
     seen.2.iter().any(|(known, found)| known == name && found == value)
 }
 
@@ -137,24 +137,27 @@ async fn put_takes_its_value_from_argument_file_and_standard_input() {
 }
 
 #[tokio::test]
-async fn trace_asks_for_times_and_tells_them_beside_the_value() {
+async fn trace_prints_timings() {
     let server = Server::start().await;
     let timing = "total;dur=0.5, attempts;desc=\"1\", node;desc=\"7f\", way;dur=0.25";
     let headers = [("scatter-group", "1"), ("etag", "\"7\""), ("server-timing", timing)];
-    server.next_of_anybody(200, &headers, "value");
+    server.next_raw(200, &headers, "value");
     let run = server.run(&["get", "a", "--trace"], b"").await;
     assert_eq!((run.status.code(), text(&run.stdout).as_str()), (Some(0), "value"));
-    let told = text(&run.stderr);
+    let message = text(&run.stderr);
     let seen = server.last();
     let id = seen.2.iter().find(|(name, _)| name == "x-request-id").map(|(_, id)| id.clone()).expect("an id");
-    assert!(has(&seen, "scatter-trace", "times") && told.starts_with(&format!("request {id}, node 7f")), "{told}");
-    assert!(told.contains("\nway     0.250"), "{told}");
-    server.next_of_anybody(201, &headers, "");
+    assert!(
+        has(&seen, "scatter-trace", "times") && message.starts_with(&format!("request {id}, node 7f")),
+        "{message}"
+    );
+    assert!(message.contains("\nway     0.250"), "{message}");
+    server.next_raw(201, &headers, "");
     let run = server.run(&["put", "a", "b", "--trace", "-o", "json"], b"").await;
     let document: serde_json::Value = serde_json::from_slice(&run.stdout).expect("JSON");
     assert_eq!((&document["version"], &document["trace"]["node"]), (&7.into(), &"7f".into()), "{document}");
-    // A refusal can be found by its id too.
-    server.next(503, "", r#"{"type":"urn:scatter:problem:unavailable","detail":"nobody leads"}"#);
+    // The request ID is also printed on failure.
+    server.next(503, "", r#"{"type":"urn:scatter:problem:unavailable","detail":"no leader"}"#);
     let run = server.run(&["get", "a", "--trace"], b"").await;
     assert!(text(&run.stderr).starts_with("request "), "{run:?}");
 }
@@ -182,7 +185,7 @@ async fn options_become_headers_and_parameters() {
 }
 
 #[tokio::test]
-async fn get_writes_the_bytes_as_they_are() {
+async fn get_prints_raw_bytes() {
     let server = Server::start().await;
     server.next(200, "\"7\"", &b"\x00\xff\n"[..]);
     let run = server.run(&["get", "a"], b"").await;
@@ -194,7 +197,7 @@ async fn get_writes_the_bytes_as_they_are() {
 }
 
 #[tokio::test]
-async fn exit_codes_say_what_happened() {
+async fn failures_map_to_exit_codes() {
     let server = Server::start().await;
     let kind = r#""type":"urn:scatter:problem:some","title":"T","detail":"D""#;
     let problem = |outcome: &str| format!(r#"{{{kind},"outcome":"{outcome}"}}"#);
@@ -212,7 +215,7 @@ async fn exit_codes_say_what_happened() {
         server.next(status, "", body);
         let run = server.run(&line, b"").await;
         assert_eq!(run.status.code(), Some(expected), "{line:?}: {run:?}");
-        assert!(run.stdout.is_empty() && !run.stderr.is_empty(), "what went wrong is told on standard error");
+        assert!(run.stdout.is_empty() && !run.stderr.is_empty(), "errors go to standard error");
     }
     for line in [&["put"][..], &["get", ".."], &["members", "abc"], &["frobnicate"]] {
         assert_eq!(server.run(line, b"").await.status.code(), Some(2), "{line:?}");
@@ -220,7 +223,7 @@ async fn exit_codes_say_what_happened() {
 }
 
 #[tokio::test]
-async fn nobody_at_the_address_is_unavailable_and_not_unknown() {
+async fn connection_failure_exits_as_unavailable() {
     let server = Server::start().await;
     let nowhere = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", nowhere.local_addr().expect("bound"));
@@ -233,9 +236,9 @@ async fn nobody_at_the_address_is_unavailable_and_not_unknown() {
     ] {
         let run = silent.run(line, b"").await;
         assert_eq!(run.status.code(), Some(6), "{line:?}");
-        let told = text(&run.stderr);
-        assert!(told.starts_with("scatterctl: cannot reach the ") && told.contains(hint), "{told}");
-        assert_eq!(told.lines().count(), 1, "{told}");
+        let message = text(&run.stderr);
+        assert!(message.starts_with("scatterctl: cannot reach the ") && message.contains(hint), "{message}");
+        assert_eq!(message.lines().count(), 1, "{message}");
     }
 }
 
@@ -251,7 +254,7 @@ async fn the_ring_is_shown_and_checked() {
     let run = server.run(&["ring"], b"").await;
     let shown = text(&run.stdout);
     assert!(
-        run.status.success() && shown.contains("1, 2 (silent)") && shown.contains("problem: node 2 is away"),
+        run.status.success() && shown.contains("1, 2 (unreachable)") && shown.contains("problem: node 2 is away"),
         "{shown}"
     );
     server.next(200, "", RING);
@@ -267,13 +270,13 @@ async fn the_ring_is_shown_and_checked() {
 }
 
 #[tokio::test]
-async fn members_are_changed_only_after_a_yes() {
+async fn membership_change_requires_confirmation() {
     let server = Server::start().await;
     let plan = r#"{"group":"abc","configuration_version":7,"members":["1","4"]}"#;
     server.next(200, "", plan);
     let run = server.run(&["members", "abc", "--add", "4"], b"").await;
-    assert_eq!(run.status.code(), Some(2), "nobody can be asked: {run:?}");
-    assert_eq!(server.seen.lock().len(), 1, "only the plan was asked for");
+    assert_eq!(run.status.code(), Some(2), "confirmation needs a terminal: {run:?}");
+    assert_eq!(server.seen.lock().len(), 1, "only the dry run was sent");
     assert_eq!(server.last().1, "/v1/groups/abc/members?dry_run=true");
 
     server.next(200, "", plan);
@@ -287,7 +290,7 @@ async fn members_are_changed_only_after_a_yes() {
     let seen = server.last();
     assert_eq!((seen.0.as_str(), seen.1.as_str()), ("POST", "/v1/groups/abc/members"));
     let body: serde_json::Value = serde_json::from_slice(&seen.3).expect("JSON");
-    // Of the members as they were shown.
+    // The request includes the configuration version from the dry run.
     assert_eq!(body, serde_json::json!({ "add": ["4"], "remove": ["2"], "configuration_version": 7 }));
 
     server.next(200, "", r#"{"group":"abc","to":"3"}"#);
@@ -299,20 +302,20 @@ async fn members_are_changed_only_after_a_yes() {
 }
 
 #[tokio::test]
-async fn a_dry_run_names_the_groups_of_a_node_and_who_takes_its_place() {
+async fn node_dry_run_lists_groups_and_replacements() {
     let server = Server::start().await;
     server.next(200, "", r#"{"node":"2","draining":true,"groups":["abc","def"]}"#);
     let run = server.run(&["drain", "2", "--dry-run"], b"").await;
-    assert_eq!(text(&run.stdout), "2 groups have a member there\nabc\ndef\n");
+    assert_eq!(text(&run.stdout), "2 groups have a replica on this node\nabc\ndef\n");
     let changes = r#"[{"group":"abc","replaced_by":"4"},{"group":"def","replaced_by":null}]"#;
     server.next(200, "", format!(r#"{{"node":"2","changes":{changes}}}"#));
     let run = server.run(&["remove-node", "2", "--dry-run"], b"").await;
-    let lines = "abc, there replaced by 4\ndef, there replaced by nobody: it has one member less\n";
-    assert_eq!(text(&run.stdout), format!("2 groups have a member there\n{lines}"));
+    let lines = "abc: replaced by 4\ndef: replaced by no node; the group shrinks\n";
+    assert_eq!(text(&run.stdout), format!("2 groups have a replica on this node\n{lines}"));
 }
 
 #[tokio::test]
-async fn groups_are_reshaped_with_a_plan_and_a_yes() {
+async fn reshape_commands_plan_and_confirm() {
     let server = Server::start().await;
     let plan = r#"{"group":"abc","result":{"operation":"merge","gainer":"abc","loser":"def",
         "range":{"start":"","end":""}}}"#;
@@ -322,7 +325,7 @@ async fn groups_are_reshaped_with_a_plan_and_a_yes() {
     assert_eq!(server.last().1, "/v1/groups/abc/merge?dry_run=true");
     server.next(200, "", plan);
     let run = server.run(&["merge", "abc"], b"").await;
-    assert_eq!(run.status.code(), Some(2), "nobody can be asked: {run:?}");
+    assert_eq!(run.status.code(), Some(2), "confirmation needs a terminal: {run:?}");
     server.next(200, "", r#"{"group":"abc","result":{"done":true}}"#);
     let run = server.run(&["merge", "abc", "--side", "predecessor", "--yes"], b"").await;
     assert_eq!((run.status.code(), text(&run.stdout).as_str()), (Some(0), "done\n"));
@@ -354,11 +357,14 @@ async fn operations_are_listed() {
     let server = Server::start().await;
     let body = r#"{"operations":[{"id":1,"kind":"split","group":"abc","origin":"ordered","state":"refused",
         "operation":null,"reason":"busy"},
-        {"id":2,"kind":"members","group":"abc","state":"done","detail":{"add":["4"],"remove":["2","3"],"members":["1"]}},
-        {"id":3,"kind":"members","group":"abc","state":"done","detail":{"node":"9","action":{"add":["5"],"remove":["6"]}}},
+        {"id":2,"kind":"members","group":"abc","state":"done",
+         "detail":{"add":["4"],"remove":["2","3"],"members":["1"]}},
+        {"id":3,"kind":"members","group":"abc","state":"done",
+         "detail":{"node":"9","action":{"add":["5"],"remove":["6"]}}},
         {"id":4,"kind":"transfer-leader","group":"abc","state":"done","detail":{"to":"7"}},
         {"id":5,"kind":"drain","group":"","state":"done","detail":{"node":"8"}},
-        {"id":6,"kind":"remove","group":"","state":"done","detail":{"node":"8","changes":[{"group":"abc","replaced_by":"7"},
+        {"id":6,"kind":"remove","group":"","state":"done",
+         "detail":{"node":"8","changes":[{"group":"abc","replaced_by":"7"},
             {"group":"def","replaced_by":null}]}}]}"#;
     server.next(200, "", body);
     let run = server.run(&["operations"], b"").await;
@@ -373,14 +379,14 @@ async fn operations_are_listed() {
     ] {
         assert!(shown.lines().any(|line| line.contains(kind) && line.contains(nodes)), "{kind}: {shown}");
     }
-    assert!(!shown.contains('9'), "who decided is not whom it concerns: {shown}");
+    assert!(!shown.contains('9'), "the deciding node is not listed: {shown}");
 }
 
-/// Status, headers and body of an answer, and how it is told.
+/// The status, headers and body of a response, and its expected description in the error message.
 type Foreign = (u16, &'static [(&'static str, &'static str)], &'static str, &'static str);
 
-/// What others answer that may be at the address or on the way: a web server, a portal, a balancer, a store.
-const STRANGERS: [Foreign; 7] = [
+/// Responses from servers other than Scatter: web servers, captive portals, load balancers and file stores.
+const FOREIGN_RESPONSES: [Foreign; 7] = [
     (
         404,
         &[("content-type", "text/html"), ("server", "nginx/1.22")],
@@ -396,31 +402,31 @@ const STRANGERS: [Foreign; 7] = [
 ];
 
 #[tokio::test]
-async fn an_answer_counts_only_if_it_is_scatters() {
+async fn rejects_responses_from_other_servers() {
     let server = Server::start().await;
     for (line, name, expected) in [
         (&["get", "a"][..], "gateway", 1),
         (&["put", "a", "b"], "gateway", 5),
         (&["delete", "a"], "gateway", 5),
         (&["bench", "-d", "1h"], "gateway", 1),
-        (&["ring", "--check"], "admin program", 1),
-        (&["nodes"], "admin program", 1),
-        (&["split", "abc"], "admin program", 5),
+        (&["ring", "--check"], "admin server", 1),
+        (&["nodes"], "admin server", 1),
+        (&["split", "abc"], "admin server", 5),
     ] {
-        for (status, headers, body, told) in STRANGERS {
-            server.next_of_anybody(status, headers, body);
+        for (status, headers, body, message) in FOREIGN_RESPONSES {
+            server.next_raw(status, headers, body);
             let run = server.run(line, b"").await;
-            // Who reads may try again where a balancer finds nobody.
+            // A load balancer's 503 is retryable for reads.
             let expected = if status == 503 && expected == 1 { 6 } else { expected };
             assert_eq!(run.status.code(), Some(expected), "{line:?}: {run:?}");
-            let start = format!("scatterctl: {} answers, but is no Scatter {name}: {told}; ", server.url);
+            let start = format!("scatterctl: {} responds but is not a Scatter {name}: {message}; ", server.url);
             assert!(run.stdout.is_empty() && text(&run.stderr).starts_with(&start), "{line:?}: {run:?}");
         }
     }
-    assert!(server.answers.lock().is_empty(), "each was asked once, and nobody went where he was sent");
+    assert!(server.answers.lock().is_empty(), "each command sent one request and followed no redirect");
     for status in [407, 511] {
-        server.next_of_anybody(status, &[("content-type", "text/html")], "log in first");
-        assert_eq!(server.run(&["put", "a", "b"], b"").await.status.code(), Some(6), "nothing was passed on");
+        server.next_raw(status, &[("content-type", "text/html")], "log in first");
+        assert_eq!(server.run(&["put", "a", "b"], b"").await.status.code(), Some(6), "the write was not forwarded");
     }
 }
 
@@ -428,21 +434,21 @@ async fn an_answer_counts_only_if_it_is_scatters() {
 async fn redirects_are_not_followed() {
     let (server, elsewhere) = (Server::start().await, Server::start().await);
     for status in [301, 302, 303, 307, 308] {
-        server.next_of_anybody(status, &[("location", &elsewhere.url)], "");
+        server.next_raw(status, &[("location", &elsewhere.url)], "");
         let run = server.run(&["put", "a", "b"], b"").await;
         assert!(run.status.code() == Some(5) && text(&run.stderr).contains(&elsewhere.url), "{run:?}");
     }
     assert!(elsewhere.seen.lock().is_empty());
 }
 
-/// Answers one request with these bytes, then closes the connection.
+/// Starts a server that answers one request with `bytes` and closes the connection. Returns its URL.
 async fn answer_once(bytes: &'static str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         let (mut request, mut buffer) = (Vec::new(), [0; 4096]);
-        // All requests of these tests end with the head or with this body.
+        // Every request in these tests has either no body or the body `{}`.
         while !request.ends_with(b"\r\n\r\n") && !request.ends_with(b"{}") {
             let read = stream.read(&mut buffer).await.expect("a request");
             request.extend_from_slice(&buffer[..read]);
@@ -453,7 +459,7 @@ async fn answer_once(bytes: &'static str) -> String {
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_is_none() {
+async fn truncated_response_is_an_error() {
     let value = "HTTP/1.1 200 OK\r\netag: \"7\"\r\nscatter-group: 1\r\ncontent-length: 99\r\n\r\nhalf";
     let document = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 99\r\n\r\n{\"group\":";
     for (flag, line, bytes, expected) in
@@ -462,21 +468,21 @@ async fn an_answer_that_breaks_off_is_none() {
         let url = answer_once(bytes).await;
         let run = scatterctl(&[], &[line, &[flag, &url]].concat(), b"").await;
         assert_eq!(run.status.code(), Some(expected), "{run:?}");
-        assert!(run.stdout.is_empty() && text(&run.stderr).contains("breaks off"), "{run:?}");
+        assert!(run.stdout.is_empty() && text(&run.stderr).contains("is truncated"), "{run:?}");
     }
 }
 
 #[tokio::test]
-async fn what_was_encoded_on_the_way_is_not_taken_for_the_value() {
+async fn rejects_compressed_response() {
     let server = Server::start().await;
-    server.next_of_anybody(200, &[("etag", "W/\"7\""), ("scatter-group", "1"), ("content-encoding", "gzip")], "zipped");
+    server.next_raw(200, &[("etag", "W/\"7\""), ("scatter-group", "1"), ("content-encoding", "gzip")], "zipped");
     let run = server.run(&["get", "a"], b"").await;
     assert!(run.status.code() == Some(1) && run.stdout.is_empty() && text(&run.stderr).contains("gzip"), "{run:?}");
     assert!(has(&server.last(), "accept-encoding", "identity"));
 }
 
 #[tokio::test]
-async fn this_machine_is_asked_without_a_proxy_and_others_through_it() {
+async fn localhost_bypasses_proxy() {
     let (server, proxy) = (Server::start().await, Server::start().await);
     let port = server.url.rsplit(':').next().expect("a port");
     for variable in ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"] {
@@ -493,13 +499,13 @@ async fn this_machine_is_asked_without_a_proxy_and_others_through_it() {
         assert!(has(&proxy.last(), "host", "gateway.example:8080"));
         proxy.seen.lock().clear();
     }
-    proxy.next_of_anybody(403, &[("content-type", "text/html")], "not allowed");
+    proxy.next_raw(403, &[("content-type", "text/html")], "not allowed");
     let run = scatterctl(&[("http_proxy", &proxy.url)], &["get", "a", "--gateway", "gateway.example:8080"], b"").await;
     assert!(run.status.code() == Some(1) && text(&run.stderr).contains("$http_proxy"), "{run:?}");
 }
 
 #[tokio::test]
-async fn addresses_are_taken_as_people_write_them() {
+async fn accepts_common_address_forms() {
     let server = Server::start().await;
     let address = server.url.strip_prefix("http://").expect("the scheme");
     for (url, path) in [
@@ -517,11 +523,11 @@ async fn addresses_are_taken_as_people_write_them() {
         let run = scatterctl(&[], &["put", "a", "b", "--gateway", &url], b"").await;
         assert_eq!(run.status.code(), Some(2), "{url}: {run:?}");
     }
-    assert_eq!(server.seen.lock().len(), asked, "no key is taken for another");
+    assert_eq!(server.seen.lock().len(), asked, "no request was sent");
 }
 
 #[tokio::test]
-async fn keys_arrive_as_they_are_or_not_at_all() {
+async fn keys_are_sent_unchanged_or_rejected() {
     let server = Server::start().await;
     for (key, path) in
         [("users/../42", "/v1/kv/users%2F..%2F42"), ("a/./b", "/v1/kv/a%2F.%2Fb"), ("a//b", "/v1/kv/a//b")]
@@ -537,7 +543,7 @@ async fn keys_arrive_as_they_are_or_not_at_all() {
     assert_eq!(server.seen.lock().len(), asked);
 }
 
-/// Runs a line of the shell in which `$SCATTERCTL` is the program, and `$SCATTER_GATEWAY` this server.
+/// Runs a shell script with `$SCATTERCTL` set to the binary and `$SCATTER_GATEWAY` set to the server.
 async fn shell(server: &Server, script: &str) -> Output {
     let program = env!("CARGO_BIN_EXE_scatterctl");
     let variables = [("SCATTERCTL", program), ("SCATTER_GATEWAY", &server.url)];
@@ -545,7 +551,7 @@ async fn shell(server: &Server, script: &str) -> Output {
 }
 
 #[tokio::test]
-async fn a_reader_that_goes_early_is_no_failure() {
+async fn broken_pipe_is_not_an_error() {
     let server = Server::start().await;
     for line in ["completions bash", "completions fish", "get big"] {
         server.answers.lock().clear();
@@ -556,17 +562,17 @@ async fn a_reader_that_goes_early_is_no_failure() {
 }
 
 #[tokio::test]
-async fn output_that_cannot_be_written_is_a_failure_and_says_what_was_done() {
+async fn stdout_error_fails_and_reports_completed_write() {
     let server = Server::start().await;
-    for (line, told) in [
+    for (line, message) in [
         ("get a", "scatterctl: cannot write"),
-        ("put a b", "scatterctl: it is done, but cannot write"),
+        ("put a b", "scatterctl: the operation succeeded, but cannot write"),
         ("--help", "scatterctl: cannot write"),
     ] {
         server.next(200, "\"7\"", "value");
         let run = shell(&server, &format!("$SCATTERCTL {line} >/dev/full")).await;
         assert_eq!(run.status.code(), Some(1), "{line}: {run:?}");
-        assert!(text(&run.stderr).starts_with(told), "{line}: {run:?}");
+        assert!(text(&run.stderr).starts_with(message), "{line}: {run:?}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Where the client sends linearizable reads: zones, hot groups, old nodes, and members that fail.
+//! Tests the routing of linearizable reads with zones, hot groups, old nodes and failing followers.
 
 mod fake;
 
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// No healthy run reaches this limit.
+/// A timeout that a passing test never reaches.
 const LONG: Duration = Duration::from_secs(600);
 
 const LEADER: NodeId = NodeId(1);
@@ -60,14 +60,14 @@ async fn a_zone_client_reads_in_its_zone_and_writes_at_the_leader() {
     let page = client.page(&Scan::all(), ScanOptions::default()).await.expect("a page");
     assert_eq!((page.path, count(&client, "member_reads")), (ReadPath::Quorum, 21));
     client.put(key("a"), "value".into(), WriteOptions::default()).await.expect("written");
-    assert_eq!(count(&client, "retries"), 0, "the member was not taken for the leader");
+    assert_eq!(count(&client, "retries"), 0, "the follower was not mistaken for the leader");
     assert_eq!(readers(&cluster, &client.with_leader_reads(), 5).await, [LEADER]);
     client.get_when(&key("a"), |_| true, LONG, None).await.expect("read");
     assert_eq!(cluster.group.lock().reads_by, [LEADER], "long polls stay at the leader");
 }
 
 #[tokio::test]
-async fn a_zone_client_moves_to_a_leader_that_reads_by_lease() {
+async fn zone_client_prefers_leader_with_lease() {
     let cluster = cluster().await;
     cluster.group.lock().leader_source = None;
     let client = client(&cluster, "b", LONG).await;
@@ -91,16 +91,16 @@ async fn the_hot_mark_spreads_reads_over_the_voters() {
 #[tokio::test]
 async fn an_old_node_never_gets_a_member_read() {
     let cluster = cluster().await;
-    cluster.speaks.store(3, Ordering::Relaxed);
+    cluster.wire_version.store(3, Ordering::Relaxed);
     let client = client(&cluster, "b", LONG).await;
     assert_eq!(readers(&cluster, &client, 20).await, [LEADER]);
     assert_eq!(cluster.group.lock().member_reads, []);
 }
 
 #[tokio::test]
-async fn a_refusal_by_a_member_does_not_cast_doubt_on_the_leader() {
+async fn follower_rejection_keeps_cached_leader() {
     let cluster = cluster().await;
-    cluster.group.lock().cut_off.insert(NEAR);
+    cluster.group.lock().partitioned.insert(NEAR);
     let client = client(&cluster, "b", LONG).await;
     let searches = count(&client, "searches");
     assert_eq!(readers(&cluster, &client, 1).await, [LEADER]);
@@ -110,7 +110,7 @@ async fn a_refusal_by_a_member_does_not_cast_doubt_on_the_leader() {
 }
 
 #[tokio::test]
-async fn the_leader_answers_for_a_member_that_is_stopped_or_dead() {
+async fn falls_back_to_leader_when_follower_is_down() {
     let cluster = cluster().await;
     let hasty = client(&cluster, "b", Duration::from_millis(20)).await;
     let patient = client(&cluster, "b", LONG).await;
@@ -120,9 +120,9 @@ async fn the_leader_answers_for_a_member_that_is_stopped_or_dead() {
     assert_eq!(readers(&cluster, &patient, 5).await, [LEADER]);
 }
 
-/// Starts a read that gets no reply, and lets three periods of patience pass in which the same node answers others.
-/// The clock advances only by hand, and does not auto-advance while the blocking task runs.
-async fn outlast_patience_while_busy(cluster: &Cluster, client: &Client, patience: Duration) {
+/// Starts a read that gets no reply, and lets three hedge delays pass while the same node replies to other reads. The
+/// blocking task keeps tokio's paused clock from auto-advancing.
+async fn delay_read_while_busy(cluster: &Cluster, client: &Client, patience: Duration) {
     cluster.group.lock().holds_slow = true;
     let (_keep, blocked) = std::sync::mpsc::channel::<()>();
     tokio::task::spawn_blocking(move || blocked.recv());
@@ -144,7 +144,7 @@ async fn a_busy_leader_is_not_probed_and_a_busy_member_is_not_bypassed() {
         let cluster = cluster().await;
         let client = client(&cluster, zone, patience).await;
         let searches = count(&client, "searches");
-        outlast_patience_while_busy(&cluster, &client, patience).await;
+        delay_read_while_busy(&cluster, &client, patience).await;
         tokio::time::resume();
         assert_eq!(cluster.group.lock().reads_by, [node; 4]);
         assert_eq!(["searches", "retries"].map(|name| count(&client, name)), [searches, 0]);

@@ -1,4 +1,4 @@
-//! The gateway's settings: `scatter-gateway.sample.toml` says what each key means.
+//! The gateway's settings. `scatter-gateway.sample.toml` documents each key.
 
 use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
@@ -9,7 +9,7 @@ use scatter_tls::TlsSettings;
 use serde::Deserialize;
 use std::time::Duration;
 
-/// All sections.
+/// All sections of the gateway's settings.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "the sample file explains each key")]
@@ -83,13 +83,13 @@ impl scatter_service::Settings for GatewaySettings {
 }
 
 impl GatewaySettings {
-    /// The settings of its guard.
+    /// Returns the settings for TLS and authentication.
     #[must_use]
     pub fn guarded(&self) -> Guarded<'_> {
         Guarded { tls: &self.tls, auth: &self.auth, cluster: &self.cluster.name, http: &self.http.listen, peer: None }
     }
 
-    /// The client library's settings.
+    /// Returns the configuration of the client library.
     #[must_use]
     pub fn client_config(&self) -> ClientConfig {
         ClientConfig {
@@ -119,8 +119,8 @@ mod tests {
     }
 
     #[test]
-    fn the_sample_is_complete_and_says_the_defaults_of_the_client() {
-        check_sample::<GatewaySettings>().expect("a good sample");
+    fn sample_is_complete_and_matches_defaults() {
+        check_sample::<GatewaySettings>().expect("a valid sample");
         let Ok(Loaded::Run(settings)) = load_with(&[]) else { panic!("the defaults do not load") };
         let defaults = ClientConfig::default();
         let expected = ClientConfig {
@@ -133,9 +133,9 @@ mod tests {
     }
 
     #[test]
-    fn flags_set_what_is_often_set() {
+    fn flags_override_settings() {
         let Ok(Loaded::Run(settings)) = load_with(&["--listen", "127.0.0.1:0", "--seeds", "a:1,b:2"]) else {
-            panic!("good flags")
+            panic!("the flags do not load")
         };
         assert_eq!(settings.http.listen.to_string(), "127.0.0.1:0");
         assert_eq!(settings.client_config().seeds, ["a:1", "b:2"]);

@@ -1,18 +1,18 @@
-//! From an address as people write it to a connection that stands: the one way in which nodes and clients connect.
+//! Opens connections for nodes and clients: DNS resolution, Happy Eyeballs (RFC 8305) and TLS.
 //!
 //! ```text
-//!   name ──► look-up, one for all who ask meanwhile ──► addresses ──► one after the other, each with a head start
-//!              │ it takes long: what the last one found                  └─ the first that connects is greeted
-//!              └────────────────────────────────────────► addresses
+//!   host name ──► DNS lookup, shared by concurrent callers ──► addresses ──► staggered connection attempts
+//!                   │                                              ▲           └─ handshake on the first to connect
+//!                   └─ if slow: the previous lookup's result ──────┘
 //! ```
 //!
-//! A system whose first name server is dead takes seconds for every look-up. So a limit on connecting covers none of it: it is
-//! about one address, from the first packet to the end of the handshake.
+//! If the first name server is down, every lookup takes seconds. The connect timeout therefore excludes the lookup. The
+//! timeout applies to each address, from the first packet to the end of the handshake.
 
-mod names;
+mod dns_cache;
 
 use crate::connection::ConnectError;
-use names::{Name, Names};
+use dns_cache::{DnsCache, DnsEntry};
 use scatter_tls::{Stream, Tls};
 use std::fmt;
 use std::future::Future;
@@ -25,126 +25,131 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long the first look-up of a name is waited for. A system with several name servers asks the next one after some seconds.
+/// The timeout for resolving a name without cached addresses. The value allows for the seconds that the system resolver
+/// takes to fail over to another name server.
 pub const LOOK_UP_LIMIT: Duration = Duration::from_secs(30);
 
-/// How long a look-up may take before what the last one found is tried instead.
-const LOOK_UP_HEAD_START: Duration = Duration::from_millis(50);
+/// How long to wait for a DNS lookup before using the cached addresses.
+const CACHED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// How long one address of a name is tried alone before the next is tried beside it (RFC 8305).
+/// The delay before the next address of a name is tried in parallel (RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// The look-up of one name, under way.
+/// A pending DNS lookup.
 pub type LookUp = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
-/// Finds the addresses of names.
+/// Resolves host names to socket addresses.
 pub trait Resolver: fmt::Debug + Send + Sync + 'static {
-    /// Looks `address` (host:port) up. Called inside a tokio runtime.
+    /// Resolves `address` (host:port). Called inside a tokio runtime.
     fn look_up(&self, address: String) -> LookUp;
 }
 
-/// The system's own way, with its files and name servers.
+/// The operating system's resolver.
 #[derive(Debug)]
-struct System;
+struct SystemResolver;
 
-impl Resolver for System {
+impl Resolver for SystemResolver {
     fn look_up(&self, address: String) -> LookUp {
         Box::pin(async move { Ok(tokio::net::lookup_host(address).await?.collect()) })
     }
 }
 
-/// Connects to addresses. Clones share what is known of names.
+/// Opens connections. Clones share a DNS cache.
 #[derive(Clone, Debug)]
 pub struct Dialler {
-    names: Arc<Names>,
+    dns_cache: Arc<DnsCache>,
     tls: Tls,
 }
 
 impl Default for Dialler {
-    /// The one that this process shares: it asks the system for addresses.
+    /// Returns the process-wide dialler, which uses the system resolver.
     fn default() -> Self {
-        static SHARED: LazyLock<Dialler> = LazyLock::new(|| Dialler::new(Arc::new(System)));
+        static SHARED: LazyLock<Dialler> = LazyLock::new(|| Dialler::new(Arc::new(SystemResolver)));
         SHARED.clone()
     }
 }
 
-/// A connection that nobody has greeted yet.
-struct Reached {
+/// A TCP connection before the handshake.
+struct TcpConnection {
     stream: TcpStream,
     socket: SocketAddr,
-    /// When the limit of its address is over.
-    until: Instant,
+    /// The deadline for the handshake.
+    deadline: Instant,
 }
 
 impl Dialler {
-    /// One that asks `resolver` for addresses.
+    /// Creates a dialler that uses `resolver`.
     #[must_use]
     pub fn new(resolver: Arc<dyn Resolver>) -> Self {
-        Self { names: Arc::new(Names::new(resolver)), tls: Tls::default() }
+        Self { dns_cache: Arc::new(DnsCache::new(resolver)), tls: Tls::default() }
     }
 
-    /// The same one, dialling as `tls.peers` says.
+    /// Makes the dialler use TLS according to the setting `tls.peers`.
     #[must_use]
     pub fn with_tls(self, tls: Tls) -> Self {
         Self { tls, ..self }
     }
 
-    /// Connects to `address` (host:port) and has `greet` find out whether the right one answers. `limit` is what one address may
-    /// take for both. An address that was not greeted well is the last to be tried the next time.
+    /// Connects to `address` (host:port) and runs the handshake `handshake`. `limit` is the timeout per address for
+    /// both steps. An address whose handshake fails is tried last on the next call.
     pub async fn connect<T, F>(
         &self,
         address: &str,
         limit: Duration,
-        greet: impl FnOnce(Stream) -> F,
+        handshake: impl FnOnce(Stream) -> F,
     ) -> Result<T, ConnectError>
     where
         F: Future<Output = Result<T, ConnectError>>,
     {
-        self.connect_with_hint(address, None, limit, greet).await
+        self.connect_with_hint(address, None, limit, handshake).await
     }
 
-    /// Like [`Self::connect`], but tries `hint` first, with a head start. Only one connection is greeted.
+    /// Like [`Self::connect`], but tries `hint` first, with a head start. The handshake runs on only one connection.
     pub async fn connect_with_hint<T, F>(
         &self,
         address: &str,
         hint: Option<SocketAddr>,
         limit: Duration,
-        greet: impl FnOnce(Stream) -> F,
+        handshake: impl FnOnce(Stream) -> F,
     ) -> Result<T, ConnectError>
     where
         F: Future<Output = Result<T, ConnectError>>,
     {
         let failed = |error| failure(address, limit, error);
-        let by_address = self.reach_address(address, limit);
-        let reached = match hint {
-            Some(hint) => prefer(async { Ok((reach(hint, limit).await?, None)) }, by_address).await,
+        let by_address = self.resolve_and_connect(address, limit);
+        let tcp = match hint {
+            Some(hint) => prefer(async { Ok((connect_socket(hint, limit).await?, None)) }, by_address).await,
             None => by_address.await,
         };
-        let (reached, name) = reached.map_err(failed)?;
-        let greeted = async {
-            let stream = match self.tls.connect(reached.stream).await.map_err(failed)? {
+        let (tcp, name) = tcp.map_err(failed)?;
+        let established = async {
+            let stream = match self.tls.connect(tcp.stream).await.map_err(failed)? {
                 Some(stream) => stream,
-                None => TcpStream::connect(reached.socket).await.map_err(failed)?.into(),
+                None => TcpStream::connect(tcp.socket).await.map_err(failed)?.into(),
             };
-            greet(stream).await
+            handshake(stream).await
         };
-        let greeted = timeout_at(reached.until, greeted).await;
-        let greeted = greeted.unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))?;
+        let established = timeout_at(tcp.deadline, established).await;
+        let established = established.unwrap_or_else(|_| Err(failed(io::ErrorKind::TimedOut.into())))?;
         if let Some(name) = name {
-            name.worked(reached.socket);
+            name.record_success(tcp.socket);
         }
-        Ok(greeted)
+        Ok(established)
     }
 
-    async fn reach_address(&self, address: &str, limit: Duration) -> io::Result<(Reached, Option<Arc<Name>>)> {
+    async fn resolve_and_connect(
+        &self,
+        address: &str,
+        limit: Duration,
+    ) -> io::Result<(TcpConnection, Option<Arc<DnsEntry>>)> {
         if let Ok(socket) = address.parse() {
-            return Ok((reach(socket, limit).await?, None));
+            return Ok((connect_socket(socket, limit).await?, None));
         }
         let (name, candidates) = self.look_up(address).await?;
         Ok((race(&name, candidates, limit).await?, Some(name)))
     }
 
-    /// The sockets that `address` (host:port) stands for, the most promising first; never none.
+    /// Resolves `address` (host:port) to a non-empty list of socket addresses, in order of preference.
     pub async fn sockets(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         match address.parse() {
             Ok(socket) => Ok(vec![socket]),
@@ -152,15 +157,15 @@ impl Dialler {
         }
     }
 
-    /// The addresses of a name, the most promising first.
-    async fn look_up(&self, address: &str) -> io::Result<(Arc<Name>, Vec<SocketAddr>)> {
-        let (name, patience, in_time) = loop {
-            let (name, mut look_up) = self.names.look_up(address);
-            let patience = if name.addresses().is_empty() { LOOK_UP_LIMIT } else { LOOK_UP_HEAD_START };
-            match timeout(patience, look_up.changed()).await {
-                // It went with the runtime of whoever asked first: it is begun again on this one.
+    /// Returns the cache entry of a host name and its addresses, in order of preference.
+    async fn look_up(&self, address: &str) -> io::Result<(Arc<DnsEntry>, Vec<SocketAddr>)> {
+        let (name, max_wait, in_time) = loop {
+            let (name, mut look_up) = self.dns_cache.look_up(address);
+            let max_wait = if name.addresses().is_empty() { LOOK_UP_LIMIT } else { CACHED_LOOKUP_TIMEOUT };
+            match timeout(max_wait, look_up.changed()).await {
+                // The runtime that ran the shared lookup has shut down. Restart the lookup on this runtime.
                 Ok(Err(_)) => {}
-                ended => break (name, patience, ended.is_ok()),
+                ended => break (name, max_wait, ended.is_ok()),
             }
         };
         let addresses = name.addresses();
@@ -169,7 +174,7 @@ impl Dialler {
         }
         Err(match in_time {
             true => name.failure(),
-            false => io::Error::other(format!("its name has not been found within {} s", patience.as_secs())),
+            false => io::Error::other(format!("the host name was not resolved within {} s", max_wait.as_secs())),
         })
     }
 }
@@ -185,7 +190,7 @@ async fn prefer<T>(
         Err(_) => tokio::select! {
             result = &mut first => result,
             result = &mut second => return match result {
-                Ok(reached) => Ok(reached),
+                Ok(tcp) => Ok(tcp),
                 Err(error) => first.await.or(Err(error)),
             },
         },
@@ -193,21 +198,21 @@ async fn prefer<T>(
     if result.is_ok() { result } else { second.await }
 }
 
-/// Connects to the first of several addresses of a name that answers. Each has a head start before the next, so that one that
-/// swallows all packets does not hide the others.
-async fn race(name: &Name, candidates: Vec<SocketAddr>, limit: Duration) -> io::Result<Reached> {
+/// Connects to the first of `candidates` that accepts. The attempts are staggered and overlap, so an address that drops
+/// all packets does not block the others.
+async fn race(name: &DnsEntry, candidates: Vec<SocketAddr>, limit: Duration) -> io::Result<TcpConnection> {
     let mut candidates = candidates.into_iter();
     let mut attempts = JoinSet::new();
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
     loop {
         if let Some(socket) = candidates.next() {
-            // Noted before anything else: whoever waits for this may give up at any moment.
-            name.tries(socket);
-            attempts.spawn(reach(socket, limit));
+            // Record the attempt first, because this future may be cancelled at any time.
+            name.record_attempt(socket);
+            attempts.spawn(connect_socket(socket, limit));
         }
         tokio::select! {
             Some(ended) = attempts.join_next() => match ended {
-                Ok(Ok(reached)) => return Ok(reached),
+                Ok(Ok(tcp)) => return Ok(tcp),
                 Ok(Err(error)) => failure = error,
                 Err(error) => failure = error.into(),
             },
@@ -217,10 +222,10 @@ async fn race(name: &Name, candidates: Vec<SocketAddr>, limit: Duration) -> io::
     }
 }
 
-async fn reach(socket: SocketAddr, limit: Duration) -> io::Result<Reached> {
-    let until = Instant::now() + limit;
-    let stream = timeout_at(until, TcpStream::connect(socket)).await??;
-    Ok(Reached { stream, socket, until })
+async fn connect_socket(socket: SocketAddr, limit: Duration) -> io::Result<TcpConnection> {
+    let deadline = Instant::now() + limit;
+    let stream = timeout_at(deadline, TcpStream::connect(socket)).await??;
+    Ok(TcpConnection { stream, socket, deadline })
 }
 
 fn failure(address: &str, limit: Duration, error: io::Error) -> ConnectError {

@@ -1,9 +1,11 @@
-//! A closed loop: so many workers, each with one request under way, for so long.
+//! `scatterctl bench`: a closed-loop benchmark in which each worker has one request in flight.
 
-use crate::arguments::{Bench, Connections};
-use crate::output::{Output, talk};
-use crate::remote::{Effect, Remote};
-use crate::{Exit, Failure};
+use crate::arguments::Bench;
+use crate::connections::Connections;
+use crate::error::{Exit, Failure};
+use crate::output::{Output, print_stderr};
+use crate::remote::Remote;
+use crate::server::Effect;
 use bytes::Bytes;
 use futures::future::join_all;
 use hdrhistogram::Histogram;
@@ -18,28 +20,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Latencies are kept to three digits, up to two minutes.
-const HIGHEST_MICROS: u64 = 120_000_000;
+/// Histograms record latencies of up to two minutes, with three significant digits.
+const MAX_MICROS: u64 = 120_000_000;
 const DIGITS: u8 = 3;
 
 const PERCENTILES: [(&str, f64); 5] = [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.9), ("p99.99", 99.99)];
 
-/// Whom the workers ask.
+/// The client through which workers send requests.
 #[derive(Clone)]
 enum Target {
     Http(Remote),
     Native(Client),
 }
 
-/// What is counted while the loop runs, for the progress bar.
+/// Live counters for the progress bar.
 #[derive(Default)]
 struct Progress {
     done: AtomicU64,
     failed: AtomicU64,
 }
 
-/// What one worker measured.
-struct Measured {
+/// The measurements of one worker, or their sum over all workers.
+struct Measurements {
     reads: Histogram<u64>,
     writes: Histogram<u64>,
     failed: u64,
@@ -60,13 +62,13 @@ pub(crate) async fn bench(connections: &Connections, output: &Output, bench: Ben
     let shown = tokio::spawn(show(Arc::clone(&progress), begin, end));
     let results = join_all(workers).await;
     shown.abort();
-    let mut whole = Measured::new()?;
+    let mut whole = Measurements::new()?;
     for result in results {
         let measured = result.map_err(|error| Failure::new(Exit::Error, error.to_string()))??;
         whole.add(measured)?;
     }
     if let Some(failure) = &whole.last_failure {
-        talk(&format!("{} requests failed; the last one: {failure}", whole.failed));
+        print_stderr(&format!("{} requests failed; last error: {failure}", whole.failed));
     }
     report(output, &bench, &whole)?;
     if whole.reads.is_empty() && whole.writes.is_empty() {
@@ -78,8 +80,8 @@ pub(crate) async fn bench(connections: &Connections, output: &Output, bench: Ben
 async fn target(connections: &Connections, bench: &Bench) -> Result<Target, Failure> {
     if bench.native.is_empty() {
         let remote = connections.gateway()?;
-        // Nobody wants to wait for the end to hear that there is no gateway.
-        match remote.send(remote.data(Method::GET, OsStr::new(&format!("{}0", bench.prefix)))?, Effect::Reads).await {
+        // Probe the gateway first, so that a wrong address fails immediately.
+        match remote.send(remote.data(Method::GET, OsStr::new(&format!("{}0", bench.prefix)))?, Effect::Read).await {
             Err(failure) if failure.exit != Exit::NotFound => return Err(failure),
             Ok(_) | Err(_) => return Ok(Target::Http(remote)),
         }
@@ -105,8 +107,8 @@ struct Worker {
 }
 
 impl Worker {
-    async fn run(self, progress: Arc<Progress>) -> Result<Measured, Failure> {
-        let mut measured = Measured::new()?;
+    async fn run(self, progress: Arc<Progress>) -> Result<Measurements, Failure> {
+        let mut measured = Measurements::new()?;
         let mut random = SmallRng::from_rng(&mut rand::rng());
         loop {
             let started = Instant::now();
@@ -130,7 +132,7 @@ impl Worker {
                     progress.failed.fetch_add(1, Ordering::Relaxed);
                     measured.failed += u64::from(counts);
                     measured.last_failure = Some(text);
-                    // A server that refuses at once is not to be asked in a tight loop.
+                    // Avoid a busy loop if the server rejects requests immediately.
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             }
@@ -159,13 +161,13 @@ impl Worker {
     }
 
     async fn http(&self, remote: &Remote, method: Method, key: &str, body: Option<Bytes>) -> Result<(), String> {
-        let effect = if method == Method::GET { Effect::Reads } else { Effect::Writes };
+        let effect = if method == Method::GET { Effect::Read } else { Effect::Write };
         let mut request = remote.data(method, OsStr::new(key)).map_err(|failure| failure.text)?;
         if let Some(body) = body {
             request = request.body(body);
         }
         match remote.send(request, effect).await {
-            // A key that nobody wrote yet is an answer like any other.
+            // Reading a key that does not exist yet counts as a success.
             Err(failure) if failure.exit != Exit::NotFound => Err(failure.text),
             Ok(_) | Err(_) => Ok(()),
         }
@@ -196,10 +198,10 @@ async fn show(progress: Arc<Progress>, begin: Instant, end: Instant) {
     }
 }
 
-impl Measured {
+impl Measurements {
     fn new() -> Result<Self, Failure> {
         let histogram = || {
-            Histogram::new_with_bounds(1, HIGHEST_MICROS, DIGITS)
+            Histogram::new_with_bounds(1, MAX_MICROS, DIGITS)
                 .map_err(|error| Failure::new(Exit::Error, error.to_string()))
         };
         Ok(Self { reads: histogram()?, writes: histogram()?, failed: 0, last_failure: None })
@@ -215,7 +217,7 @@ impl Measured {
     }
 }
 
-fn report(output: &Output, bench: &Bench, measured: &Measured) -> Result<(), Failure> {
+fn report(output: &Output, bench: &Bench, measured: &Measurements) -> Result<(), Failure> {
     if output.is_json() {
         return output.json(&document(bench, measured));
     }
@@ -233,11 +235,11 @@ fn report(output: &Output, bench: &Bench, measured: &Measured) -> Result<(), Fai
         kinds.iter().filter(|(_, kind)| !kind.is_empty()).map(|(name, histogram)| row(name, histogram)).collect();
     let mut head = vec!["", "requests", "per second"];
     head.extend(PERCENTILES.iter().map(|(name, _)| *name));
-    head.push("longest");
+    head.push("max");
     output.table(&head, &rows)
 }
 
-fn document(bench: &Bench, measured: &Measured) -> Value {
+fn document(bench: &Bench, measured: &Measurements) -> Value {
     let seconds = bench.duration.as_secs_f64();
     let kind = |histogram: &Histogram<u64>| {
         let percentiles: serde_json::Map<String, Value> = PERCENTILES
@@ -266,9 +268,9 @@ mod tests {
 
     #[test]
     fn workers_results_add_up_and_are_reported_as_json() {
-        let mut whole = Measured::new().expect("good bounds");
+        let mut whole = Measurements::new().expect("valid bounds");
         for worker in 0..2 {
-            let mut measured = Measured::new().expect("good bounds");
+            let mut measured = Measurements::new().expect("valid bounds");
             for micros in 1..=50 {
                 measured.reads.saturating_record(worker * 50 + micros);
             }

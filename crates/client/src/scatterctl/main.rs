@@ -1,77 +1,43 @@
-//! `scatterctl`: Scatter's command line. Data goes through a gateway, questions about the ring through the admin
-//! program.
+//! `scatterctl`, Scatter's command-line tool. Data commands use a gateway, and cluster commands use the admin server.
 //!
-//! Data is on standard output, everything else on standard error. The exit code says what happened: see [`Exit`].
+//! Results go to standard output and all other messages to standard error. [`Exit`] lists the exit codes.
 
 mod address;
-mod answer;
+mod admin_api;
 mod arguments;
 mod bench;
+mod connections;
+mod credentials;
 mod data;
 mod dev;
 mod doctor;
 mod drain;
+mod duration;
+mod error;
 mod escape;
 mod keys;
 mod load;
 mod manual;
+mod membership;
 mod output;
 mod remote;
 mod reshape;
+mod response;
 mod ring;
 mod security;
+mod server;
 mod trace;
 
 use arguments::{Arguments, Command};
 use clap::{CommandFactory as _, Parser as _};
+use error::{Exit, Failure};
 use output::Output;
 use std::process::ExitCode;
-
-/// What a run of the program ends with.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-enum Exit {
-    /// Something failed in a way that no other code names.
-    Error = 1,
-    /// The command line does not make sense. (`clap` ends with it by itself.)
-    Usage = 2,
-    /// The key, group or node does not exist.
-    NotFound = 3,
-    /// A condition does not hold; nothing changed.
-    ConditionFailed = 4,
-    /// The write or the order may have happened, or may still.
-    Unknown = 5,
-    /// Nobody could serve the request in time; a write was not applied. Trying again may help.
-    Unavailable = 6,
-    /// The order conflicts with how the group is at the moment; nothing was done.
-    Conflict = 7,
-    /// The caller is not known, or may not; nothing was done.
-    Refused = 8,
-}
-
-/// Why a command failed.
-#[derive(Debug)]
-struct Failure {
-    exit: Exit,
-    text: String,
-}
-
-impl Failure {
-    fn new(exit: Exit, text: impl Into<String>) -> Self {
-        Self { exit, text: text.into() }
-    }
-}
-
-impl From<std::io::Error> for Failure {
-    fn from(error: std::io::Error) -> Self {
-        Self::new(Exit::Error, error.to_string())
-    }
-}
 
 fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
-        Err(told) => return tell(&told),
+        Err(message) => return print_clap_message(&message),
     };
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -83,24 +49,25 @@ fn main() -> ExitCode {
     }
 }
 
-/// Writes what the command line leads to by itself: help, the version, or what is wrong with it.
-fn tell(told: &clap::Error) -> ExitCode {
-    // The parser quotes a wrong argument unescaped.
-    if told.use_stderr() && std::env::args_os().any(|argument| argument.to_string_lossy().contains(escape::is_control))
+/// Prints clap's help, version or usage error, and returns the exit code.
+fn print_clap_message(message: &clap::Error) -> ExitCode {
+    // clap echoes an invalid argument without escaping control characters.
+    if message.use_stderr()
+        && std::env::args_os().any(|argument| argument.to_string_lossy().contains(escape::is_control))
     {
-        output::talk(told.to_string().trim_end());
+        output::print_stderr(message.to_string().trim_end());
         return ExitCode::from(Exit::Usage as u8);
     }
-    match told.print() {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe && !told.use_stderr() => {
-            fail(&output::unwritten(&error))
+    match message.print() {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe && !message.use_stderr() => {
+            fail(&output::stdout_error(&error))
         }
-        Ok(()) | Err(_) => ExitCode::from(if told.use_stderr() { Exit::Usage as u8 } else { 0 }),
+        Ok(()) | Err(_) => ExitCode::from(if message.use_stderr() { Exit::Usage as u8 } else { 0 }),
     }
 }
 
 fn fail(failure: &Failure) -> ExitCode {
-    output::talk(&format!("scatterctl: {}", failure.text));
+    output::print_stderr(&format!("scatterctl: {}", failure.text));
     ExitCode::from(failure.exit as u8)
 }
 
@@ -120,16 +87,22 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
         Command::Lookup(lookup) => ring::lookup(&connections.admin()?, &output, lookup).await,
         Command::Split(split) => reshape::split(&connections.admin()?, &output, split).await,
         Command::Merge(merge) => reshape::merge(&connections.admin()?, &output, merge).await,
-        Command::Repartition(shift) => reshape::repartition(&connections.admin()?, &output, shift).await,
-        Command::Migrate(migrate) => reshape::migrate(&connections.admin()?, &output, migrate).await,
-        Command::Drain(order) => drain::drain(connections, &output, order).await,
-        Command::Recover(order) => ring::recover(&connections.admin()?, &output, order).await,
-        Command::Undrain(order) => ring::order_node(&connections.admin()?, &output, order, "undrain").await,
-        Command::RemoveNode(order) => ring::order_node(&connections.admin()?, &output, order, "remove").await,
-        Command::Operations => reshape::operations(&connections.admin()?, &output).await,
+        Command::Repartition(arguments) => reshape::repartition(&connections.admin()?, &output, arguments).await,
+        Command::Migrate(migrate) => membership::migrate(&connections.admin()?, &output, migrate).await,
+        Command::Drain(arguments) => drain::drain(connections, &output, arguments).await,
+        Command::Recover(arguments) => membership::recover(&connections.admin()?, &output, arguments).await,
+        Command::Undrain(arguments) => {
+            membership::node_operation(&connections.admin()?, &output, arguments, "undrain").await
+        }
+        Command::RemoveNode(arguments) => {
+            membership::node_operation(&connections.admin()?, &output, arguments, "remove").await
+        }
+        Command::Operations => ring::operations(&connections.admin()?, &output).await,
         Command::Doctor => doctor::doctor(connections, &output).await,
-        Command::Members(members) => ring::members(&connections.admin()?, &output, members).await,
-        Command::TransferLeader(transfer) => ring::transfer_leader(&connections.admin()?, &output, transfer).await,
+        Command::Members(members) => membership::members(&connections.admin()?, &output, members).await,
+        Command::TransferLeader(transfer) => {
+            membership::transfer_leader(&connections.admin()?, &output, transfer).await
+        }
         Command::Login => security::login(connections, &output).await,
         Command::Logout => security::logout(&output),
         Command::Auth(command) => security::auth(connections, &output, command).await,
@@ -141,6 +114,6 @@ async fn run(arguments: Arguments) -> Result<(), Failure> {
             clap_complete::generate(shell, &mut Arguments::command(), "scatterctl", &mut script);
             output.raw(&script)
         }
-        Command::Manual { folder } => Ok(manual::write(Arguments::command(), &folder)?),
+        Command::Manual { dir } => Ok(manual::write(Arguments::command(), &dir)?),
     }
 }

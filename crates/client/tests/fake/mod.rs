@@ -1,5 +1,5 @@
-//! A cluster of pretenders on real sockets: one group, one shared state, nodes that die, stop, refuse and lie on
-//! demand.
+//! A fake cluster on real sockets. All nodes share the state of one group. Tests can kill or freeze nodes and inject
+//! faults.
 
 #![allow(dead_code, reason = "each of the tests that share this uses a part of it")]
 
@@ -35,7 +35,7 @@ use tokio::task::JoinHandle;
 pub(crate) const GROUP: GroupId = GroupId(0xabc);
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
 
-/// Where nodes say that the time went.
+/// The timings that nodes report for traced requests.
 pub(crate) const TIMES: Times = Times {
     queue: Duration::from_micros(1),
     sync: Duration::from_micros(20),
@@ -43,66 +43,66 @@ pub(crate) const TIMES: Times = Times {
     apply: Duration::from_micros(4000),
 };
 
-/// What happens to the next write that a leader receives.
+/// A fault to inject into the next write that the leader receives.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Trick {
-    /// It is applied, and the connection ends before the answer.
-    ApplyThenHangUp,
-    /// The connection ends before anything is applied.
-    HangUp,
-    /// A clean refusal.
-    Refuse(Refusal),
-    /// The log answers with an outcome that is not recorded.
+pub(crate) enum Fault {
+    /// Applies the write, then closes the connection without a reply.
+    ApplyThenDisconnect,
+    /// Closes the connection without applying the write.
+    Disconnect,
+    /// Rejects the write without applying it.
+    Reject(Refusal),
+    /// Replies with this outcome without applying or recording the write.
     Answer(Outcome),
-    /// It is applied, and the node says that it cannot tell.
+    /// Applies the write, but reports an unknown outcome.
     ApplyThenUnknown,
 }
 
-/// What the group holds.
+/// The state of the fake group.
 #[derive(Default)]
 pub(crate) struct Group {
     pub(crate) data: BTreeMap<Bytes, (Bytes, Version)>,
     pub(crate) lanes: HashMap<(ClientId, u32), (u64, Outcome)>,
     pub(crate) version: u64,
-    /// Every command that changed something, with its lane.
+    /// Every applied command, with its deduplication ID.
     pub(crate) applied: Vec<(LaneUse, Operation)>,
-    /// Every lane use that arrived, refused ones included.
+    /// The deduplication ID of every write that reached the leader, including rejected writes.
     pub(crate) arrived: Vec<LaneUse>,
-    pub(crate) tricks: VecDeque<Trick>,
+    pub(crate) faults: VecDeque<Fault>,
     pub(crate) leader: Option<NodeId>,
     pub(crate) round: u64,
     pub(crate) orders: Vec<AdminRequest>,
-    /// What the next orders hear, each one of them.
+    /// Rejections for the next admin operations, one per attempt.
     pub(crate) refusals: VecDeque<Refusal>,
-    /// The group that took this one over, as soon as an order had come.
+    /// If set, the group appears merged into this target once an admin operation has arrived.
     pub(crate) heir: Option<GroupId>,
     pub(crate) reads_by: Vec<NodeId>,
-    /// Followers serve bounded reads, not only the leader.
-    pub(crate) bounded_anywhere: bool,
-    /// How the leader serves linearizable reads; `None` is by lease.
+    /// True if followers also serve bounded-staleness reads.
+    pub(crate) followers_serve_bounded: bool,
+    /// How the leader serves linearizable reads. `None` means lease reads.
     pub(crate) leader_source: Option<ReadSource>,
-    /// Nodes that know no leader and refuse member reads.
-    pub(crate) cut_off: BTreeSet<NodeId>,
+    /// Nodes that know no leader and reject member reads.
+    pub(crate) partitioned: BTreeSet<NodeId>,
     /// The node that received each member read.
     pub(crate) member_reads: Vec<NodeId>,
     /// While true, reads of the key `slow` get no reply.
     pub(crate) holds_slow: bool,
 }
 
-/// Another group of the same members, which owns the end of the ring.
+/// A second group on the same nodes, which owns the end of the ring.
 pub(crate) struct Neighbour {
-    /// How often it is still shown to be held, once positions of it were ordered to go.
+    /// The number of descriptions that still show a pending operation after a range transfer was requested.
     pub(crate) held_for: u32,
-    /// All its members vote, also those that only learn in the other group.
+    /// True if all members are voters, including those that are learners in the main group.
     pub(crate) all_vote: bool,
 }
 
 pub(crate) const NEIGHBOUR: GroupId = GroupId(0xabd);
 
-/// Where the neighbour's range begins.
+/// The start of the neighbour's range.
 const NEIGHBOUR_START: u8 = 0xf0;
 
-struct Running {
+struct RunningNode {
     id: NodeId,
     address: String,
     stopped: watch::Sender<bool>,
@@ -111,30 +111,30 @@ struct Running {
 }
 
 pub(crate) struct Cluster {
-    /// A loopback address of its own, so that a port given up is not taken by a stranger before it is bound again.
+    /// A loopback address unique to this cluster, so that no other test takes a port while its node restarts.
     pub(crate) host: String,
     pub(crate) group: Mutex<Group>,
-    nodes: Mutex<Vec<Running>>,
+    nodes: Mutex<Vec<RunningNode>>,
     members: Mutex<Vec<Member>>,
-    /// Nodes that others tell of and that are no members.
-    strangers: Mutex<Vec<(NodeId, String)>>,
-    /// Nodes whose state is not that they are alive, by their own word or that of others.
+    /// Nodes that appear in descriptions but are not members of the group.
+    non_members: Mutex<Vec<(NodeId, String)>>,
+    /// The reported state of each node. The default is `Alive`.
     states: Mutex<BTreeMap<NodeId, NodeState>>,
-    /// What each node has decided by itself, as in its status.
+    /// The policy decisions in each node's status, as a JSON array.
     pub(crate) decisions: Mutex<BTreeMap<NodeId, String>>,
-    /// What a node's status has beside that: members of a JSON object, each behind a comma.
+    /// Additional JSON fields for each node's status, each preceded by a comma.
     pub(crate) told: Mutex<BTreeMap<NodeId, String>>,
     /// The zones of nodes that are not in zone `a`.
     pub(crate) zones: Mutex<BTreeMap<NodeId, String>>,
     pub(crate) neighbour: Mutex<Option<Neighbour>>,
-    /// The highest wire version that nodes speak to whoever connects from here on.
-    pub(crate) speaks: AtomicU16,
-    /// What traced requests told of themselves.
+    /// The highest wire version that nodes offer on new connections.
+    pub(crate) wire_version: AtomicU16,
+    /// The trace contexts that nodes have received.
     pub(crate) traces: Mutex<Vec<Trace>>,
 }
 
 impl Cluster {
-    /// Nodes 1 to `count`, led by node 1.
+    /// Starts nodes 1 to `count`, with node 1 as the leader.
     pub(crate) async fn start(count: u64) -> Arc<Self> {
         let group = Group { leader: Some(NodeId(1)), round: 1, version: 1000, ..Group::default() };
         let cluster = Arc::new(Self {
@@ -142,13 +142,13 @@ impl Cluster {
             group: Mutex::new(group),
             nodes: Mutex::default(),
             members: Mutex::default(),
-            strangers: Mutex::default(),
+            non_members: Mutex::default(),
             states: Mutex::default(),
             decisions: Mutex::default(),
             told: Mutex::default(),
             zones: Mutex::default(),
             neighbour: Mutex::default(),
-            speaks: AtomicU16::new(Versions::OURS.highest),
+            wire_version: AtomicU16::new(Versions::OURS.highest),
             traces: Mutex::default(),
         });
         for id in 1..=count {
@@ -163,7 +163,7 @@ impl Cluster {
         cluster
     }
 
-    /// A member is only a learner, as after a change that was given up.
+    /// Demotes a member to a learner, as after an aborted membership change.
     pub(crate) fn only_learns(&self, node: NodeId) {
         for member in self.members.lock().iter_mut().filter(|member| member.node == node) {
             member.role = Role::Learner;
@@ -173,7 +173,7 @@ impl Cluster {
     /// Runs a node at an address, which must be free.
     pub(crate) async fn run_node(self: &Arc<Self>, id: NodeId, address: &str) -> String {
         let listener = TcpListener::bind(address).await.expect("the address is free");
-        let address = listener.local_addr().expect("it is bound").to_string();
+        let address = listener.local_addr().expect("the listener is bound").to_string();
         let (stop, live) = (watch::Sender::new(false), watch::Sender::new(true));
         let (stopped, mut alive) = (stop.subscribe(), live.subscribe());
         let cluster = Arc::clone(self);
@@ -189,7 +189,7 @@ impl Cluster {
                 tokio::spawn(served);
             }
         });
-        self.nodes.lock().push(Running { id, address: address.clone(), stopped: stop, alive: live, accepting });
+        self.nodes.lock().push(RunningNode { id, address: address.clone(), stopped: stop, alive: live, accepting });
         address
     }
 
@@ -197,7 +197,7 @@ impl Cluster {
         self.nodes.lock().iter().find(|node| node.id == NodeId(id)).expect("the node runs").address.clone()
     }
 
-    /// Ends a node: its port closes, its connections break.
+    /// Stops a node, closing its port and connections. Returns its address.
     pub(crate) async fn kill(&self, id: u64) -> String {
         let node = {
             let mut nodes = self.nodes.lock();
@@ -209,7 +209,7 @@ impl Cluster {
         node.address
     }
 
-    /// Freezes or thaws a node: it takes connections and requests, and answers nothing while frozen.
+    /// Freezes or unfreezes a node. A frozen node accepts connections and requests but does not reply.
     pub(crate) fn freeze(&self, id: u64, frozen: bool) {
         let nodes = self.nodes.lock();
         nodes.iter().find(|node| node.id == NodeId(id)).expect("the node runs").stopped.send_replace(frozen);
@@ -221,27 +221,27 @@ impl Cluster {
         group.round += 1;
     }
 
-    /// Nobody leads.
+    /// Leaves the group without a leader.
     pub(crate) fn depose(&self) {
         self.group.lock().leader = None;
     }
 
-    pub(crate) fn trick(&self, trick: Trick) {
-        self.group.lock().tricks.push_back(trick);
+    pub(crate) fn inject(&self, fault: Fault) {
+        self.group.lock().faults.push_back(fault);
     }
 
-    /// Replaces a member's address in what nodes tell.
-    pub(crate) fn readdress(&self, id: u64, address: &str) {
+    /// Changes the address that nodes report for a member.
+    pub(crate) fn set_address(&self, id: u64, address: &str) {
         let mut members = self.members.lock();
         members.iter_mut().find(|member| member.node == NodeId(id)).expect("a member").address = address.to_owned();
     }
 
-    /// Has the members tell of a node that is none of them.
+    /// Adds a node that is not a member to all descriptions.
     pub(crate) fn introduce(&self, id: u64, address: &str) {
-        self.strangers.lock().push((NodeId(id), address.to_owned()));
+        self.non_members.lock().push((NodeId(id), address.to_owned()));
     }
 
-    /// Has a node, and all others, tell of a state of it.
+    /// Sets the state that all nodes report for node `id`.
     pub(crate) fn set_state(&self, id: u64, state: NodeState) {
         self.states.lock().insert(NodeId(id), state);
     }
@@ -255,14 +255,14 @@ impl Cluster {
     }
 
     pub(crate) fn descriptor(&self) -> Descriptor {
-        let parted = self.neighbour.lock().is_some();
+        let is_split = self.neighbour.lock().is_some();
         let group = self.group.lock();
         let heir = group.heir.filter(|_| !group.orders.is_empty());
         Descriptor {
             group: heir.unwrap_or(GROUP),
             configuration: Configuration { version: ConfigurationVersion(1), members: self.members.lock().clone() },
-            range_version: RangeVersion(1 + u64::from(parted) + u64::from(heir.is_some()) + group.takeovers()),
-            range: if parted {
+            range_version: RangeVersion(1 + u64::from(is_split) + u64::from(heir.is_some()) + group.range_transfers()),
+            range: if is_split {
                 KeyRange { start: Position::first(), end: neighbour_start() }
             } else {
                 KeyRange::whole()
@@ -272,19 +272,19 @@ impl Cluster {
         }
     }
 
-    /// The neighbour, and whether it is held at this moment.
+    /// Returns the neighbour's descriptor, and whether the neighbour has a pending operation.
     fn described_neighbour(&self) -> Option<(Descriptor, bool)> {
         let mut own = self.descriptor();
-        let takeovers = self.group.lock().takeovers();
+        let range_transfers = self.group.lock().range_transfers();
         let mut neighbour = self.neighbour.lock();
         let neighbour = neighbour.as_mut()?;
         for member in own.configuration.members.iter_mut().filter(|_| neighbour.all_vote) {
             member.role = Role::Voter;
         }
-        let held = takeovers > 0 && neighbour.held_for > 0;
+        let held = range_transfers > 0 && neighbour.held_for > 0;
         neighbour.held_for -= u32::from(held);
-        // Its members hear of its new range before its leader has it.
-        let range_version = RangeVersion(2 + takeovers);
+        // The descriptor already shows the new range version while the operation is still pending.
+        let range_version = RangeVersion(2 + range_transfers);
         let range = KeyRange { start: neighbour_start(), end: Position::first() };
         Some((Descriptor { group: NEIGHBOUR, range_version, range, ..own }, held))
     }
@@ -300,11 +300,11 @@ impl Cluster {
         if stopped.wait_for(|stopped| !stopped).await.is_err() {
             return;
         }
-        let introduced = handshake::accept(&mut stream).await.expect("a client introduces itself");
-        let Hello::Client { cluster_name, .. } = introduced.hello else { panic!("only clients come") };
+        let introduced = handshake::accept(&mut stream).await.expect("a valid handshake");
+        let Hello::Client { cluster_name, .. } = introduced.hello else { panic!("expected a client hello") };
         assert_eq!(cluster_name, "fake");
         let identity = identity(cluster_name, id, address.clone());
-        let versions = Versions { lowest: 1, highest: self.speaks.load(Ordering::Relaxed) };
+        let versions = Versions { lowest: 1, highest: self.wire_version.load(Ordering::Relaxed) };
         let welcome = Frame::encode(&Answer::Welcome { identity }).to_bytes();
         if stream.write_all(&[&versions.preamble(), &welcome[..]].concat()).await.is_err() {
             return;
@@ -316,7 +316,7 @@ impl Cluster {
         let write = async move {
             while let Some(reply) = outgoing.recv().await {
                 let mut batch = FrameBatch::new(DEFAULT_FRAME_LIMIT);
-                batch.push(&reply).expect("it fits");
+                batch.push(&reply).expect("the reply fits");
                 let bytes: BytesMut = batch.take();
                 if writer.write_all(&bytes).await.is_err() {
                     return;
@@ -355,7 +355,7 @@ impl Cluster {
         }
     }
 
-    /// The reply, or `None` to hang up.
+    /// Returns the reply to a request, or `None` to close the connection.
     fn answer(&self, id: NodeId, address: &str, request: &ClientRequest) -> Option<ReplyBody> {
         match &request.body {
             ClientBody::Describe => Some(ReplyBody::Description { description: self.describe(id, address) }),
@@ -363,8 +363,8 @@ impl Cluster {
             ClientBody::Scan { .. } | ClientBody::Wait { .. } | ClientBody::Leave { .. } => None,
             ClientBody::Locate { .. } => Some(ReplyBody::Located { descriptors: vec![self.descriptor()] }),
             ClientBody::Traced { request: traced } => {
-                if self.speaks.load(Ordering::Relaxed) < trace::SINCE {
-                    // It does not decode.
+                if self.wire_version.load(Ordering::Relaxed) < trace::SINCE {
+                    // An old node cannot decode the request and closes the connection.
                     return None;
                 }
                 self.traces.lock().push(traced.trace.clone());
@@ -377,9 +377,10 @@ impl Cluster {
             }
             ClientBody::Read { key, consistency } => {
                 let stale = *consistency == Consistency::Any
-                    || (matches!(consistency, Consistency::Bounded { .. }) && self.group.lock().bounded_anywhere);
+                    || (matches!(consistency, Consistency::Bounded { .. })
+                        && self.group.lock().followers_serve_bounded);
                 if !stale && !self.leads(id) {
-                    return Some(self.refuse(Refusal::NotLeader));
+                    return Some(self.reject(Refusal::NotLeader));
                 }
                 let leader_source = self.group.lock().leader_source.unwrap_or(ReadSource::Lease);
                 let path = if *consistency == Consistency::Linearizable { leader_source } else { ReadSource::Stale };
@@ -388,7 +389,7 @@ impl Cluster {
             ClientBody::Write { command } => {
                 let command = Command::from_all(command.clone()).expect("a command");
                 if !self.leads(id) {
-                    return Some(self.refuse(Refusal::NotLeader));
+                    return Some(self.reject(Refusal::NotLeader));
                 }
                 self.write(command)
             }
@@ -410,14 +411,14 @@ impl Cluster {
             ClientBody::Administer { request } => {
                 let held = self.neighbour.lock().as_ref().is_some_and(|neighbour| neighbour.held_for > 0);
                 if group_of(request) == Some(NEIGHBOUR) && held {
-                    return Some(self.refuse(Refusal::Conflict { text: "another operation holds the group".into() }));
+                    return Some(self.reject(Refusal::Conflict { text: "another operation holds the group".into() }));
                 }
                 if !self.leads(id) {
-                    return Some(self.refuse(Refusal::NotLeader));
+                    return Some(self.reject(Refusal::NotLeader));
                 }
                 let refusal = self.group.lock().refusals.pop_front();
                 if let Some(refusal) = refusal {
-                    return Some(self.refuse(refusal));
+                    return Some(self.reject(refusal));
                 }
                 self.group.lock().orders.push(request.clone());
                 if let AdminRequest::TransferLeader { to, dry_run: true, .. } = request {
@@ -425,7 +426,7 @@ impl Cluster {
                     return Some(ReplyBody::Administered { json: format!("{{\"dry_run\":true,\"to\":\"{to}\"}}") });
                 }
                 if self.group.lock().heir.is_some() {
-                    return Some(self.refuse(Refusal::NoLeader));
+                    return Some(self.reject(Refusal::NoLeader));
                 }
                 Some(ReplyBody::Administered { json: "{\"done\":true}".into() })
             }
@@ -446,11 +447,11 @@ impl Cluster {
 
     fn member_read(&self, id: NodeId, body: &ClientBody) -> Option<ReplyBody> {
         self.group.lock().member_reads.push(id);
-        if self.speaks.load(Ordering::Relaxed) < body.since() {
+        if self.wire_version.load(Ordering::Relaxed) < body.since() {
             // An old node cannot decode the request and closes the connection.
             return None;
         }
-        if self.group.lock().cut_off.contains(&id) {
+        if self.group.lock().partitioned.contains(&id) {
             let mut own = Descriptor { leader: None, ..self.descriptor() };
             own.ballot.round += 1;
             let (refusal, descriptors) = (Refusal::NoLeader, vec![own]);
@@ -468,22 +469,22 @@ impl Cluster {
 
     fn write(&self, command: Command) -> Option<ReplyBody> {
         let lane = command.lane.expect("every write has a lane");
-        let trick = {
+        let fault = {
             let mut group = self.group.lock();
             group.arrived.push(lane);
-            group.tricks.pop_front()
+            group.faults.pop_front()
         };
-        match trick {
-            Some(Trick::HangUp) => None,
-            Some(Trick::Refuse(refusal)) => Some(self.refuse(refusal)),
-            Some(Trick::Answer(outcome)) => Some(self.outcome(outcome)),
-            Some(Trick::ApplyThenHangUp) => {
+        match fault {
+            Some(Fault::Disconnect) => None,
+            Some(Fault::Reject(refusal)) => Some(self.reject(refusal)),
+            Some(Fault::Answer(outcome)) => Some(self.outcome(outcome)),
+            Some(Fault::ApplyThenDisconnect) => {
                 self.apply(lane, command.operation);
                 None
             }
-            Some(Trick::ApplyThenUnknown) => {
+            Some(Fault::ApplyThenUnknown) => {
                 self.apply(lane, command.operation);
-                Some(self.refuse(Refusal::Unknown))
+                Some(self.reject(Refusal::Unknown))
             }
             None => {
                 let outcome = self.apply(lane, command.operation);
@@ -533,7 +534,7 @@ impl Cluster {
         ReplyBody::Outcome { outcome, group: GROUP, epoch: epoch(), stamp: Version(self.group.lock().version) }
     }
 
-    fn refuse(&self, refusal: Refusal) -> ReplyBody {
+    fn reject(&self, refusal: Refusal) -> ReplyBody {
         let stamp = Version(self.group.lock().version);
         ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors: vec![self.descriptor()], stamp }
     }
@@ -582,7 +583,7 @@ impl Cluster {
             },
             nodes: members
                 .map(|member| (member.node, member.address.clone()))
-                .chain(self.strangers.lock().iter().cloned())
+                .chain(self.non_members.lock().iter().cloned())
                 .filter(|(node, _)| *node != id)
                 .map(|(node, peer_address)| NodeInfo {
                     node,
@@ -599,10 +600,10 @@ impl Cluster {
 }
 
 impl Group {
-    /// How many takeovers were ordered and carried out.
-    fn takeovers(&self) -> u64 {
-        let is_takeover = |order: &&AdminRequest| matches!(order, AdminRequest::TakeOver { dry_run: false, .. });
-        self.orders.iter().filter(is_takeover).count() as u64
+    /// Returns the number of executed range transfers.
+    fn range_transfers(&self) -> u64 {
+        let is_transfer = |order: &&AdminRequest| matches!(order, AdminRequest::TakeOver { dry_run: false, .. });
+        self.orders.iter().filter(is_transfer).count() as u64
     }
 }
 
@@ -620,34 +621,34 @@ fn identity(cluster_name: String, node: NodeId, peer_address: String) -> Identit
     }
 }
 
-/// A node of the cluster that is asked without a socket.
+/// A node of the fake cluster that is called in-process.
 #[derive(Clone)]
-pub(crate) struct Inside {
+pub(crate) struct InProcessNode {
     cluster: Arc<Cluster>,
     identity: Identity,
     writes: Arc<Mutex<usize>>,
 }
 
-impl Inside {
-    /// One whose address leads nowhere.
+impl InProcessNode {
+    /// Creates a local node that advertises `address`, which need not be reachable.
     pub(crate) fn new(cluster: &Arc<Cluster>, id: u64, address: &str) -> Self {
         let identity = identity(String::new(), NodeId(id), address.to_owned());
         Self { cluster: Arc::clone(cluster), identity, writes: Arc::default() }
     }
 
-    /// How many writes it was asked for.
+    /// Returns the number of writes that the node has received.
     pub(crate) fn writes(&self) -> usize {
         *self.writes.lock()
     }
 }
 
-impl std::fmt::Debug for Inside {
+impl std::fmt::Debug for InProcessNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.identity.fmt(f)
     }
 }
 
-impl LocalNode for Inside {
+impl LocalNode for InProcessNode {
     fn identity(&self) -> &Identity {
         &self.identity
     }

@@ -1,8 +1,8 @@
-//! Which programs make up a cluster on this machine, and what each is told.
+//! The programs of a local cluster, with their ports and settings.
 
-use super::folder::Folder;
-use crate::arguments::MOST_NODES;
-use crate::{Exit, Failure};
+use super::cluster_dir::ClusterDir;
+use crate::arguments::MAX_NODES;
+use crate::error::{Exit, Failure};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,41 +12,42 @@ pub(super) const ADMIN: &str = "admin";
 
 const ZONES: [&str; 3] = ["a", "b", "c"];
 
-/// How many nodes found a cluster, unless there are fewer; the others join it.
-const MOST_FOUNDERS: u16 = 3;
+/// The maximum number of initial members that bootstrap the cluster. Further nodes join afterwards.
+const MAX_INITIAL_MEMBERS: u16 = 3;
 
-/// The file that says how many nodes founded the cluster: later ones join, however many are asked for.
-const FOUNDERS: &str = "founders";
+/// The file that stores the number of initial members, which must not change when a later run has more nodes.
+const INITIAL_MEMBERS_FILE: &str = "founders";
 
-/// The memory that each node shares out.
+/// The memory budget of each node (1 GiB).
 const MEMORY_BYTES: &str = "1073741824";
 
-/// The machine's cores are shared among at least this many nodes, so that three more can be added without a restart.
+/// The host's cores are divided among at least this many nodes, so that the default cluster can grow by three nodes
+/// without a restart.
 const PLANNED_NODES: u16 = 6;
 
-/// The nodes share this much of each core. The rest is for the gateway, a load generator and other programs.
+/// The millicores of each core that the nodes share. The rest is for the gateway, a load generator and other programs.
 const MILLICORES_PER_CORE: usize = 375;
 
 /// The largest CPU share of a node. With more, the default `scatterctl bench` would not make a node busy.
-const MOST_MILLICORES: usize = 500;
+const MAX_MILLICORES: usize = 500;
 
 /// The smallest CPU share of a node. With less, an idle node could count as busy.
-const LEAST_MILLICORES: usize = 100;
+const MIN_MILLICORES: usize = 100;
 
-/// How many nodes there are, who founded the cluster, and where all listen.
+/// The number of nodes, the number of initial members and the port offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Layout {
     pub(super) nodes: u16,
-    founders: u16,
+    initial_members: u16,
     offset: u16,
 }
 
-/// One program.
+/// One program of the local cluster.
 pub(super) struct Member {
     pub(super) name: String,
-    /// Of HTTP.
+    /// The HTTP port.
     pub(super) port: u16,
-    /// Where a node listens to peers.
+    /// The peer address, if the program is a node.
     pub(super) peer: Option<String>,
     pub(super) is_secure: bool,
     program: &'static str,
@@ -61,57 +62,61 @@ pub(super) fn node_number(name: &str) -> Option<u16> {
     name.strip_prefix("node-")?.parse().ok()
 }
 
-/// The CPU that each of `nodes` nodes counts as its own. The node measures its load against it and is not throttled.
+/// Returns the CPU share of each node. A node measures its load against this share but is not throttled.
 fn cpu_millicores(cores: usize, nodes: u16) -> usize {
     let shares = usize::from(nodes.max(PLANNED_NODES));
-    (cores * MILLICORES_PER_CORE / shares).clamp(LEAST_MILLICORES, MOST_MILLICORES)
+    (cores * MILLICORES_PER_CORE / shares).clamp(MIN_MILLICORES, MAX_MILLICORES)
 }
 
 impl Layout {
-    /// A cluster of so many nodes, or of as many as the folder has.
-    pub(super) fn settle(folder: &Folder, wanted: Option<u16>, offset: u16) -> Result<Self, Failure> {
-        let known = Self::known(folder, offset)?;
+    /// Returns the layout for `wanted` nodes, or for the nodes found in the directory. For a new cluster, also stores
+    /// the number of initial members.
+    pub(super) fn load_or_create(dir: &ClusterDir, wanted: Option<u16>, offset: u16) -> Result<Self, Failure> {
+        let known = Self::load(dir, offset)?;
         let layout = Self { nodes: wanted.unwrap_or(known.nodes), ..known };
-        if folder.path(&node_name(1)).exists() {
+        if dir.path(&node_name(1)).exists() {
             return Ok(layout);
         }
-        let layout = Self { founders: layout.nodes.min(MOST_FOUNDERS), ..layout };
-        std::fs::write(folder.path(FOUNDERS), format!("{}\n", layout.founders))?;
+        let layout = Self { initial_members: layout.nodes.min(MAX_INITIAL_MEMBERS), ..layout };
+        std::fs::write(dir.path(INITIAL_MEMBERS_FILE), format!("{}\n", layout.initial_members))?;
         Ok(layout)
     }
 
-    /// What the folder has; three nodes if it is empty.
-    pub(super) fn known(folder: &Folder, offset: u16) -> Result<Self, Failure> {
-        let nodes = (1..).take_while(|number| folder.path(&node_name(*number)).exists()).last();
-        let path = folder.path(FOUNDERS);
-        let founders = match std::fs::read_to_string(&path) {
-            Ok(text) => {
-                text.trim().parse().ok().filter(|founders| (1..=MOST_FOUNDERS).contains(founders)).ok_or_else(|| {
+    /// Reads the layout from the directory. An empty directory yields three nodes.
+    pub(super) fn load(dir: &ClusterDir, offset: u16) -> Result<Self, Failure> {
+        let nodes = (1..).take_while(|number| dir.path(&node_name(*number)).exists()).last();
+        let path = dir.path(INITIAL_MEMBERS_FILE);
+        let initial_members = match std::fs::read_to_string(&path) {
+            Ok(text) => text
+                .trim()
+                .parse()
+                .ok()
+                .filter(|initial_members| (1..=MAX_INITIAL_MEMBERS).contains(initial_members))
+                .ok_or_else(|| {
                     Failure::new(
                         Exit::Error,
-                        format!("{} does not say how many nodes founded the cluster", path.display()),
+                        format!("{} does not contain a valid number of initial members", path.display()),
                     )
-                })?
-            }
-            // Clusters of earlier releases have no such file, and three founders.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => MOST_FOUNDERS,
+                })?,
+            // Clusters of earlier releases lack this file and have three initial members.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => MAX_INITIAL_MEMBERS,
             Err(error) => return Err(error.into()),
         };
-        Ok(Self { nodes: nodes.unwrap_or(founders), founders, offset })
+        Ok(Self { nodes: nodes.unwrap_or(initial_members), initial_members, offset })
     }
 
     /// Adds `count` nodes to the layout and returns them.
     pub(super) fn grow(&mut self, count: u16, is_secure: bool) -> Result<Vec<Member>, Failure> {
         let (before, after) = (self.nodes, self.nodes.saturating_add(count));
-        if after > MOST_NODES {
-            let text = format!("the cluster has {before} nodes, and a local cluster has at most {MOST_NODES}");
+        if after > MAX_NODES {
+            let text = format!("the cluster has {before} nodes, and a local cluster has at most {MAX_NODES}");
             return Err(Failure::new(Exit::Usage, text));
         }
         self.nodes = after;
         Ok((before + 1..=after).map(|number| Member { is_secure, ..self.node(number) }).collect())
     }
 
-    /// Every program of the cluster, nodes first.
+    /// Returns all programs of the cluster, nodes first.
     pub(super) fn members(&self, is_secure: bool) -> Vec<Member> {
         let nodes = (1..=self.nodes).map(|number| self.node(number));
         let others = [self.other(GATEWAY, "scatter-gateway", 8080), self.other(ADMIN, "scatter-admin", 8081)];
@@ -133,18 +138,18 @@ impl Layout {
             ("node.zone", zone.into()),
             ("peer.listen", self.peer(number).into()),
             ("http.listen", format!("127.0.0.1:{port}").into()),
-            ("cluster.seeds", self.peers(self.founders)),
+            ("cluster.seeds", self.peers(self.initial_members)),
         ];
         if std::env::var_os("SCATTER_NODE__MEMORY_BYTES").is_none() {
-            // By itself each node would count on all of the machine's memory.
+            // By default each node would size its memory use for the whole host.
             settings.push(("node.memory_bytes", MEMORY_BYTES.into()));
         }
         if std::env::var_os("SCATTER_NODE__CPU_MILLICORES").is_none() {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             settings.push(("node.cpu_millicores", cpu_millicores(cores, self.nodes).to_string().into()));
         }
-        if number <= self.founders {
-            settings.push(("cluster.founders", self.peers(self.founders)));
+        if number <= self.initial_members {
+            settings.push(("cluster.founders", self.peers(self.initial_members)));
         }
         Member {
             name: node_name(number),
@@ -169,16 +174,15 @@ impl Member {
         format!("{}://127.0.0.1:{}", if self.is_secure { "https" } else { "http" }, self.port)
     }
 
-    /// The command that starts it, with a node's data in `folder`.
-    pub(super) fn command(&self, folder: &Folder) -> Result<Command, Failure> {
+    /// Returns the command that starts this program.
+    pub(super) fn command(&self, dir: &ClusterDir) -> Result<Command, Failure> {
         let mut command = Command::new(find(self.program)?);
         if self.peer.is_some() {
             let mut data = OsString::from("node.data_dir=");
-            data.push(folder.path(&self.name));
+            data.push(dir.path(&self.name));
             command.arg("--set").arg(data);
         }
-        let secure =
-            self.is_secure.then(|| super::secure::settings(folder, self.program.trim_start_matches("scatter-")));
+        let secure = self.is_secure.then(|| super::secure::settings(dir, self.program.trim_start_matches("scatter-")));
         for (key, value) in self.settings.iter().chain(secure.iter().flatten()) {
             let mut setting = OsString::from(format!("{key}="));
             setting.push(value);
@@ -188,14 +192,14 @@ impl Member {
     }
 }
 
-/// A program beside this one, or else on PATH.
+/// Finds a program in the directory of this executable, or else on `PATH`.
 fn find(program: &str) -> Result<PathBuf, Failure> {
     let own = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.to_owned()));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut folders = own.iter().cloned().chain(std::env::split_paths(&path));
-    folders.find_map(|folder| Some(folder.join(program)).filter(|path| path.is_file())).ok_or_else(|| {
+    let mut dirs = own.iter().cloned().chain(std::env::split_paths(&path));
+    dirs.find_map(|dir| Some(dir.join(program)).filter(|path| path.is_file())).ok_or_else(|| {
         let beside = own.as_ref().map(|own| own.display().to_string()).unwrap_or_default();
-        let text = format!("{program} is neither in {beside} nor on PATH: install it, or in a checkout: make run");
+        let text = format!("{program} is neither in {beside} nor on PATH: install it, or use `make run` in a checkout");
         Failure::new(Exit::Error, text)
     })
 }
@@ -206,7 +210,7 @@ mod tests {
 
     #[test]
     fn three_added_nodes_get_the_same_bounded_cpu_share_as_the_first_three() {
-        assert_eq!([3, 6, 7, 99].map(|nodes| cpu_millicores(2, nodes)), [125, 125, 107, LEAST_MILLICORES]);
-        assert_eq!(cpu_millicores(64, 3), MOST_MILLICORES);
+        assert_eq!([3, 6, 7, 99].map(|nodes| cpu_millicores(2, nodes)), [125, 125, 107, MIN_MILLICORES]);
+        assert_eq!(cpu_millicores(64, 3), MAX_MILLICORES);
     }
 }

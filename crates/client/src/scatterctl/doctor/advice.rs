@@ -1,183 +1,183 @@
-//! Why each kind of trouble matters, and what to do about it.
+//! The impact and the suggested fix for each kind of problem.
 
-/// What a person is told of a kind of trouble.
+/// The advice for one kind of problem.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Advice {
-    /// The gravest is the least.
+    /// The severity rank, where 0 is the most severe.
     pub(super) rank: usize,
     pub(super) why: &'static str,
     pub(super) next: &'static str,
-    /// To be run next; `{group}` and `{node}` are the first that has the trouble.
+    /// The suggested command. `{group}` and `{node}` stand for the first affected group and node.
     pub(super) command: &'static str,
 }
 
-/// Kind, why, what next, and the command; the gravest first.
+/// The kind, impact, next step and command of each problem, the most severe first.
 const ALL: [(&str, &str, &str, &str); 31] = [
     (
         "no_admin",
-        "Without the admin program nobody sees what is wrong with the ring, and no order reaches it. Reads and writes need it not.",
-        "Start `scatter-admin --seeds` with the peer address of a node, or say where it is:",
+        "Diagnostics and admin operations need the admin server. Reads and writes are not affected.",
+        "Start `scatter-admin --seeds` with the peer address of a node, or pass the admin server's URL:",
         "scatterctl --admin http://HOST:8081 doctor",
     ),
     (
         "no_ring",
-        "Nothing can be read or written until a node that knows of a group answers.",
-        "Start the nodes, and see to what they wait for. Those that are known:",
+        "Nothing can be read or written until a node that knows a group is reachable.",
+        "Start the nodes and fix any problems that they report. List the known nodes:",
         "scatterctl nodes",
     ),
     (
         "gap",
-        "Keys that lie there can be neither read nor written.",
-        "A group whose nodes are all away may own them: start those that do not answer.",
+        "Keys in that range cannot be read or written.",
+        "The range may belong to a group whose nodes are all down. Find and start the unreachable nodes:",
         "scatterctl nodes",
     ),
     (
         "no_majority",
-        "Its keys can be neither read nor written.",
-        "Start the nodes that do not answer, with their data. If they are gone for good, see what going on without them would lose:",
+        "The group's keys cannot be read or written.",
+        "Restart the unreachable nodes with their data. If they are permanently lost, preview an unsafe recovery:",
         "scatterctl recover {group} --dry-run",
     ),
     (
         "overlap",
-        "Two groups may answer differently for the same key.",
-        "It is over when both have heard of the last operation between them. If it lasts, see which that was:",
+        "Two groups may return different values for the same key.",
+        "The overlap ends when both groups learn of their last operation. If it persists, find that operation:",
         "scatterctl operations",
     ),
     (
         "no_leader",
-        "Its keys cannot be written until somebody leads it, which usually takes less than a second.",
-        "If it lasts, see how its replicas stand:",
+        "The group's keys cannot be written until a leader is elected, which usually takes less than a second.",
+        "If this persists, check the group's replicas:",
         "scatterctl groups {group}",
     ),
     (
         "disk_full",
-        "The node refuses writes, and a group most of whose members have no room does too. Deleting works.",
-        "Make room on the disk or enlarge it, or have a spare node take over what this one holds:",
+        "The node rejects writes, and so does any group with full disks on a majority. Deletes still work.",
+        "Free disk space, enlarge the disk, or move the node's replicas to a spare node:",
         "scatterctl drain {node}",
     ),
     (
         "stuck",
-        "Keys that are about to move to another group may answer nobody.",
-        "It goes on once a majority of both groups answers. See who is missing:",
+        "Keys that are moving to another group may be unavailable.",
+        "The operation resumes when a majority of each group is reachable. Find the missing members:",
         "scatterctl groups {group}",
     ),
     (
         "superseded_node",
-        "Groups that still count the old id tolerate one failure less. A node that has lost its disk has a new id.",
-        "After a lost disk the groups replace the old id within seconds. If it stays and its data is gone, remove it:",
+        "A node that loses its disk gets a new ID. Groups that still list the old ID tolerate one failure fewer.",
+        "After a lost disk the groups replace the old ID in seconds. If it remains and its data is gone, remove it:",
         "scatterctl remove-node {node}",
     ),
     (
         "dead_node",
-        "The groups that count on it have one member less to lose.",
-        "Start it again. If it will not come back, have others take its place at once:",
+        "The node's groups tolerate one failure fewer.",
+        "Restart the node. If it is permanently lost, replace its replicas now:",
         "scatterctl remove-node {node}",
     ),
     (
         "unreachable",
-        "The groups that count on it have one member less to lose; or only the admin program does not reach it.",
-        "Start it again, or mend the network. Once the other nodes have given it up it is shown as dead:",
+        "The node's groups tolerate one failure fewer, unless only the admin server cannot reach the node.",
+        "Restart the node or fix the network. It is shown as dead once the other nodes consider it failed:",
         "scatterctl nodes",
     ),
     (
         "under_replicated",
-        "If more members are lost, its keys can be neither read nor written.",
-        "Members that are dead for long are replaced by themselves, if there is a spare node. See who is missing, and who could come:",
+        "If more members fail, the group's keys become unavailable.",
+        "Members that stay dead are replaced automatically if there is a spare node. Check for failed and spare nodes:",
         "scatterctl nodes",
     ),
     (
         "not_ready",
-        "Its `/readyz` answers 503, so load balancers avoid it and a rolling upgrade waits for it.",
+        "The node's `/readyz` returns 503, so load balancers avoid it and a rolling upgrade waits for it.",
         "A restarted node becomes ready once it has caught up. If this lasts, check that its groups have leaders:",
         "scatterctl ring",
     ),
     (
         "below_target",
-        "The loss of one node may make its keys unavailable, or lose them.",
-        "Start more nodes with `cluster.seeds`: they are given replicas by themselves. Those that there are:",
+        "The loss of one node may make the group's keys unavailable or destroy them.",
+        "Start more nodes with `cluster.seeds`; they receive replicas automatically. List the current nodes:",
         "scatterctl nodes",
     ),
     (
         "disk_low",
-        "A node whose disk is full refuses writes.",
-        "Enlarge the disk or add nodes, to which replicas move by themselves; or have this one emptied:",
+        "A node whose disk is full rejects writes.",
+        "Enlarge the disk, add nodes (replicas move to them automatically), or drain this node:",
         "scatterctl drain {node}",
     ),
     (
         "lagging",
-        "It cannot take over from others before it has caught up, and may need a copy of everything.",
-        "See whether the distance shrinks; if not, its disk or its network is too slow:",
+        "The replica cannot replace a failed member until it has caught up, and may need a full snapshot.",
+        "Check whether the lag shrinks. If not, the node's disk or network is too slow:",
         "scatterctl groups {group}",
     ),
     (
         "clocks",
-        "Times in logs, events and `Last-Modified` do not compare, and reads by lease are not safe where clocks run unevenly.",
-        "Have a time service such as chrony set the clocks of all hosts. On each of them:",
+        "Timestamps in logs, events and `Last-Modified` are not comparable. Lease reads are unsafe if clocks drift.",
+        "Synchronise all hosts with a time service such as chrony. Check on each host:",
         "timedatectl status",
     ),
     (
         "mixed_releases",
-        "What is new in the later release is used only when all nodes run it.",
-        "Finish the upgrade, one node at a time, each when the one before is ready. To see how many are left:",
+        "The newer release's features are enabled only when all nodes run it.",
+        "Finish the upgrade one node at a time, waiting for each to become ready. Check the progress:",
         "scatterctl doctor",
     ),
     (
         "idle_node",
-        "It holds nothing and is given nothing.",
-        "Stop it, or have it used again:",
+        "The node hosts no replicas and will not receive any.",
+        "Stop the node, or return it to service:",
         "scatterctl undrain {node}",
     ),
     (
         "silent_seed",
-        "After a restart the admin program may not find the cluster.",
-        "Give its setting `cluster.seeds` the peer addresses of nodes that run:",
+        "After a restart the admin server may not find the cluster.",
+        "Set the admin server's `cluster.seeds` to the peer addresses of running nodes:",
         "scatterctl nodes",
     ),
     (
         "certificate",
-        "Once a certificate has ended or is revoked, its program makes and takes no new connection.",
-        "Put a new one in its place, which is taken within ten seconds. With the authority's folder at hand:",
+        "A server with an expired or revoked certificate cannot open or accept connections.",
+        "Replace the certificate; it is reloaded within ten seconds. On the host with the CA's directory:",
         "scatterctl certs sign node",
     ),
     (
         "files_not_taken",
-        "The earlier certificates and callers hold, and with these files the program would not start again.",
-        "Mend the file, which is read again within ten seconds. An auth file is tried by:",
+        "The previous certificates and users remain in effect, but the server would fail to restart with these files.",
+        "Fix the file; it is reloaded within ten seconds. To validate an auth file:",
         "scatterctl auth check FILE",
     ),
     (
         "unprotected",
-        "Anybody who reaches those ports can read and change all data.",
-        "Turn TLS and callers on, one restart at a time, as docs/how-to/secure.md tells. It begins with:",
+        "Anyone who can reach those ports can read and change all data.",
+        "Enable TLS and authentication with rolling restarts, as in docs/how-to/secure.md. Start with:",
         "scatterctl certs new",
     ),
     (
         "incomplete",
-        "Something may be wrong that is not told here.",
-        "Give the nodes longer to answer (`admin.survey_ms` of the admin program) if this comes again:",
+        "This report may be missing some problems.",
+        "If this recurs, raise the admin server's poll timeout, `admin.survey_ms`. Check again:",
         "scatterctl doctor",
     ),
     (
         "not_examined",
-        "Disks, releases and clocks of the nodes were not looked at.",
-        "An admin program of an earlier release cannot: upgrade it, and look again:",
+        "The nodes' disks, releases and clocks were not checked.",
+        "An admin server of an earlier release lacks these checks. Upgrade it and check again:",
         "scatterctl doctor",
     ),
     (
         "all_saturated",
         "Requests queue, and no node has capacity to take over load.",
-        "Add nodes, best three at a time, or give the nodes more of that resource. Watch the load spread:",
+        "Add nodes, preferably three at a time, or give the nodes more of that resource. Watch the load spread:",
         "scatterctl nodes --load",
     ),
     (
         "hot_key",
-        "A single key is the limit. One leader orders all its writes, so more nodes do not help.",
+        "A single key is the bottleneck. One leader orders all its writes, so more nodes do not help.",
         "Spread the requests over more keys, or give the nodes more CPU. See the load:",
         "scatterctl nodes --load",
     ),
     (
         "hot_partition",
-        "A single partition is the limit. Its keys are adjacent on the ring, so one group serves them.",
+        "A single partition is the bottleneck. Its keys are adjacent on the ring, so one group serves them.",
         "Spread the keys over more partitions: vary the part before the first `/`. See the group:",
         "scatterctl groups {group}",
     ),
@@ -195,15 +195,16 @@ const ALL: [(&str, &str, &str, &str); 31] = [
     ),
     (
         "unusable_node",
-        "Its capacity is unused while other nodes are saturated.",
-        "Undrain it, free disk space or finish the upgrade, as the reason requires. See all nodes:",
+        "The node's capacity is unused while other nodes are saturated.",
+        "Undrain the node, free disk space or finish the upgrade, as the reason requires. See all nodes:",
         "scatterctl nodes --load",
     ),
 ];
 
-/// The advice for a kind. A later admin program may tell of others.
+/// Returns the advice for a kind of problem. Unknown kinds from a newer admin server get generic advice.
 pub(super) fn advice(kind: &str) -> Advice {
-    let unknown = ("", "This release of scatterctl does not know the kind.", "See the ring:", "scatterctl ring");
+    let unknown =
+        ("", "This release of scatterctl does not know this kind of problem.", "See the ring:", "scatterctl ring");
     let rank = ALL.iter().position(|(known, ..)| *known == kind);
     let (_, why, next, command) = rank.map_or(unknown, |rank| ALL[rank]);
     Advice { rank: rank.unwrap_or(ALL.len()), why, next, command }
@@ -214,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_advice_on_every_problem_in_the_documents() {
+    fn every_documented_problem_has_advice() {
         let top = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/how-to/operate.md");
         let document = std::fs::read_to_string(top).expect("the document");
         let rows = document.lines().skip_while(|line| !line.starts_with("| kind of problem |")).skip(2);

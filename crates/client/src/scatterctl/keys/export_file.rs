@@ -1,7 +1,7 @@
-//! The file of an export: private to its owner, and under its final name only once it is complete.
+//! The output file of an export. Only its owner can read it, and it gets its final name only when complete.
 
-use super::bookmark::{PRIVATE, beside, create_private, failed};
-use crate::{Exit, Failure};
+use super::checkpoint::{PRIVATE, create_private, io_error, with_suffix};
+use crate::error::{Exit, Failure};
 use std::fs::{File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
@@ -12,14 +12,14 @@ pub(super) fn resolve(path: &Path) -> Result<PathBuf, Failure> {
     match path.metadata() {
         Ok(found) if !found.is_file() => {
             let text =
-                format!("{} is no plain file; without --file the export goes to standard output", path.display());
+                format!("{} is not a regular file; without --file the export goes to standard output", path.display());
             return Err(Failure::new(Exit::Usage, text));
         }
-        // This includes loops, and links that the kernel refuses to follow.
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("write", path)(error)),
+        // These errors include symlink loops and links that the kernel refuses to follow.
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(io_error("write", path)(error)),
         Ok(_) | Err(_) => {}
     }
-    scatter_tls::follow_links(path).map_err(failed("write", path))
+    scatter_tls::follow_links(path).map_err(io_error("write", path))
 }
 
 /// `FILE.partial`, locked against other exports.
@@ -30,34 +30,34 @@ pub(super) struct PartialFile {
 
 impl PartialFile {
     pub(super) fn open(target: &Path, resumes: bool) -> Result<Self, Failure> {
-        let path = beside(target, ".partial");
+        let path = with_suffix(target, ".partial");
         let open = || {
             let existing = File::options().append(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&path);
             if resumes {
                 let file = lock(existing?, &path)?;
-                // Earlier releases created it readable by all. Some file systems have no modes.
+                // Earlier releases made the file world-readable. Ignore errors: some file systems have no modes.
                 let _ = file.set_permissions(Permissions::from_mode(PRIVATE));
                 return Ok(file);
             }
             let _leftover = existing.ok().map(|file| lock(file, &path)).transpose()?;
             lock(create_private(&path)?, &path)
         };
-        let file = open().map_err(failed("write", &path))?;
+        let file = open().map_err(io_error("write", &path))?;
         Ok(Self { file, path })
     }
 
-    /// Discards the bytes that were written after the last bookmark.
+    /// Discards the bytes that were written after the last checkpoint.
     pub(super) fn truncate(&self, length: u64) -> Result<(), Failure> {
-        if self.file.metadata().map_err(failed("read", &self.path))?.len() < length {
+        if self.file.metadata().map_err(io_error("read", &self.path))?.len() < length {
             let text =
-                format!("cannot resume: {} is shorter than it was; begin anew without --resume", self.path.display());
+                format!("cannot resume: {} is shorter than it was; start again without --resume", self.path.display());
             return Err(Failure::new(Exit::Error, text));
         }
-        self.file.set_len(length).map_err(failed("write", &self.path))
+        self.file.set_len(length).map_err(io_error("write", &self.path))
     }
 
     pub(super) fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.file.write_all(bytes).and_then(|()| self.file.sync_data()).map_err(failed("write", &self.path))
+        self.file.write_all(bytes).and_then(|()| self.file.sync_data()).map_err(io_error("write", &self.path))
     }
 
     /// Renames the file. If it replaces a file of the same user, that file's group keeps its access.
@@ -69,7 +69,7 @@ impl PartialFile {
             // On failure the file stays private.
             let _ = self.file.set_permissions(Permissions::from_mode(old.mode() & 0o660));
         }
-        std::fs::rename(&self.path, target).map_err(failed("write", target))
+        std::fs::rename(&self.path, target).map_err(io_error("write", target))
     }
 }
 

@@ -1,11 +1,11 @@
 //! `scatterctl auth`, `login` and `logout`.
 
-use super::credentials::{Logins, Proof, token_in};
-use crate::arguments::Connections;
-use crate::output::{Output, cell, talk};
-use crate::remote::{Remote, Server};
-use crate::ring::list;
-use crate::{Exit, Failure};
+use crate::admin_api::list;
+use crate::connections::Connections;
+use crate::credentials::{Logins, ServerCredentials, parse_token};
+use crate::error::{Exit, Failure};
+use crate::output::{Output, cell, print_stderr};
+use crate::remote::Remote;
 use clap::{Subcommand, ValueEnum};
 use scatter_auth::{Need, Order, Policy, starter, token};
 use serde_json::{Value, json};
@@ -16,34 +16,35 @@ use std::path::{Path, PathBuf};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum AuthCommand {
-    /// Writes a first auth file, and tokens for an operator, an application and Prometheus
+    /// Creates an initial auth file, with tokens for an operator, an application and Prometheus
     New {
-        /// The folder for them
-        #[arg(long, value_name = "FOLDER", default_value = "security")]
+        /// The output directory
+        #[arg(long, value_name = "DIR", default_value = "security")]
         dir: PathBuf,
-        /// The life of the tokens
+        /// Validity of the tokens in days
         #[arg(long, default_value_t = token::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
-    /// Makes a token, tells it once, and tells its line for the auth file
+    /// Generates a token and prints it once, together with its entry for the auth file
     Token {
-        /// Its life
+        /// Validity of the token in days
         #[arg(long, default_value_t = token::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
-    /// Reads an auth file as the programs do, and lists its callers
+    /// Validates an auth file and lists its users
     Check {
-        /// The file
+        /// The auth file
         file: PathBuf,
     },
-    /// Judges by an auth file, and ends with 8 for no; without one, the gateway tells you about yourself
+    /// Checks whether an auth file permits an action, and exits with 8 if not; without arguments, shows your identity
+    /// and roles at the gateway
     Explain {
-        /// The name behind `who.`
+        /// The user's name, as in `[who.NAME]`
         #[arg(requires_all = ["action", "file"])]
         caller: Option<String>,
-        /// The thing to do
+        /// The action to check; `order` means an admin operation
         action: Option<Action>,
-        /// The key, the prefix or the order
+        /// The key, prefix or name of the admin operation
         #[arg(required_if_eq_any = [("action", "read"), ("action", "write"), ("action", "order")])]
         object: Option<OsString>,
         /// The auth file
@@ -66,7 +67,10 @@ pub(crate) async fn auth(connections: &Connections, output: &Output, command: Au
     match command {
         AuthCommand::New { dir, days } => {
             starter::create(&dir, days)?;
-            talk(&format!("the tokens are in {0}/NAME.token, and for curl -H @FILE in {0}/NAME.header", dir.display()));
+            print_stderr(&format!(
+                "the tokens are in {0}/NAME.token, and for curl -H @FILE in {0}/NAME.header",
+                dir.display()
+            ));
             check(output, &dir.join(starter::FILE))
         }
         AuthCommand::Token { days } => {
@@ -74,7 +78,7 @@ pub(crate) async fn auth(connections: &Connections, output: &Output, command: Au
             if output.is_json() {
                 return output.json(&json!({ "token": token, "line": line }));
             }
-            talk(&format!("for the auth file, under [who.NAME]:\ntokens = [\"{line}\"]"));
+            print_stderr(&format!("for the auth file, under [who.NAME]:\ntokens = [\"{line}\"]"));
             output.line(&token)
         }
         AuthCommand::Check { file } => check(output, &file),
@@ -82,8 +86,8 @@ pub(crate) async fn auth(connections: &Connections, output: &Output, command: Au
             explain(output, &file, &caller, action, object.unwrap_or_default().as_bytes())
         }
         AuthCommand::Explain { .. } => {
-            let own = connections.gateway()?.own_rights().await?;
-            output.done(&own, &in_words(&own))
+            let user = connections.gateway()?.current_user().await?;
+            output.done(&user, &describe(&user))
         }
     }
 }
@@ -96,10 +100,10 @@ fn check(output: &Output, file: &Path) -> Result<(), Failure> {
             callers.iter().map(|(name, roles, days)| json!({ "name": name, "roles": roles, "tokens_until": days }));
         return output.json(&json!({ "sha256": policy.hash(), "callers": callers.collect::<Vec<_>>() }));
     }
-    talk(&format!("{} is good; its sha256 is {}", file.display(), policy.hash()));
+    print_stderr(&format!("{} is valid; its sha256 is {}", file.display(), policy.hash()));
     let rows: Vec<_> =
         callers.into_iter().map(|(name, roles, days)| vec![name, roles.join(", "), days.join(", ")]).collect();
-    output.table(&["CALLER", "ROLES", "TOKENS UNTIL"], &rows)
+    output.table(&["USER", "ROLES", "TOKENS UNTIL"], &rows)
 }
 
 fn explain(output: &Output, file: &Path, caller: &str, action: Action, object: &[u8]) -> Result<(), Failure> {
@@ -117,85 +121,76 @@ fn explain(output: &Output, file: &Path, caller: &str, action: Action, object: &
         Action::Order => Need::Order(Order::named(&String::from_utf8_lossy(object)).map_err(usage)?),
     };
     let missing = || Failure::new(Exit::NotFound, format!("{} has no [who.{caller}]", file.display()));
-    let words = Policy::read(None, file)?.explain(caller, need).ok_or_else(missing)?;
-    let words = words.map_err(|text| Failure::new(Exit::Refused, text))?;
-    output.done(&json!({ "allowed": true, "text": words }), &words)
+    let message = Policy::read(None, file)?.explain(caller, need).ok_or_else(missing)?;
+    let message = message.map_err(|text| Failure::new(Exit::Denied, text))?;
+    output.done(&json!({ "allowed": true, "text": message }), &message)
 }
 
-fn in_words(own: &Value) -> String {
-    if own["mode"] == "off" {
-        return "everybody may do everything: `auth.mode` is off".to_owned();
+fn describe(user: &Value) -> String {
+    if user["mode"] == "off" {
+        return "all requests are allowed: `auth.mode` is off".to_owned();
     }
-    let roles: Vec<String> = list(own, "roles").iter().map(cell).collect();
-    let until = own["until"].as_str().map(|until| format!(", until {until}")).unwrap_or_default();
-    let (hash, since) = (cell(&own["file"]["sha256"]), cell(&own["file"]["since"]));
+    let roles: Vec<String> = list(user, "roles").iter().map(cell).collect();
+    let until = user["until"].as_str().map(|until| format!(", until {until}")).unwrap_or_default();
+    let (hash, since) = (cell(&user["file"]["sha256"]), cell(&user["file"]["since"]));
     format!(
-        "you are {}, with the roles [{}]{until}; by the auth file {hash:.12}, in force since {since}",
-        cell(&own["name"]),
+        "you are {}, with the roles [{}]{until}; auth file {hash:.12}, in force since {since}",
+        cell(&user["name"]),
         roles.join(", ")
     )
 }
 
-/// Keeps a token for those of gateway and admin program that take it.
+/// Tries a token at the gateway and the admin server, and saves it for each server that accepts it.
 pub(crate) async fn login(connections: &Connections, output: &Output) -> Result<(), Failure> {
     let given = connections.credentials.given()?;
     let token = given.token.map_or_else(ask_for_token, Ok)?;
     let authority = given.authority.map(std::path::absolute).transpose()?;
-    let proof = Proof { token: Some(token), authority, identity: None };
-    let (mut logins, mut taken, mut refusal) = (Logins::read()?, serde_json::Map::new(), None);
+    let server_credentials = ServerCredentials { token: Some(token), authority, identity: None };
+    let (mut logins, mut accepted, mut first_error) = (Logins::read()?, serde_json::Map::new(), None);
     for server in connections.named_servers() {
         let address = connections.address(server)?;
-        match Remote::new(server, address.clone(), &proof, None)?.own_rights().await {
-            Ok(own) => {
-                talk(&format!("{}: {}", address.shown, in_words(&own)));
-                logins.0.insert(address.shown.clone(), proof.clone());
-                taken.insert(address.shown, own);
+        match Remote::new(server, address.clone(), &server_credentials, None)?.current_user().await {
+            Ok(user) => {
+                print_stderr(&format!("{}: {}", address.shown, describe(&user)));
+                logins.0.insert(address.shown.clone(), server_credentials.clone());
+                accepted.insert(address.shown, user);
             }
-            Err(failure) => refusal = refusal.or(Some(failure)),
+            Err(failure) => first_error = first_error.or(Some(failure)),
         }
     }
-    match refusal {
-        Some(failure) if taken.is_empty() => return Err(failure),
-        Some(failure) => talk(&failure.text),
+    match first_error {
+        Some(failure) if accepted.is_empty() => return Err(failure),
+        Some(failure) => print_stderr(&failure.text),
         None => {}
     }
-    let words = format!("the token is kept in {}", logins.write()?.display());
-    output.done(&taken.into(), &words)
+    let message = format!("the token is saved in {}", logins.write()?.display());
+    output.done(&accepted.into(), &message)
 }
 
-/// Forgets all logins.
+/// Deletes all saved logins.
 pub(crate) fn logout(output: &Output) -> Result<(), Failure> {
     let count = Logins::read().map_or(0, |logins| logins.0.len());
     Logins::default().write()?;
-    output.done(&json!({ "forgotten": count }), "no token is kept any more")
+    output.done(&json!({ "forgotten": count }), "all saved tokens were deleted")
 }
 
-/// Reads a line of standard input, which a terminal does not show.
+/// Reads a token from standard input, with terminal echo disabled.
 fn ask_for_token() -> Result<String, Failure> {
-    // SAFETY: `termios` is plain numbers, for which all zeroes is a value.
+    // SAFETY: `termios` contains only integers, so all zeroes is a valid value.
     let mut before: libc::termios = unsafe { std::mem::zeroed() };
-    // SAFETY: the call fills in what it is pointed to.
+    // SAFETY: `before` is a valid `termios` for `tcgetattr` to write to.
     let is_terminal =
         std::io::stdin().is_terminal() && unsafe { libc::tcgetattr(libc::STDIN_FILENO, &raw mut before) } == 0;
     let set = |state: &libc::termios| {
-        // SAFETY: the call reads what it is pointed to.
+        // SAFETY: `state` is a valid `termios`, which `tcsetattr` only reads.
         is_terminal.then(|| unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, state) })
     };
     if set(&libc::termios { c_lflag: before.c_lflag & !libc::ECHO, ..before }).is_some() {
-        talk("paste the token, which is not shown, and press Enter");
+        print_stderr("paste the token, which is not shown, and press Enter");
     }
     let mut line = String::new();
     let read = std::io::stdin().read_line(&mut line);
     set(&before);
     read?;
-    token_in(line.as_bytes(), "standard input")
-}
-
-impl Connections {
-    /// The servers whose place is said, or else both: a token is not to be tried on whoever listens at a default.
-    fn named_servers(&self) -> Vec<Server> {
-        let both = [Server::Gateway, Server::Admin];
-        let named: Vec<_> = both.into_iter().filter(|server| self.url(*server).is_some()).collect();
-        if named.is_empty() { both.into() } else { named }
-    }
+    parse_token(line.as_bytes(), "standard input")
 }

@@ -1,7 +1,7 @@
-//! `scatterctl certs`: an authority in a folder.
+//! `scatterctl certs`: a certificate authority (CA) stored in a directory.
 
-use crate::output::{Output, talk};
-use crate::{Exit, Failure};
+use crate::error::{Exit, Failure};
+use crate::output::{Output, print_stderr};
 use clap::{Args, Subcommand};
 use scatter_tls::issue::{self, Authority};
 use scatter_tls::{Program, Summary};
@@ -11,108 +11,112 @@ use std::time::SystemTime;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum CertsCommand {
-    /// Makes a root, an empty revocation list, and a certificate each for nodes, gateways and the admin program
+    /// Creates a root CA, an empty revocation list, and certificates for nodes, gateways and the admin server
     New {
         #[command(flatten)]
-        folder: Folder,
+        directory: CaDirectory,
         /// The cluster's name
         #[arg(long, default_value = "scatter")]
         cluster: String,
-        /// A name or address by which HTTP clients reach the programs, beside localhost; may be repeated
+        /// A host name or IP address that HTTP clients use, in addition to localhost; may be repeated
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
     },
-    /// Makes a key and a certificate, in the place of any of that file name, whose hosts it keeps unless --host is given
+    /// Issues a key and a certificate; a replaced certificate's hosts are kept unless --host is given
     Sign {
-        /// node, gateway or admin; or a caller's DNS name or URI, as `certificate` has it in the auth file
+        /// node, gateway or admin; or a user's DNS name or URI, as in the auth file's `certificate` field
         name: String,
         #[command(flatten)]
-        folder: Folder,
+        directory: CaDirectory,
         /// Writes STEM.pem and STEM.key [default: the name]
         #[arg(long, value_name = "STEM")]
         out: Option<String>,
-        /// The cluster's name [default: the one that the root was made for]
+        /// The cluster's name [default: the name in the root CA]
         #[arg(long)]
         cluster: Option<String>,
-        /// A name or address by which HTTP clients reach it, for a program beside localhost; may be repeated
+        /// A host name or IP address that HTTP clients use (servers always get localhost); may be repeated
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
-        /// It ends on the first Wednesday after so many days
+        /// Validity in days, rounded up to the next Wednesday
         #[arg(long, default_value_t = issue::DAYS, value_parser = clap::value_parser!(u64).range(1..=3650))]
         days: u64,
     },
-    /// Adds a certificate to revoked.pem, which every program is then to be given
+    /// Adds a certificate to revoked.pem, which must then be distributed to every server
     Revoke {
-        /// Its PEM file
+        /// PEM file of the certificate to revoke
         file: PathBuf,
         #[command(flatten)]
-        folder: Folder,
+        directory: CaDirectory,
     },
     /// Shows the certificates of PEM files
     Show {
-        /// The files
+        /// The PEM files
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Folder {
-    /// The authority's folder
-    #[arg(long, value_name = "FOLDER", default_value = "security")]
+pub(crate) struct CaDirectory {
+    /// The CA's directory
+    #[arg(long, value_name = "DIR", default_value = "security")]
     dir: PathBuf,
 }
 
 pub(crate) fn certs(output: &Output, command: CertsCommand) -> Result<(), Failure> {
     let with_local = |hosts: Vec<String>| [issue::LOCAL_HOSTS.map(str::to_owned).into(), hosts].concat();
     match command {
-        CertsCommand::New { folder: Folder { dir }, cluster, hosts } => {
+        CertsCommand::New { directory: CaDirectory { dir }, cluster, hosts } => {
             hosts
                 .iter()
                 .try_for_each(|host| issue::check_name(host))
                 .map_err(|text| Failure::new(Exit::Usage, text))?;
             Authority::create(&dir, &cluster)?.sign_programs(&cluster, &with_local(hosts))?;
-            talk(&format!("keep {} from all programs: it signs anything", dir.join(issue::AUTHORITY_KEY).display()));
+            print_stderr(&format!(
+                "do not give {} to any server: it is the CA's key",
+                dir.join(issue::AUTHORITY_KEY).display()
+            ));
             let programs = Program::ALL.map(|program| dir.join(format!("{}.pem", program.label())));
             show(output, &[&[dir.join(issue::AUTHORITY)], &programs[..]].concat())
         }
-        CertsCommand::Sign { name, folder, out, cluster, hosts, days } => {
-            let (authority, keeps_hosts) = (Authority::open(&folder.dir)?, hosts.is_empty());
+        CertsCommand::Sign { name, directory, out, cluster, hosts, days } => {
+            let (authority, keeps_hosts) = (Authority::open(&directory.dir)?, hosts.is_empty());
             let names = match Program::ALL.into_iter().find(|program| program.label() == name) {
                 Some(program) => {
-                    let unknown = || Failure::new(Exit::Usage, "the root names no cluster; say which with --cluster");
+                    let unknown = || Failure::new(Exit::Usage, "the root CA names no cluster; pass --cluster");
                     let cluster = cluster.as_deref().or(authority.cluster()).ok_or_else(unknown)?;
                     [vec![program.name(cluster)], with_local(hosts)].concat()
                 }
                 None => [vec![name.clone()], hosts].concat(),
             };
             let stem = out.unwrap_or_else(|| name.replace("://", "-").replace('/', "-"));
-            let path = folder.dir.join(format!("{stem}.pem"));
+            let path = directory.dir.join(format!("{stem}.pem"));
             let names = if path.exists() { replace(&path, names, keeps_hosts)? } else { names };
             show(output, &[authority.sign(&stem, &names, issue::validity(SystemTime::now(), days))?])
         }
-        CertsCommand::Revoke { file, folder } => {
-            let (count, list) = (Authority::open(&folder.dir)?.revoke(&file)?, folder.dir.join(issue::REVOKED));
-            let words = format!(
-                "{} is on the list, which has {count}; give {} to every program",
-                file.display(),
-                list.display()
-            );
-            output.done(&json!({ "revoked": count, "file": list }), &words)
+        CertsCommand::Revoke { file, directory } => {
+            let (count, list) = (Authority::open(&directory.dir)?.revoke(&file)?, directory.dir.join(issue::REVOKED));
+            let message =
+                format!("revoked {} ({count} in total); distribute {} to every server", file.display(), list.display());
+            output.done(&json!({ "revoked": count, "file": list }), &message)
         }
         CertsCommand::Show { files } => show(output, &files),
     }
 }
 
-/// Keeps a copy of a certificate that is about to be replaced, by which it can be revoked. Returns the names for the new one.
+/// Backs up a certificate before it is replaced, so that it can still be revoked. Returns the names for the new
+/// certificate.
 fn replace(path: &Path, names: Vec<String>, keeps_hosts: bool) -> Result<Vec<String>, Failure> {
     let old = Summary::read(path)?.swap_remove(0);
     if old.is_authority {
-        return Err(Failure::new(Exit::Usage, format!("{} is a root, and is not overwritten", path.display())));
+        return Err(Failure::new(Exit::Usage, format!("{} is a root CA and is not overwritten", path.display())));
     }
     let copy = path.with_extension(format!("{:.8}.pem", hexadecimal(&old.serial)));
     std::fs::copy(path, &copy)?;
-    talk(&format!("the one before stays valid; to end it: scatterctl certs revoke {}", copy.display()));
+    print_stderr(&format!(
+        "the previous certificate remains valid; to revoke it: scatterctl certs revoke {}",
+        copy.display()
+    ));
     Ok(if keeps_hosts && old.names.first() == names.first() { old.names } else { names })
 }
 
@@ -131,8 +135,8 @@ fn show(output: &Output, files: &[PathBuf]) -> Result<(), Failure> {
             let named = if is_authority { format!("root: {subject}") } else { names.join(", ") };
             rows.push(vec![file.display().to_string(), named, from[..10].to_owned(), until.clone(), left]);
             documents.push(json!({
-                "file": file.display().to_string(), "subject": subject, "issuer": issuer, "serial": serial, "names": names,
-                "from": from, "until": until, "authority": is_authority,
+                "file": file.display().to_string(), "subject": subject, "issuer": issuer, "serial": serial,
+                "names": names, "from": from, "until": until, "authority": is_authority,
             }));
         }
     }

@@ -1,52 +1,52 @@
-//! Requests that are followed: from HTTP into the client library, and what that learned back into the reply.
+//! Propagates the trace context of an HTTP request to the client library, and reports the timings in the reply.
 
 use scatter_client::{Client, SpanContext, Trace, TraceId};
 use scatter_service::trace::{self, Call, Context, Followed, Note};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The client that asks for the request which a task answers. If that is followed, nodes hear of it.
-pub(crate) struct Asker<'a> {
+/// The client for one HTTP request. If the request is traced, this client sends the trace context to the nodes.
+pub(crate) struct RequestClient<'a> {
     client: &'a Client,
-    followed: Option<Following>,
+    active: Option<ActiveTrace>,
 }
 
-struct Following {
+struct ActiveTrace {
     request: Arc<Followed>,
     trace: Trace,
     client: Client,
-    begun: Instant,
+    started: Instant,
     _call: Option<Call>,
 }
 
-impl<'a> Asker<'a> {
-    /// Asks through `client` for the request that this task answers.
+impl<'a> RequestClient<'a> {
+    /// Wraps `client` for the HTTP request that the current task is handling.
     pub(crate) fn new(client: &'a Client) -> Self {
-        let followed = trace::followed().and_then(|request| {
+        let active = trace::followed().and_then(|request| {
             let id = TraceId::new(request.id().to_owned().into())?;
             let call = request.call("call node");
             let parent = call.as_ref().map(Call::context).or(request.context());
             let span = parent.map(|Context { trace, span }| SpanContext { trace, span });
             let trace = Trace::new(id, span, request.asks_times());
-            Some(Following { request, client: client.traced(&trace), trace, begun: Instant::now(), _call: call })
+            Some(ActiveTrace { request, client: client.traced(&trace), trace, started: Instant::now(), _call: call })
         });
-        Self { client, followed }
+        Self { client, active }
     }
 
     pub(crate) fn client(&self) -> &Client {
-        self.followed.as_ref().map_or(self.client, |followed| &followed.client)
+        self.active.as_ref().map_or(self.client, |active| &active.client)
     }
 
-    /// There is an answer, or none to be had.
+    /// Records the timings of a traced request. Call this after the request has succeeded or failed.
     pub(crate) fn end(self) {
-        if let Some(Following { request, trace, begun, .. }) = self.followed {
-            tell(&request, &trace, begun.elapsed());
+        if let Some(ActiveTrace { request, trace, started, .. }) = self.active {
+            record_timings(&request, &trace, started.elapsed());
         }
     }
 }
 
-/// Tells who answered and where the time went: on the last attempt that was answered, and before it.
-fn tell(request: &Followed, trace: &Trace, took: Duration) {
+/// Records the node, group and timings of the last attempt that got a reply, and the time before that attempt.
+fn record_timings(request: &Followed, trace: &Trace, took: Duration) {
     let (count, attempts) = trace.attempts();
     request.note("attempts", Note::Is(count.to_string()));
     let answered = attempts.iter().rev().find_map(|attempt| Some((attempt, attempt.took?)));
