@@ -1,6 +1,7 @@
-//! Persists the absences of members across restarts, one line each: `node seconds [successor]`.
+//! Persists how long each absent member has been down, so that a restart does not reset the time until its replacement.
 //!
-//! The file is only a hint and is not synced. If it is lost or damaged, the count starts from zero.
+//! Each line has the form `node seconds [successor]`. The file is only a hint and is not fsynced. If it is lost or
+//! corrupt, the times start from zero.
 
 use scatter_core::policy::{Absence, AbsenceRecords};
 use scatter_core::time::Instant;
@@ -24,12 +25,12 @@ pub(crate) struct AbsenceFile {
     path: PathBuf,
     stored: AbsenceRecords,
     write_at: Instant,
-    /// A thread of its own, so that a hung disk blocks neither consensus nor the exit of the process.
+    /// Each write runs on a separate thread, so that a hung disk blocks neither consensus nor process exit.
     writer: Option<JoinHandle<io::Result<AbsenceRecords>>>,
 }
 
 impl AbsenceFile {
-    /// Reads the file of a data directory.
+    /// Loads the absence file from a data directory.
     pub(crate) fn open(directory: &Path) -> Self {
         let path = directory.join(NAME);
         let stored = read(&path).unwrap_or_else(|error| {

@@ -1,21 +1,21 @@
-//! The program's allocator, which RocksDB uses too.
+//! Sets up mimalloc as the global allocator. RocksDB uses it too.
 
 use std::ffi::{c_int, c_long};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// `mi_option_purge_delay`, which the crate has no name for, and its default in milliseconds.
+/// The number of `mi_option_purge_delay`, which the mimalloc crate does not export, and its default in milliseconds.
 const PURGE_DELAY: c_int = 15;
 const USUAL_DELAY: c_long = 1000;
 
-// SAFETY: as mimalloc.h declares them. They take numbers alone, and ignore options that do not exist.
+// SAFETY: the signatures match mimalloc.h. The functions take only integers and ignore unknown options.
 unsafe extern "C" {
     safe fn mi_option_get(option: c_int) -> c_long;
     safe fn mi_option_set(option: c_int, value: c_long);
 }
 
-/// Has freed memory go back to the system after so many milliseconds, unless `MIMALLOC_PURGE_DELAY` says otherwise.
+/// Sets the delay after which freed memory is returned to the OS, unless `MIMALLOC_PURGE_DELAY` overrides it.
 pub(crate) fn keep_freed_for(milliseconds: usize) {
     if mi_option_get(PURGE_DELAY) == USUAL_DELAY {
         mi_option_set(PURGE_DELAY, c_long::try_from(milliseconds).unwrap_or(USUAL_DELAY));

@@ -1,8 +1,9 @@
-//! The apply thread: decided entries into the data store, answers to those who wait, snapshots out and in.
+//! The apply thread: applies decided entries to the data store, replies to waiting clients and installs snapshots.
 //!
-//! Work arrives in the order the core decided it and is done in that order, but for further slices of a count. A full or failing store is tried again until
-//! it works: what is decided cannot be refused. While it is tried nobody reads what waits behind it, so clients' writes are
-//! refused before it comes to that: as long as the disk has room for everything that is still to be applied.
+//! Jobs run in the order in which the core emitted them, except for the later slices of a key count. A decided entry
+//! cannot be rejected, so a write to a full or failing store is retried until it succeeds. Reads queued behind that
+//! write are blocked meanwhile. To avoid this, the node starts rejecting client writes while the disk still has space
+//! for all unapplied entries.
 
 mod progress;
 mod reader;
@@ -39,56 +40,58 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How long the thread waits before it tries a failing store again.
+/// The delay before a failed store operation is retried.
 const STORE_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 100 });
 
-/// How often a piece of a snapshot is tried before the snapshot is given up.
+/// The number of attempts to store a snapshot chunk before the snapshot is abandoned.
 const PIECE_ATTEMPTS: u32 = 10;
 
-/// How often it is looked whether the disk has room: much less can be written in that time than must be free.
+/// The interval between checks of free disk space. Far less than the required free space can be written in one
+/// interval.
 const SPACE_EVERY: Duration = Duration::from_millis(20);
 
-/// Bytes of entries that go to the store in one batch, but for a larger entry.
+/// The maximum size of the entries in one store batch. A larger entry gets its own batch.
 const RUN_BYTES: usize = 4 << 20;
 
-/// How often what was removed on a disk without room is compacted away, and how often it is tried again if nothing more was.
+/// The interval between manual compactions while disk space is low. The retry interval applies if nothing was deleted
+/// since the last compaction.
 const COMPACT_EVERY: Duration = Duration::from_secs(2);
 const COMPACT_AGAIN: Duration = Duration::from_secs(30);
 
-/// One piece of work.
+/// A unit of work for the apply thread.
 pub enum Job {
-    /// Decided entries of some groups, with those who wait for them.
+    /// Applies the decided entries of several groups and replies to their waiters.
     Apply(Vec<Apply>, Vec<(RequestId, GroupId, Waiter)>),
-    /// An order of the core.
+    /// Executes an instruction from the core on a state machine.
     Order(MachineOrder),
-    /// A read that the replica with this read word has permitted.
+    /// Serves a confirmed read. The read gate identifies the replica that permitted the read.
     Read(GroupId, Arc<ReadGate>, Key, Waiter),
-    /// Something about requests that wait for a key.
+    /// Registers or cancels long polls.
     Wait(Box<WaitJob>),
-    /// A replica's read word.
+    /// Attaches a new replica's read gate to its state machine.
     Attach(GroupId, Arc<ReadGate>),
-    /// The store has loaded something: pieces of snapshots may have waited for it.
+    /// Resumes the snapshot chunks that were waiting for an SST ingestion to finish.
     Loaded,
-    /// What has been applied by each group, for a flush that begins after the answer.
+    /// Requests each group's applied slot. A flush that starts after the reply makes these slots durable.
     Marks(Sender<Vec<(GroupId, Slot)>>),
 }
 
-/// Hands work to the thread.
+/// A handle for submitting jobs to the apply thread.
 #[derive(Clone)]
 pub struct ApplyHandle {
     jobs: Sender<(Instant, Job)>,
     serving: Arc<Serving>,
-    /// See [`waiting_bytes`].
+    /// The size of the queued entries; see [`backlog_bytes`].
     unapplied: Arc<AtomicUsize>,
-    /// Bytes of those that machines which stand still are to apply.
+    /// The size of the entries buffered for stalled state machines, in bytes.
     standing: Arc<AtomicUsize>,
     progress: Arc<Progress>,
 }
 
 impl ApplyHandle {
-    /// Fails with the reason if decided entries are no longer applied.
+    /// Returns an error with the reason if decided entries are no longer being applied.
     pub fn ready(&self, now: Instant) -> Result<(), String> {
-        // The cause names files, and `/readyz` needs no authentication.
+        // The store's error is not included: it contains file names, and `/readyz` is unauthenticated.
         if self.serving.store.final_error().is_some() {
             return Err("the data store has failed and the node is about to exit; see its log".to_owned());
         }
@@ -97,30 +100,31 @@ impl ApplyHandle {
         })
     }
 
-    /// Adds a piece of work. What is decided cannot be refused: whoever hands it over is to look whether the store
-    /// [lags](Self::lags).
+    /// Queues a job. The queue is unbounded because decided entries cannot be rejected, so the caller must check
+    /// [`Self::lags`].
     pub fn push(&self, job: Job) {
         self.serving.counts.on_job();
         if let Job::Apply(applies, _) = &job {
             self.unapplied.fetch_add(waiting_bytes(applies), Ordering::Relaxed);
         }
-        // The thread ends only with the process.
+        // The send cannot fail before process exit.
         let _ = self.jobs.send((Instant::now(), job));
     }
 
-    /// Bytes of entries that wait, as they count towards a [lag](Self::lags).
+    /// Returns the weighted size of the queued entries, as used by [`Self::lags`].
     #[must_use]
     pub fn unapplied_bytes(&self) -> usize {
         self.unapplied.load(Ordering::Relaxed)
     }
 
-    /// Whether more than `most` bytes wait, so that no more should come. One that `lagged` does until it has caught up with half of that.
+    /// Returns true if more than `limit` bytes are queued. If `lagged` is true, the threshold is half the limit
+    /// (hysteresis).
     #[must_use]
     pub fn lags(&self, most: usize, lagged: bool) -> bool {
         is_too_much(&self.unapplied, most, lagged)
     }
 
-    /// The same of what waits for machines that stand still.
+    /// Like [`Self::lags`], but for the entries buffered for stalled state machines.
     #[must_use]
     pub fn is_congested(&self, most: usize, was: bool) -> bool {
         is_too_much(&self.standing, most, was)
@@ -131,8 +135,10 @@ fn is_too_much(bytes: &AtomicUsize, most: usize, was: bool) -> bool {
     bytes.load(Ordering::Relaxed) > if was { most / 2 } else { most }
 }
 
-/// Bytes of entries, as they count towards a [lag](ApplyHandle::lags): a quarter of those that clients here waited for. These have only so many under
-/// way, but may give up and come again.
+/// Returns the weighted size of `applies` for [`ApplyHandle::lags`].
+///
+/// Entries with waiting local clients count at a quarter of their size. Those clients limit their own in-flight
+/// requests, but they may time out and retry.
 fn waiting_bytes(applies: &[Apply]) -> usize {
     let counted = |apply: &Apply| weight(&apply.entries) / if apply.waiting.is_empty() { 1 } else { 4 };
     applies.iter().map(counted).sum()
@@ -142,8 +148,8 @@ fn weight(entries: &[(Slot, Entry)]) -> usize {
     entries.iter().map(|(_, entry)| entry.weight()).sum()
 }
 
-/// Parts decided entries into runs that the store takes in one batch each: all that waited at a start, or while the store did, would
-/// be in memory several times.
+/// Splits decided entries into batches of bounded size. Applying a whole backlog in one batch, such as after a restart,
+/// would copy it in memory several times.
 fn runs(apply: &Apply) -> Vec<Cow<'_, Apply>> {
     if weight(&apply.entries) <= RUN_BYTES {
         return vec![Cow::Borrowed(apply)];
@@ -165,7 +171,7 @@ fn runs(apply: &Apply) -> Vec<Cow<'_, Apply>> {
     runs
 }
 
-/// Starts the thread, and the one that reads snapshots for others, at most so many bytes a second.
+/// Starts the apply thread and the rate-limited snapshot reader thread.
 pub fn start(
     stage: Stage<RocksStore>,
     store: RocksStore,
@@ -190,11 +196,11 @@ pub fn start(
     Ok((handle, thread))
 }
 
-/// What the loop is to hear of one piece of work.
+/// The results of one job, to be sent to the driver.
 #[derive(Default)]
 struct Burst {
     inputs: Vec<Input>,
-    /// It can wait until the loop turns.
+    /// True if the results need not wake the driver.
     quiet: bool,
 }
 
@@ -207,25 +213,25 @@ struct Worker {
     slices: Slices,
     words: BTreeMap<GroupId, Arc<ReadGate>>,
     figures: BTreeMap<GroupId, Arc<Figures>>,
-    /// The operations that hold groups here, each with the version of the group's range when it began.
+    /// Each group's pending operation, with the group's range version when the operation began.
     held: BTreeMap<GroupId, (Held, RangeVersion)>,
-    /// Who waits for commands that were handed to the stage, of which group.
+    /// The group and waiter of each command that was passed to the applier.
     waiters: HashMap<RequestId, (GroupId, Waiter)>,
-    /// Requests that wait for keys.
+    /// The registered long polls.
     waits: Waits<Asker>,
-    /// What was handed over and is not worked on yet ([`waiting_bytes`]).
+    /// The size of the queued entries; see [`backlog_bytes`].
     unapplied: Arc<AtomicUsize>,
-    /// Bytes of those that machines which stand still are to apply.
+    /// The size of the entries buffered for stalled state machines, in bytes.
     standing: Arc<AtomicUsize>,
     progress: Arc<Progress>,
     failing: bool,
-    /// How much room for clients' writes the driver was told of.
+    /// The disk space level last reported to the driver.
     told_room: Room,
-    /// Something was removed for want of room, and is not compacted away yet.
+    /// True if keys were deleted while disk space was low, and no compaction has started since.
     removed: bool,
-    /// When that began last, and what does it.
+    /// The start time and thread of the last manual compaction.
     compacting: Option<(Instant, JoinHandle<()>)>,
-    /// When it looks next whether the disk has room.
+    /// The time of the next check of free disk space.
     space_at: Instant,
 }
 
@@ -308,16 +314,16 @@ impl Worker {
                 Job::Loaded => self.store_deferred(),
                 Job::Marks(answer) => drop(answer.send(self.stage.marks())),
             }
-            // Jobs that write nothing may follow each other without a pause.
+            // A steady stream of jobs that write nothing would otherwise prevent the check.
             if is_short && self.space_at <= Instant::now() {
                 self.tell_space();
             }
-            // A snapshot or the end of a replica ends a standstill, too.
+            // Updated after every job, because installing a snapshot or destroying a replica also ends a stall.
             self.standing.store(self.stage.standing_bytes(), Ordering::Relaxed);
         }
     }
 
-    /// Goes on with a count, if it is the turn of one.
+    /// Runs the next slice of a key count if one is due.
     fn count_slice(&mut self) {
         let begun = Instant::now();
         if let Some(order) = self.slices.take_due(begun) {
@@ -344,11 +350,12 @@ impl Worker {
         }
     }
 
-    /// What came of an order or a piece of a snapshot, which may end groups beside its own.
+    /// Handles the result of a state machine instruction or a snapshot chunk. Either may also remove other groups'
+    /// state machines.
     fn finish_incoming(&mut self, done: Done) {
         let refused = |input: &Input| matches!(input, Input::SnapshotStored { cursor: None, .. });
         if done.inputs.iter().any(refused) {
-            // Whether for want of room decides when it is asked for again.
+            // The core's retry delay depends on whether disk space is low.
             self.tell_space();
         }
         let moved = done.moved.clone();
@@ -356,7 +363,7 @@ impl Worker {
         moved.into_iter().for_each(|group| self.let_down(group));
     }
 
-    /// Stores a piece of a snapshot, or gives the snapshot up if the store refuses that again and again.
+    /// Stores a snapshot chunk. Abandons the snapshot if the store keeps rejecting the chunk.
     fn unless_refused(
         &mut self,
         (group, snapshot): (GroupId, u64),
@@ -366,7 +373,7 @@ impl Worker {
         self.until_done(|stage| {
             attempt(stage).or_else(|error| {
                 refusals += 1;
-                // For want of room it will be refused again, and all groups here would wait for that.
+                // Do not retry on a full disk: the retries would fail too, and would block all local groups.
                 let lasting = matches!(error, StoreError::NoSpace)
                     || refusals >= PIECE_ATTEMPTS && !matches!(error, StoreError::Damaged(_));
                 let given_up = if lasting { stage.give_up_piece(group, snapshot) } else { None };
@@ -378,7 +385,7 @@ impl Worker {
         })
     }
 
-    /// Stores the pieces of snapshots that waited until the store had loaded what came before them.
+    /// Stores the snapshot chunks that were waiting for the ingestion of earlier chunks.
     fn store_deferred(&mut self) {
         while let Some(piece) = self.stage.next_deferred() {
             let done = self.unless_refused(piece, Stage::store_deferred);
@@ -387,12 +394,12 @@ impl Worker {
         }
     }
 
-    /// Tells the driver when room for clients' writes ends, and when there is some again.
+    /// Checks free disk space, and notifies the driver if the level has changed.
     fn tell_space(&mut self) {
         self.space_at = Instant::now() + SPACE_EVERY;
         let needed = self.store.needed_bytes();
         let was_short = self.told_room < Room::Enough;
-        // Once it was short, a little more is asked for, so that the answer does not change with every file that goes.
+        // Hysteresis: require 25 % more to leave the low state, so that each deleted file does not flip it.
         let wanted = if was_short { needed + needed / 4 } else { needed };
         let room = if self.failing {
             Room::Reserve
@@ -412,10 +419,9 @@ impl Worker {
         }
     }
 
-    /// Has what was removed compacted away, one time after the other, while there is too little room: what users removed is to make
-    /// some.
+    /// Starts a manual compaction if one is due, so that client deletes free disk space. At most one runs at a time.
     fn compact_removed(&mut self) {
-        // What was in use the last time, or could not be compacted, may be by now, though nothing more was removed.
+        // Retry even without new deletes: files that were in use last time may be compactable now.
         let every = if self.removed { COMPACT_EVERY } else { COMPACT_AGAIN };
         let rests = |(begun, thread): &(Instant, JoinHandle<()>)| thread.is_finished() && begun.elapsed() >= every;
         if !self.compacting.as_ref().map_or(self.removed, rests) {
@@ -433,7 +439,7 @@ impl Worker {
         self.compacting = thread.ok().map(|thread| (Instant::now(), thread));
     }
 
-    /// Repeats until the store takes it.
+    /// Retries `attempt` until it succeeds. After a fatal store error, notifies the driver and never returns.
     fn until_done(&mut self, mut attempt: impl FnMut(&mut Stage<RocksStore>) -> Result<Done, StoreError>) -> Done {
         self.progress.begin_step();
         loop {
@@ -451,14 +457,14 @@ impl Worker {
                 Err(StoreError::Damaged(what)) => {
                     self.store.note_damage(&what);
                     self.inbox.push(Event::Fatal(format!("the data store is damaged: {what}")));
-                    // Nothing applied from here on could be trusted.
+                    // Stop applying: later results could not be trusted.
                     loop {
                         std::thread::park();
                     }
                 }
                 Err(_) if let Some(error) = self.store.final_error() => {
                     self.inbox.push(Event::Fatal(no_more_writes(&error)));
-                    // Until the process has ended and opened it again.
+                    // Wait for process exit. Only a restart can reopen the store.
                     loop {
                         std::thread::park();
                     }
@@ -474,14 +480,14 @@ impl Worker {
         }
     }
 
-    /// Applies what was decided in one burst, one group after the other; tells of all of them together.
+    /// Applies the entries decided in one event loop iteration, group by group, and reports the results together.
     fn apply_all(&mut self, applies: &[Apply], waiters: Vec<(RequestId, GroupId, Waiter)>, since: Instant) {
         self.waiters.extend(waiters.into_iter().map(|(request, group, waiter)| (request, (group, waiter))));
         let mut burst = Burst { quiet: true, ..Burst::default() };
         for run in applies.iter().flat_map(runs) {
             let begun = Instant::now();
             let done = self.until_done(|stage| stage.apply(&run));
-            // There are no commands then but such as remove.
+            // While disk space is low, the only accepted commands are deletes.
             self.removed |= self.told_room < Room::Enough && !done.results.is_empty();
             if let Some(figures) = self.figures.get(&run.group) {
                 run.entries.iter().for_each(|(_, entry)| figures.on_applied(entry));
@@ -497,14 +503,16 @@ impl Worker {
             Input::Merged { loser, .. } => Some(loser.group),
             _ => None,
         });
-        // A machine that owed something to another one here may end with that one's entry.
+        // Applying one group's entry can also remove the state machines of other local groups.
         let ended: Vec<GroupId> = merged.chain([group]).chain(done.moved.iter().copied()).collect();
         self.show(done, burst);
         ended.into_iter().for_each(|group| self.let_down(group));
     }
 
-    /// Answers those who wait for commands of a group that has no machine here any more, as after a merge: nobody will apply
-    /// them here, and asked again, under the same lane, whoever has the group's positions knows what became of them.
+    /// Replies `Unknown` to the waiters of a group whose state machine is gone, for example after a merge.
+    ///
+    /// This node will never apply their commands. A retry on the same lane gets the outcome from the key range's new
+    /// owner.
     fn let_down(&mut self, group: GroupId) {
         if self.waiters.is_empty() || self.stage.machine(group).is_some() {
             return;
@@ -518,15 +526,16 @@ impl Worker {
         }
     }
 
-    /// What came of a piece of work.
+    /// Publishes the result of a job and reports it to the driver.
     fn finish(&mut self, done: Done) {
         let mut burst = Burst { quiet: true, ..Burst::default() };
         self.show(done, &mut burst);
         self.tell(burst);
     }
 
-    /// What came of a piece of work: readers see where data lies, clients hear outcomes, the loop will hear how far the machines
-    /// are; in this order, so that nobody is told of what readers beside the loop would contradict.
+    /// Updates the replica table, then replies to clients, and then collects the inputs for the driver.
+    ///
+    /// This order ensures that a read on another thread cannot contradict a result that was already reported.
     fn show(&mut self, done: Done, burst: &mut Burst) {
         let changed = done.inputs.iter().filter_map(reported).any(|(group, report)| self.is_news(group, report));
         self.note_operations(&done.inputs);
@@ -546,7 +555,7 @@ impl Worker {
         for group in done.inputs.iter().filter_map(reported).map(|(group, _)| group) {
             self.refresh_figures(group);
         }
-        // All that an applied entry tells is how far the machine is; what moved data tells more.
+        // Plain apply progress need not wake the driver, but moved data must.
         burst.quiet &= done.moved.is_empty() && done.quiet;
         burst.inputs.extend(done.inputs);
     }
@@ -556,7 +565,7 @@ impl Worker {
         if burst.quiet { self.inbox.extend_quietly(events) } else { self.inbox.extend(events) }
     }
 
-    /// Whether what is published of a group is outdated.
+    /// Returns true if the group's published view is out of date.
     fn is_news(&self, group: GroupId, report: &MachineReport) -> bool {
         let Some(published) = self.serving.group(group) else { return true };
         let state = &report.state;
@@ -566,7 +575,7 @@ impl Worker {
             || published.held.as_ref().map(|held| held.operation) != state.pending.as_ref().map(Pending::operation)
     }
 
-    /// Counts group operations that began and ended, where the group that gains is led from here.
+    /// Updates the metrics of group operations. Only the leader of the target group counts an operation.
     fn note_operations(&mut self, inputs: &[Input]) {
         for input in inputs {
             if let Some((group, report)) = reported(input) {
@@ -625,7 +634,7 @@ impl Worker {
                     scatter_wire::Epoch { configuration: state.configuration.version, range: state.range_version };
                 ReplyBody::Outcome { outcome, group, epoch, stamp: state.stamp }
             }
-            // It was applied, and right after it the group ended: whoever has its positions tells.
+            // The group was merged away right after the command was applied. The new owner knows the outcome.
             (_, None) => refused(Refusal::Unknown),
         });
     }
@@ -641,7 +650,7 @@ impl Worker {
 
     fn read(&mut self, group: GroupId, word: &Arc<ReadGate>, key: &Key, waiter: Waiter) {
         let position = key.position();
-        // A replica that was removed and added again since the permission may hold older data.
+        // A replica that was removed and re-added since the read was confirmed may hold older data.
         let is_same_replica = self.words.get(&group).is_some_and(|current| Arc::ptr_eq(current, word));
         let owned = self.stage.state(group).filter(|state| is_same_replica && state.range.contains(&position));
         let Some(state) = owned else { return waiter.answer(self.not_owner(self.serving.hints(&position))) };
@@ -668,7 +677,7 @@ impl Worker {
         self.stage.machine(group).map_or(0, |machine| machine.lanes() as u64)
     }
 
-    /// Shows readers what lives here.
+    /// Publishes a new table of the local replicas for other threads.
     fn publish(&mut self) {
         let groups: Vec<GroupId> = self.stage.marks().into_iter().map(|(group, _)| group).collect();
         let mut table = Vec::new();
@@ -701,7 +710,7 @@ impl Worker {
     }
 }
 
-/// What an input tells of a machine's state.
+/// Returns the state machine report in `input`, if any.
 fn reported(input: &Input) -> Option<(GroupId, &MachineReport)> {
     match input {
         Input::Applied { group, report } | Input::Installed { group, report } => Some((*group, report)),
@@ -709,7 +718,7 @@ fn reported(input: &Input) -> Option<(GroupId, &MachineReport)> {
     }
 }
 
-/// Why the process has to end and open the store again.
+/// Returns the exit message for a fatal store error.
 fn no_more_writes(error: &StoreError) -> String {
     format!("the data store takes no more writes until it is opened again: {error}")
 }
@@ -718,7 +727,7 @@ fn refused(refusal: Refusal) -> ReplyBody {
     ReplyBody::refused(refusal)
 }
 
-/// Starts the thread that makes applied data durable now and then, so that the log can be cut behind it.
+/// Starts the thread that flushes the data store once per `interval`.
 pub fn start_flusher(
     store: RocksStore,
     apply: ApplyHandle,
@@ -736,11 +745,11 @@ pub fn start_flusher(
             let flushed = if marks == last { Ok(()) } else { store.flush() };
             store.heed_removals();
             if let Some(error) = store.final_error() {
-                // Somebody who only read may have met what ends it.
+                // The fatal error may have come from a read, which does not notify the driver.
                 return inbox.push(Event::Fatal(no_more_writes(&error)));
             }
             match flushed {
-                // Told also if nothing is new: a snapshot that kept the log may have ended since.
+                // Report unchanged slots too: a snapshot that blocked log truncation may have finished since.
                 Ok(()) => {
                     let inputs = marks.iter().map(|(group, slot)| Input::Flushed { group: *group, slot: *slot });
                     inbox.extend(inputs.map(Event::Input));

@@ -1,6 +1,7 @@
-//! The data API over this node: a read that its replica can serve is served here; all else goes through the gateway's
-//! backend, over a client that reaches this very node without a socket. It finds the owner, repeats what fails and keeps
-//! the lanes.
+//! The node's backend for the HTTP data API.
+//!
+//! Reads are served from a local replica when possible. All other requests go through the gateway backend, whose
+//! embedded client handles routing, retries and lanes. That client calls the local node without a socket.
 
 use crate::service::NodeService;
 use scatter_api::{
@@ -15,31 +16,31 @@ use scatter_wire::ReplyBody;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-/// How long a read waits for this node before it is tried as if it had come to any other node.
+/// How long a read waits for the local replica before it is also sent through the embedded client.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// How long this node alone is asked: another leader, or a faster replica, needs time too.
+/// Returns how long to try only the local replica. Half of the remaining time is left for other replicas.
 fn patience(deadline: Instant) -> Duration {
     PATIENCE.min(deadline.saturating_duration_since(Instant::now()) / 2)
 }
 
-/// The backend.
+/// Implements [`Backend`] on top of the local node.
 #[derive(Clone)]
 pub struct NodeBackend {
     service: NodeService,
     elsewhere: ClientBackend,
-    /// Takes the linearizable reads that this node's own voter has failed to serve.
+    /// Sends linearizable reads to the leader after the local voter has failed to serve them.
     leader: ClientBackend,
 }
 
 impl NodeBackend {
-    /// A backend over the node and, for the rest, a client that knows it.
+    /// Creates a backend. Requests that `service` cannot serve directly go to `routed`.
     #[must_use]
     pub fn new(service: NodeService, elsewhere: ClientBackend) -> Self {
         Self { service, leader: elsewhere.with_leader_reads(), elsewhere }
     }
 
-    /// A page from this node's replica, if it has one that is young enough.
+    /// Reads a page from the local replica. Returns `None` if the replica cannot serve it at the requested consistency.
     async fn scan_here(&self, request: ScanRequest) -> Option<ScanReply> {
         let begun = Instant::now();
         let limits = PageLimits { rows: request.limit, keys_only: request.keys_only, ..PageLimits::default() };
@@ -53,7 +54,7 @@ impl NodeBackend {
         Some(ScanReply { rows: page.rows, rest: page.rest, group, epoch: epoch(versions), staleness })
     }
 
-    /// Tells whoever follows the request that this node has answered it.
+    /// Records in the request's trace, if any, that this node served the request.
     fn note_answered(&self, group: GroupId, begun: Instant) {
         if let Some(followed) = trace::followed() {
             followed.note("node", Note::Is(self.service.node().to_string()));
@@ -79,7 +80,7 @@ impl Backend for NodeBackend {
                 Some(here) => here,
                 None => return elsewhere(request).await,
             },
-            // The local read goes on: where the leader is far away, it still ends first.
+            // Keep the local read running: with a distant leader it may still finish first.
             () = self.service.stalled(&key, within, deadline) => tokio::select! {
                 Some(here) = here => here,
                 reply = elsewhere(request) => return reply,
@@ -100,7 +101,7 @@ impl Backend for NodeBackend {
     }
 
     async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
-        // Unless this node follows, the client finds a voter for a linearizable page, also where this node leads.
+        // Only a follower serves linearizable pages directly. Otherwise the client chooses a voter.
         if request.consistency == Consistency::Linearizable && !self.service.follows_at(&request.scan.edge()) {
             return self.elsewhere.scan(request).await;
         }
@@ -108,7 +109,7 @@ impl Backend for NodeBackend {
         match tokio::time::timeout(patience(request.deadline), &mut here).await {
             Ok(Some(page)) => Ok(page),
             Ok(None) => self.leader.scan(request).await,
-            // The page is read all the same, and may still be the first.
+            // Keep the local read running, because it may still finish first.
             Err(_) => tokio::select! {
                 Some(page) = here => Ok(page),
                 reply = self.leader.scan(request) => reply,

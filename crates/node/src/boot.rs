@@ -1,4 +1,6 @@
-//! From a data directory to a running node, and back to an empty one when the disk lies.
+//! Node startup: recovers the log, the data store and the core from the data directory.
+//!
+//! A corrupt directory is set aside, and the node starts empty under a new ID.
 
 use crate::memory::Shares;
 use crate::settings::NodeSettings;
@@ -17,15 +19,15 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The file in the data directory that is there while the node is to be emptied.
+/// The name of the file in the data directory that exists while the node is draining.
 pub const DRAIN_MARK: &str = "draining";
 
-/// What the folders with data of a former node are called, before their number.
+/// The name prefix of the numbered directories that hold a previous node's data.
 const ASIDE_PREFIX: &str = "set-aside-";
-/// Where such data is gathered: a crash must not part the log from the store.
+/// The staging directory for data being set aside. It ensures that a crash cannot separate the log from the store.
 const GATHERED: &str = "set-aside-unfinished";
 
-/// Why a node does not start.
+/// An error that prevents the node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
     /// The log cannot be used.
@@ -34,23 +36,23 @@ pub enum BootError {
     /// The data store cannot be used.
     #[error("{0}; the log beside it is whole")]
     Store(#[from] StoreError),
-    /// What the disk holds does not fit together.
+    /// The recovered state is inconsistent or unusable.
     #[error(transparent)]
     Recover(#[from] RecoverError),
-    /// A directory cannot be moved or made.
+    /// A directory operation failed.
     #[error("cannot {action} {path}: {reason}")]
     Directory {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         reason: std::io::Error,
     },
 }
 
 impl BootError {
-    /// What is wrong, for whoever looks after the volume that `directory` lies on.
+    /// Returns the error message, with advice if the volume of `directory` is full or has the wrong owner.
     #[must_use]
     pub fn explain(&self, directory: &Path) -> String {
         let text = self.to_string();
@@ -70,29 +72,31 @@ impl BootError {
 
 /// A node ready to run.
 pub struct Booted {
-    /// The protocol.
+    /// The protocol core.
     pub node: Node,
-    /// What recovery wants done first.
+    /// The effects of recovery, which the driver must execute first.
     pub effects: Effects,
-    /// The log.
+    /// The consensus log.
     pub log: SegmentLog,
-    /// Reads it back.
+    /// A reader for the consensus log.
     pub reader: LogReader,
     /// The data store.
     pub store: RocksStore,
-    /// Its machines.
+    /// The state machines of the local replicas.
     pub stage: Stage<RocksStore>,
     /// This boot's nonce.
     pub nonce: u64,
 }
 
-/// Opens what is in the data directory. A disk that lost what it once held makes a *new* node: the old data is set aside,
-/// never voted with.
+/// Recovers a node from its data directory.
+///
+/// If durable data was lost, the node must not vote under its old ID. The old data is set aside and a new node is
+/// created.
 pub fn boot(settings: &NodeSettings) -> Result<Booted, BootError> {
     boot_telling(settings, &|_| {})
 }
 
-/// The same; `waits` is told in words what takes its time.
+/// Like [`boot`], but passes a description of each slow step to `progress`.
 pub fn boot_telling(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootError> {
     let directory = &settings.node.data_dir;
     if directory.join(GATHERED).exists() {
@@ -102,7 +106,7 @@ pub fn boot_telling(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Boo
         tracing::warn!(aside = %aside.display(), "data of a former node takes up space; delete it when nobody needs it");
     }
     match open(settings, waits) {
-        // To RocksDB what a newer one wrote is corrupt.
+        // RocksDB reports files from a newer version as corrupt.
         Err(BootError::Store(StoreError::Damaged(what))) if rocks::is_unknown(&what) => {
             let why = format!("{what} (if there never was one, this file is damaged)");
             Err(BootError::Store(rocks::too_new(&directory.join("store"), &why)))
@@ -116,13 +120,13 @@ pub fn boot_telling(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Boo
     }
 }
 
-/// Whether the directory can no longer speak for the node it was.
+/// Returns true if the node must abandon its ID because of `error`.
 fn loses_identity(error: &BootError) -> bool {
     match error {
         BootError::Log(LogError::Damaged(_))
         | BootError::Store(StoreError::Damaged(_))
         | BootError::Recover(RecoverError::GivenUp(_) | RecoverError::Damaged { .. }) => true,
-        // A full disk, or one that cannot be read at the moment, may be whole tomorrow.
+        // A full or temporarily unreadable disk may recover with its data intact.
         BootError::Log(_)
         | BootError::Store(StoreError::Failed(_) | StoreError::NoSpace)
         | BootError::Recover(RecoverError::TooNew { .. })
@@ -132,7 +136,7 @@ fn loses_identity(error: &BootError) -> bool {
 
 fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootError> {
     let directory = &settings.node.data_dir;
-    // Before anything is written, also to the log.
+    // Check the format before writing anything, including to the log.
     rocks::refuse_newer(&directory.join("store"))?;
     rocks::clear_trash(&directory.join("store"));
     file_system::warn(directory);
@@ -149,7 +153,8 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
         background_jobs: settings.storage.background_jobs,
     };
     let store = RocksStore::open(&directory.join("store"), &rocks)?;
-    // A node's record is synced before it has any machine. Taken for left over, another node's machines would be destroyed.
+    // The node record is fsynced before any state machine exists, so a mismatch means that the store belongs to another
+    // node. Its state machines would otherwise be destroyed as leftovers.
     let own = recovered.node.as_ref().map(|record| record.node);
     if let Some(name) = Machine::list(&store)?.into_iter().find(|name| Some(name.node) != own) {
         return Err(
@@ -159,10 +164,10 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
     let nonce = rand::random();
     let config = settings.core();
     let replicas = recovered.replicas.iter().map(|replica| replica.replica.group).collect();
-    // The store recalls what was written, for all groups within one bound.
+    // No per-group key cache: the store's key index serves all groups within one memory limit.
     let limits = Limits { recent_keys: 0, ..Limits::default() };
     let stage = Stage::open(store.clone(), limits, &replicas, nonce, config.snapshot_patience)?;
-    // What was dropped before the last stop. No tablet is given out before this.
+    // Reclaim the ranges dropped before the last shutdown. This must precede any tablet allocation.
     store.give_back_later(unused_spans(&store)?);
     let boot = Boot {
         fresh_id: NodeId(rand::random::<u64>().max(1)),
@@ -184,8 +189,8 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
     Ok(Booted { node, effects, log, reader, store, stage, nonce })
 }
 
-/// How much of a replica's log the protocol does not need in memory: its machine has applied it, or that of another group that took
-/// it over has.
+/// Returns the last slot that the core does not need in memory. The entries up to it are already reflected in the
+/// replica's state machine or in its merge target.
 fn held_elsewhere(replica: &RecoveredReplica, machines: &Machines) -> Slot {
     let is_merged = machines.merged.iter().any(|(name, _)| *name == replica.replica);
     if is_merged { replica.hard.decided } else { applied(replica, machines).unwrap_or_default() }
@@ -195,8 +200,8 @@ fn applied(replica: &RecoveredReplica, machines: &Machines) -> Option<Slot> {
     machines.live.iter().find(|(name, _)| *name == replica.replica).map(|(_, report)| report.applied)
 }
 
-/// Lets go of old entries that are kept for others only, beyond so many bytes of each replica: the protocol counts what it has
-/// seen since the start.
+/// Truncates applied entries beyond the newest `max_bytes` of each replica. The core's own retention limit counts only
+/// the entries that it has seen since startup.
 fn shorten(
     log: &mut SegmentLog,
     replicas: &mut [RecoveredReplica],
@@ -219,13 +224,13 @@ fn shorten(
     Ok(())
 }
 
-/// Puts the record of this boot on disk before anybody is shown its number: a node that came back with the same number once more
-/// would be taken for one whose disk was rolled back.
+/// Fsyncs the new boot counter before any peer can see it. If a node reused a counter after a crash, its peers would
+/// conclude that its disk had been rolled back.
 fn note_boot(log: &mut SegmentLog, node: &mut Node, effects: &mut Effects) -> Result<(), LogError> {
     let noted = log.append_reserved(&effects.writes).and_then(|()| log.sync());
     match noted {
         Ok(()) => {}
-        // The log's thread makes room, and the node stays silent until it has.
+        // The log thread will free space. Until then the node does not talk to peers.
         Err(error) if error.is_refusal() => return Ok(()),
         Err(error) => return Err(error),
     }
@@ -236,14 +241,16 @@ fn note_boot(log: &mut SegmentLog, node: &mut Node, effects: &mut Effects) -> Re
     Ok(())
 }
 
-/// The log's sizes: its first file is no larger than the later ones.
+/// Returns the log settings, with a first segment no larger than `segment_bytes`.
 fn log_settings(segment_bytes: u64) -> LogSettings {
     let usual = LogSettings::default();
     LogSettings { segment_bytes, first_segment_bytes: usual.first_segment_bytes.min(segment_bytes), ..usual }
 }
 
-/// Moves what the directory holds into a folder inside it, where a person can look at it. What was set aside before gives way
-/// to it, so that a disk that fails again and again does not fill up with copies. After a crash it is called again.
+/// Moves the log and the store into a numbered subdirectory for inspection, and returns its path.
+///
+/// Older copies are deleted, so that repeated failures do not fill the disk. Calling this again after a crash completes
+/// the move.
 fn set_aside(directory: &Path) -> Result<PathBuf, BootError> {
     let failed = |action, path: &Path, reason| BootError::Directory { action, path: path.to_owned(), reason };
     let earlier = what_was_set_aside(directory).map_err(|error| failed("list", directory, error))?;
@@ -259,11 +266,11 @@ fn set_aside(directory: &Path) -> Result<PathBuf, BootError> {
     }
     let drain_mark = directory.join(DRAIN_MARK);
     match std::fs::remove_file(&drain_mark) {
-        // The order was one to the former node.
+        // The drain applied only to the previous node, so the marker must be removed.
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &drain_mark, error)),
         Ok(()) | Err(_) => {}
     }
-    // On disk before the node has another id to speak under: the former one must not come back.
+    // The move must be durable before the node uses a new ID, so that the old ID cannot return.
     let sync = |path: &Path| {
         let synced = File::open(path).and_then(|folder| folder.sync_all());
         synced.map_err(|error| failed("sync", path, error))
@@ -280,7 +287,7 @@ fn set_aside(directory: &Path) -> Result<PathBuf, BootError> {
     Ok(aside)
 }
 
-/// The folders that [`set_aside`] left behind, the newest last.
+/// Lists the directories created by [`set_aside`], oldest first.
 fn what_was_set_aside(directory: &Path) -> std::io::Result<Vec<(u32, PathBuf)>> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -319,12 +326,12 @@ mod tests {
         let mut settings = crate::settings::tests::sample();
         settings.node.data_dir = scratch.path().to_owned();
         for number in 1..=3 {
-            // And there the process ends.
+            // Dropping the node simulates an immediate exit.
             assert_eq!(boot(&settings).unwrap().node.record().boot, number);
         }
     }
 
-    /// The machine of a replica that has applied so much.
+    /// Returns the report of a state machine that has applied through slot `applied`.
     fn machine(name: ReplicaName, applied: u64) -> Machines {
         let configuration = Configuration { version: ConfigurationVersion(1), members: Vec::new() };
         let report = MachineReport {
@@ -384,7 +391,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let directory = scratch.path();
         assert_eq!(what_was_set_aside(&directory.join("nowhere")).unwrap(), []);
-        // Somebody else's files, however alike their names.
+        // Unrelated files with similar names must be left alone.
         std::fs::create_dir(directory.join("set-aside-for-later")).unwrap();
         std::fs::write(directory.join("set-aside-"), "").unwrap();
         for round in 1..=11_u32 {
@@ -395,7 +402,7 @@ mod tests {
             assert_eq!(std::fs::read_to_string(aside.join("log/file")).unwrap(), round.to_string());
             assert_eq!(names(directory), ["set-aside-", &format!("set-aside-{round}"), "set-aside-for-later"]);
         }
-        // A person took the copy away: counting begins anew, and a part that is not there is not missed.
+        // After the operator deletes the copy, numbering restarts at 1. A missing store is not an error.
         std::fs::remove_dir_all(directory.join("set-aside-11")).unwrap();
         fill(directory, "again");
         std::fs::remove_dir_all(directory.join("store")).unwrap();
@@ -403,7 +410,7 @@ mod tests {
         assert_eq!(what_was_set_aside(directory).unwrap(), [(1, directory.join("set-aside-1"))]);
     }
 
-    /// The log may need the room that it takes.
+    /// The log may need the disk space that the trash files occupy.
     #[test]
     fn trash_goes_before_the_log_is_opened() {
         let scratch = tempfile::tempdir().unwrap();
@@ -422,7 +429,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let directory = scratch.path();
         fill(directory, "whole");
-        // What was ordered of the former node is not for the next one.
+        // The new node must not inherit the previous node's drain marker.
         std::fs::write(directory.join(DRAIN_MARK), "").unwrap();
         std::fs::create_dir(directory.join(GATHERED)).unwrap();
         std::fs::rename(directory.join("log"), directory.join(GATHERED).join("log")).unwrap();

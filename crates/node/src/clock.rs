@@ -3,13 +3,13 @@
 use scatter_core::time::{Instant, Now, Wall};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The boot clock: counts suspend, never steps. Leases are measured on it.
+/// Reads `CLOCK_BOOTTIME`, which is monotonic and includes suspended time. Leases use this clock.
 #[must_use]
 pub fn instant() -> Instant {
     Instant(nanos(libc::CLOCK_BOOTTIME))
 }
 
-/// The CPU time that all threads of this process have used.
+/// Returns the CPU time used by all threads of this process.
 #[must_use]
 pub fn process_time() -> Duration {
     Duration::from_nanos(nanos(libc::CLOCK_PROCESS_CPUTIME_ID))
@@ -24,7 +24,7 @@ fn nanos(clock: libc::clockid_t) -> u64 {
     seconds * 1_000_000_000 + nanos
 }
 
-/// Both clocks.
+/// Reads the monotonic clock and the wall clock.
 #[must_use]
 pub fn now() -> Now {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);

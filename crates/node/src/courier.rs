@@ -1,31 +1,31 @@
-//! Hands things from tasks to another thread in batches.
+//! Batches the items that async tasks send to another thread.
 //!
-//! Waking a thread costs more than most requests. So the first thing that is sent waits until its runtime has run the tasks that are ready, and
-//! theirs go with it. No timer is involved: a task that is alone waits for one turn of the runtime.
+//! Waking a thread costs more than most requests. The first item therefore waits until the runtime has polled all ready
+//! tasks, and their items join the batch. There is no timer: a single item waits for only one scheduler pass.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// After this long the next sender delivers by itself: the thread of the first is busy with something else.
+/// If a batch is older than this, the first sender's thread is busy and the next sender delivers the batch.
 const OVERDUE: Duration = Duration::from_millis(1);
 
 type Deliver<T> = Box<dyn Fn(std::vec::Drain<'_, T>) + Send + Sync>;
 
-/// Collects things, and delivers them in the order in which they were sent.
+/// Collects items and delivers them in the order in which they were sent.
 pub(crate) struct Courier<T> {
-    /// At most one for each request under way, and since when the first waits.
+    /// The current batch, with at most one item per in-flight request, and the time of its first item.
     collected: Mutex<(Vec<T>, Instant)>,
     deliver: Deliver<T>,
 }
 
 impl<T: Send + 'static> Courier<T> {
-    /// `deliver` must not block, nor send.
+    /// Creates a batcher. `deliver` must not block or call [`Self::send`].
     pub(crate) fn new(deliver: impl Fn(std::vec::Drain<'_, T>) + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self { collected: Mutex::new((Vec::new(), Instant::now())), deliver: Box::new(deliver) })
     }
 
-    /// To be called inside a runtime.
+    /// Adds an item to the current batch. Must be called inside a Tokio runtime.
     pub(crate) fn send(self: &Arc<Self>, thing: T) {
         let mut collected = self.collected.lock();
         let (things, since) = &mut *collected;
@@ -46,7 +46,7 @@ impl<T: Send + 'static> Courier<T> {
     }
 }
 
-/// Delivers when it ends, also with its runtime: tasks of others may have added to it.
+/// Delivers the batch when dropped. This covers runtime shutdown, when the batch may hold items from other runtimes.
 struct Trip<T>(Arc<Courier<T>>);
 
 impl<T> Drop for Trip<T> {
@@ -75,7 +75,7 @@ mod tests {
             let courier = courier.clone();
             tokio::spawn(async move {
                 courier.send(number);
-                // However slow this machine is, nothing is overdue.
+                // Prevent the batch from becoming overdue on a slow host.
                 courier.collected.lock().1 += Duration::from_secs(3600);
             });
         }

@@ -1,8 +1,8 @@
-//! Reads that may have to wait for the disk, on threads that nobody else waits for.
+//! An adaptive thread pool for reads that may block on disk I/O.
 //!
-//! Most reads find their block in the page cache, and take less time than waking a thread. So one thread runs them in
-//! turn, and more threads join only while reads wait for I/O. Reads that are slow for lack of CPU get no further
-//! thread: it would take CPU from consensus, and cause elections.
+//! Most reads hit the page cache and take less time than waking a thread. One thread therefore runs them sequentially,
+//! and more threads are added only while reads wait for I/O. CPU-bound reads get no extra threads, which would take CPU
+//! from consensus and cause elections.
 
 use crate::courier::Courier;
 use parking_lot::Mutex;
@@ -11,24 +11,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// A read that takes longer may have waited for the disk.
+/// A read that takes longer than this may have waited for the disk.
 const SLOW: Duration = Duration::from_micros(80);
 
-/// How long the reads behind one that hangs wait for another thread.
+/// How long reads queued behind a blocked read wait before a thread is added.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
-/// The most threads that read at a time.
+/// The maximum number of reader threads.
 const MOST_THREADS: usize = 256;
 
-/// The most reads that wait for a thread. Further reads are dropped, and their clients retry.
+/// The maximum number of queued reads. Further reads are dropped, and their clients retry.
 const MAX_WAITING: usize = 1 << 16;
 
-/// A thread leaves after so many reads in a row without disk I/O, unless it is the only one.
+/// A thread exits after this many consecutive reads without disk I/O, unless it is the last thread.
 const CACHED_READS: u32 = 64;
 
 type Reading = Box<dyn FnOnce() + Send>;
 
-/// Takes reads.
+/// A handle to the pool of reader threads.
 pub struct DiskReads(Arc<Courier<Reading>>);
 
 #[derive(Default)]
@@ -39,14 +39,14 @@ struct Queue {
     is_watched: bool,
 }
 
-/// The latest step of any of the threads.
+/// The most recent event among the reader threads.
 #[derive(Clone, Copy, Default)]
 enum Latest {
     /// A thread was added, and has not taken a read yet.
     Starting,
     /// The thread with this id took a read.
     Reading(libc::pid_t),
-    /// A thread left. Those that remain may be blocked.
+    /// A thread exited. The remaining threads may be blocked.
     #[default]
     Left,
 }
@@ -57,7 +57,7 @@ impl Default for DiskReads {
     fn default() -> Self {
         let shared = Shared::default();
         Self(Courier::new(move |readings| {
-            // Without a runtime the process is ending, and those who wait hear that nothing was read.
+            // Without a runtime the process is exiting. Dropping the reads notifies their waiters.
             let Ok(runtime) = Handle::try_current() else { return };
             let mut queue = shared.lock();
             let room = MAX_WAITING - queue.waiting.len();
@@ -75,7 +75,7 @@ impl Default for DiskReads {
 }
 
 impl DiskReads {
-    /// Has `read` called soon. To be called inside a runtime.
+    /// Schedules `read` on a reader thread. Must be called inside a Tokio runtime.
     pub fn read(&self, read: impl FnOnce() + Send + 'static) {
         self.0.send(Box::new(read));
     }
@@ -109,13 +109,13 @@ fn thread_id() -> libc::pid_t {
     unsafe { libc::gettid() }
 }
 
-/// Whether a thread of this process runs or waits for a core. `None` if that is not known.
+/// Returns true if a thread of this process is running or waiting for a core, or `None` if its state is unknown.
 fn is_runnable(thread: libc::pid_t) -> Option<bool> {
     let stat = std::fs::read_to_string(format!("/proc/self/task/{thread}/stat")).ok()?;
     stat.rsplit_once(") ").map(|(_, state)| state.starts_with('R'))
 }
 
-/// The blocks that the calling thread has read from a disk.
+/// Returns the number of blocks that the calling thread has read from disk.
 fn blocks_read() -> libc::c_long {
     // SAFETY: all zeros are a valid `rusage`, and the call only fills it.
     unsafe {
@@ -125,7 +125,7 @@ fn blocks_read() -> libc::c_long {
     }
 }
 
-/// The next read for `thread`. The thread leaves if there is none, or if it `is_spare` and not the only one.
+/// Returns the next read for `thread`, or `None` if the thread should exit. A spare thread exits unless it is the last.
 fn take(shared: &Shared, thread: libc::pid_t, is_spare: bool) -> Option<Reading> {
     let mut queue = shared.lock();
     let reading = if is_spare && queue.threads > 1 { None } else { queue.waiting.pop_front() };
@@ -138,7 +138,7 @@ fn take(shared: &Shared, thread: libc::pid_t, is_spare: bool) -> Option<Reading>
     reading
 }
 
-/// Adds a thread whenever the thread with the latest read is blocked, until no read waits.
+/// Adds a thread whenever the thread with the latest read is blocked. Returns when the queue is empty.
 async fn watch(shared: Shared) {
     loop {
         let waited = shared.lock().waiting.len();
@@ -193,7 +193,7 @@ mod tests {
     async fn reads_that_hang_keep_no_other_waiting() {
         let (reads, (tell, mut done)) = (DiskReads::default(), unbounded_channel());
         for _ in 0..2 {
-            // None of them ends before all have begun.
+            // No read finishes until all five have started.
             let all = Arc::new(Barrier::new(5));
             for _ in 0..5 {
                 let (all, tell) = (all.clone(), tell.clone());

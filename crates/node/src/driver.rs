@@ -1,4 +1,4 @@
-//! The driver: steps the core with whatever comes in and carries out what it wants done.
+//! The event loop: feeds inputs to the protocol core and executes the core's effects.
 //!
 //! ```text
 //!   peers ──frames──▶ ┌────────┐ ──batches──▶ log thread ──Synced──┐
@@ -6,9 +6,9 @@
 //!   inbox, timer ───▶ └────────┘ ──frames───▶ peers                │
 //! ```
 //!
-//! It lives on one thread together with the transport. Frames of a peer are stepped as they are read; everything else comes
-//! through the inbox. Whatever is there when the loop turns ends in one flush of the core, so it shares entries, messages and
-//! the sync. The loop waits for nothing but its inbox, its timer and its sockets.
+//! The driver shares the consensus thread with the transport. Peer frames go to the core as soon as they are read, and
+//! all other events arrive through the inbox. Each iteration ends with one flush of the core, so its inputs share
+//! entries, messages and an fsync. The loop waits only on its inbox, its timer and its sockets.
 
 mod behind;
 mod brake;
@@ -56,15 +56,15 @@ use std::time::Duration;
 use surroundings::VIEW_EVERY;
 use tokio::sync::Notify;
 
-/// Who waits for the core's answer to a request.
+/// A request that is waiting for the core's reply.
 enum Pending {
     Write(Waiter, GroupId),
-    /// All who asked to read a group in one turn of the loop.
+    /// All reads of one group from one event loop iteration.
     Read(Vec<Reader>, GroupId),
     Order(Waiter, GroupId),
 }
 
-/// A client's command on its way to the core.
+/// A client command that has not been proposed yet.
 struct Gathered {
     request: RequestId,
     group: GroupId,
@@ -72,48 +72,49 @@ struct Gathered {
     is_followed: bool,
 }
 
-/// What the driver is made of.
+/// The components from which a [`Driver`] is built.
 pub struct Parts {
-    /// The protocol.
+    /// The protocol core.
     pub node: Node,
-    /// What recovery wants done first.
+    /// The effects of recovery, which the driver executes first.
     pub effects: Effects,
-    /// The log's thread.
+    /// The log thread.
     pub log: LogHandle,
-    /// Reads old entries back.
+    /// A reader for log entries that are no longer in memory.
     pub log_reader: LogReader,
     /// The apply thread.
     pub apply: ApplyHandle,
-    /// What threads beside the loop see.
+    /// The state shared with other threads.
     pub serving: Arc<Serving>,
-    /// What comes from other threads.
+    /// The queue of events from other threads.
     pub inbox: Arc<Inbox>,
-    /// What this node says of itself.
+    /// The identity that this node presents in handshakes.
     pub identity: Identity,
-    /// Bytes that may wait until the log takes more, and twice as many for the store, before the disk counts as one that lags.
+    /// The limit on the log backlog in bytes. The apply backlog may be twice as large. Above either limit, the node
+    /// rejects client writes.
     pub queue_bytes: usize,
-    /// How its groups look after themselves.
+    /// The policy settings.
     pub policies: PolicySettings,
-    /// How it gossips.
+    /// The gossip settings.
     pub gossip: scatter_gossip::Settings,
-    /// It is to be emptied.
+    /// True if an operator has drained the node.
     pub emptying: bool,
 }
 
-/// Why the driver ended.
+/// The reason why the event loop stopped.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Ended {
-    /// It was told to drain.
+    /// A graceful shutdown has completed.
     #[error("drained")]
     Drained,
-    /// The node must not go on.
+    /// A fatal error occurred.
     #[error("{0}")]
     Fatal(String),
 }
 
 const NO_HEIR: &str = "nobody else could lead the group";
 
-/// Changes that wait for the log.
+/// A batch of writes that has not been submitted to the log thread yet.
 struct Batch {
     since: Instant,
     bytes: usize,
@@ -122,14 +123,14 @@ struct Batch {
     may_use_reserve: bool,
 }
 
-/// The driver's state. Borrowed by the loop, the transport's sink and its gatekeeper in turn, all on one thread.
+/// The event loop's state. The loop and the transport's callbacks borrow it in turn, all on the consensus thread.
 pub struct Driver {
     node: Node,
     effects: Effects,
     transport: Option<Transport>,
     log: LogHandle,
     log_reader: LogReader,
-    /// Batches that the log has not been given yet, in order.
+    /// The batches not yet submitted to the log thread, oldest first.
     backlog: VecDeque<Batch>,
     backlog_bytes: usize,
     brake: Brake,
@@ -140,20 +141,20 @@ pub struct Driver {
     inbox: Arc<Inbox>,
     identity: Identity,
     pending: HashMap<RequestId, Pending>,
-    /// The most reads and writes that were open at once since the load was last measured.
+    /// The peak number of in-flight reads and writes since the last load measurement.
     peak_requests: usize,
     next_request: u64,
-    /// Clients' commands that wait for the next write, in the order they came.
+    /// The client commands held until the next log write, in arrival order.
     gathered: Vec<Gathered>,
     unsynced: Unsynced,
     readers: Readers,
     pace: Pace,
-    /// The log has told of a sync in the burst under way.
+    /// True if the log thread reported an fsync in this iteration.
     synced: bool,
-    /// Something waits for the next write to be due.
+    /// True if commands or batches are waiting for the write pacer.
     held: bool,
     attached: BTreeSet<GroupId>,
-    /// Groups that came or went, or have another leader, in the burst under way.
+    /// The groups that were added, were removed or changed leader in this iteration.
     changed: BTreeSet<GroupId>,
     known: BTreeMap<NodeId, Identity>,
     dials: whereabouts::Dials,
@@ -161,43 +162,43 @@ pub struct Driver {
     leader_changes: u64,
     resources: Resources,
     gossip: scatter_gossip::Settings,
-    /// The gossip, once there is a cluster.
+    /// The gossip state, or `None` until the node belongs to a cluster.
     hearsay: Option<Hearsay>,
-    /// When the routes along far links are to be kept once more.
+    /// The time at which far links are next refreshed in the routing table.
     far_routes_at: Instant,
     organiser: Organiser,
     organise_at: Instant,
     log_room: Room,
     store_room: Room,
-    /// The store is far behind what is decided.
+    /// True while the apply backlog or the log backlog is over its limit.
     store_lags: bool,
     /// See [`Input::Congested`].
     congested: bool,
-    /// An operator wants the node to host nothing.
+    /// True if an operator has drained the node.
     emptying: bool,
-    /// Parts of the disk cannot be read.
+    /// True if disk reads have been failing persistently.
     is_disk_worn: bool,
     stage: Stage,
-    /// Groups that a node without room led, or one that is about to end.
+    /// The leadership transfers started because the node is unhealthy or shutting down.
     handed_over: BTreeMap<GroupId, HandedOver>,
-    /// When a node without room may hand over again.
+    /// The earliest time at which an unhealthy node retries its leadership transfers.
     unfit_hand_over_at: Option<Instant>,
     catching_up: CatchingUp,
-    /// What keeps the node from its cluster, as far as it was logged.
+    /// Limits how often problems with joining the cluster or finding leaders are logged.
     complaint: surroundings::Complaint,
     ended: Option<Ended>,
-    /// Set once the id is given up: the process ends when this batch is on disk.
+    /// Set when the node abandons its ID. The process exits once this batch is durable.
     last_write: Option<WriteId>,
-    /// When the loop will wake by itself.
+    /// The event loop's next deadline.
     armed: Option<Instant>,
     rearm: Rc<Notify>,
 }
 
-/// A handle shared on the driver's thread.
+/// A handle to the driver, shared within the consensus thread.
 pub type Shared = Rc<RefCell<Driver>>;
 
 impl Driver {
-    /// The driver, before its transport is there.
+    /// Creates a driver that has no transport yet.
     #[must_use]
     pub fn new(parts: Parts) -> Shared {
         let pace = Pace::new(parts.node.config().linger);
@@ -259,18 +260,18 @@ impl Driver {
         Rc::new(RefCell::new(driver))
     }
 
-    /// Gives it its transport and carries out what recovery left.
+    /// Sets the transport and executes the effects of recovery.
     pub fn attach_transport(&mut self, transport: Transport) {
         self.transport = Some(transport);
         self.end_burst();
     }
 
-    /// Takes its transport away: nothing is said any more.
+    /// Removes the transport. The driver sends no further messages.
     pub fn detach_transport(&mut self) -> Option<Transport> {
         self.transport.take()
     }
 
-    /// What this node says of itself at the moment.
+    /// Returns this node's current handshake identity.
     #[must_use]
     pub fn identity(&self) -> Identity {
         Identity { cluster: self.node.cluster(), ..self.identity.clone() }
@@ -282,7 +283,7 @@ impl Driver {
         self.node.is_recorded()
     }
 
-    /// Asks the core about another node's introduction, and remembers what it said of itself.
+    /// Validates a peer's handshake with the core, and records the peer's identity.
     pub fn check_hello(&mut self, theirs: &Identity, to: Option<NodeId>) -> Result<(), HelloError> {
         let Identity { cluster, node: from, boot, nonce, ref earlier, .. } = *theirs;
         let hello = Hello { cluster, from, to, boot, nonce, earlier: earlier.clone() };
@@ -297,18 +298,18 @@ impl Driver {
         Ok(())
     }
 
-    /// A peer says this node's disk was rolled back or cloned.
+    /// Handles a peer's report that this node's disk was rolled back or cloned.
     pub fn refused_as_rolled_back(&mut self, by: NodeId) {
         self.step(Input::RolledBack { by });
         self.rearm.notify_one();
     }
 
-    /// A frame of a peer.
+    /// Handles a frame from a peer.
     pub fn on_frame(&mut self, from: NodeId, frame: Bytes) {
         match PeerMessage::from_all(frame) {
             Ok(PeerMessage::Gossip { datagram }) => {
                 if let Some(hearsay) = &mut self.hearsay {
-                    // The frame shares its buffer with others, and gossip keeps what it is told.
+                    // Copy the datagram: gossip may retain it, which would pin the whole receive buffer.
                     hearsay.take(crate::clock::instant(), from, Bytes::copy_from_slice(&datagram));
                 }
             }
@@ -325,12 +326,12 @@ impl Driver {
         }
     }
 
-    /// All frames of one read were handed in. The loop turns once everybody who has something to hand in has done so.
+    /// Wakes the event loop after all frames of one socket read. Other ready connections run before the loop does.
     pub fn on_batch_end(&self) {
         self.rearm.notify_one();
     }
 
-    /// Whether nobody is to listen to a node.
+    /// Returns true if `node` has been fenced by an unsafe recovery.
     pub fn is_condemned(&self, node: NodeId) -> bool {
         self.node.is_condemned(node)
     }
@@ -339,8 +340,10 @@ impl Driver {
         self.node.step(crate::clock::now(), input, &mut self.effects);
     }
 
-    /// Ends a burst: proposes what clients want, if the next write is due or there is something to say to peers anyway, and
-    /// carries everything out.
+    /// Finishes an event loop iteration and executes its effects.
+    ///
+    /// Queued commands are proposed if the next log write is due, or if an fsync has completed and messages go out
+    /// anyway.
     fn end_burst(&mut self) {
         // A batch of reads is one pending request, so a sum would count reads twice.
         self.peak_requests = self.peak_requests.max(self.pending.len()).max(self.readers.waiting);
@@ -363,7 +366,8 @@ impl Driver {
         self.held = waits && !due;
     }
 
-    /// Whether the log is to wait for the store. Without room it gets nothing but what makes some.
+    /// Returns true if log writes must wait for the data store. Nothing is held while disk space is low, because the
+    /// log then receives only writes that free space.
     fn is_braked(&mut self) -> bool {
         let since = self.backlog.front().map(|batch| batch.since);
         let waiting =
@@ -373,12 +377,12 @@ impl Driver {
         self.brake.holds(waiting, is_urgent, crate::clock::instant())
     }
 
-    /// When something is to go on that waits for the next write.
+    /// Returns the time at which held commands and batches must be checked again.
     fn write_deadline(&self) -> Option<Instant> {
         self.held.then(|| self.pace.due()).into_iter().chain(self.brake.deadline()).min()
     }
 
-    /// Lets the core form entries and messages, and carries everything out.
+    /// Flushes the core, which forms entries and messages, and executes the resulting effects.
     fn carry_out(&mut self) {
         let now = crate::clock::now();
         self.node.flush(now, &mut self.effects);
@@ -386,7 +390,7 @@ impl Driver {
             self.rearm.notify_one();
         }
         if self.effects.is_empty() {
-            // A leader that steps down says nothing to anybody.
+            // A leader can step down without producing any effect.
             self.attach_words();
             self.note_leadership();
             return self.hand_over_decided(Vec::new());
@@ -429,14 +433,14 @@ impl Driver {
         }
     }
 
-    /// A request that is followed has come so far.
+    /// Records that a traced request has reached `step`.
     fn reach(&mut self, request: RequestId, step: Step) {
         if let Some(Pending::Write(waiter, _)) = self.pending.get_mut(&request) {
             waiter.reach(step);
         }
     }
 
-    /// Notes with which write commands that are followed come to the disk.
+    /// Records which log write contains each traced command.
     fn follow_write(&mut self, write: WriteId, writes: &[Write]) {
         let pending = &self.pending;
         self.unsynced.keep(|request| pending.contains_key(&request));
@@ -444,7 +448,8 @@ impl Driver {
         self.unsynced.written(write, |group| writes.iter().any(|write| accepts(write, group)));
     }
 
-    /// Hands decided entries to the apply thread: of all groups at once, since waking it costs more than most entries.
+    /// Sends decided entries to the apply thread. All groups share one job, because waking the thread costs more than
+    /// applying most entries.
     fn hand_over_decided(&mut self, applies: Vec<Apply>) {
         if applies.is_empty() && self.behind.deadline().is_none() {
             return;
@@ -466,13 +471,13 @@ impl Driver {
         self.apply.push(Job::Apply(applies, waiters));
     }
 
-    /// Gives the apply thread a job that comes after all that is decided.
+    /// Queues a job for the apply thread behind all decided entries, including deferred ones.
     fn push_job(&mut self, job: Job) {
         self.release_behind();
         self.apply.push(job);
     }
 
-    /// Gives the apply thread all that was held back.
+    /// Sends all deferred entries to the apply thread.
     fn release_behind(&mut self) {
         let held = self.behind.take();
         if !held.is_empty() {
@@ -498,7 +503,7 @@ impl Driver {
         }
     }
 
-    /// Hands waiting batches to the log, in order, as far as it has room.
+    /// Submits the backlog to the log thread in order, until its queue is full.
     fn submit(&mut self) {
         let mut entries = 0;
         while let Some(Batch { since, bytes, write, writes, may_use_reserve }) = self.backlog.pop_front() {
@@ -537,7 +542,7 @@ impl Driver {
         transport.flush();
     }
 
-    /// New replicas' read words go to the apply thread before anything is applied.
+    /// Sends the read gates of new replicas to the apply thread. This must precede their first entries.
     fn attach_words(&mut self) {
         self.changed = self.node.take_changed();
         for group in self.changed.clone() {
@@ -554,7 +559,7 @@ impl Driver {
         }
     }
 
-    /// Tells readers who leads, as soon as that changes.
+    /// Publishes leader changes to other threads.
     fn note_leadership(&mut self) {
         let mut changed = false;
         for group in std::mem::take(&mut self.changed) {
@@ -584,7 +589,7 @@ impl Driver {
             for group in led.filter(|group| !self.serving.leads(own, *group)) {
                 self.apply.push(Job::Wait(Box::new(WaitJob::Deposed(group))));
             }
-            // Nobody is to be shown a leader of the past.
+            // The status must not show an outdated leader.
             self.publish_view();
         }
     }
@@ -726,7 +731,7 @@ impl Driver {
             Event::SetDraining { on, waiter } => {
                 tracing::info!(on, "this node is to be emptied");
                 self.emptying = on;
-                // Who asks from now on is to hear of it: more is not to be laid upon a node that empties.
+                // Publish before replying, so that no later admin operation places a replica on this node.
                 self.publish_view();
                 waiter.answer(ReplyBody::Administered { json: format!(r#"{{"draining":{on}}}"#) });
             }
@@ -777,22 +782,22 @@ impl Driver {
         }
     }
 
-    /// One of the disks has more or less room than before.
+    /// Reports the current disk space level to the core.
     fn tell_room(&mut self) {
         self.step(Input::Room { room: self.room() });
-        // Where only the store lags there is no room to be gained.
+        // A lagging store does not count here, because freeing disk space would not help it.
         let short = self.log_room.min(self.store_room) < Room::Enough;
         self.step(Input::Short { short });
     }
 
-    /// How much room there is for what clients write.
+    /// Returns the effective disk space level for client writes. A lagging store counts as low space.
     fn room(&self) -> Room {
         let lag = if self.store_lags { Room::Removals } else { Room::Enough };
         self.log_room.min(self.store_room).min(lag)
     }
 
-    /// Where the store is slower than the log, or the log's disk than the others', no more is taken of what clients write until that has caught up:
-    /// the difference is in memory.
+    /// Rejects client writes while the apply backlog or the log backlog is over its limit. Both backlogs are held in
+    /// memory.
     fn heed_lag(&mut self) {
         let lags = self.apply.lags(2 * self.queue_bytes, self.store_lags) || self.backlog_bytes > self.queue_bytes;
         if lags != self.store_lags {
@@ -820,7 +825,7 @@ impl Driver {
     }
 }
 
-/// Runs the loop until the node is drained or must not go on.
+/// Runs the event loop until shutdown completes or a fatal error occurs.
 pub async fn run(shared: Shared) -> Ended {
     let (inbox, rearm) = {
         let driver = shared.borrow();
@@ -832,7 +837,7 @@ pub async fn run(shared: Shared) -> Ended {
     let mut timer = std::pin::pin!(tokio::time::sleep_until(view_at));
     let mut longest_turn = LongestTurn::new(view_at);
     loop {
-        // An overdue turn counts from its timer, which includes the time that connections took on this thread.
+        // A late iteration is measured from its deadline, to include the time that connections used on this thread.
         let begun = tokio::time::Instant::now().min(timer.deadline());
         events = inbox.take(events);
         let wait = {
@@ -873,10 +878,11 @@ pub async fn run(shared: Shared) -> Ended {
             driver.serving.counts.set_longest_turn(longest_turn.record(begun, tokio::time::Instant::now()));
             driver.armed.map_or(VIEW_EVERY, |at| at.since(crate::clock::instant()))
         };
-        // Other threads may have filled the inbox again, and the sockets of this one want their turn.
+        // Yield periodically, so that a constantly refilled inbox cannot starve this thread's sockets.
         tokio::task::coop::consume_budget().await;
         let until = view_at.min(tokio::time::Instant::now() + wait);
-        // Setting a timer may take a system call. One that ends too soon costs a turn, and most deadlines are put off many times before that.
+        // Only move the timer earlier, because a reset may need a system call. An early wake-up costs one iteration,
+        // and most deadlines are postponed many times before they expire.
         if timer.is_elapsed() || until < timer.deadline() {
             timer.as_mut().reset(until);
         }

@@ -1,4 +1,4 @@
-//! What reaches the driver from other threads, and who waits for an answer.
+//! The driver's inbox, its events, and the reply handles of waiting requests.
 
 use crate::apply::WaitJob;
 use crate::follow::{Follower, Step};
@@ -16,19 +16,19 @@ use scatter_wire::{LocalReply, NewMember, ReadSource, ReplyBody};
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 
-/// Who waits for an answer.
+/// The recipient of a request's reply.
 #[derive(Debug)]
 pub enum Waiter {
     /// A client on a connection.
     Client(Responder),
     /// A task in this process.
     Task(LocalReply),
-    /// One of them, and somebody who follows the request.
+    /// A client or task whose request is traced.
     Followed(Box<Follower>),
 }
 
 impl Waiter {
-    /// Answers. Nobody minds if the asker has gone.
+    /// Sends the reply. The reply is discarded if the recipient is gone.
     pub fn answer(self, body: ReplyBody) {
         match self {
             Self::Client(responder) => responder.send(body),
@@ -37,7 +37,7 @@ impl Waiter {
         }
     }
 
-    /// Whether the client has stopped waiting. A task of this process drops its receiver at its deadline.
+    /// Returns true if the client has stopped waiting. A local task drops its receiver at its deadline.
     pub(crate) fn is_expired(&self) -> bool {
         match self {
             Self::Client(responder) => responder.is_expired(),
@@ -46,7 +46,7 @@ impl Waiter {
         }
     }
 
-    /// The responder, if the request came over a connection.
+    /// Returns the responder if the request arrived over a connection.
     pub(crate) fn responder(&mut self) -> Option<&mut Responder> {
         match self {
             Self::Client(responder) => Some(responder),
@@ -60,12 +60,12 @@ impl Waiter {
         self.responder().is_none_or(|responder| responder.try_reserve(bytes))
     }
 
-    /// Whether somebody follows the request.
+    /// Returns true if the request is traced.
     pub(crate) const fn is_followed(&self) -> bool {
         matches!(self, Self::Followed(_))
     }
 
-    /// The request has come so far, which matters to those who follow it.
+    /// Records that the request has reached `step`, if it is traced.
     pub(crate) fn reach(&mut self, step: Step) {
         if let Self::Followed(follower) = self {
             follower.reach(step);
@@ -73,17 +73,20 @@ impl Waiter {
     }
 }
 
-/// Leave to read, for whoever is told and for those that he tells in turn: threads wake their own tasks for far less than others do.
+/// Permission to read, for a batch of local tasks.
+///
+/// The driver wakes one task, which wakes the others when it drops the grant. Waking a task from its own runtime is
+/// much cheaper than from another thread.
 #[derive(Debug, Default)]
 pub struct Leave {
     others: Vec<oneshot::Sender<Self>>,
 }
 
 impl Leave {
-    /// Lets all of them read.
+    /// Grants the read to all `readers`.
     pub fn give(mut readers: Vec<oneshot::Sender<Self>>) {
         if let Some(first) = readers.pop() {
-            // If it has gone, the others are told right here.
+            // If the first reader is gone, dropping the grant here wakes the others.
             drop(first.send(Self { others: readers }));
         }
     }
@@ -97,14 +100,15 @@ impl Drop for Leave {
     }
 }
 
-/// Who waits for leave to read a group.
+/// A read that is waiting for ReadIndex confirmation.
 #[derive(Debug)]
 pub enum Reader {
-    /// A task beside the loop, which reads by itself once it may. If nobody tells it so, it asks elsewhere.
+    /// A local task that reads the store itself once confirmed. If the sender is dropped, the task tries another
+    /// replica.
     Beside(oneshot::Sender<Leave>),
-    /// Somebody who wants to hear what the key holds.
+    /// A client that expects the key's value in the reply.
     Asks(Key, Waiter),
-    /// A task that reads a page of a scan once it may, and passes a refusal on.
+    /// A task that reads a scan page once confirmed, or forwards the rejection.
     Lists(oneshot::Sender<Result<ReadSource, ReplyBody>>),
 }
 
@@ -118,14 +122,14 @@ pub enum ReadAt {
 }
 
 impl Reader {
-    /// See [`Waiter::reach`].
+    /// See [`Waiter::record_step`].
     pub(crate) fn reach(&mut self, step: Step) {
         if let Self::Asks(_, waiter) = self {
             waiter.reach(step);
         }
     }
 
-    /// It may not read.
+    /// Rejects the read.
     pub fn refuse(self, why: impl FnOnce() -> ReplyBody) {
         match self {
             Self::Beside(leave) => drop(leave),
@@ -135,12 +139,12 @@ impl Reader {
     }
 }
 
-/// One thing for the driver.
+/// An event for the driver.
 #[derive(Debug)]
 pub enum Event {
-    /// For the core as it is.
+    /// An input that is passed to the core unchanged.
     Input(Input),
-    /// From the log's thread.
+    /// An event from the log thread.
     Log(LogEvent),
     /// A client's command.
     Propose {
@@ -148,111 +152,113 @@ pub enum Event {
         group: GroupId,
         /// The encoded command.
         command: bytes::Bytes,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// A linearizable read that the read word did not let through.
+    /// A linearizable read that needs ReadIndex confirmation.
     Read {
         /// The group.
         group: GroupId,
-        /// Whether a follower may serve it.
+        /// The replicas that may serve the read.
         at: ReadAt,
-        /// Who waits.
+        /// The waiting read.
         reader: Reader,
     },
-    /// For the apply thread, about a request that waits for a key.
+    /// A long poll job to forward to the apply thread.
     Wait(Box<WaitJob>),
-    /// An operator's order to change members.
+    /// A request for a membership change.
     ChangeMembers {
         /// The group.
         group: GroupId,
-        /// Who comes.
+        /// The members to add.
         add: Vec<NewMember>,
-        /// Who goes.
+        /// The members to remove.
         remove: Vec<NodeId>,
-        /// The version that the group's configuration must have, if it matters.
+        /// The required configuration version, if any.
         version: Option<ConfigurationVersion>,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// An operator's order to let another member lead.
+    /// A request for a leadership transfer.
     HandOver {
         /// The group.
         group: GroupId,
-        /// Whom; `None` for whoever is best.
+        /// The transferee, or `None` to choose the best member.
         to: Option<NodeId>,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// A question to whom leadership would be handed over.
+    /// A dry run of a leadership transfer, which reports the transferee that would be chosen.
     NameHeir {
         /// The group.
         group: GroupId,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// An operator's order to reshape the ring.
+    /// A request for a split, merge or repartition.
     Reshape {
-        /// The group that is to act.
+        /// The group that coordinates the operation.
         group: GroupId,
-        /// What it is to do.
+        /// The operation.
         order: Order,
-        /// Only while its range has this version.
+        /// The required range version of the group, if any.
         range_version: Option<RangeVersion>,
-        /// Only if it is this neighbour that loses, while its range has this version.
+        /// The required source group and its range version, if any.
         loser: Option<(GroupId, RangeVersion)>,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// An operator's order that a group go on with the survivors alone.
+    /// A request for the unsafe recovery of a group that has lost its majority.
     Recover {
         /// The group.
         group: GroupId,
-        /// With whom, and what others know.
+        /// The survivors, and the information gathered from other nodes.
         order: RecoveryOrder,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// An operator's order to listen to these nodes no more.
+    /// A request to fence nodes, so that their messages are ignored permanently.
     Condemn {
-        /// The nodes.
+        /// The nodes to fence.
         nodes: Vec<NodeId>,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// What the policies ordered of a group has come to an end.
+    /// A policy command has finished.
     Organised {
         /// The group.
         group: GroupId,
-        /// How.
+        /// The command's outcome.
         outcome: Outcome,
-        /// In words.
+        /// A description of the outcome.
         text: String,
     },
-    /// An operator wants the node emptied, or not.
+    /// A request to start or cancel draining this node.
     SetDraining {
-        /// Whether.
+        /// True to start draining, false to cancel.
         on: bool,
-        /// Who waits.
+        /// The recipient of the reply.
         waiter: Waiter,
     },
-    /// Another node than the one that was asked for lives at this address.
+    /// An unexpected node answered at an address.
     Misdirected {
         /// The address.
         address: String,
     },
-    /// The data store could not be written, or can again.
+    /// The disk space level of the data store has changed.
     StoreRoom(Room),
-    /// The process is about to end: let others lead what is led here, and serve on.
+    /// Starts a graceful shutdown: the node transfers its leaderships and keeps serving.
     StepBack,
-    /// Take no more requests, and end once others lead.
+    /// Finishes a graceful shutdown: the node rejects new writes and exits once the transfers are complete.
     Drain,
-    /// Something failed for good.
+    /// A fatal error occurred.
     Fatal(String),
 }
 
-/// The driver's inbox: any thread puts in, the driver takes all at once. What can wait for the driver's next turn does not
-/// wake it: a wake costs more than most events.
+/// The driver's multi-producer event queue.
+///
+/// Events that can wait for the next iteration are added quietly, without waking the driver. A wake-up costs more than
+/// handling most events.
 #[derive(Debug, Default)]
 pub struct Inbox {
     inside: Mutex<Inside>,
@@ -262,30 +268,30 @@ pub struct Inbox {
 #[derive(Debug, Default)]
 struct Inside {
     events: Vec<Event>,
-    /// The driver was told that something is in.
+    /// True if the driver has been notified since it last took the events.
     told: bool,
-    /// The driver waits for what is put in quietly.
+    /// True if quiet events must wake the driver too.
     eager: bool,
 }
 
 impl Inbox {
-    /// An empty one.
+    /// Creates an empty inbox.
     #[must_use]
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
 
-    /// Puts an event in. What clients put in is bounded by their connections and the core's queues.
+    /// Adds an event. Client events are bounded by the per-connection limits and the core's queues.
     pub fn push(&self, event: Event) {
         self.put([event], false);
     }
 
-    /// Puts several in at once.
+    /// Adds several events at once.
     pub fn extend(&self, more: impl IntoIterator<Item = Event>) {
         self.put(more, false);
     }
 
-    /// Puts several in that the driver will find at its next turn; wakes it only if it waits for them.
+    /// Adds events for the next iteration. Wakes the driver only if it has called [`Self::set_eager`].
     pub fn extend_quietly(&self, more: impl IntoIterator<Item = Event>) {
         self.put(more, true);
     }
@@ -304,14 +310,14 @@ impl Inbox {
         }
     }
 
-    /// The driver's wish to be woken, or not, by what is put in quietly from now on. True if that is in already.
+    /// Sets whether quiet events wake the driver. Returns true if `eager` is set and events are already queued.
     pub fn set_eager(&self, eager: bool) -> bool {
         let mut inside = self.inside.lock();
         inside.eager = eager;
         eager && !inside.events.is_empty()
     }
 
-    /// Takes everything that is in; `spare` is the vector to leave in its place.
+    /// Takes all queued events. The allocation of `spare` is reused for later events.
     pub fn take(&self, mut spare: Vec<Event>) -> Vec<Event> {
         spare.clear();
         let mut inside = self.inside.lock();
@@ -319,19 +325,19 @@ impl Inbox {
         std::mem::replace(&mut inside.events, spare)
     }
 
-    /// How many events are in.
+    /// Returns the number of queued events.
     #[must_use]
     pub fn len(&self) -> usize {
         self.inside.lock().events.len()
     }
 
-    /// Whether nothing is in.
+    /// Returns true if no events are queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Resolves when something may be in.
+    /// Completes when events may be available.
     pub async fn filled(&self) {
         self.filled.notified().await;
     }
@@ -345,7 +351,7 @@ mod tests {
     #[test]
     fn leave_reaches_all_who_are_still_there_however_it_is_passed_on() {
         let (senders, mut readers): (Vec<_>, Vec<_>) = (0..6).map(|_| oneshot::channel::<Leave>()).unzip();
-        // The one that is told first has gone, and with it another.
+        // Drop the reader that would be woken first, and one other reader.
         readers.truncate(5);
         drop(readers.remove(2));
         Leave::give(senders);
@@ -353,7 +359,7 @@ mod tests {
         let (senders, mut readers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel::<Leave>()).unzip();
         Leave::give(senders);
         assert!(readers[0].try_recv().is_err(), "the last is told first, and tells the others when it wakes");
-        // It goes before it wakes.
+        // The first reader is dropped before it runs.
         readers.truncate(2);
         assert!(readers.iter_mut().all(|reader| reader.try_recv().is_ok()));
     }
@@ -367,7 +373,7 @@ mod tests {
         let inbox = Inbox::new();
         inbox.extend_quietly([Event::Drain]);
         assert!(!woken(&inbox));
-        // It does not hide what comes after it.
+        // A quiet event does not suppress the wake-up for a later event.
         inbox.push(Event::Drain);
         assert!(woken(&inbox));
         assert_eq!(inbox.take(Vec::new()).len(), 2);

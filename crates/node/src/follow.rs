@@ -1,11 +1,10 @@
-//! Requests that somebody follows, on their way through the node: when each step was done, and what is said of it in
-//! the end.
+//! Request tracing: records when a traced request reaches each step, and emits its log line and spans.
 //!
 //! ```text
-//! arrives ─queue─▶ handed to the core ─sync─▶ on this disk ─agree─▶ decided ─apply─▶ answered
+//! arrived ─queue─▶ submitted to the core ─sync─▶ fsynced locally ─agree─▶ decided ─apply─▶ replied
 //! ```
 //!
-//! The times are those that the driver sees; the core knows nothing of them.
+//! The driver takes the timestamps. The core is not involved in tracing.
 
 use crate::events::Waiter;
 use scatter_core::types::{GroupId, RequestId, WriteId};
@@ -13,18 +12,18 @@ use scatter_service::trace::{Context, Kind, Span, record};
 use scatter_wire::{ClientBody, ReplyBody, SpanContext, Timed, Times, Trace};
 use std::time::{Duration, Instant};
 
-/// What a request has reached.
+/// A step in the processing of a request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Step {
-    /// It was handed to the core.
+    /// The request was submitted to the core.
     Handed,
-    /// This node's disk has it.
+    /// The write was fsynced to the local log.
     Synced,
-    /// A majority has it, or lets it read.
+    /// A majority has accepted the write or confirmed the read.
     Decided,
 }
 
-/// Who waits for the answer to a request that is followed.
+/// The waiter of a traced request, with the request's timestamps.
 #[derive(Debug)]
 pub struct Follower {
     trace: Trace,
@@ -36,7 +35,7 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// The request has arrived.
+    /// Starts timing a request that has just arrived.
     pub(crate) fn new(trace: Trace, body: &ClientBody, asker: Waiter) -> Self {
         let what = match body {
             ClientBody::Read { .. } | ClientBody::MemberRead { .. } => "read",
@@ -50,12 +49,12 @@ impl Follower {
         Self { trace, what, asker, arrived: Instant::now(), reached: [None; 3] }
     }
 
-    /// It has reached a step. Only the first time counts.
+    /// Records the first time that the request reaches `step`.
     pub(crate) fn reach(&mut self, step: Step) {
         self.reached[step as usize].get_or_insert_with(Instant::now);
     }
 
-    /// Answers, and tells who follows the request.
+    /// Sends the reply, and emits the log line and spans.
     pub(crate) fn answer(self, body: ReplyBody) {
         let times = times(self.arrived, self.reached, Instant::now());
         self.log(&times, &body);
@@ -79,7 +78,7 @@ impl Follower {
         }
     }
 
-    /// One span for the request, with a part for each step that took time.
+    /// Records one span for the request, with a child span for each step of non-zero duration.
     fn record(&self, parent: Context, times: &Times, body: &ReplyBody) {
         let mut whole = Span::part(parent, self.what, self.arrived, times.total());
         whole.kind = Kind::Asked;
@@ -109,8 +108,8 @@ fn answer(body: &ReplyBody) -> &'static str {
     }
 }
 
-/// The steps, one after the other. One that was not reached took no time, and the next one has it: a majority may have
-/// an entry before this disk does.
+/// Converts timestamps to consecutive durations. The time of a skipped step is attributed to the next step. For
+/// example, a majority may decide an entry before the local fsync completes.
 fn times(arrived: Instant, reached: [Option<Instant>; 3], answered: Instant) -> Times {
     let decided = reached[Step::Decided as usize];
     let mut last = arrived;
@@ -122,10 +121,10 @@ fn times(arrived: Instant, reached: [Option<Instant>; 3], answered: Instant) -> 
     Times { queue, sync, agree, apply: answered.saturating_duration_since(last) }
 }
 
-/// Writes that are followed, between the core and the disk. Empty while nobody follows any.
+/// The traced commands that were proposed but not yet fsynced.
 #[derive(Default)]
 pub(crate) struct Unsynced {
-    /// Each with the write to the log that has it, once there is one.
+    /// Each command with its group and, once known, the log write that contains it.
     requests: Vec<(RequestId, GroupId, Option<WriteId>)>,
 }
 
@@ -134,12 +133,12 @@ impl Unsynced {
         self.requests.is_empty()
     }
 
-    /// A command was handed to the core.
+    /// Records that a command was submitted to the core.
     pub(crate) fn add(&mut self, request: RequestId, group: GroupId) {
         self.requests.push((request, group, None));
     }
 
-    /// The core wants entries of some groups on disk.
+    /// Assigns `write` to the unassigned commands of each group for which `has` returns true.
     pub(crate) fn written(&mut self, write: WriteId, has: impl Fn(GroupId) -> bool) {
         for (_, group, place) in &mut self.requests {
             if place.is_none() && has(*group) {
@@ -148,13 +147,13 @@ impl Unsynced {
         }
     }
 
-    /// Takes those out whose write is on disk.
+    /// Removes and returns the commands whose log write is durable.
     pub(crate) fn synced(&mut self, through: WriteId) -> Vec<RequestId> {
         let synced = self.requests.extract_if(.., |(_, _, write)| write.is_some_and(|write| write <= through));
         synced.map(|(request, _, _)| request).collect()
     }
 
-    /// Forgets those that nobody waits for any more.
+    /// Keeps only the commands that still have a waiter.
     pub(crate) fn keep(&mut self, waits: impl Fn(RequestId) -> bool) {
         self.requests.retain(|(request, _, _)| waits(*request));
     }
@@ -173,10 +172,10 @@ mod tests {
             times.steps().map(|(_, took)| took.as_millis())
         };
         assert_eq!(told([Some(1), Some(5), Some(20)]), [1, 4, 15, 80]);
-        // The others had it first.
+        // A majority decided the entry before the local fsync completed.
         assert_eq!(told([Some(1), Some(30), Some(20)]), [1, 19, 0, 80]);
         assert_eq!(told([Some(1), None, Some(20)]), [1, 0, 19, 80]);
-        // A read that needed nobody's leave.
+        // A read that needed no confirmation.
         assert_eq!(told([None; 3]), [0, 0, 0, 100]);
     }
 

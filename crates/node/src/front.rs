@@ -1,5 +1,5 @@
-//! What answers HTTP from the first moment on: a node that replays a long log, or looks for its place among the founders, is alive
-//! and says what it waits for.
+//! Serves HTTP during startup. A node that is replaying its log or detecting its address passes liveness probes and
+//! reports its progress.
 
 use axum::http::{Method, Request, Response};
 use parking_lot::Mutex;
@@ -10,33 +10,32 @@ use scatter_service::{Kind, Problem, WriteOutcome};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// When to come back to a node that has not begun.
+/// The `Retry-After` value for API requests during startup.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// What a node that starts waits for, in words.
+/// A description of the current startup step.
 #[derive(Clone, Debug)]
 pub(crate) struct Waits(Arc<Mutex<String>>);
 
 impl Waits {
-    /// It waits for this first.
     pub(crate) fn new(what: &str) -> Self {
         Self(Arc::new(Mutex::new(what.to_owned())))
     }
 
-    /// It waits for something else.
+    /// Updates the description and passes it to the service manager.
     pub(crate) fn tell(&self, what: &str) {
         what.clone_into(&mut self.0.lock());
         scatter_service::notify::waits(what);
     }
 
-    /// For a site that says so.
+    /// Returns a readiness check that always fails with the current description.
     pub(crate) fn readiness(&self) -> Readiness {
         let waits = self.clone();
         Arc::new(move || Err(waits.0.lock().clone()))
     }
 }
 
-/// The routes that every program has, until the node's own are there.
+/// An HTTP handler that serves only the common routes, such as `/livez`, until the data API is ready.
 pub(crate) struct Front<B> {
     starting: Site,
     waits: Waits,
@@ -44,14 +43,14 @@ pub(crate) struct Front<B> {
 }
 
 impl<B: Backend> Front<B> {
-    /// Answers with `starting` first.
+    /// Creates a handler that serves `starting` until [`Self::open`] is called.
     pub(crate) fn new(starting: Site, waits: Waits) -> Self {
         Self { starting, waits, api: OnceLock::new() }
     }
 
-    /// Answers with `api` from here on.
+    /// Routes all further requests to `api`.
     pub(crate) fn open(&self, api: Api<B>) {
-        // Opened once: a second one would change nothing.
+        // A second call has no effect.
         drop(self.api.set(api));
     }
 }
@@ -64,7 +63,7 @@ impl<B: Backend> Handler for Front<B> {
         if !request.uri().path().starts_with("/v1/") {
             return Box::pin(self.starting.respond(request, caller)).await;
         }
-        // It says no more than `/readyz` does to all.
+        // No authorization is needed, because the unauthenticated `/readyz` returns the same text.
         let mut problem = Problem::new(Kind::NotReady, self.waits.0.lock().clone()).with_retry_after(Some(RETRY_AFTER));
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             problem = problem.with_outcome(WriteOutcome::NotApplied);

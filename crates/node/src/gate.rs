@@ -1,4 +1,4 @@
-//! Who may connect: the core decides, this carries questions and answers.
+//! Peer admission: passes handshakes from the transport to the core, which decides whether a peer may connect.
 
 use crate::driver::Shared;
 use crate::transport::{Gatekeeper, PeerSink, check_introduction};
@@ -7,7 +7,7 @@ use scatter_core::message::HelloError;
 use scatter_core::types::NodeId;
 use scatter_wire::{Channel, Identity, PeerHello, Refused, RefusedReason};
 
-/// The driver as the transport sees it.
+/// Adapts the driver to the transport's [`Gatekeeper`] and [`PeerSink`] traits.
 pub struct Gate(pub Shared);
 
 impl Gate {
@@ -20,7 +20,7 @@ impl Gate {
                 HelloError::OtherNode => RefusedReason::OtherNode,
                 HelloError::RolledBack => RefusedReason::OldBoot,
                 HelloError::Condemned => RefusedReason::Condemned,
-                // Only this side is to blame; the caller may try again elsewhere.
+                // The problem is local, so the peer may retry with another node.
                 HelloError::GivenUp | HelloError::Unrecorded => RefusedReason::Busy,
             };
             Refused::new(reason, error.to_string())

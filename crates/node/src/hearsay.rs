@@ -15,55 +15,57 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How often this node tells how busy it is.
+/// The interval at which this node publishes its load.
 const LOAD_EVERY: Duration = Duration::from_millis(900);
 
-/// A zone's round trip is told anew when it has changed by more than this and by this part of what was told.
+/// A zone's round-trip time is republished when it changes by more than both 500 µs and a quarter of the published
+/// value.
 const TRIP_CHANGE_MICROS: u32 = 500;
 const TRIP_CHANGE_PART: u32 = 4;
 
-/// What the driver knows of the node and other threads do not.
+/// The part of the node's gossiped status that only the driver knows.
 #[derive(Clone, Copy, Debug)]
 pub struct Own {
-    /// It is being emptied.
+    /// True if the node is draining.
     pub draining: bool,
-    /// It has no room for clients' writes.
+    /// True if the node has no disk space for client writes.
     pub full: bool,
-    /// Replicas here that still catch up.
+    /// The number of local replicas that are still catching up.
     pub incoming: u32,
-    /// Of those, the ones that hold nothing yet.
+    /// The number of incoming replicas that have no data yet.
     pub joining: u32,
-    /// Groups led here.
+    /// The number of groups that this node leads.
     pub leaders: u32,
-    /// What this program understands.
+    /// The highest feature level that this binary supports.
     pub level: FeatureLevel,
-    /// Its measurements.
+    /// The node's measured resource usage.
     pub usage: Usage,
 }
 
-/// What groups are here, and who leads them.
+/// The local replicas and their leaders.
 type Tables = (Arc<Table>, Arc<BTreeMap<GroupId, Leadership>>);
 
-/// The node's end of the gossip.
+/// This node's gossip instance and the state that it last published.
 pub struct Hearsay {
     gossip: Gossip,
     max_groups: usize,
     started: Instant,
     profile: Profile,
     load_at: Instant,
-    /// The tables whose groups were told last.
+    /// The tables from which group descriptors were last published.
     told: Option<Tables>,
-    /// The last change of a descriptor that routes have taken in.
+    /// The last descriptor revision copied into the routing table.
     revision: u64,
-    /// What all nodes that are known understand, and since when that has not changed.
+    /// The highest feature level that all known nodes support, and the time of its last change.
     level: (FeatureLevel, Instant),
 }
 
-/// How long all nodes must be known to understand more before groups may use it: a node that has just started has heard of few.
+/// How long the common feature level must be stable before groups use it. A node that has just started knows only a few
+/// peers.
 const LEVEL_SETTLES: Duration = Duration::from_secs(30);
 
 impl Hearsay {
-    /// Begins to listen, as the node that says `identity` of itself.
+    /// Starts gossip for the node with `identity`.
     pub fn start(identity: &Identity, settings: Settings, seed: u64, now: Instant) -> Result<Self, StartError> {
         let profile = Profile {
             http_address: identity.http_address.clone(),
@@ -86,42 +88,42 @@ impl Hearsay {
         })
     }
 
-    /// Somebody has said hello.
+    /// Records a peer that has completed a handshake.
     pub fn met(&mut self, now: Instant, node: NodeId, address: &str) {
         self.gossip.meet(now, node, address);
     }
 
-    /// A datagram of a peer.
+    /// Handles a datagram from a peer.
     pub fn take(&mut self, now: Instant, from: NodeId, datagram: Bytes) {
         if let Err(error) = self.gossip.handle(now, from, datagram) {
             tracing::debug!(%from, %error, "gossip was not taken");
         }
     }
 
-    /// Does what is due.
+    /// Runs the gossip timers that are due.
     pub fn tick(&mut self, now: Instant) {
         self.gossip.tick(now);
         self.gossip.events().for_each(drop);
     }
 
-    /// When something is due.
+    /// Returns the time at which [`Self::tick`] must next be called.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         self.gossip.next_deadline()
     }
 
-    /// What is to be sent.
+    /// Takes the datagrams that are ready to send.
     pub fn outgoing(&mut self) -> Vec<Outgoing> {
         self.gossip.outgoing().collect()
     }
 
-    /// Says goodbye: the others need not find out.
+    /// Announces that this node is leaving, so that peers need not wait for failure detection.
     pub fn leave(&mut self, now: Instant) {
         self.gossip.leave(now);
     }
 
-    /// Tells others what is new about this node and its groups, and readers here what was heard of other groups. `round_trips`
-    /// says how far other nodes are.
+    /// Publishes changes to this node's status and groups, and copies newly received descriptors into the routing
+    /// table. `round_trips` holds the measured round-trip time to each peer.
     pub fn exchange(&mut self, now: Instant, serving: &Serving, own: Own, round_trips: &BTreeMap<NodeId, Duration>) {
         let mut flags = Flags::USAGE.with_level(own.level);
         for (flag, set) in [(Flags::DRAINING, own.draining), (Flags::FULL, own.full)] {
@@ -160,7 +162,7 @@ impl Hearsay {
         }
     }
 
-    /// How far the zones of these nodes are.
+    /// Returns the mean round-trip time to each zone.
     fn trips(&self, round_trips: &BTreeMap<NodeId, Duration>) -> Vec<ZoneTrip> {
         let mut zones: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
         for node in self.gossip.nodes() {
@@ -176,7 +178,7 @@ impl Hearsay {
         zones.into_iter().take(MAX_ZONES).map(trip).collect()
     }
 
-    /// What every node of the cluster understands, those included that have been down for a while.
+    /// Returns the highest feature level that all known nodes support, including nodes that are down.
     pub fn common_level(&mut self, now: Instant) -> FeatureLevel {
         let told = |node: &scatter_gossip::Node| node.profile().map_or(FeatureLevel::FIRST, |told| told.flags.level());
         let least = self.gossip.nodes().map(told).min().unwrap_or(FeatureLevel::FIRST);
@@ -186,31 +188,31 @@ impl Hearsay {
         if now.since(self.level.1) < LEVEL_SETTLES { FeatureLevel::FIRST } else { least }
     }
 
-    /// Whether the ring may soon be too large for gossip to tell of all its groups.
+    /// Returns true if the group table is half full, so that gossip may soon be unable to track all groups.
     #[must_use]
     pub fn is_half_full(&self) -> bool {
         self.gossip.group_count() >= self.max_groups.div_ceil(2)
     }
 
-    /// What gossip has counted.
+    /// Returns the gossip counters.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.gossip.counters()
     }
 
-    /// What is known of all nodes, for policies.
+    /// Returns the status of all known nodes in the form that the policies use.
     #[must_use]
     pub fn node_hints(&self, capacity: u64) -> Vec<NodeHint> {
         self.gossip.node_hints(capacity)
     }
 
-    /// The members of the groups that gossip knows.
+    /// Returns the members of each group known through gossip.
     #[must_use]
     pub fn member_sets(&self) -> Vec<Vec<NodeId>> {
         self.gossip.member_sets()
     }
 
-    /// Whether a node lives, as far as is heard, and is neither full nor about to be emptied.
+    /// Returns true if gossip reports `node` as alive, not full and not draining.
     #[must_use]
     pub fn is_usable(&self, node: NodeId) -> bool {
         self.gossip.node(node).is_some_and(|known| {
@@ -219,7 +221,7 @@ impl Hearsay {
         })
     }
 
-    /// The nodes that were draining when they stopped.
+    /// Returns the nodes that were draining when they stopped.
     #[must_use]
     pub fn departed(&self) -> Vec<NodeId> {
         let down = self.gossip.nodes().filter(|node| node.state() == State::Down);
@@ -227,14 +229,14 @@ impl Hearsay {
         drained.map(|node| node.identity().node).collect()
     }
 
-    /// What is known of all nodes, for people and clients.
+    /// Returns the status of all known nodes, for clients and status pages.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeInfo> {
         self.gossip.nodes().map(info).collect()
     }
 }
 
-/// Whether others should hear how far zones are now.
+/// Returns true if the zone round-trip times have changed enough to be republished.
 fn have_changed(told: &[ZoneTrip], now: &[ZoneTrip]) -> bool {
     let has_changed = |(told, now): (&ZoneTrip, &ZoneTrip)| {
         let much = TRIP_CHANGE_MICROS.max(told.micros / TRIP_CHANGE_PART);
@@ -275,7 +277,7 @@ fn load(serving: &Serving, own: Own, uptime: Duration) -> Load {
         leaders: own.leaders,
         bytes: sum(|figures| &figures.bytes),
         operations_per_second: sum(|figures| &figures.per_second),
-        // What the system does not say is not nothing: nobody gives replicas to such a node, but it may lead.
+        // Unknown free space is reported as 1 byte: the node gets no new replicas, but it may still lead.
         free_disk_bytes: serving.store.free_bytes().unwrap_or(1),
         uptime_seconds: uptime.as_secs(),
     }

@@ -1,12 +1,41 @@
-//! One Scatter node: the shell around `scatter-core`.
+//! The Scatter storage node: the I/O layer around `scatter-core`, which implements the protocol without any I/O.
 //!
-//! * [`driver`]: the loop that steps the core, [`pace`]: when it writes; [`transport`]: peers and clients on its thread.
-//! * [`storage`]: the consensus log and the data store; [`apply`]: the thread that applies what is decided.
-//! * [`hearsay`]: what nodes tell each other by gossip; [`organiser`]: what groups do by themselves.
-//! * [`serving`]: what other threads see; [`service`]: requests of clients; [`backend`]: requests over HTTP.
-//! * [`reach`]: where others reach the node; [`memory`]: how it shares out its memory; [`disk_reads`]: who waits for the disk.
-//! * [`metrics`]: counters for dashboards; [`resources`]: the measured load; [`priority`]: which threads let others go
-//!   first.
+//! # The path of a write
+//!
+//! 1. [`backend`] (HTTP) or [`transport`] (peer port) passes the request to [`service`], which queues it in the
+//!    [`events::Inbox`].
+//! 2. The [`driver`] proposes the command to the core, sends the core's messages and submits its log writes.
+//! 3. **The write becomes durable in [`storage::fsync`]**, where the log thread appends all queued batches and calls
+//!    fsync once. The driver then gives the core `Input::Synced`. Only then does the core acknowledge the entry.
+//! 4. Once a majority has acknowledged the entry, [`apply`] writes it to RocksDB and replies to the client.
+//!
+//! Reads do not use the log. They start in `service/reads.rs` and wait for ReadIndex confirmation in `driver/reads.rs`.
+//!
+//! # Threads
+//!
+//! | thread | job | module |
+//! | --- | --- | --- |
+//! | Tokio workers | HTTP requests, and reads of cached values | [`backend`], [`service`] |
+//! | `consensus` | The event loop, the core, gossip, policies and the peer port | [`driver`], [`transport`] |
+//! | `log` | Appends to the consensus log and fsyncs it | [`storage::fsync`] |
+//! | `log-prepare`, `log-remove` | Preallocate and delete log segments | [`storage::log`] |
+//! | `apply` | Applies decided entries, installs snapshots and wakes long polls | [`apply`] |
+//! | `flush` | Flushes RocksDB, so that the log can be truncated | [`apply`] |
+//! | `snapshot` | Reads outgoing snapshots | [`apply`] |
+//! | `compact` | Compacts deleted keys while disk space is low | [`apply`] |
+//! | `bulk` | Socket I/O for snapshot chunks | [`transport`] |
+//! | `load`, `drop` | Ingest SST files, and delete those of dropped ranges | [`storage::rocks`] |
+//! | `scan` | Reads scan pages | [`service`] |
+//! | Tokio blocking pool | Reads that miss the caches | [`disk_reads`] |
+//!
+//! Threads send [`events`] to the driver and share read-mostly state through [`serving`]. Background threads lower
+//! their [`priority`].
+//!
+//! # Other modules
+//!
+//! - Startup: [`settings`], [`memory`] (the memory budget), [`boot`] (recovery) and [`advertise`] (address detection).
+//! - Cluster management: [`peer_admission`], [`gossip`], [`policy_runner`] and [`admin_plans`] (checks and dry runs).
+//! - Observability: [`status`], [`metrics`], [`request_trace`] and [`resources`] (load measurement).
 
 mod absence_file;
 pub mod apply;

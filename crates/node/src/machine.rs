@@ -1,8 +1,8 @@
-//! The memory and CPU that this process may use: the limits of its cgroup, or else what the host has.
+//! Detects the memory and CPU available to this process: its cgroup limits, or else the host's totals.
 
 use std::path::{Path, PathBuf};
 
-/// Bytes of memory that this process may have. `None` where the system does not say.
+/// Returns the memory limit of this process in bytes, or `None` if it cannot be determined.
 pub(crate) fn memory_bytes() -> Option<u64> {
     memory_within(Path::new("/"))
 }
@@ -10,8 +10,8 @@ pub(crate) fn memory_bytes() -> Option<u64> {
 fn memory_within(root: &Path) -> Option<u64> {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let machine = read(&root.join("proc/meminfo")).as_deref().and_then(total);
-    // Without a limit there is a word, or a number that no machine has.
-    // Above `memory.high`, which systemd's `MemoryHigh=` sets, the kernel throttles the process.
+    // Without a limit, a file contains `max` or a huge number. Above `memory.high`, which systemd's `MemoryHigh=` sets,
+    // the kernel throttles the process.
     let files = |folder: PathBuf| ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|name| folder.join(name));
     let limits = cgroup_folders(root, "memory").into_iter().flat_map(files);
     limits.filter_map(|file| read(&file)?.trim().parse().ok()).chain(machine).min()
@@ -22,12 +22,12 @@ fn total(meminfo: &str) -> Option<u64> {
     line.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The CPU that this process may use, in thousandths of a core.
+/// Returns the CPU limit of this process in thousandths of a core.
 pub(crate) fn cpu_millicores() -> u32 {
     cpu_quota_within(Path::new("/")).unwrap_or(u32::MAX).min(allowed_cores().saturating_mul(1000))
 }
 
-/// The cores on which this thread may run. `available_parallelism` is no substitute: it rounds a quota down.
+/// Returns the number of cores in this thread's affinity mask. `available_parallelism` would round a quota down.
 fn allowed_cores() -> u32 {
     // SAFETY: an all-zero `cpu_set_t` is the empty set, and the call writes no more than the size that it is given.
     let count = unsafe {
@@ -37,7 +37,8 @@ fn allowed_cores() -> u32 {
     count.and_then(|count| u32::try_from(count).ok()).unwrap_or(1).max(1)
 }
 
-/// The lowest CPU quota of this process's cgroups in millicores. Without a quota a file holds `max` or `-1`.
+/// Returns the lowest CPU quota of this process's cgroups in millicores. Without a quota, a file contains `max` or
+/// `-1`.
 fn cpu_quota_within(root: &Path) -> Option<u32> {
     let quota = |folder: PathBuf| {
         let read = |name: &str| std::fs::read_to_string(folder.join(name)).ok();
@@ -50,8 +51,10 @@ fn cpu_quota_within(root: &Path) -> Option<u32> {
     cgroup_folders(root, "cpu").into_iter().filter_map(quota).min()
 }
 
-/// The folders of the cgroups whose `controller` may limit this process. These include all ancestors: their limits
-/// apply too, and a container may see its own cgroup at the top of the mount, whatever its path is.
+/// Returns the directories of the cgroups whose `controller` may limit this process.
+///
+/// All ancestors are included, because their limits apply too. A container may also see its own cgroup at the mount
+/// root, regardless of its path.
 fn cgroup_folders(root: &Path, controller: &str) -> Vec<PathBuf> {
     let mount = root.join("sys/fs/cgroup");
     let mut folders = Vec::new();

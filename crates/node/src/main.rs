@@ -1,4 +1,4 @@
-//! `scatter-node`: a storage node.
+//! The `scatter-node` binary: starts the node's threads and HTTP server, and coordinates shutdown.
 
 mod allocator;
 mod front;
@@ -136,11 +136,11 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     front.open(Api::new(backend, &settings.api(), &settings.http, api_metrics, site));
     scatter_service::notify::ready();
     let outcome = finish(async { drop(http.await) }, ended, &inbox, &process.shutdown).await;
-    // Beside the runtime, so that a disk that hangs does not hold up the end.
+    // Join on a blocking thread, so that a hung disk cannot prevent process exit.
     let is_well = outcome.is_ok();
     let joined = tokio::task::spawn_blocking(move || {
         let joined = consensus.join();
-        // Nobody waits for a disk that has failed.
+        // After a fatal error the disk may have failed, so do not wait for it.
         if is_well {
             store.stop_background_work();
         }
@@ -152,7 +152,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     outcome
 }
 
-/// Finds out where to listen to peers and where others reach the node.
+/// Resolves the peer listen addresses and determines the advertised addresses.
 async fn place(
     settings: &mut NodeSettings,
     http_port: u16,
@@ -169,8 +169,8 @@ async fn place(
     Ok(sockets)
 }
 
-/// Waits for the end: others lead at once what this node leads, while HTTP drains and requests under way are passed on to them;
-/// then the node ends.
+/// Waits for shutdown or a fatal error. On shutdown, leadership transfers start immediately while the HTTP server
+/// drains. In-flight requests are forwarded to the new leaders.
 async fn finish(
     http: impl Future<Output = ()>,
     mut ended: oneshot::Receiver<Ended>,
@@ -219,7 +219,7 @@ fn readiness(serving: Arc<Serving>, apply: apply::ApplyHandle) -> Readiness {
 
 type Started = (oneshot::Receiver<Ended>, std::thread::JoinHandle<()>, Arc<TransportMetrics>, apply::ApplyHandle);
 
-/// Starts the threads behind the node: log, apply, drop, flush, and the one that runs driver and transport.
+/// Starts the log, apply, drop, flush and consensus threads.
 fn start_consensus(
     settings: &NodeSettings,
     config: TransportConfig,
@@ -263,7 +263,7 @@ fn start_consensus(
             Ok(runtime) => runtime,
             Err(error) => return drop(tell_ready.send(Err(error))),
         };
-        // A task of its own: what is waited for right here is woken by a system call each time.
+        // Run in a spawned task, because every wake-up of the `block_on` future costs a system call.
         let running = runtime.spawn_local(async move {
             let driver = Driver::new(parts);
             let gate = Rc::new(Gate(driver.clone()));
@@ -273,7 +273,7 @@ fn start_consensus(
                     driver.borrow_mut().attach_transport(transport);
                     drop(tell_ready.send(Ok(metrics)));
                     let ended = scatter_node::driver::run(driver.clone()).await;
-                    // Each holds the other: the log's thread would never hear that it may end.
+                    // Break the reference cycle between driver and transport, or the log thread would never stop.
                     drop(driver.borrow_mut().detach_transport());
                     drop(driver);
                     drop(tell_ended.send(ended));
@@ -282,7 +282,7 @@ fn start_consensus(
             }
         });
         let ended = runtime.block_on(running);
-        // The system may still be looking up a name, which takes as long as it likes.
+        // Do not wait for blocking tasks: a DNS lookup can take arbitrarily long.
         runtime.shutdown_background();
         if let Err(error) = ended
             && error.is_panic()

@@ -1,4 +1,4 @@
-//! How a node shares out its memory. Each setting that is 0 stands for a part of the whole.
+//! Divides the node's memory budget among caches and queues. A size setting of 0 means a fixed fraction of the budget.
 
 use crate::machine;
 use crate::settings::NodeSettings;
@@ -7,40 +7,41 @@ use scatter_core::entry::MAX_ENTRY_BYTES;
 
 const MIB: usize = 1 << 20;
 
-/// The least that `node.memory_bytes` may be.
+/// The minimum value of `node.memory_bytes`.
 pub(crate) const LEAST_BYTES: u64 = 256 << 20;
 
-/// What is taken for the whole where the system does not say.
+/// The budget to assume if the memory limit cannot be determined.
 const ASSUMED_BYTES: u64 = 1 << 30;
 
-/// The most bytes of each of the larger things in memory. None is taken before it is used.
+/// The limit of each large memory consumer in bytes. Memory is allocated only on use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shares {
-    /// The whole.
+    /// The total budget.
     pub memory: usize,
-    /// `storage.cache_bytes`.
+    /// The effective `storage.cache_bytes`.
     pub cache: usize,
-    /// `storage.index_bytes`.
+    /// The effective `storage.index_bytes`.
     pub index: usize,
-    /// `storage.memtable_bytes`.
+    /// The effective `storage.memtable_bytes`.
     pub memtables: Memtables,
-    /// `consensus.queue_bytes`.
+    /// The effective `consensus.queue_bytes`.
     pub commands: usize,
-    /// `api.maximum_buffered_bytes`.
+    /// The effective `api.maximum_buffered_bytes`.
     pub bodies: usize,
-    /// Each of the two queues of entries before the log, and the requests of one gateway. The queue before the store takes twice as much.
+    /// The limit of the driver's log backlog, of the log thread's queue, and of one connection's in-flight requests.
+    /// The apply queue may be twice as large.
     pub entries: usize,
 }
 
 impl Shares {
-    /// The shares that follow from these settings on this machine.
+    /// Computes the limits from `settings` and the available memory.
     #[must_use]
     pub fn of(settings: &NodeSettings) -> Self {
         let memory = Some(settings.node.memory_bytes).filter(|set| *set > 0).or_else(machine::memory_bytes);
         let memory = usize::try_from(memory.unwrap_or(ASSUMED_BYTES)).unwrap_or(usize::MAX);
         let or = |set: usize, share: usize| if set > 0 { set } else { share };
-        // Their bytes are copied several times on their way, and longer queues would only make requests wait longer.
-        // The largest value has room in each, and at a leader the largest command of any client.
+        // Queues stay small: their contents are copied several times, and longer queues only add latency. Each queue
+        // fits the largest value, and a leader's queue fits the largest possible command.
         let queue = (memory / 32).clamp(settings.api.maximum_value_bytes.min(32 * MIB) + MIB, 64 * MIB);
         Self {
             memory,
@@ -56,13 +57,15 @@ impl Shares {
         }
     }
 
-    /// How long freed memory may be kept for the next use. At a GiB a second, that is a sixteenth of the whole.
+    /// Returns how long the allocator may retain freed memory. At 1 GiB freed per second, it retains 1/16 of the
+    /// budget.
     #[must_use]
     pub fn freed_kept_ms(&self) -> usize {
         (self.memory / (16 * MIB)).min(1000)
     }
 
-    /// Logs them, and warns if they do not fit in. Commands wait at each leader; those of one are counted.
+    /// Logs the limits, and warns if their sum exceeds the available memory. The sum includes only one leader's command
+    /// queue.
     pub fn tell(&self, settings: &NodeSettings) {
         let (Memtables::Fixed(memtable_bytes) | Memtables::UpTo(memtable_bytes)) = self.memtables;
         tracing::info!(

@@ -1,5 +1,6 @@
-//! What an operator's order to reshape the ring would do here, checked against what this node serves. The core checks it
-//! again when it is carried out; here an order that makes no sense hears why at once, and a dry run hears what would happen.
+//! Validates admin operations against the local replica and computes their dry-run plans.
+//!
+//! The core validates each operation again when it executes it. These checks reject invalid requests early.
 
 use crate::serving::{Served, Serving};
 use scatter_core::group::Link;
@@ -13,16 +14,17 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The most keys that are looked at to find the middle of a group.
+/// The maximum number of keys examined to find a group's midpoint.
 const MOST_KEYS: u64 = 200_000;
 
-/// About how many bytes of keys and values are read for that.
+/// The approximate limit on the bytes read to find a group's midpoint.
 const MOST_BYTES: u64 = 256 << 20;
 
-/// The fewest keys that are looked at however large they are.
+/// The lower bound of the key limit, regardless of value size.
 const FEWEST_KEYS: u64 = 1000;
 
-/// The group, if this node leads it and nothing stands in an order's way; else what the operator hears.
+/// Returns the replica if this node leads the group, the range version matches and no operation is pending. Otherwise
+/// returns the rejection.
 pub fn ready(
     serving: &Serving,
     node: NodeId,
@@ -39,7 +41,7 @@ pub fn ready(
     Ok(served)
 }
 
-/// The group, if this node leads it; else who may.
+/// Returns the replica if this node leads the group. Otherwise returns a rejection with routing hints.
 pub fn led(serving: &Serving, node: NodeId, group: GroupId) -> Result<Arc<Served>, ReplyBody> {
     let refused = |refusal, descriptors| {
         Err(ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors, stamp: Default::default() })
@@ -53,7 +55,7 @@ pub fn led(serving: &Serving, node: NodeId, group: GroupId) -> Result<Arc<Served
     }
 }
 
-/// The group, if this node leads it, with members of that version, and nothing holds it.
+/// Returns the replica if this node leads the group, the configuration version matches and no operation is pending.
 pub fn with_members(
     serving: &Serving,
     node: NodeId,
@@ -68,8 +70,8 @@ pub fn with_members(
     }
 }
 
-/// What who orders something of another version hears. Others may know of a change that is decided before it is applied here:
-/// whoever has heard of it from them is to wait for that.
+/// Returns a rejection if the versions differ. A newer `wanted` version gets a retryable rejection, because the client
+/// may have seen a decided change that this node has not applied yet.
 fn refused_version<V: Ord + Display>(what: &str, own: V, wanted: V) -> Option<ReplyBody> {
     if wanted > own {
         return Some(ReplyBody::refused(Refusal::Sealed));
@@ -78,13 +80,13 @@ fn refused_version<V: Ord + Display>(what: &str, own: V, wanted: V) -> Option<Re
     (wanted < own).then(|| conflict(text()))
 }
 
-/// A refusal because of how the group is.
+/// Returns a rejection for a request that conflicts with the group's state.
 #[must_use]
 pub fn conflict(text: impl Into<String>) -> ReplyBody {
     ReplyBody::refused(Refusal::Conflict { text: text.into() })
 }
 
-/// What a split at `at` would lead to.
+/// Validates a split at `at` and returns its plan.
 pub fn plan_split(served: &Served, at: &Position) -> Result<Value, ReplyBody> {
     if *at == served.range.start || !served.range.contains(at) {
         return Err(conflict("the boundary lies outside the group's range or on its end"));
@@ -97,7 +99,7 @@ pub fn plan_split(served: &Served, at: &Position) -> Result<Value, ReplyBody> {
     }))
 }
 
-/// What a takeover from a neighbour would lead to.
+/// Validates a range transfer from a neighbour and returns its plan. Without a `boundary`, the transfer is a merge.
 pub fn plan_takeover(served: &Served, from: Side, boundary: Option<&Position>) -> Result<Value, ReplyBody> {
     if served.range.is_whole() {
         return Err(conflict("the group has no neighbour: it owns the whole ring"));
@@ -139,14 +141,14 @@ fn neighbour(served: &Served, side: Side) -> &Link {
     }
 }
 
-/// An arc as every interface shows it.
+/// Returns the JSON representation of a key range.
 #[must_use]
 pub fn range(range: &KeyRange) -> Value {
     json!({ "start": range.start.to_string(), "end": range.end.to_string() })
 }
 
-/// The position that halves what a group holds; `None` if there are not two keys to part. Reads much: not for a thread that
-/// others wait for.
+/// Returns the position that halves a group's data, or `None` if the group has fewer than two keys. This reads a lot of
+/// data, so call it on a blocking thread.
 pub fn middle(serving: &Serving, served: &Served) -> Result<Option<Position>, StoreError> {
     let keys = served.figures.keys.load(Ordering::Relaxed).max(1);
     let average = served.figures.bytes.load(Ordering::Relaxed) / keys + 1;
@@ -170,7 +172,7 @@ mod tests {
         KeyRange { start: position(start), end: position(end) }
     }
 
-    /// Group 1 with its own range, its predecessor 8 before it and its successor 9 behind it.
+    /// Returns group 1 with the range `own`, predecessor 8 and successor 9.
     fn served(own: KeyRange, before: KeyRange, after: KeyRange) -> Served {
         let member =
             Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: "127.0.0.1:1".into() };

@@ -1,5 +1,5 @@
-//! Connects the core's policy [`Runner`] to the node: supplies its inputs, records its decisions, and carries them out
-//! like an operator's commands.
+//! Connects the core's policy [`Runner`] to the node: supplies its inputs, records its decisions, and executes them
+//! like admin operations.
 
 use crate::absence_file::AbsenceFile;
 use crate::events::{Event, Inbox, Waiter};
@@ -24,43 +24,43 @@ use std::time::{Duration, SystemTime};
 /// The longest mean interval between two decisions about a group.
 const GROUP_EVERY: Duration = Duration::from_secs(5);
 
-/// How many decisions are kept to be shown.
+/// The number of recent decisions kept for the status page.
 const MOST_RECORDS: usize = 256;
 
 /// The settings of the policies and of the load measurement.
 #[derive(Clone, Debug)]
 pub struct PolicySettings {
-    /// The core's part.
+    /// The settings of the core's policies.
     pub policy: Settings,
-    /// A node that answers so many operations per second counts as fully loaded.
+    /// The operations per second at which a node counts as fully loaded.
     pub capacity: u64,
-    /// The CPU that counts as the node's own, in thousandths of a core; 0 to detect it.
+    /// The node's CPU capacity in thousandths of a core, or 0 to detect it.
     pub cpu_millicores: u32,
     /// The directory in which the absences of members are persisted.
     pub data_dir: PathBuf,
 }
 
-/// A decision, to be shown.
+/// A policy decision, recorded for the status page.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// Of which group.
+    /// The affected group.
     pub group: GroupId,
-    /// By the wall clock.
+    /// The wall clock time of the decision.
     pub at: SystemTime,
-    /// What was decided.
+    /// The chosen action and its reason.
     pub proposal: Proposal,
-    /// How it ended; `None` while it is under way, or if it is only said.
+    /// The outcome, or `None` if the action is still running or the decision is only informational.
     pub outcome: Option<String>,
 }
 
-/// The last decisions on groups led here.
+/// The recent policy decisions for the groups that this node leads.
 #[derive(Debug, Default)]
 pub struct Records {
     kept: VecDeque<Record>,
 }
 
 impl Records {
-    /// Returns whether it is news: what is only said is said again and again.
+    /// Adds a record and returns true if it is new. A repeated informational decision replaces its previous record.
     fn add(&mut self, record: Record) -> bool {
         let said_already = !record.proposal.action.is_order()
             && self
@@ -81,7 +81,7 @@ impl Records {
         true
     }
 
-    /// Returns what had been decided of the group.
+    /// Sets the outcome of the group's running action and returns that action.
     fn ended(&mut self, group: GroupId, outcome: String) -> Option<&Action> {
         let open = |record: &&mut Record| {
             record.group == group && record.outcome.is_none() && record.proposal.action.is_order()
@@ -91,13 +91,13 @@ impl Records {
         Some(&record.proposal.action)
     }
 
-    /// The last ones, the oldest first.
+    /// Iterates over the records, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &Record> {
         self.kept.iter()
     }
 }
 
-/// The node, as the runner sees it.
+/// The policy runner's view of this node.
 pub struct LocalHost<'a> {
     /// The current time.
     pub now: Instant,
@@ -105,7 +105,7 @@ pub struct LocalHost<'a> {
     pub node: &'a Node,
     /// The applied state.
     pub serving: &'a Serving,
-    /// The gossip.
+    /// The gossip state.
     pub hearsay: &'a Hearsay,
 }
 
@@ -157,7 +157,7 @@ pub struct Ordered {
     pub command: Command,
 }
 
-/// The runner, with the record of its decisions.
+/// The core's policy runner, with the file that persists member absences.
 pub struct Organiser {
     /// The policy state.
     pub runner: Runner,
@@ -166,7 +166,7 @@ pub struct Organiser {
 }
 
 impl Organiser {
-    /// Starts without any group.
+    /// Creates a runner and restores the persisted absences.
     #[must_use]
     pub fn new(settings: PolicySettings, seed: u64) -> Self {
         let interval = (settings.policy.replace_dead_after / 4).clamp(POLL_INTERVAL, GROUP_EVERY);
@@ -220,7 +220,7 @@ impl Organiser {
     }
 }
 
-/// Has an action carried out, as an operator would: how it ended.
+/// Executes a policy command like an admin operation. Returns the outcome and its description.
 pub async fn carry_out(serving: &Arc<Serving>, inbox: &Inbox, ordered: Ordered) -> (Outcome, String) {
     let is_change = matches!(ordered.command, Command::ChangeMembers { .. });
     let (reply, answer) = tokio::sync::oneshot::channel();
@@ -231,7 +231,7 @@ pub async fn carry_out(serving: &Arc<Serving>, inbox: &Inbox, ordered: Ordered) 
     }
     match answer.await {
         Ok(Ok(ReplyBody::Administered { .. })) => (Outcome::Done, "done".to_owned()),
-        // A change that is refused may do with another node; anything else meets the same obstacle again.
+        // A rejected membership change may succeed with another node. Other commands would just fail again.
         Ok(Ok(ReplyBody::Refused { refusal, .. })) if is_change => (Outcome::Refused, words(refusal)),
         Ok(Ok(ReplyBody::Refused { refusal, .. })) => (Outcome::Failed, words(refusal)),
         Ok(Ok(_)) | Ok(Err(_)) | Err(_) => (Outcome::Failed, "nobody answered".to_owned()),
@@ -245,7 +245,7 @@ fn words(refusal: Refusal) -> String {
     }
 }
 
-/// The driver's event for a command.
+/// Converts a policy command to a driver event.
 async fn event(serving: &Arc<Serving>, Ordered { group, command }: Ordered, waiter: Waiter) -> Result<Event, String> {
     let (order, range_version) = match command {
         Command::ChangeMembers { add, remove, version } => {
@@ -267,7 +267,7 @@ async fn event(serving: &Arc<Serving>, Ordered { group, command }: Ordered, wait
     Ok(Event::Reshape { group, order, range_version, loser: None, waiter })
 }
 
-/// The middle of what a group holds.
+/// Finds the midpoint of a group's data on a blocking thread.
 async fn middle(serving: &Arc<Serving>, served: Arc<Served>) -> Result<Position, String> {
     let serving = serving.clone();
     let look = tokio::task::spawn_blocking(move || crate::orders::middle(&serving, &served));
@@ -275,7 +275,7 @@ async fn middle(serving: &Arc<Serving>, served: Arc<Served>) -> Result<Position,
     found.ok_or_else(|| "there are not two keys to part".to_owned())
 }
 
-/// What an action is called.
+/// Returns the name of an action, as used in metrics and the status page.
 #[must_use]
 pub fn action_name(action: &Action) -> &'static str {
     match action {

@@ -1,21 +1,20 @@
-//! How fast writes follow each other to the log when they are of many groups.
+//! Spaces out log writes while many groups are active, so that their entries share one fsync.
 //!
-//! A leader lets the commands of its own group gather into few large entries. With many groups each has only a few commands,
-//! and what makes a write cheap is that those of other groups share its sync, the frames' way to a peer and the hand-over to
-//! the apply thread. So after a write that carried entries of several groups the node lets what comes next gather: clients'
-//! commands before the core sees them, and what the core wants written. The more the last write carried, the longer, and
-//! never longer than the linger. After entries of few groups nothing waits.
+//! A leader batches its own group's commands into a few large entries. With many groups, each group has few commands,
+//! so the savings must come from sharing the fsync, the socket write and the apply job across groups. After a log write
+//! with several entries, the node therefore holds back new commands and log writes. The delay grows with the number of
+//! entries, up to the configured linger.
 
 use scatter_core::time::Instant;
 use std::time::Duration;
 
-/// From how many entries in the last write on the next one waits: below it, waiting costs more than it saves.
+/// The minimum number of entries in a write that delays the next write. Below it, waiting costs more than it saves.
 const FROM: usize = 4;
 
-/// With so many entries in the last write the next one waits for the whole linger.
+/// The number of entries at which the next write waits for the full linger.
 const WHOLE: usize = 8;
 
-/// When the next write is due.
+/// Computes when the next log write is due.
 #[derive(Debug)]
 pub struct Pace {
     linger: Duration,
@@ -23,19 +22,19 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// Nothing waits yet. With a `linger` of zero nothing ever will.
+    /// Creates a pacer. A `linger` of zero disables all delays.
     #[must_use]
     pub fn new(linger: Duration) -> Self {
         Self { linger, due: Instant(0) }
     }
 
-    /// When the next write is due; in the past if nothing keeps it.
+    /// Returns the time at which the next write is due, which may be in the past.
     #[must_use]
     pub fn due(&self) -> Instant {
         self.due
     }
 
-    /// A write with so many entries is on its way.
+    /// Records that a write with `entries` entries was submitted.
     pub fn wrote(&mut self, now: Instant, entries: usize) {
         let share = if entries < FROM { 0 } else { entries.min(WHOLE) };
         self.due = now.after(self.linger * u32::try_from(share).unwrap_or(0) / u32::try_from(WHOLE).unwrap_or(1));

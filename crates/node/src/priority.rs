@@ -1,10 +1,10 @@
-//! Who goes first when processors are scarce.
+//! The scheduling priority of background threads.
 
-/// How much less the priority of threads is that no single request waits for: they copy, scan or compact.
+/// The nice value of threads that copy, scan or compact.
 const NICE: libc::c_int = 10;
 
-/// Lets other threads go first.
+/// Lowers the scheduling priority of the calling thread.
 pub fn give_way() {
-    // SAFETY: no memory is passed. For the system this is about the calling thread alone. That it may fail does not matter.
+    // SAFETY: no pointers are passed. On Linux the call affects only this thread, and a failure is harmless.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
 }

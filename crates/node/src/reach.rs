@@ -1,7 +1,7 @@
-//! Where others reach this node.
+//! Determines the addresses that this node advertises.
 //!
-//! A node tells others one address. Who listens on all that the machine has (`0.0.0.0`, `[::]`), as people do in containers, has
-//! none to tell by that: `peer.advertise` says it, or it is found out from the founders and seeds.
+//! A wildcard listen address (`0.0.0.0` or `[::]`), which is common in containers, cannot be advertised. The node then
+//! uses `peer.advertise`, or derives its address from the initial members (`cluster.founders`) and the seeds.
 
 use crate::settings::NodeSettings;
 use scatter_service::Address;
@@ -13,95 +13,93 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// How long seeds, or the founders of a cluster that is there, may take to tell where this node is: a container's name may come a
-/// little later than the container.
+/// How long a node that is not bootstrapping tries to detect its address. A container's DNS name may appear shortly
+/// after the container starts.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long a node of a cluster waits for founders that are not found, if it has something to tell without them: they may be gone
-/// for good.
+/// How long a cluster member that already has a usable address waits for unresolvable initial members. They may have
+/// been removed permanently.
 const LATER_PATIENCE: Duration = Duration::from_secs(6);
 
-/// The pause before they are looked up again.
+/// The delay between lookup rounds.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
-/// How long founders and seeds may take to say whether there is a cluster.
+/// The timeout for asking the initial members and seeds whether a cluster exists.
 const ASK_FOR: Duration = Duration::from_secs(2);
 
-/// Others cannot be told where this node is.
+/// The node cannot determine which address to advertise.
 #[derive(Debug, thiserror::Error)]
 pub enum Misplaced {
-    /// Nothing tells where others reach it.
+    /// No usable address was found.
     #[error(
         "others cannot be told where this node is: it listens on all addresses ({listen}), no founder in `cluster.founders` is \
          this machine, and there is no way to a seed ({why}); set `peer.advertise`"
     )]
     Nowhere {
-        /// Where it listens.
+        /// The listen address.
         listen: Address,
-        /// What founders and seeds tell.
+        /// The lookup errors of the initial members and seeds.
         why: String,
     },
-    /// One name for several founders.
+    /// An initial member's name resolves both to this host and to another host.
     #[error(
         "`cluster.founders` has {founder}, which is this machine and also {other}: each would found a cluster of its own; give \
          every founder a name or address that no other node has"
     )]
     Shared {
-        /// The founder.
+        /// The entry in `cluster.founders`.
         founder: Address,
-        /// An address that it has elsewhere.
+        /// The other host's address.
         other: IpAddr,
     },
-    /// Several founders are this node.
+    /// Two entries in `cluster.founders` resolve to this node.
     #[error(
         "`cluster.founders` has both {first} and {second}, and both are this node: give every founder a name of its own, and see \
          whether this machine's hosts file gives it the name of another"
     )]
     Twice {
-        /// One of them.
+        /// The first entry.
         first: Address,
-        /// Another.
+        /// The second entry.
         second: Address,
     },
 }
 
-/// What one founder or seed tells of this machine.
+/// The result of resolving one initial member or seed.
 enum Tells {
-    /// It is this very node.
+    /// The name resolves to this node.
     Own(Address),
-    /// It is this node, and others too.
+    /// The name resolves to this node and also to another host.
     Shared(Address, IpAddr),
-    /// It is reached from this address.
+    /// The target is reachable from this local address.
     From(IpAddr),
-    /// It is reached from none on which this node listens.
+    /// The target is not reachable from any listen address.
     Nothing(String),
-    /// It cannot be found, or not be reached, yet.
+    /// The name does not resolve yet, or there is no route to it yet.
     NotYet(String),
 }
 
-/// Whose an address is.
+/// The host to which an IP address belongs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Whose {
-    /// This machine's.
     Ours,
-    /// Another machine's.
     Others,
-    /// This machine has no way to it.
+    /// This host has no route to the address.
     Unknown,
 }
 
-/// What is known of this node when it looks for its place.
+/// The facts about this node that address detection needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Known<'a> {
-    /// The addresses that it listens on.
+    /// The resolved peer listen addresses.
     pub sockets: &'a [SocketAddr],
-    /// The port of its REST interface.
+    /// The bound HTTP port.
     pub http_port: u16,
-    /// It belongs to a cluster, so it founds none.
+    /// True if the node already belongs to a cluster and so will not bootstrap one.
     pub has_cluster: bool,
 }
 
-/// Sees to it that the settings say where others reach this node. While that takes time, `waits` is told for what.
+/// Fills in `peer.advertise` and `http.advertise` where needed. Passes a description of each slow step to `progress`.
 pub async fn settle(
     settings: &mut NodeSettings,
     known: Known<'_>,
@@ -123,16 +121,18 @@ pub async fn settle(
         let (listen, peer) = (&settings.http.listen, told(settings));
         settings.http.advertise = Some(if listen.is_everywhere() { peer } else { listen }.with_port(known.http_port));
     }
-    // Beside the start, as names may take long.
+    // Run in the background, so that slow DNS lookups do not delay startup.
     tokio::spawn(warn_if_hidden(settings.clone(), known.sockets.to_vec(), dialler.clone(), is_told));
     Ok(())
 }
 
-/// The address to tell: the founder that is this node, as the others know it by that name; else the one it listens on, or from
-/// which it reaches others.
+/// Returns the peer address to advertise.
 ///
-/// A node that may be a founder goes on looking for itself until it is found, or there is a cluster to join: without it none would
-/// ever be born.
+/// The first choice is this node's entry in `cluster.founders`, because peers know it by that name. The fallbacks are a
+/// specific listen address, and then the local address that routes to the peers.
+///
+/// A possible initial member retries until it finds its own entry or an existing cluster, because the cluster cannot
+/// bootstrap without it.
 async fn find(
     settings: &NodeSettings,
     known: Known<'_>,
@@ -142,7 +142,7 @@ async fn find(
     let (listen, founders) = (&settings.peer.listen, &settings.cluster.founders);
     let is_everywhere = known.sockets.iter().any(|socket| socket.ip().is_unspecified());
     if !is_everywhere && founders.contains(listen) {
-        // Whether this machine has the only address of a name is seen when it listens there.
+        // If the name has only one address, binding to it later verifies that the address is local.
         let is_plain = known.has_cluster || known.sockets.len() == 1;
         return match elsewhere(known.sockets).filter(|_| !is_plain) {
             Some(other) => Err(Misplaced::Shared { founder: listen.clone(), other }),
@@ -164,7 +164,7 @@ async fn find(
         let limit = loop {
             let has_something = !is_everywhere || way.is_some() || !own.is_empty();
             let limit = match may_found {
-                // Each look ends by itself.
+                // Each lookup has its own timeout.
                 true => Instant::now() + 2 * LOOK_UP_LIMIT,
                 false if known.has_cluster && has_something => begun + LATER_PATIENCE,
                 false => begun + PATIENCE,
@@ -172,7 +172,7 @@ async fn find(
             match timeout_at(limit, looks.join_next()).await {
                 Ok(Some(Ok(Tells::Own(address)))) => drop(own.insert(address)),
                 Ok(Some(Ok(Tells::Shared(founder, other)))) => return Err(Misplaced::Shared { founder, other }),
-                // Others may be told of the loopback only if they are all there.
+                // Advertise a loopback address only if all peers are on loopback.
                 Ok(Some(Ok(Tells::From(ip)))) => way = way.filter(|way| !way.is_loopback()).or(Some(ip)),
                 Ok(Some(Ok(Tells::Nothing(why)))) => unfit.push(why),
                 Ok(Some(Ok(Tells::NotYet(why)))) => missing.push(why),
@@ -194,7 +194,7 @@ async fn find(
             (Some(own), None) => return Ok(own),
             (None, _) => {}
         }
-        // Another round must have time for its answers.
+        // Start another round only if it has time to complete.
         let is_last = Instant::now() + LOOK_AGAIN * 2 > limit;
         let is_settled = missing.is_empty() || is_last || may_found && is_there_a_cluster(settings, dialler).await;
         match way {
@@ -215,12 +215,12 @@ async fn find(
     }
 }
 
-/// An address of these that is another machine's.
+/// Returns an address in `found` that belongs to another host, if any.
 fn elsewhere(found: &[SocketAddr]) -> Option<IpAddr> {
     found.iter().find(|socket| whose(**socket) == Whose::Others).map(SocketAddr::ip)
 }
 
-/// Whether a founder or seed says that it belongs to a cluster. Then nobody waits for this node to found one.
+/// Returns true if any initial member or seed already belongs to a cluster. Bootstrap then no longer needs this node.
 async fn is_there_a_cluster(settings: &NodeSettings, dialler: &Dialler) -> bool {
     let founders = settings.cluster.founders.iter().map(ToString::to_string);
     let mut asked = JoinSet::new();
@@ -244,7 +244,7 @@ async fn is_there_a_cluster(settings: &NodeSettings, dialler: &Dialler) -> bool 
     false
 }
 
-/// Looks at all founders and seeds side by side.
+/// Resolves all initial members and seeds concurrently.
 fn look(settings: &NodeSettings, sockets: &[SocketAddr], dialler: &Dialler) -> JoinSet<Tells> {
     let founders = settings.cluster.founders.iter().map(|founder| (founder.to_string(), Some(founder.clone())));
     let seeds = settings.seeds().into_iter().map(|seed| (seed, None));
@@ -281,12 +281,12 @@ fn tell(address: &str, founder: Option<Address>, found: &[SocketAddr], sockets: 
     tells
 }
 
-/// Whether who connects to `address` from this machine meets the one who listens on `socket`.
+/// Returns true if a connection from this host to `address` would reach the listener on `socket`.
 fn is_answered_by(address: SocketAddr, socket: SocketAddr) -> bool {
     address.port() == socket.port() && hears(socket, address.ip()) && is_here(address)
 }
 
-/// Whether what is sent to `ip` on this machine comes to `socket`.
+/// Returns true if a listener on `socket` accepts connections to the local address `ip`.
 fn hears(socket: SocketAddr, ip: IpAddr) -> bool {
     match socket.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => ip.is_ipv4(),
@@ -295,8 +295,8 @@ fn hears(socket: SocketAddr, ip: IpAddr) -> bool {
     }
 }
 
-/// Whose an address is: the way to one of this machine begins where it ends. By the one that means all addresses each machine
-/// reaches itself.
+/// Determines whether `address` belongs to this host. The route to a local address has that same address as its source.
+/// Loopback and wildcard addresses are always local.
 fn whose(address: SocketAddr) -> Whose {
     let ip = address.ip();
     match way_to(address) {
@@ -311,7 +311,7 @@ fn is_here(address: SocketAddr) -> bool {
     whose(address) == Whose::Ours
 }
 
-/// The address of this machine from which another is reached. A connected datagram socket sends nothing.
+/// Returns the local source address of the route to `address`. Connecting a UDP socket sends no packets.
 fn way_to(address: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
@@ -319,25 +319,27 @@ fn way_to(address: SocketAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-/// What others are told.
+/// Returns the advertised peer address.
 fn told(settings: &NodeSettings) -> &Address {
     settings.peer.advertise.as_ref().unwrap_or(&settings.peer.listen)
 }
 
-/// Whether each machine means itself by an address.
+/// Returns true if `address` refers to whichever host uses it: localhost, a loopback address or a wildcard.
 fn is_of_everybody(address: &Address) -> bool {
     let is_own = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
     address.host() == "localhost" || address.host().parse().is_ok_and(is_own)
 }
 
-/// Warns if others are told an address that means each machine itself, or cannot connect to where this node listens, though some
-/// of them are elsewhere. On Debian the machine's own name is such an address. Who says what to tell (`is_told`) may have a way in.
+/// Warns if the node has remote peers but listens on or advertises an address that they cannot use.
+///
+/// On Debian, the host's own name resolves to such an address. A loopback listener is accepted if `peer.advertise` is
+/// set (`is_configured`), because a proxy may forward to it.
 async fn warn_if_hidden(settings: NodeSettings, sockets: Vec<SocketAddr>, dialler: Dialler, is_told: bool) {
     let is_deaf = !is_told && sockets.iter().all(|socket| socket.ip().is_loopback());
     let (setting, address) = match &settings.http.advertise {
         _ if is_deaf => ("peer.listen", &settings.peer.listen),
         _ if is_of_everybody(told(&settings)) => ("peer.advertise", told(&settings)),
-        // Who has REST served on the loopback alone means that.
+        // A loopback HTTP listener is assumed to be intentional.
         Some(http) if is_of_everybody(http) && !is_of_everybody(&settings.http.listen) => ("http.advertise", http),
         Some(_) | None => return,
     };
@@ -369,10 +371,10 @@ mod tests {
         settings
     }
 
-    /// When the name `late` is found.
+    /// The time after which the name `late` resolves.
     const LATE: Duration = Duration::from_secs(100);
 
-    /// Knows `here` as this machine, and after a while `late`.
+    /// Resolves `here` to this host immediately, and `late` after [`LATE`].
     #[derive(Debug)]
     struct Names(Instant);
 
@@ -391,7 +393,7 @@ mod tests {
         }
     }
 
-    /// An address at which nobody listens, as long as the socket is kept.
+    /// Returns an address without a listener. The address stays reserved while the socket exists.
     fn nobody() -> (TcpSocket, String) {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("bound");
@@ -423,7 +425,7 @@ mod tests {
             ("[::]:7003", both("127.0.0.1:7003", "127.0.0.1:7100")),
             ("127.0.1.1:7002", both("here:7002", "here:7100")),
             ("127.0.0.1:7001", both("127.0.0.1:7001", "127.0.0.1:7100")),
-            // Not one of them: it is reached as it reaches them.
+            // A node that is not an initial member advertises the address that routes to them.
             ("0.0.0.0:7009", both("127.0.0.1:7009", "127.0.0.1:7100")),
             ("127.0.0.1:7009", both("127.0.0.1:7009", "127.0.0.1:7100")),
         ] {
@@ -490,7 +492,7 @@ mod tests {
     async fn a_newcomer_is_reached_as_it_reaches_a_seed() {
         let told = settled(settings("0.0.0.0:7009", &[], &["nobody:7001", "127.0.0.1:7001"])).await;
         assert_eq!(told.expect("found").0, "127.0.0.1:7009");
-        // Said is said.
+        // A configured address is used unchanged.
         let mut said = settings("0.0.0.0:7009", &[], &["nobody:7001"]);
         said.peer.advertise = Some("node-9:17009".parse().expect("an address"));
         assert_eq!(settled(said).await.expect("said"), both("node-9:17009", "node-9:7100"));

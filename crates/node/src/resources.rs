@@ -1,4 +1,4 @@
-//! Measures how much of its CPU, its disk's time and its disk's space the node uses.
+//! Measures the node's utilisation of CPU, disk time and disk space.
 
 use scatter_core::policy::Usage;
 use scatter_core::time::Instant;
@@ -21,28 +21,28 @@ const LATENCY_BYTES: f64 = (128 << 10) as f64;
 
 /// Accumulates the time for which log writes occupy the disk.
 ///
-/// With group commit the log thread is nearly always in an fsync, even under light load, and more writes would share
-/// those fsyncs at no cost. So a write counts only with the part of its time that its size accounts for.
+/// With group commit, the log thread is nearly always in an fsync even under light load. More writes could share those
+/// fsyncs at no cost. So only the estimated transfer time of a write is counted, not the fixed fsync latency.
 #[derive(Debug, Default)]
 pub struct LogTime {
     micros: AtomicU64,
 }
 
 impl LogTime {
-    /// Records that appending and syncing `bytes` took `elapsed`.
+    /// Records that appending and fsyncing `bytes` took `elapsed`.
     pub fn add(&self, bytes: usize, elapsed: Duration) {
         let transfer = elapsed.mul_f64(bytes as f64 / (bytes as f64 + LATENCY_BYTES));
         self.micros.fetch_add(u64::try_from(transfer.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// The sum since the process started.
+    /// Returns the total since the process started.
     #[must_use]
     pub fn total(&self) -> Duration {
         Duration::from_micros(self.micros.load(Ordering::Relaxed))
     }
 }
 
-/// The disk's counters, as the caller reads them.
+/// The disk counters for one measurement.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct DiskCounters {
     /// See [`LogTime`].
@@ -56,22 +56,22 @@ pub struct DiskCounters {
 /// The node's use of its resources in thousandths, smoothed over a few seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Utilisation {
-    /// Of the CPU limit, or of one core by a serial thread, whichever is higher.
+    /// The process's use of its CPU limit, or a serial thread's use of one core, whichever is higher.
     pub cpu_permille: u32,
-    /// Of the time, for which the consensus thread waited for a core.
+    /// The share of time in which the consensus thread waited for a core.
     pub cpu_wait_permille: u32,
-    /// Of the disk's time.
+    /// The share of time in which the disk was busy.
     pub disk_time_permille: u32,
-    /// Of the disk's space.
+    /// The share of disk space in use.
     pub disk_space_permille: u32,
     /// The CPU limit in thousandths of a core.
     pub cpu_millicores: u32,
-    /// CPU or disk time has been nearly used up for some seconds.
+    /// True if CPU or disk time has been nearly exhausted for several seconds.
     pub saturated: bool,
 }
 
 impl Utilisation {
-    /// The measured part of the node's gossiped usage.
+    /// Returns the measured fields of the node's gossiped usage.
     #[must_use]
     pub fn usage(&self) -> Usage {
         let Self { disk_space_permille, cpu_millicores, .. } = *self;
@@ -110,19 +110,19 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Starts without a reading. A `configured_millicores` of 0 stands for the cgroup's quota or the host's cores.
+    /// Creates a meter. If `configured_millicores` is 0, the CPU limit is the cgroup quota or the host's core count.
     #[must_use]
     pub fn new(configured_millicores: u32) -> Self {
         Self { configured_millicores, ..Self::default() }
     }
 
-    /// The result of the last measurement.
+    /// Returns the result of the last measurement.
     #[must_use]
     pub const fn utilisation(&self) -> Utilisation {
         self.utilisation
     }
 
-    /// Takes a reading. To be called about once a second.
+    /// Takes a reading. Call this about once per second.
     pub fn measure(&mut self, now: Instant, disk: DiskCounters) {
         if self.last.is_none() {
             self.thread_files = SERIAL_THREADS.map(schedstat_file);
@@ -160,12 +160,12 @@ impl Resources {
     }
 }
 
-/// The scheduler's statistics file of this process's thread called `name`.
+/// Returns the path of the `schedstat` file of this process's thread called `name`.
 fn schedstat_file(name: &str) -> Option<PathBuf> {
     let tasks = std::fs::read_dir("/proc/self/task").ok()?.filter_map(|task| Some(task.ok()?.path()));
     let is_named =
         |task: &PathBuf| std::fs::read_to_string(task.join("comm")).is_ok_and(|comm| comm.trim_end() == name);
-    // A thread passes its name on to those that it starts without one, and they have higher ids.
+    // Unnamed child threads inherit their parent's name but have higher IDs, so take the lowest ID.
     let id = |task: &PathBuf| task.file_name()?.to_str()?.parse::<u64>().ok();
     Some(tasks.filter(is_named).min_by_key(id)?.join("schedstat"))
 }
@@ -180,7 +180,8 @@ fn thread_time(schedstat: &PathBuf) -> Option<ThreadTimes> {
 mod tests {
     use super::*;
 
-    /// The utilisation after each second in which the process, the apply thread and the log use so many milliseconds.
+    /// Returns the utilisation after each of 20 seconds, given the milliseconds per second used by the process, the
+    /// apply thread and the log.
     fn seconds(cpu_millicores: u32, [process, apply, log]: [u64; 3]) -> Vec<Utilisation> {
         let mut resources = Resources::new(0);
         resources.utilisation.cpu_millicores = cpu_millicores;

@@ -1,7 +1,7 @@
-//! What clients ask of this node, over a connection or from the same process.
+//! Dispatches client requests that arrive on the peer port or from tasks in this process.
 //!
-//! A read that the read word allows is answered where it arrives, one that a majority has to allow first is too, unless it came over the
-//! network; everything else goes to the driver. Nothing is forwarded: whoever asks is told where to go.
+//! Reads that the read gate permits are served on the calling thread. Writes, admin operations and ReadIndex
+//! confirmations go to the driver. Requests are never forwarded to other nodes: the client gets routing hints instead.
 
 mod drain_mark;
 mod pages;
@@ -38,27 +38,27 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
-/// In how many groups at once the middle may be looked for.
+/// The maximum number of concurrent searches for a split point.
 const MOST_LOOKS: usize = 2;
 
-/// The node as clients see it. Usable on any thread.
+/// The node's request handler. It can be used from any thread.
 #[derive(Clone)]
 pub struct NodeService {
     serving: Arc<Serving>,
     inbox: Arc<Inbox>,
-    /// Takes the reads and writes of this process's tasks to the inbox.
+    /// Batches the reads and writes of local tasks into the inbox.
     courier: Arc<Courier<Event>>,
     identity: Arc<Identity>,
-    /// Is there while the node is to be emptied, so that it still is after a restart.
+    /// Persists the draining state across restarts.
     drain_mark: Arc<DrainMark>,
-    /// Taken while the middle of a group is looked for, which reads much.
+    /// Limits concurrent searches for a split point, which read a lot of data.
     looks: Arc<Semaphore>,
     page_readers: Arc<PageReaders>,
-    /// Taken by each request that waits for a key.
+    /// Limits concurrent long polls.
     waiters: Arc<Semaphore>,
 }
 
-/// [`AdminRequest::Split`].
+/// The parameters of [`AdminRequest::Split`].
 struct SplitOrder {
     group: GroupId,
     at: Option<Boundary>,
@@ -66,7 +66,7 @@ struct SplitOrder {
     dry_run: bool,
 }
 
-/// [`AdminRequest::TakeOver`].
+/// The parameters of [`AdminRequest::TakeOver`].
 struct TakeOverOrder {
     group: GroupId,
     from: Side,
@@ -83,7 +83,7 @@ impl std::fmt::Debug for NodeService {
 }
 
 impl NodeService {
-    /// The service of the node that says `identity` of itself.
+    /// Creates the service and starts its scan threads.
     pub fn new(
         serving: Arc<Serving>,
         inbox: Arc<Inbox>,
@@ -108,19 +108,19 @@ impl NodeService {
         })
     }
 
-    /// The node's id.
+    /// Returns the node's ID.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.identity.node
     }
 
-    /// What other threads see of the node.
+    /// Returns the state shared between the node's threads.
     #[must_use]
     pub fn serving(&self) -> &Arc<Serving> {
         &self.serving
     }
 
-    /// Answers, now or later.
+    /// Handles a request. `waiter` may receive the reply after this call returns.
     pub fn take(&self, body: ClientBody, waiter: Waiter) {
         match body {
             ClientBody::Read { key, consistency } => self.read(key, consistency, ReadAt::Leader, Depth::Memory, waiter),
@@ -171,7 +171,7 @@ impl NodeService {
             return waiter.answer(self.not_owner(keys.first().copied()));
         };
         let leader = self.serving.leadership.load().get(&served.group).and_then(|leadership| leadership.leader);
-        // Only who leads and has applied everything can tell: another may have yet to apply that two groups became one.
+        // Only an up-to-date leader can tell that a batch spans groups. Another replica may have an unapplied merge.
         let knows = leader == Some(self.identity.node) && served.word.settled();
         if knows && spans_groups(&served, &keys) {
             let service = self.clone();
@@ -186,7 +186,8 @@ impl NodeService {
         if is_local { self.courier.send(event) } else { self.inbox.push(event) }
     }
 
-    /// A batch with keys that the group does not own, as far as its leader knows. That is final once a majority has confirmed that it still leads.
+    /// Handles a batch whose keys appear to span several groups. The batch is rejected as malformed only after a
+    /// majority has confirmed the leader.
     async fn write_spanning(&self, group: GroupId, bytes: Bytes, waiter: Waiter) {
         let (reader, leave) = oneshot::channel();
         self.inbox.push(Event::Read { group, at: ReadAt::Leader, reader: Reader::Beside(reader) });
@@ -195,7 +196,7 @@ impl NodeService {
         let keys = command.operation.keys();
         let served = keys.first().and_then(|key| self.serving.find(key));
         match served.filter(|served| confirmed && served.group == group) {
-            // The neighbour may own what is sealed already, and the other keys with it.
+            // The neighbour may already own the sealed range, and with it all keys of the batch.
             Some(served) if keys.first().is_some_and(|key| is_sealed(&served, key)) => {
                 waiter.answer(ReplyBody::refused(Refusal::Sealed));
             }
@@ -255,7 +256,7 @@ impl NodeService {
         }
     }
 
-    /// Has the node emptied, or not. On disk it is marked whether that is so after a restart too.
+    /// Starts or cancels draining. `persist` sets whether the node is draining after its next restart.
     fn drain(&self, on: bool, for_good: bool, waiter: Waiter) {
         let (mark, inbox) = (self.drain_mark.clone(), self.inbox.clone());
         tokio::task::spawn_blocking(move || {
@@ -266,7 +267,7 @@ impl NodeService {
         });
     }
 
-    /// An order to split a group. Without a position its middle is looked for first, beside the loop.
+    /// Handles a split request. Without a boundary, the group's midpoint is first found on a blocking thread.
     fn split(&self, order: SplitOrder, waiter: Waiter) {
         let group = order.group;
         let served = match orders::ready(&self.serving, self.identity.node, group, order.range_version) {
@@ -308,7 +309,7 @@ impl NodeService {
         }
     }
 
-    /// An order to take over positions of a neighbour.
+    /// Handles a merge or repartition request.
     fn take_over(&self, order: TakeOverOrder, waiter: Waiter) {
         let TakeOverOrder { group, from, boundary, range_version, loser, dry_run } = order;
         let ready = orders::ready(&self.serving, self.identity.node, group, range_version);
@@ -389,17 +390,17 @@ impl NodeService {
     }
 }
 
-/// Whether the group is giving the key to a neighbour.
+/// Returns true if the group is transferring `key` to a neighbour.
 fn is_sealed(served: &Served, key: &Key) -> bool {
     served.held.as_ref().is_some_and(|held| !held.gains && held.moving.contains(&key.position()))
 }
 
-/// Whether some of the keys lie outside the group's range.
+/// Returns true if any key is outside the group's range.
 fn spans_groups(served: &Served, keys: &[&Key]) -> bool {
     keys.iter().any(|key| !served.range.contains(&key.position()))
 }
 
-/// Rounded up: what is said to be so old may be younger, never older.
+/// Rounds up to milliseconds, so that staleness is never understated.
 fn whole_milliseconds(span: Duration) -> u64 {
     u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

@@ -1,7 +1,8 @@
-//! What threads beside the loop may know: which groups live here, how to read them, who leads.
+//! The state shared between the node's threads, and the store reads that use it without involving the driver.
 //!
-//! The apply thread publishes the table of groups whenever tablets, range or members change; the driver publishes who
-//! leads. Readers take whichever is current; the read word tells whether that was still true at the end of the read.
+//! The apply thread publishes the replica table whenever tablets, ranges or members change. The driver publishes the
+//! leaders. A reader loads the current table, and after the read checks the read gate to verify that the table was
+//! still valid.
 
 mod deferred;
 mod figures;
@@ -33,25 +34,26 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// What a replica holds of a key, and how old that may be, if it can tell.
+/// A key's entry, if it exists, and its maximum staleness, if known.
 pub type Aged = (Option<Found>, Option<Duration>);
 
-/// How far a reader may go for a value.
+/// Whether a read may block on disk I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Depth {
-    /// As far as memory: whoever reads has others to serve.
+    /// Read only from memory, because the calling thread must not block.
     Memory,
-    /// To the disk.
+    /// Read from disk if necessary.
     Disk,
 }
 
-/// Why a reader beside the loop has no answer.
+/// The reason why a direct read of the store has no result.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Unread {
-    /// The replica may not answer, its data moves, or the key is sealed or elsewhere: the long way tells.
+    /// The replica may not serve the read, its data is moving, or the key is sealed or out of range. The caller must
+    /// take the slow path.
     #[error("it may not be read here and now")]
     Barred,
-    /// It may be on the disk, which was not to be waited for.
+    /// The read needs disk I/O, which the caller did not allow.
     #[error("it is not in memory")]
     NotInMemory,
     /// The store failed.
@@ -59,52 +61,52 @@ pub enum Unread {
     Failed(#[from] StoreError),
 }
 
-/// One group with a replica here.
+/// The published state of one local replica.
 #[derive(Debug)]
 pub struct Served {
     /// The group.
     pub group: GroupId,
-    /// Its range.
+    /// The group's key range.
     pub range: KeyRange,
     /// The range's version.
     pub range_version: RangeVersion,
-    /// Its members.
+    /// The group's members.
     pub configuration: Configuration,
-    /// Its ring neighbours.
+    /// The group's neighbours on the ring.
     pub links: Links,
-    /// The group operation that holds it.
+    /// The group's pending operation, if any.
     pub held: Option<Held>,
-    /// The groups that were merged into it, the last ones.
+    /// The groups most recently merged into this group.
     pub absorbed: Vec<GroupId>,
-    /// The groups that it was recovered from, the last ones.
+    /// The most recent unsafe recoveries that led to this group.
     pub recovered: Vec<Recovered>,
-    /// Where its data lies, as far as it may be read.
+    /// The tablets that store the readable part of the range.
     pub tablets: TabletMap,
-    /// Whether it may be read.
+    /// The gate that decides whether the replica may serve a read.
     pub word: Arc<ReadGate>,
-    /// What moves with every batch.
+    /// The statistics that change with every applied batch.
     pub figures: Arc<Figures>,
 }
 
-/// The group operation that holds a group.
+/// A merge or repartition that is pending in a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Held {
-    /// Which operation.
+    /// The operation's ID.
     pub operation: OperationId,
-    /// Whether the group is the one that gains.
+    /// True if this group is the target of the range transfer.
     pub gains: bool,
-    /// The group on the other side.
+    /// The other group in the operation.
     pub other: GroupId,
-    /// Whether the loser ends.
+    /// True for a merge, false for a repartition.
     pub merge: bool,
-    /// What moves.
+    /// The key range being transferred.
     pub moving: KeyRange,
-    /// Since when this replica knows of it.
+    /// The time at which this replica first saw the operation.
     pub since: std::time::Instant,
 }
 
 impl Held {
-    /// What a replica that knows of it since then shows.
+    /// Describes `pending`, which this replica first saw at `since`.
     #[must_use]
     pub fn new(pending: &Pending, since: std::time::Instant) -> Self {
         let (takeover, operation) = (pending.takeover(), pending.operation());
@@ -115,7 +117,7 @@ impl Held {
         Self { operation, gains, other, merge: takeover.merge, moving: takeover.moving.clone(), since }
     }
 
-    /// What others are told.
+    /// Returns the wire representation.
     #[must_use]
     pub fn info(&self) -> PendingInfo {
         PendingInfo {
@@ -129,18 +131,18 @@ impl Held {
     }
 }
 
-/// All groups with a replica here, to be found by key and by id.
+/// All local replicas, indexed by key range and by group ID.
 #[derive(Debug, Default)]
 pub struct Table {
-    /// By the starts of their ranges, of one start the latest claim last.
+    /// The replicas sorted by range start, and then by range version.
     by_start: Vec<Arc<Served>>,
-    /// Two claims overlap: a replica here lags behind a change of ranges.
+    /// True if two ranges overlap, which happens while a local replica lags behind a range change.
     overlaps: bool,
     by_id: BTreeMap<GroupId, Arc<Served>>,
 }
 
 impl Table {
-    /// The table of these groups.
+    /// Builds a table from the given replicas.
     #[must_use]
     pub fn new(mut groups: Vec<Arc<Served>>) -> Self {
         groups.sort_by(|a, b| (&a.range.start, a.range_version).cmp(&(&b.range.start, b.range_version)));
@@ -153,7 +155,7 @@ impl Table {
         Self { by_start: groups, overlaps, by_id }
     }
 
-    /// The group that owns a key: of several that claim it the one with the latest claim.
+    /// Returns the replica that owns `key`. If ranges overlap, the highest range version wins.
     #[must_use]
     pub fn owner(&self, key: &Key) -> Option<&Arc<Served>> {
         if let [only] = &self.by_start[..]
@@ -164,7 +166,7 @@ impl Table {
         self.owner_at(&key.position())
     }
 
-    /// The same of a position.
+    /// Like [`Self::owner`], but for a ring position.
     #[must_use]
     pub fn owner_at(&self, position: &Position) -> Option<&Arc<Served>> {
         if self.overlaps {
@@ -176,146 +178,146 @@ impl Table {
         claim.filter(|served| served.range.contains(position))
     }
 
-    /// A group by its id.
+    /// Returns the local replica of `group`.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<&Arc<Served>> {
         self.by_id.get(&group)
     }
 
-    /// All groups, by the starts of their ranges.
+    /// Iterates over the replicas in order of range start.
     pub fn iter(&self) -> std::slice::Iter<'_, Arc<Served>> {
         self.by_start.iter()
     }
 }
 
 impl Served {
-    /// The versions that replies carry.
+    /// Returns the configuration and range versions that replies carry.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         Epoch { configuration: self.configuration.version, range: self.range_version }
     }
 
-    /// At how many of its two ends no neighbour is known to lie next to it.
+    /// Returns how many of the range's two ends do not adjoin the known neighbour's range.
     #[must_use]
     pub fn gaps(&self) -> usize {
         let Links { predecessor, successor, .. } = &self.links;
         usize::from(predecessor.range.end != self.range.start) + usize::from(successor.range.start != self.range.end)
     }
 
-    /// Whether a node is a voter of the group.
+    /// Returns true if `node` is a voter of the group.
     #[must_use]
     pub fn has_voter(&self, node: NodeId) -> bool {
         self.configuration.voters().any(|voter| voter.node == node)
     }
 
-    /// Adds the hot mark to the source of a leader's reply while the group is hot.
+    /// Marks a leader's reply as hot while clients should spread the group's reads over all voters.
     #[must_use]
     pub fn marked(&self, source: ReadSource) -> ReadSource {
         source.marked(self.figures.read_hot.load(Ordering::Relaxed))
     }
 
-    /// The group's last stamp.
+    /// Returns the group's revision: the version of its last applied operation.
     #[must_use]
     pub fn stamp(&self) -> Version {
         Version(self.figures.stamp.load(Ordering::Relaxed))
     }
 }
 
-/// What the driver knows of a group's leadership.
+/// A group's leadership, as known to the local replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leadership {
-    /// Who leads, as far as is known here.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// In which ballot, or the highest promised.
+    /// The leader's ballot, or else the highest promised ballot.
     pub ballot: Ballot,
 }
 
-/// What waits for the log and for peers.
+/// The sizes of the log queue and the peer send queues.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Queues {
-    /// Batches for the log.
+    /// The number of batches queued for the log.
     pub log_batches: usize,
-    /// Bytes of entries in them.
+    /// The size of the entries queued for the log, in bytes.
     pub log_bytes: usize,
-    /// Frames for peers.
+    /// The number of frames queued for peers.
     pub peer_frames: usize,
-    /// Bytes of them.
+    /// The size of the frames queued for peers, in bytes.
     pub peer_bytes: usize,
 }
 
-/// A view of the node for status pages, made anew now and then.
+/// A periodic snapshot of the driver's state, for status pages and metrics.
 #[derive(Clone, Debug, Default)]
 pub struct NodeView {
-    /// The cluster, once there is one.
+    /// The cluster ID, once the node belongs to a cluster.
     pub cluster: Option<ClusterId>,
     /// The reason why the node is not ready, once it belongs to a cluster.
     pub unready: Option<String>,
-    /// How the replicas stand.
+    /// The status of each local replica.
     pub replicas: Vec<ReplicaStatus>,
-    /// What is known of the nodes.
+    /// The nodes known through gossip.
     pub nodes: Vec<NodeInfo>,
-    /// The connected peers that advertise a host name, with their IP addresses instead.
+    /// The connected peers that advertise a host name, with the name replaced by their IP address.
     pub resolved: Vec<NodeInfo>,
     /// The nodes that were draining when they stopped.
     pub departed: Vec<NodeId>,
-    /// How many other nodes this one has spoken to.
+    /// The number of peers with which this node has completed a handshake.
     pub spoken_to: usize,
-    /// This node is being emptied.
+    /// True if the node is draining.
     pub draining: bool,
-    /// Why there is no cluster yet, nobody of it is found, or a group here is not served.
+    /// A description if the node has no cluster, cannot reach it, or has leaderless groups.
     pub problem: Option<String>,
-    /// Commands, reads and orders that wait for the protocol.
+    /// The number of commands, read batches and admin operations waiting for the core.
     pub waiting: usize,
-    /// Commands among them.
+    /// The number of commands waiting for the core.
     pub proposals: usize,
-    /// What else waits.
+    /// The sizes of the log and peer queues.
     pub queues: Queues,
-    /// Round trips to the peers that a connection to stands.
+    /// The round-trip time to each connected peer.
     pub round_trips: BTreeMap<NodeId, Duration>,
-    /// The log has no room.
+    /// True while client writes are rejected because disk space is low or the disk lags.
     pub disk_full: bool,
-    /// Leaders that changed, elections, since the process started.
+    /// The number of leader changes since the process started.
     pub leader_changes: u64,
-    /// Time for which the log has waited for the data store.
+    /// The total time for which backpressure has held log writes.
     pub log_held: Duration,
-    /// Links to groups ahead on the ring that leaders here hold.
+    /// The number of far links held by local leaders.
     pub far_links: usize,
-    /// How often they looked around.
+    /// The neighbour probe counters of local leaders.
     pub looked: Looked,
     /// The load of the node.
     pub load: crate::driver::NodeLoad,
-    /// What gossip has counted.
+    /// The gossip counters.
     pub gossiped: Counters,
 }
 
-/// Everything that is shared.
+/// The state shared by all threads of the node.
 pub struct Serving {
-    /// The store.
+    /// The data store.
     pub store: RocksStore,
-    /// Reads of it that memory does not answer.
+    /// The thread pool for reads that need disk I/O.
     pub disk_reads: DiskReads,
-    /// Groups with replicas here.
+    /// The local replicas.
     pub groups: ArcSwap<Table>,
-    /// Who leads them.
+    /// The leader of each group with a local replica.
     pub leadership: ArcSwap<BTreeMap<GroupId, Leadership>>,
-    /// The rest.
+    /// The latest snapshot of the driver's state.
     pub view: ArcSwap<NodeView>,
-    /// What was heard of groups elsewhere.
+    /// The routing table, filled from gossip and far links.
     routes: RwLock<RoutingTable>,
-    /// What the policies decided.
+    /// The recent policy decisions.
     pub policies: Mutex<Records>,
-    /// What all threads count.
+    /// The node's metric counters.
     pub counts: NodeCounts,
-    /// The fewest voters that an order leaves a group, as set here.
+    /// The setting `policy.min_size`: the minimum number of voters per group.
     pub min_size: usize,
-    /// The node's security.
+    /// The TLS and authentication state.
     pub guard: Guard,
     /// When the process began to serve.
     pub since: std::time::Instant,
 }
 
 impl Serving {
-    /// Nothing yet.
+    /// Creates the shared state with no replicas.
     #[must_use]
     pub fn new(store: RocksStore, counts: NodeCounts, min_size: usize, guard: Guard) -> Self {
         Self {
@@ -333,7 +335,7 @@ impl Serving {
         }
     }
 
-    /// Takes in what was heard of groups.
+    /// Adds group descriptors to the routing table.
     pub fn learn_routes<'a>(&self, heard: impl Iterator<Item = &'a Arc<Descriptor>>) {
         let mut routes = self.routes.write();
         for descriptor in heard {
@@ -341,7 +343,7 @@ impl Serving {
         }
     }
 
-    /// Takes in links that requests may have to go along whatever else is heard, and keeps them from being forgotten for it.
+    /// Adds far links to the routing table and marks them as recently used, which protects them from eviction.
     pub fn keep_routes<'a>(&self, links: impl Iterator<Item = &'a Arc<Descriptor>>) {
         let mut routes = self.routes.write();
         for link in links {
@@ -350,44 +352,46 @@ impl Serving {
         }
     }
 
-    /// Looks at what was heard of other groups.
+    /// Calls `read` with the routing table.
     pub fn with_routes<T>(&self, look: impl FnOnce(&RoutingTable) -> T) -> T {
         look(&self.routes.read())
     }
 
-    /// The group here that owns a key.
+    /// Returns the local replica that owns `key`.
     #[must_use]
     pub fn find(&self, key: &Key) -> Option<Arc<Served>> {
         self.groups.load().owner(key).cloned()
     }
 
-    /// A replica here, by group.
+    /// Returns the local replica of `group`.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<Arc<Served>> {
         self.groups.load().group(group).cloned()
     }
 
-    /// Whether what a reader found is still what is published. Asked after the word has let it through: it may have slept
-    /// since it found it, while the data moved.
+    /// Returns true if `served` is still the published view. Call this after passing the read gate, because the data
+    /// may have moved since the reader loaded the view.
     pub(crate) fn is_current(&self, served: &Served) -> bool {
         self.groups.load().group(served.group).is_some_and(|current| std::ptr::eq(&**current, served))
     }
 
-    /// A linearizable read beside the loop, as far as the read word allows it.
+    /// Performs a linearizable read under the leader's lease.
     pub fn read(&self, served: &Served, key: &Key, depth: Depth) -> Result<Option<Found>, Unread> {
         let glance = served.word.admit(crate::clock::instant).ok_or(Unread::Barred)?;
         self.look_up(served, key, depth, glance)
     }
 
-    /// A linearizable read that the core has let go: a majority has confirmed the leader after it came, and all that was
-    /// acknowledged by then is applied. Whoever was let go may sleep before it reads: what it finds is then younger.
+    /// Performs a linearizable read that the core has confirmed.
+    ///
+    /// A majority has confirmed the leader since the read arrived, and all writes acknowledged by then are applied. A
+    /// delay after the confirmation is safe, because the read then only sees newer data.
     pub fn read_confirmed(&self, served: &Served, key: &Key, depth: Depth) -> Result<Option<Found>, Unread> {
         let glance = served.word.glance_at_rest().ok_or(Unread::Barred)?;
         self.look_up(served, key, depth, glance)
     }
 
-    /// A read of what this replica has applied, with how old that may be; `None` as the age says that nobody knows. Barred if that is
-    /// more than `most`.
+    /// Reads the applied state and returns it with its maximum staleness. If `max_age` is set, fails when the staleness
+    /// is higher or unknown.
     pub fn read_aged(&self, served: &Served, key: &Key, most: Option<Duration>, depth: Depth) -> Result<Aged, Unread> {
         let glance = served.word.glance_at_rest().ok_or(Unread::Barred)?;
         let fresh = served.word.fresh();
@@ -399,7 +403,7 @@ impl Serving {
         Ok((found, age))
     }
 
-    /// Reads where the data lay when the glance was taken, and makes sure that it still does.
+    /// Reads `key`, and then verifies that the data has not moved since `permit` was issued.
     fn look_up(&self, served: &Served, key: &Key, depth: Depth, glance: Glance) -> Result<Option<Found>, Unread> {
         if !self.is_current(served) {
             return Err(Unread::Barred);
@@ -415,30 +419,30 @@ impl Serving {
                 found
             }
         };
-        // It moved meanwhile, or is sealed.
+        // Fail if the key is sealed or the data moved during the read.
         found.filter(|_| served.word.confirms(glance)).ok_or(Unread::Barred)
     }
 
-    /// Counts a read that is answered.
+    /// Counts a served read.
     pub(crate) fn on_read(&self, served: &Served, key: &Key, source: ReadSource) {
         served.figures.on_read(key);
         self.counts.on_read(source.into());
     }
 
-    /// Whether a node leads a group, as far as is known here.
+    /// Returns true if `node` is the last known leader of `group`.
     #[must_use]
     pub fn leads(&self, node: NodeId, group: GroupId) -> bool {
         self.leadership.load().get(&group).is_some_and(|leadership| leadership.leader == Some(node))
     }
 
-    /// What this node knows of the groups it has replicas of.
+    /// Returns the descriptors of all groups with a local replica.
     #[must_use]
     pub fn descriptors(&self) -> Vec<Descriptor> {
         let leadership = self.leadership.load();
         self.groups.load().iter().map(|served| descriptor(served, leadership.get(&served.group))).collect()
     }
 
-    /// What this node knows of one group.
+    /// Returns the descriptor of one local replica's group.
     #[must_use]
     pub fn descriptor(&self, served: &Served) -> Descriptor {
         descriptor(served, self.leadership.load().get(&served.group))

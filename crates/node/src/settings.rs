@@ -1,4 +1,4 @@
-//! The node's settings. The sample file says what each key means.
+//! The node's settings and their validation. `scatter-node.sample.toml` documents each key.
 
 use crate::memory::{self, Shares};
 use crate::organiser::PolicySettings;
@@ -98,13 +98,13 @@ pub struct GossipSection {
     pub suspect_for_ms: u64,
 }
 
-/// `consensus.read_mode`.
+/// The values of `consensus.read_mode`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReadModeSetting {
-    /// Reads under a lease.
+    /// The leader serves reads under its lease.
     Lease,
-    /// Reads after a heartbeat round.
+    /// The leader serves reads after a ReadIndex round.
     Quorum,
 }
 
@@ -160,11 +160,11 @@ pub struct PolicySection {
     pub budget_window_ms: u64,
 }
 
-/// Files of the log, of the process itself, and connections that the node opens to peers: two to each of those that it has groups in
-/// common with.
+/// The file descriptors budgeted for the log, the process itself and outgoing connections. The node opens two
+/// connections to each peer with which it shares a group.
 const FURTHER_FILES: u64 = 512;
 
-/// The seed in the sample.
+/// The default seed in the sample file.
 const UNSET_SEED: &str = "127.0.0.1:7001";
 
 impl Settings for NodeSettings {
@@ -215,7 +215,7 @@ impl Settings for NodeSettings {
         within("storage.flush_interval_ms", self.storage.flush_interval_ms, 100..=3_600_000)?;
         within("storage.drop_bytes_per_second", self.storage.drop_bytes_per_second, 1 << 20..=1 << 40)?;
         within("storage.snapshot_chunk_bytes", self.storage.snapshot_chunk_bytes as u64, 4096..=8 << 20)?;
-        // Of four who fetch at once none may wait so long for its turn that it counts as gone.
+        // With four concurrent snapshot receivers, none may wait long enough for a chunk to time out.
         let least = (16 * self.storage.snapshot_chunk_bytes as u64).max(16 << 20);
         within("storage.snapshot_bytes_per_second", self.storage.snapshot_bytes_per_second, least..=1 << 40)?;
         within("policy.node_operations_per_second", self.policy.node_operations_per_second, 1..=u64::MAX)?;
@@ -231,7 +231,7 @@ impl Settings for NodeSettings {
         within("policy.operations_per_node", policy.operations_per_node as u64, 1..=u64::MAX)?;
         within("policy.split_bytes", policy.split_bytes, 1..=u64::MAX)?;
         within("policy.split_operations_per_second", policy.split_operations_per_second, 1..=u64::MAX)?;
-        // What is merged must not be split again at once.
+        // A merged group must not qualify for an immediate split.
         within("policy.merge_bytes", policy.merge_bytes, 0..=policy.split_bytes / 2)?;
         let most = policy.split_operations_per_second / 2;
         within("policy.merge_operations_per_second", policy.merge_operations_per_second, 0..=most)?;
@@ -250,7 +250,7 @@ impl Settings for NodeSettings {
 }
 
 impl NodeSettings {
-    /// The settings of its guard.
+    /// Returns the TLS and authentication settings.
     #[must_use]
     pub fn guarded(&self) -> Guarded<'_> {
         Guarded {
@@ -262,39 +262,39 @@ impl NodeSettings {
         }
     }
 
-    /// The seeds to ask.
+    /// Returns the seeds to contact.
     #[must_use]
     pub fn seeds(&self) -> Vec<String> {
         seeds_of(&self.cluster)
     }
 
-    /// The peer address others are told.
+    /// Returns the advertised peer address.
     #[must_use]
     pub fn peer_address(&self) -> String {
         self.peer.advertise.as_ref().unwrap_or(&self.peer.listen).to_string()
     }
 
-    /// The HTTP address others are told.
+    /// Returns the advertised HTTP address.
     #[must_use]
     pub fn http_address(&self) -> String {
         self.http.advertise.as_ref().unwrap_or(&self.http.listen).to_string()
     }
 
-    /// The most files that the node opens beside its HTTP connections: tables of the data store, the log, and connections to and from
-    /// peers and clients on the peer port.
+    /// Returns the maximum number of file descriptors needed apart from HTTP connections: SST files, log segments and
+    /// peer port connections.
     #[must_use]
     pub fn other_files(&self) -> u64 {
         let tables = u64::try_from(self.storage.maximum_open_files).unwrap_or(0);
         tables + TransportConfig::default().max_connections as u64 + FURTHER_FILES
     }
 
-    /// The data API's settings, with its share of the memory.
+    /// Returns the data API's settings, with its memory limit filled in.
     #[must_use]
     pub fn api(&self) -> ApiSettings {
         ApiSettings { maximum_buffered_bytes: Shares::of(self).bodies, ..self.api.clone() }
     }
 
-    /// The policies' settings.
+    /// Returns the policy settings.
     #[must_use]
     pub fn policies(&self) -> PolicySettings {
         let policy = &self.policy;
@@ -338,21 +338,21 @@ impl NodeSettings {
         PolicySettings { policy: settings, capacity, cpu_millicores, data_dir: self.node.data_dir.clone() }
     }
 
-    /// The gossip's settings.
+    /// Returns the gossip settings.
     #[must_use]
     pub fn gossip(&self) -> scatter_gossip::Settings {
         let probe_period = Duration::from_millis(self.gossip.probe_period_ms);
         scatter_gossip::Settings {
             max_groups: self.gossip.max_groups,
             probe_period,
-            // Others are asked while there is time for their answer.
+            // Leave enough of the period for indirect probes.
             probe_timeout: probe_period * 3 / 10,
             suspect_for: Duration::from_millis(self.gossip.suspect_for_ms),
             ..scatter_gossip::Settings::default()
         }
     }
 
-    /// The core's settings.
+    /// Returns the core's configuration.
     #[must_use]
     pub fn core(&self) -> Config {
         let consensus = &self.consensus;
@@ -382,8 +382,8 @@ impl NodeSettings {
     }
 }
 
-/// A founder does not bind itself before every seed has answered, and the one that is set when nobody has set any may be no
-/// node at all: who has founders does without it.
+/// Returns the effective seeds. The default seed is ignored if `founders` is set, because bootstrap waits for every
+/// seed and the default one may not exist.
 fn seeds_of(cluster: &ClusterSection) -> Vec<String> {
     let seeds: Vec<String> = cluster.seeds.iter().map(ToString::to_string).collect();
     if !cluster.founders.is_empty() && seeds == [UNSET_SEED] { Vec::new() } else { seeds }

@@ -1,4 +1,4 @@
-//! What the node tells of itself over HTTP, and what an operator's order would do.
+//! The `/v1/status` endpoint and the readiness check.
 
 use crate::driver::NodeLoad;
 use crate::orders::range;
@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 /// Only replicas with at least this load are searched for a hot spot, which bounds the cost of a status request.
 const HOT_SPOT_FROM_PERMILLE: u64 = 100;
 
-/// Whether the node belongs to a cluster and is ready by the rule in [`scatter_core::readiness`].
+/// Checks that the node belongs to a cluster and is ready by the rule in [`scatter_core::readiness`].
 pub fn ready(serving: &Serving) -> Result<(), String> {
     let view = serving.view.load();
     if view.cluster.is_none() {
@@ -30,7 +30,7 @@ pub fn ready(serving: &Serving) -> Result<(), String> {
     view.unready.clone().map_or(Ok(()), Err)
 }
 
-/// The routes of [`routes`] in the OpenAPI document.
+/// Returns the OpenAPI paths for [`routes`].
 #[must_use]
 pub fn paths() -> Value {
     let schema = json!({
@@ -71,7 +71,7 @@ pub fn paths() -> Value {
     } } })
 }
 
-/// `/v1/status` as JSON.
+/// Returns the JSON body of `/v1/status`.
 #[must_use]
 pub fn status(serving: &Serving, identity: &Identity) -> Value {
     let view = serving.view.load();
@@ -177,7 +177,7 @@ fn names(nodes: &[NodeId]) -> Vec<String> {
     nodes.iter().map(ToString::to_string).collect()
 }
 
-/// Whom an action concerns, by its parts.
+/// Returns the parameters of a policy action as JSON.
 fn detail(action: &Action) -> Value {
     match action {
         Action::ChangeMembers { add, remove } => {
@@ -214,7 +214,7 @@ fn links(links: &Links) -> Value {
     json!({ "version": links.version.0, "predecessor": link(&links.predecessor), "successor": link(&links.successor) })
 }
 
-/// The record of an unsafe recovery.
+/// Returns the record of an unsafe recovery as JSON.
 fn recovered(recovered: &Recovered) -> Value {
     json!({
         "from": recovered.group.to_string(),
@@ -252,7 +252,7 @@ fn members(configuration: &Configuration) -> Value {
     json!({ "version": configuration.version.0, "members": members })
 }
 
-/// The node's own routes beside the data API.
+/// Returns the node's routes other than the data API.
 pub fn routes(serving: Arc<Serving>, identity: Identity) -> Routes {
     let state = (serving, Arc::new(identity));
     Routes::default().route("/v1/status", Need::Status, get(show)).with_state(state)
@@ -263,7 +263,7 @@ async fn show(State((serving, identity)): State<(Arc<Serving>, Arc<Identity>)>) 
     ([(axum::http::header::CONTENT_TYPE, "application/json")], body)
 }
 
-/// What a change of members would lead to, without doing it.
+/// Validates a membership change and returns its plan.
 pub fn plan_members(served: &Served, add: &[NewMember], remove: &[NodeId]) -> Result<Value, String> {
     let configuration = &served.configuration;
     for member in add {
@@ -288,7 +288,7 @@ pub fn plan_members(served: &Served, add: &[NewMember], remove: &[NodeId]) -> Re
     Ok(json!({ "dry_run": true, "group": served.group.to_string(), "voters": named, "majority": voters.len() / 2 + 1 }))
 }
 
-/// Whether leadership could go to a node, without doing it.
+/// Validates a leadership transfer and returns its plan.
 pub fn plan_transfer(serving: &Serving, group: GroupId, to: Option<NodeId>) -> Result<Value, String> {
     let served = serving.group(group).ok_or("no replica of the group is here")?;
     if let Some(node) = to

@@ -1,7 +1,8 @@
-//! Disks that fail to sync. Whenever the process ends after the data store could not sync its manifest, the store opens again, with
-//! all that was flushed. The log loses nothing that was synced to a start that cannot sync.
+//! Tests with failing fsyncs.
 //!
-//! The system's `fdatasync` is stood in for in this process, and refuses on demand. So is `write`.
+//! After a failed manifest fsync, the store must reopen with all flushed data, whenever the process exits. A log
+//! recovery that cannot fsync must not lose durable records. This binary overrides libc's `fdatasync` and `write` to
+//! inject the errors.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -18,18 +19,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-/// Syncs of manifests that go through before all others fail.
+/// The number of manifest fsyncs that succeed before all further ones fail.
 static SPARED: AtomicI64 = AtomicI64::new(i64::MAX);
-/// No sync of the log's segments goes through.
+/// True if all fsyncs of log segments fail.
 static SEGMENTS_FAIL: AtomicBool = AtomicBool::new(false);
 
-/// Stands in for the system's.
+/// Overrides libc's `fdatasync`.
 #[unsafe(no_mangle)]
 pub extern "C" fn fdatasync(file: c_int) -> c_int {
     let path = std::fs::read_link(format!("/proc/self/fd/{file}")).unwrap_or_default();
     let is_manifest = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("MANIFEST-"));
     let is_segment = path.extension().is_some_and(|extension| extension == "segment");
-    // SAFETY: the same call, and the place of the error that belongs to this thread.
+    // SAFETY: the system call gets the caller's argument unchanged, and `errno` is thread-local.
     unsafe {
         let fails = is_segment && SEGMENTS_FAIL.load(Ordering::SeqCst);
         if fails || is_manifest && SPARED.fetch_sub(1, Ordering::SeqCst) <= 0 {
@@ -45,7 +46,7 @@ static MANIFESTS: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 const LOADED_KEY: &[u8] = b"the key of a loaded table";
 
 thread_local! {
-    /// The disk fills up right after this thread has written a manifest record that contains [`LOADED_KEY`].
+    /// If set, this thread's write of a manifest record with [`LOADED_KEY`] takes effect but returns `ENOSPC`.
     static FILLS_UP: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -72,7 +73,7 @@ pub unsafe extern "C" fn write(file: c_int, bytes: *const c_void, length: usize)
     }
 }
 
-/// Opens a store with this many tables in the last level, and the key `a` in the first.
+/// Opens a store with `tables` tables in the last level and the key `a` in level 0.
 fn store_with(path: &Path, tables: u8) -> RocksStore {
     let store = RocksStore::open(path, &RocksSettings::default()).unwrap();
     (0..tables).for_each(|table| store.load(&[(vec![b'm', table], Bytes::new())]).unwrap());
@@ -87,7 +88,7 @@ fn put(store: &RocksStore, key: &str) {
     store.write(batch).unwrap();
 }
 
-/// Whether a process that begins after this one was killed at this moment finds what was flushed.
+/// Returns true if the flushed key would survive a kill of the process at this moment.
 fn survives_a_kill(path: &Path) -> bool {
     let copy = tempfile::tempdir().unwrap();
     let store = copy.path().join("store");
@@ -114,7 +115,7 @@ fn a_store_opens_after_its_manifest_could_not_be_synced() {
         };
         assert!(matches!(failed, Err(StoreError::Failed(_))), "{failed:?}");
         assert!(survives_a_kill(directory.path()));
-        // The disk works again, but what it has kept of the manifest nobody knows.
+        // The disk works again, but the manifest's durable contents are unknown.
         SPARED.store(i64::MAX, Ordering::SeqCst);
         assert!(store.final_error().is_some(), "the process is to end after {failed:?}");
         assert!(store.flush().is_err() && store.load(&pairs).is_err());
@@ -162,7 +163,7 @@ fn accept(slot: u64) -> Write {
     Write::Accept { group: GROUP, ballot: Ballot::ZERO, first: Slot(slot), entries }
 }
 
-/// The file with the newest segment, by its header: a mark of eight bytes first, the segment's number at 24.
+/// Returns the ID and path of the newest segment. A header starts with 8 magic bytes and has the ID at offset 24.
 fn newest_segment(log: &Path) -> (u32, PathBuf) {
     let segments = std::fs::read_dir(log).unwrap().map(|file| file.unwrap().path()).filter_map(|path| {
         let bytes = std::fs::read(&path).ok()?;
@@ -189,25 +190,25 @@ fn a_start_that_cannot_sync_removes_nothing_that_the_disk_needs() {
         accept_one(&mut log);
         log.sync().unwrap();
     }
-    // The segment in use needs all older ones, until the next has begun.
+    // The active segment's checkpoint still lists all older segments, until the next segment starts.
     let last = accept_one(&mut log);
     log.append(&[Write::Truncate { group: GROUP, through: last }]).unwrap();
     log.sync().unwrap();
     let (head, _) = newest_segment(&path);
     while newest_segment(&path).0 == head {
         accept_one(&mut log);
-        // Written, and not synced.
+        // Write the records without an fsync.
         log.tidy().unwrap();
     }
 
-    // The process ends there; the next one cannot sync what it finds.
+    // The process exits, and the next process cannot fsync the recovered log.
     drop(log);
     let left = directory.path().join("left");
     assert!(Command::new("cp").arg("-a").args([&path, &left]).status().unwrap().success());
     SEGMENTS_FAIL.store(true, Ordering::SeqCst);
     SegmentLog::recover(&left, small()).expect_err("it must not go on");
     SEGMENTS_FAIL.store(false, Ordering::SeqCst);
-    // And the power goes: the newest segment never was on the disk.
+    // Simulate a power failure: the newest segment never reached the disk.
     let (_, lost) = newest_segment(&left);
     let length = std::fs::metadata(&lost).unwrap().len();
     std::fs::write(&lost, vec![0; usize::try_from(length).unwrap()]).unwrap();

@@ -1,4 +1,4 @@
-//! Log and store while others hold every file descriptor of the process, and after that.
+//! Tests that the log and the store survive file descriptor exhaustion and recover afterwards.
 
 use bytes::Bytes;
 use rand::{RngCore, SeedableRng, rngs::SmallRng};
@@ -13,10 +13,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const INSIDE: &str = "SCATTER_TEST_FEW_FILES";
-/// How long either may take to notice that there are descriptors again.
+/// The time allowed for recovery once descriptors are available again.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Runs the named test of this file again, in a process that may open few files. Returns whether this is that run.
+/// Reruns `test` in a child process with a low file descriptor limit. Returns true inside that child.
 fn with_few_files(test: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
@@ -32,7 +32,7 @@ fn with_few_files(test: &str) -> bool {
     false
 }
 
-/// Takes every descriptor that is left.
+/// Opens files until no descriptor is left.
 fn take_all(held: &mut Vec<File>) {
     while let Ok(file) = File::open("/dev/null") {
         held.push(file);

@@ -1,7 +1,7 @@
-//! Log and store on a disk that really fills up: a tiny file system in a mount namespace of its own.
+//! Tests the log and the store on a really full disk: a tiny file system in a private mount namespace.
 //!
-//! Where the system does not let a test make one, the test says so and proves nothing; the log's own limit of bytes is
-//! tested everywhere.
+//! A test is skipped with a message if the host does not allow the mount. The log's unit tests simulate a full disk on
+//! every host.
 
 use bytes::Bytes;
 use rand::{RngCore, SeedableRng, rngs::SmallRng};
@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 
 const DISK: &str = "SCATTER_TEST_DISK";
 const CANNOT: i32 = 99;
-/// How long either may take to notice that there is space again.
+/// The time allowed for recovery once disk space is available again.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Runs the named test of this file again, on a disk of 24 MiB. Returns the disk inside of that run.
+/// Reruns `test` in a child process with a 24 MiB tmpfs. Returns the mount point inside that child.
 fn on_a_small_disk(test: &str) -> Option<PathBuf> {
     let mount = format!(r#"mount -t tmpfs -o size=24m tmpfs "${DISK}""#);
     let disk = on_a_disk(test, &["--user", "--map-root-user", "--mount"], &mount);
@@ -32,7 +32,7 @@ fn on_a_small_disk(test: &str) -> Option<PathBuf> {
     })
 }
 
-/// The same on btrfs, which takes root and its tools, so that few machines can.
+/// Like [`on_a_small_disk`], but with Btrfs. This needs root and `mkfs.btrfs`, so most hosts skip it.
 fn on_a_small_btrfs(test: &str) -> Option<PathBuf> {
     let image = format!(r#""${DISK}/image""#);
     let mount = format!(r#"truncate -s 128m {image} && mkfs.btrfs -q -M {image} && mount -o loop {image} "${DISK}""#);
@@ -42,7 +42,7 @@ fn on_a_small_btrfs(test: &str) -> Option<PathBuf> {
     })
 }
 
-/// Runs the named test again where `mount` has put a disk. Tells why if it cannot.
+/// Reruns `test` in new namespaces after the shell command `mount`. Returns an error if mounting is not possible.
 fn on_a_disk(test: &str, namespaces: &[&str], mount: &str) -> Result<Option<PathBuf>, String> {
     if let Some(disk) = std::env::var_os(DISK) {
         return Ok(Some(disk.into()));
@@ -69,13 +69,13 @@ fn ballast(disk: &Path) -> PathBuf {
     path
 }
 
-/// Leaves not a block of the disk.
+/// Creates a file that uses all remaining disk space.
 fn take_the_rest(disk: &Path) -> PathBuf {
     let path = disk.join("the-rest");
     let mut file = std::fs::File::create(&path).expect("a file");
     let mut bytes = 1 << 20;
     while bytes >= 4096 {
-        // Compressed away otherwise, should the file system do that.
+        // Write random data, in case the file system compresses.
         let is_taken = file.write_all(&noise(bytes as u64, bytes)).and_then(|()| file.sync_data()).is_ok();
         bytes /= if is_taken { 1 } else { 2 };
     }
@@ -114,12 +114,12 @@ fn the_store_refuses_reads_on_and_recovers() {
         let value = store.get(format!("key{number:08}").as_bytes()).unwrap();
         assert_eq!(value.as_deref(), Some(&noise(number, 4096)[..]), "key {number} of {written}");
     }
-    // Should the process end here, another finds a store that is whole.
+    // A crash at this point must leave a consistent store.
     let killed = tempfile::tempdir_in("/var/tmp").unwrap();
     let mut files: Vec<_> = std::fs::read_dir(disk.join("data")).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort_by_key(|file| file.extension().is_some_and(|extension| extension == "sst"));
     for file in files {
-        // RocksDB clears away what a failed flush has left meanwhile.
+        // RocksDB may delete the leftovers of a failed flush during the copy.
         if let Err(error) = std::fs::copy(&file, killed.path().join(file.file_name().unwrap())) {
             assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{}", file.display());
         }

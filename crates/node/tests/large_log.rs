@@ -1,6 +1,6 @@
-//! A node whose log holds a lot: how much of it a start takes into memory, and how much stays on disk.
+//! Tests how much of a large log is loaded into memory at startup, and how much is retained on disk.
 //!
-//! The core runs on the real log and store, without the threads between them: what it wants done is done at once.
+//! The core runs on the real log and store, but its effects are executed synchronously, without the node's threads.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -27,24 +27,24 @@ use std::time::Duration;
 
 const MEBIBYTE: usize = 1 << 20;
 
-/// Counts what this process has in memory, RocksDB aside.
+/// An allocator that tracks the Rust heap size. RocksDB's allocations are not counted.
 struct Counting;
 
 static TAKEN: AtomicUsize = AtomicUsize::new(0);
 static MOST_TAKEN: AtomicUsize = AtomicUsize::new(0);
 
-// SAFETY: the system's own allocator does all of the work.
+// SAFETY: all calls are forwarded to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let taken = TAKEN.fetch_add(layout.size(), Ordering::Relaxed) + layout.size();
         MOST_TAKEN.fetch_max(taken, Ordering::Relaxed);
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
         TAKEN.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         unsafe { System.dealloc(memory, layout) }
     }
 }
@@ -52,10 +52,10 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// One test at a time: they share the memory that is counted.
+/// Serialises the tests, because they share the allocation counters.
 static ALONE: Mutex<()> = Mutex::new(());
 
-/// A node that is a cluster by itself.
+/// A single-node cluster.
 struct Host {
     node: Node,
     effects: Effects,
@@ -104,7 +104,7 @@ impl Host {
         self.carry_out();
     }
 
-    /// Lets time pass until it leads its only group.
+    /// Advances time until the node leads its only group.
     fn lead(&mut self) -> GroupId {
         for _ in 0..1000 {
             let group = self.node.groups().next();
@@ -118,7 +118,7 @@ impl Host {
         panic!("it never leads");
     }
 
-    /// Has so many values of a mebibyte decided and applied.
+    /// Writes and applies `count` values of 1 MiB.
     fn write(&mut self, count: u64) {
         let group = self.lead();
         let value = Bytes::from(vec![7; MEBIBYTE]);
@@ -214,6 +214,6 @@ fn the_log_keeps_so_many_bytes_for_others_however_few_slots_they_are() {
     let held = |slot: u64| !host.log.reader().read(group, Slot(slot), 0).unwrap().is_empty();
     assert!(held(last - 7), "the newest are there for members that lag");
     assert!(!held(last - 16), "and no more of them than is set");
-    // What the segments need besides: one in use, two that are ready, and those not yet rewritten.
+    // The bound allows for the active segment, two spare files and segments not yet rewritten.
     assert!(host.log.disk_bytes() < 60 * MEBIBYTE as u64, "{} MiB", host.log.disk_bytes() >> 20);
 }

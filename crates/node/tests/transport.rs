@@ -1,4 +1,4 @@
-//! The transport over real sockets: what it carries, and what it refuses.
+//! Tests of the transport over real loopback sockets.
 
 #[path = "transport/nodes.rs"]
 mod nodes;
@@ -33,7 +33,7 @@ fn answered(text: impl Into<String>) -> Result<ReplyBody, CallError> {
     Ok(ReplyBody::Administered { json: text.into() })
 }
 
-/// Reads until the other side closes, whichever way it does.
+/// Reads until the other side closes or resets the connection.
 async fn closed(stream: &mut TcpStream) -> Vec<u8> {
     let mut read = Vec::new();
     drop(stream.read_to_end(&mut read).await);
@@ -91,7 +91,7 @@ fn garbage_is_hung_up_on() {
 fn a_hello_that_is_none_hears_so() {
     local(async {
         let node = Node::start(ALICE, config());
-        // A frame over what a hello may take, and one that is no hello.
+        // An oversized hello frame, and a frame that is not a hello.
         for first in [(1_u32 << 20).to_le_bytes().to_vec(), vec![3, 0, 0, 0, 99, 1, 2]] {
             let mut stream = TcpStream::connect(node.address()).await.expect("connected");
             stream.write_all(&Versions::OURS.preamble()).await.expect("written");
@@ -114,7 +114,7 @@ fn an_oversized_frame_ends_its_connection() {
         assert_eq!(closed(&mut peer).await, b"");
         node.sink.count(Channel::Control, 1).await;
         until(|| node.transport.metrics().protocol_errors.get() == 1).await;
-        // This node sends none either.
+        // The node does not send oversized frames either.
         node.transport.set_address(NodeId(0xc), "127.0.0.1:1");
         assert_eq!(node.transport.send(NodeId(0xc), Channel::Control, payload(1, 1001)), Sent::Dropped);
         assert_eq!(node.transport.metrics().dropped_oversized.get(), 1);
@@ -236,7 +236,7 @@ fn a_peer_that_does_not_answer_is_tried_again() {
         alice.transport.set_address(BOB, listener.local_addr().expect("bound").to_string());
         alice.transport.send(BOB, Channel::Control, payload(1, 1));
         let (_silent, _) = listener.accept().await.expect("a connection");
-        // However slow this machine is, one attempt ends well.
+        // Keep accepting, so that one attempt succeeds even on a slow host.
         let peer = async {
             let mut connections = Vec::new();
             loop {
@@ -255,7 +255,7 @@ fn a_peer_that_does_not_answer_is_tried_again() {
     });
 }
 
-/// Never finds a name; notes that it was asked for one.
+/// A resolver whose lookups never complete. It records that a lookup was started.
 #[derive(Default, Debug)]
 struct NoNames(AtomicBool);
 
@@ -282,7 +282,7 @@ fn a_peer_with_a_new_address_is_not_waited_for_at_the_old_one() {
     });
 }
 
-/// Introduces Bob to a node, under a name with the port of `listener`.
+/// Connects to `to` as Bob, advertising a host name with the port of `listener`. Returns the advertised address.
 async fn introduce_bob(to: &Node, listener: &Node) -> String {
     let name = format!("bob.example:{}", listener.transport.local_address().port());
     let from = scatter_wire::Identity { peer_address: name.clone(), ..identity(BOB) };
@@ -341,7 +341,7 @@ fn a_better_address_is_taken_for_bulk_while_control_stands() {
         alice.knows(&bob);
         alice.transport.send(BOB, Channel::Control, payload(1, 1));
         until(|| alice.transport.is_connected(BOB, Channel::Control)).await;
-        // The name that led there leads to somebody else now.
+        // Bob's known address now leads to a different node.
         let other = Node::start(NodeId(77), config());
         alice.transport.set_address(BOB, other.address());
         alice.transport.send(BOB, Channel::Bulk, payload(2, 1));
@@ -413,7 +413,7 @@ fn a_peer_that_comes_back_under_another_address_is_found() {
         alice.transport.set_address(BOB, "127.0.0.1:1");
         alice.transport.send(BOB, Channel::Control, payload(1, 10));
         until(|| alice.transport.metrics().connect_failures.get() == 1).await;
-        // Its own hello tells where it lives, and ends the pause.
+        // Bob's hello carries his new address and ends Alice's backoff.
         let bob = Node::start(BOB, config());
         bob.knows(&alice);
         alice.transport.send(BOB, Channel::Control, payload(2, 10));
@@ -424,7 +424,7 @@ fn a_peer_that_comes_back_under_another_address_is_found() {
     });
 }
 
-/// A peer in the hands of the test: the node's two channels to it, with a first frame of number 0 on each.
+/// Acts as the peer Bob and accepts the node's control and bulk connections. Each carries a first frame numbered 0.
 async fn two_channels(node: &Node) -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     node.transport.set_address(BOB, listener.local_addr().expect("bound").to_string());
@@ -444,8 +444,8 @@ async fn two_channels(node: &Node) -> (TcpStream, TcpStream) {
     (control.expect("connected"), bulk.expect("connected"))
 }
 
-/// Sends frames of a MiB on the bulk channel, which nobody reads: it fills up, until sending is refused. Returns how many frames were
-/// taken, the first one counted.
+/// Sends 1 MiB frames on the unread bulk channel until one is dropped. Returns the number of accepted frames, including
+/// frame 0.
 async fn fill_bulk(node: &Node) -> u32 {
     let mut taken = 1;
     while node.transport.send(BOB, Channel::Bulk, payload(taken, 1 << 20)) == Sent::Taken {
@@ -467,7 +467,7 @@ fn bulk_never_stands_in_front_of_control() {
             assert_eq!(alice.transport.send(BOB, Channel::Control, payload(number, 10)), Sent::Taken);
         }
         assert_eq!(read_frames(&mut control, 99).await, (1..100).collect::<Vec<_>>());
-        // Whatever was taken arrives whole and in order once it is read.
+        // Every accepted frame arrives intact and in order once the peer reads.
         assert_eq!(read_frames(&mut bulk, taken as usize).await, (0..taken).collect::<Vec<_>>());
         assert_eq!(alice.transport.metrics().dropped_overflow.get(), 1);
     });
@@ -489,7 +489,7 @@ fn a_full_control_queue_drops_the_oldest() {
         let dropped = metrics.dropped_overflow.get() as u32;
         let received = read_frames(&mut control, (sent - dropped) as usize).await;
         assert!(received.is_sorted());
-        // The last ones all waited in the queue and none of them was dropped.
+        // The newest frames were all kept in the queue.
         assert!(received.ends_with(&(sent - 7..sent).collect::<Vec<_>>()), "{received:?} of {sent}");
     });
 }
@@ -513,7 +513,7 @@ fn a_forgotten_peer_gets_nothing_of_what_waits() {
         let (_control, mut bulk) = two_channels(&alice).await;
         let taken = fill_bulk(&alice).await as usize;
         alice.transport.forget(BOB);
-        // What the system has taken still comes, and then the end: of a frame that was cut there is no rest.
+        // Only the bytes already in the kernel's buffers arrive. A partly written frame is not completed.
         let mut received = Vec::new();
         let _ = bulk.read_to_end(&mut received).await;
         assert!(received.len() < (taken - 1) << 20, "{} of {taken} MiB", received.len());
@@ -620,7 +620,7 @@ fn a_request_nobody_answers_is_unknown() {
         until(|| node.service.held() == 1).await;
         drop(node.service.release());
         assert_eq!(call.await, Ok(ReplyBody::refused(Refusal::Unknown)));
-        // And one whose client went away harms nobody.
+        // A reply to a disconnected client is harmless.
         let call = connection.call(write("gone"), 1000, 0).expect("sent");
         until(|| node.service.held() == 1).await;
         drop((call, connection));
@@ -639,7 +639,7 @@ fn a_client_has_only_so_many_requests_open() {
         let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
         let mut calls = Vec::new();
         for number in 0..50 {
-            // Each in a frame of its own, or batched with few.
+            // Yield after each request, so that each frame contains only a few requests.
             calls.push(connection.call(write(number.to_string()), 1000, 0).expect("sent"));
             tokio::task::yield_now().await;
         }

@@ -19,7 +19,7 @@ impl Progress {
         *self.0.lock() = None;
     }
 
-    /// The duration of the current step, if it has reached the limit.
+    /// Returns the duration of the current step if it has reached [`STALL_LIMIT`].
     pub(super) fn stalled_for(&self, now: Instant) -> Option<Duration> {
         self.0.lock().map(|since| now.duration_since(since)).filter(|time| *time >= STALL_LIMIT)
     }

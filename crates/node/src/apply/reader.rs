@@ -1,4 +1,4 @@
-//! The thread that reads snapshots for others, so that nobody's write waits for it.
+//! The snapshot reader thread. It reads outgoing snapshots, so that they do not delay the apply thread.
 
 use crate::events::{Event, Inbox};
 use crate::priority::give_way;
@@ -11,42 +11,42 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// Hands pieces to be read to the thread, which ends with the handle.
+/// A handle for submitting chunk reads. Dropping it stops the thread.
 pub(super) struct Reader {
     readings: Sender<Reading<RocksView>>,
 }
 
 impl Reader {
-    /// Reads at most so many bytes a second, for all who fetch together.
+    /// Starts the thread. All outgoing snapshots share the rate limit.
     pub(super) fn start(serving: &Arc<Serving>, inbox: Arc<Inbox>, bytes_per_second: u64) -> std::io::Result<Self> {
         let (readings, work) = channel();
         let limit = Limit { bytes_per_second, next_at: Instant::now() };
-        // The store must not be closed by this thread while the process ends.
+        // A weak reference, because this thread must not close the store during process exit.
         let serving = Arc::downgrade(serving);
         std::thread::Builder::new().name("snapshot".to_owned()).spawn(move || run(&work, &serving, &inbox, limit))?;
         Ok(Self { readings })
     }
 
-    /// Each fetcher has but one piece under way.
+    /// Queues a chunk read. The queue is bounded, because each receiver requests one chunk at a time.
     pub(super) fn read(&self, reading: Reading<RocksView>) {
-        // The thread ends only with this handle.
+        // The send cannot fail while this handle exists.
         let _ = self.readings.send(reading);
     }
 }
 
-/// Keeps what is read below a rate: each piece keeps the next one waiting.
+/// Limits the read rate: each chunk delays the next one in proportion to its size.
 struct Limit {
     bytes_per_second: u64,
     next_at: Instant,
 }
 
 impl Limit {
-    /// How long the next piece is to wait.
+    /// Returns the delay before the next chunk may be read.
     fn wait(&self, now: Instant) -> Duration {
         self.next_at.saturating_duration_since(now)
     }
 
-    /// So much was read. Time in which nothing was asked for is not made up for later.
+    /// Records that `bytes` were read. Idle time does not accumulate as credit.
     fn took(&mut self, now: Instant, bytes: usize) {
         let pause = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second.max(1) as f64);
         self.next_at = self.next_at.max(now) + pause;
@@ -73,7 +73,7 @@ fn run(work: &Receiver<Reading<RocksView>>, serving: &Weak<Serving>, inbox: &Inb
                 serving.store.note_damage(&what);
                 inbox.push(Event::Fatal(format!("the data store is damaged: {what}")));
             }
-            // Whoever fetches it asks again.
+            // The receiver will request the chunk again.
             Err(error) => tracing::error!(%error, "a piece of a snapshot could not be read"),
         }
     }

@@ -1,21 +1,22 @@
-//! Counts give way to clients.
+//! Throttles key counts so that they do not delay client writes.
 //!
-//! After a split a leader counts all that its group holds, slice after slice, on the thread that applies. Without pauses each entry would wait for a
-//! slice. Only orders that go on with a count are put off: they read a view that is pinned already, so no later entry changes what they find.
+//! After a split, the leader counts its group's keys and bytes in slices on the apply thread. Without pauses, every
+//! entry would wait for a slice. Only the later slices of a count are deferred. They read an already pinned view, so
+//! later entries cannot change their result.
 
 use scatter_core::effects::MachineOrder;
 use scatter_core::types::GroupId;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// How much longer than a slice the pause after it is.
+/// The pause after a slice, as a multiple of the slice's duration.
 const PAUSE_FACTOR: u32 = 3;
-/// The longest pause: a count that nobody goes on with is given up.
+/// The maximum pause. A count that makes no progress for too long is abandoned.
 const MOST_PAUSE: Duration = Duration::from_millis(50);
-/// For how long after an entry further ones are expected.
+/// How long the apply thread is considered busy after it applied an entry.
 const BUSY: Duration = Duration::from_millis(100);
 
-/// Orders to count a further slice that wait for their turn: at most one for each group.
+/// The queue of deferred count slices, with at most one slice per group.
 #[derive(Debug)]
 pub(super) struct Slices {
     waiting: VecDeque<MachineOrder>,
@@ -28,9 +29,10 @@ impl Slices {
         Self { waiting: VecDeque::new(), due: now, busy_until: now }
     }
 
-    /// Takes an order. Returns those that are to be carried out now: the orders of one group keep their sequence.
+    /// Accepts an instruction and returns the instructions to execute now. The order within each group is preserved.
     pub(super) fn pass(&mut self, order: MachineOrder) -> impl Iterator<Item = MachineOrder> + use<> {
-        // A count that begins replaces the one before. With two answers the leader would go on with both, and each end the other.
+        // A new count replaces the previous one. If both replied, the leader would continue both and they would keep
+        // cancelling each other.
         let earlier = self.take_of(order.group()).filter(|_| !matches!(order, MachineOrder::Count { count: 0, .. }));
         if matches!(order, MachineOrder::Count { count: 1.., .. }) {
             self.waiting.push_back(order);
@@ -43,22 +45,22 @@ impl Slices {
         self.waiting.remove(self.waiting.iter().position(|order| order.group() == group)?)
     }
 
-    /// How long it is until [`Self::take_due`] has something.
+    /// Returns the time until the next slice is due, or `None` if none is queued.
     pub(super) fn due_in(&self) -> Option<Duration> {
         (!self.waiting.is_empty()).then(|| self.due.saturating_duration_since(Instant::now()))
     }
 
-    /// The order whose turn it is.
+    /// Removes and returns the next slice if it is due.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<MachineOrder> {
         self.waiting.pop_front_if(|_| self.due <= now)
     }
 
-    /// Entries were applied.
+    /// Records that entries were applied.
     pub(super) fn on_applied(&mut self, now: Instant) {
         self.busy_until = now + BUSY;
     }
 
-    /// A slice was counted between these two moments.
+    /// Records that a slice ran from `begun` until `now`.
     pub(super) fn on_counted(&mut self, begun: Instant, now: Instant) {
         if begun < self.busy_until {
             self.due = now + ((now - begun) * PAUSE_FACTOR).min(MOST_PAUSE);

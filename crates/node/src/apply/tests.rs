@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 const GAINER: GroupId = GroupId(1);
 const LOSER: GroupId = GroupId(2);
 
-/// A node with two groups side by side, the first of which is to take over the second.
+/// A node with two neighbouring groups. The target group has begun to merge the source group into itself.
 struct Scene {
     worker: Worker,
     _directory: tempfile::TempDir,
@@ -33,7 +33,7 @@ fn entry(kind: EntryKind, body: Bytes) -> Entry {
     Entry { kind, clock: EntryClock { stamp: Version(0), advance_micros: 0 }, body }
 }
 
-/// An entry with one write, by a key that lies in the first or second group.
+/// Returns an entry with one write to a key in the range of `group`.
 fn write(group: GroupId) -> Entry {
     let lies = |key: &Key| (key.position().0[0] < 0x80) == (group == GAINER);
     let key = (0..).map(|number| Key::new(format!("k{number}").into_bytes()).unwrap()).find(lies).unwrap();
@@ -47,7 +47,7 @@ impl Scene {
         Self::failing(&(0..0))
     }
 
-    /// One whose store fails at these calls.
+    /// Creates a fixture whose store fails the calls with the given numbers.
     fn failing(calls: &std::ops::Range<u64>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = RocksStore::open(directory.path(), &RocksSettings::default()).unwrap();
@@ -91,13 +91,13 @@ impl Scene {
         self.apply(GAINER, entry(EntryKind::Begin, begin.to_bytes()));
     }
 
-    /// The merger that the first group has begun.
+    /// Returns the merge that the target group has begun.
     fn pending(&self) -> (OperationId, Takeover) {
         let Some(Pending::Gains { operation, takeover, .. }) = &self.state(GAINER).pending else { panic!("none") };
         (*operation, takeover.clone())
     }
 
-    /// What the second group decides to be taken over.
+    /// Returns the entry that seals the source group.
     fn seal(&self) -> Entry {
         let gainer = self.state(GAINER).link();
         let (operation, takeover) = self.pending();
@@ -105,7 +105,7 @@ impl Scene {
         entry(EntryKind::Prepare, prepare.to_bytes())
     }
 
-    /// What the first group decides when the second has sealed.
+    /// Returns the target group's entry that commits the merge. The source group must be sealed.
     fn commit(&self) -> Entry {
         let Some(Pending::Loses { surrender, .. }) = self.state(LOSER).pending.clone() else { panic!("no seal") };
         entry(EntryKind::Decide, Decide { operation: self.pending().0, commit: Some(surrender) }.to_bytes())
@@ -115,7 +115,7 @@ impl Scene {
         self.worker.stage.state(group).unwrap()
     }
 
-    /// Decides an entry that nobody waits for.
+    /// Applies an entry that has no waiter.
     fn apply(&mut self, group: GroupId, entry: Entry) {
         let slot = self.state(group).applied.next();
         let apply = Apply { group, entries: vec![(slot, entry)], waiting: Vec::new() };
@@ -123,7 +123,7 @@ impl Scene {
     }
 }
 
-/// Entries of a group from a slot on; the last is a write that somebody waits for.
+/// Returns `entries`, starting at slot `first`, followed by a write that has a waiter.
 fn waited(
     group: GroupId,
     first: Slot,
@@ -165,7 +165,7 @@ fn who_waits_for_a_group_that_is_merged_away_hears_that_the_outcome_is_unknown()
     scene.apply(LOSER, sealed);
     let behind = scene.state(LOSER).applied.next();
     let commit = scene.commit();
-    // One burst brings the merger and a write that was decided by the group which it ends.
+    // One job contains both the merge commit and a write decided by the source group.
     let (gains, gainer, written) = waited(GAINER, scene.state(GAINER).applied.next(), vec![commit], 1);
     let (loses, loser, unknown) = waited(LOSER, behind, Vec::new(), 2);
     scene.worker.apply_all(&[gains, loses], vec![gainer, loser], Instant::now());
@@ -177,7 +177,7 @@ fn who_waits_for_a_group_that_is_merged_away_hears_that_the_outcome_is_unknown()
         "{written:?}"
     );
 
-    // And so does who comes after it.
+    // A write that arrives after the merge also gets `Unknown`.
     let (late, waiter, unknown) = waited(LOSER, behind.next(), Vec::new(), 3);
     scene.worker.apply_all(&[late], vec![waiter], Instant::now());
     assert!(matches!(answered(unknown), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
@@ -188,7 +188,7 @@ fn who_waits_for_a_group_that_is_merged_away_hears_that_the_outcome_is_unknown()
 fn who_waits_behind_a_merger_is_answered_when_it_comes_about_or_when_the_replica_goes() {
     for comes_about in [true, false] {
         let mut scene = Scene::new();
-        // The other members' second group has sealed, the one beside this replica has not.
+        // The source group is sealed on another node, but not yet on this node.
         let mut ahead = Scene::new();
         let sealed = ahead.seal();
         ahead.apply(LOSER, sealed);
@@ -209,7 +209,7 @@ fn who_waits_behind_a_merger_is_answered_when_it_comes_about_or_when_the_replica
 
 #[test]
 fn a_write_that_was_applied_is_not_refused_because_its_group_ended_right_after() {
-    // Elsewhere the second group has applied the write and sealed, and the first has decided to take it over.
+    // On another node, the source group has applied the write and the seal, and the merge is committed.
     let mut ahead = Scene::new();
     ahead.apply(LOSER, write(LOSER));
     let sealed = ahead.seal();
@@ -218,7 +218,7 @@ fn a_write_that_was_applied_is_not_refused_because_its_group_ended_right_after()
     let commit = ahead.commit();
     scene.apply(GAINER, commit);
     assert!(scene.worker.stage.machine(LOSER).is_some(), "the merger stands still");
-    // Here the second group's machine is behind, and somebody waits for the write.
+    // On this node, the source group's state machine lags and a client is waiting for the write.
     let (slot, request) = (scene.state(LOSER).applied.next(), RequestId(7));
     let entries = vec![(slot, write(LOSER)), (slot.next(), scene.seal())];
     let (reply, answer) = oneshot::channel();
@@ -228,8 +228,8 @@ fn a_write_that_was_applied_is_not_refused_because_its_group_ended_right_after()
     assert!(matches!(answered(answer), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
 }
 
-/// Two groups become one while clients wait for writes of both, and then the replica goes. Tells what they hear and what is
-/// left, and how often the store was called.
+/// Merges two groups while both have waiting writes, and then destroys the replica. Returns the replies, the
+/// fingerprints of the remaining state machines and the number of store calls.
 fn story(fails: &std::ops::Range<u64>) -> (Vec<ReplyBody>, Vec<(GroupId, u64)>, u64) {
     let mut scene = Scene::failing(fails);
     let (first, gainer, one) = waited(GAINER, scene.state(GAINER).applied.next(), Vec::new(), 1);
@@ -260,13 +260,13 @@ fn whichever_call_of_the_store_fails_clients_hear_the_same() {
     }
 }
 
-/// So many entries of a mebibyte, which are one in memory.
+/// Returns `count` entries of 1 MiB that share one buffer.
 fn large(count: u64) -> Vec<(Slot, Entry)> {
     let body = Bytes::from(vec![0; 1 << 20]);
     (1..=count).map(|slot| (Slot(slot), entry(EntryKind::Noop, body.clone()))).collect()
 }
 
-/// What hands work to a worker that is yet to run, and that work.
+/// Returns a handle and its job receiver for a worker that is not running yet.
 fn handle(worker: &Worker) -> (ApplyHandle, Receiver<(Instant, Job)>) {
     let (jobs, work) = channel();
     let (unapplied, standing) = (worker.unapplied.clone(), worker.standing.clone());
@@ -284,7 +284,7 @@ fn a_store_lags_when_it_is_far_behind_what_others_decide_and_until_it_has_caught
         let apply = Apply { group: GroupId(9), entries: large(count), waiting };
         handle.push(Job::Apply(vec![apply], Vec::new()));
     };
-    // Clients wait for what is led here, and most bring no more meanwhile.
+    // Entries with waiting clients count at a quarter of their size.
     hand_over(100, vec![(Slot(1), vec![RequestId(1)])]);
     assert!(!handle.lags(128 << 20, true));
     hand_over(100, Vec::new());
@@ -343,7 +343,7 @@ fn what_waited_goes_to_the_store_in_runs() {
     assert_eq!(super::runs(&one).len(), 1, "an entry is not parted");
 }
 
-/// A log that a snapshot had kept is cut only upon such a report.
+/// A log that was retained for a snapshot is truncated only after another flush report.
 #[test]
 fn marks_are_told_again_though_nothing_was_applied() {
     let Scene { worker, _directory } = Scene::new();
@@ -354,7 +354,7 @@ fn marks_are_told_again_though_nothing_was_applied() {
         let Job::Marks(answer) = job else { panic!("another job") };
         answer.send(worker.stage.marks()).unwrap();
     }
-    // Without an answer it ends.
+    // The flusher exits when its request is dropped.
     drop(work.recv().unwrap());
     flusher.join().unwrap();
     let is_told = |event: &&Event| matches!(event, Event::Input(Input::Flushed { group: GAINER, .. }));

@@ -1,4 +1,4 @@
-//! Requests that wait for a key, on the apply thread: who may, and what they hear.
+//! Registers, cancels and wakes long polls on the apply thread.
 
 use super::{Worker, refused};
 use crate::events::Waiter;
@@ -8,23 +8,23 @@ use scatter_wire::{Refusal, ReplyBody};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// The way back to a request that waits.
+/// The reply handle of a long poll.
 #[derive(Debug)]
 pub struct Asker {
-    /// Who is answered.
+    /// The recipient of the reply.
     pub waiter: Waiter,
-    /// Its share of what may wait at this node, on the way here too.
+    /// A permit from the node's long poll limit. It is also held while the request is queued.
     pub place: OwnedSemaphorePermit,
 }
 
-/// One piece of work about requests that wait.
+/// A long poll job for the apply thread.
 #[derive(Debug)]
 pub enum WaitJob {
-    /// A request asks a group.
+    /// Registers a long poll with a group.
     Ask(GroupId, Ask, Asker),
-    /// A request waits no more.
+    /// Cancels the long poll with this ID.
     Leave(u64, Waiter),
-    /// This node has ceased to lead a group.
+    /// Ends a group's long polls because this node is no longer its leader.
     Deposed(GroupId),
 }
 
@@ -32,7 +32,7 @@ impl Worker {
     pub(super) fn wait(&mut self, job: WaitJob) {
         let now = crate::clock::now();
         match job {
-            // Word of being deposed comes after it is published: whoever is let in before is sent away by it.
+            // `Deposed` is queued after the leader change is published, so it ends every poll admitted earlier.
             WaitJob::Ask(group, ask, asker) if self.leads(group) => self.waits.ask(&self.stage, group, ask, asker, now),
             WaitJob::Ask(group, _, asker) => {
                 let descriptors = self.serving.hints_of(group);
@@ -49,12 +49,12 @@ impl Worker {
         self.wake_waiters();
     }
 
-    /// How long until somebody's patience ends.
+    /// Returns the time until the next long poll times out.
     pub(super) fn waits_due_in(&self) -> Option<Duration> {
         self.waits.deadline().map(|at| at.since(crate::clock::instant()))
     }
 
-    /// Answers those whose key has changed, or whose patience is over.
+    /// Replies to the long polls whose key has changed or whose timeout has expired.
     pub(super) fn wake_waiters(&mut self) {
         if !self.waits.is_empty() {
             self.waits.tick(crate::clock::instant());
@@ -62,7 +62,7 @@ impl Worker {
         for (asker, woken) in self.waits.take_answers() {
             asker.waiter.answer(match woken {
                 Ok(woken) => ReplyBody::Woken { woken },
-                // If it has left the group, the next ask is told where it is.
+                // If the key has moved to another group, the client's retry is redirected there.
                 Err(Unwaited::Elsewhere) => refused(Refusal::Sealed),
                 Err(Unwaited::Full) => refused(Refusal::Overloaded),
                 Err(Unwaited::Failed(error)) => crate::service::failed(&error),

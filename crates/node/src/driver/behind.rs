@@ -1,8 +1,9 @@
-//! Followers apply a little behind, in larger batches.
+//! Defers applying on followers, so that entries are applied in larger batches.
 //!
-//! Nobody here waits for the commands of a group that another node leads. Applied together they cost one wake of the apply thread, and one
-//! batch with one applied mark for each group. Commands of different groups have nothing to do with each other. Everything else may, so all
-//! that is held goes before it. Nothing is held for a group while a member read waits for it.
+//! No local client waits for the commands of a group that another node leads. Applying them together needs one wake-up
+//! of the apply thread and one store batch per group. Commands of different groups are independent and may be
+//! reordered. Other entry kinds may involve several groups, so all deferred entries are applied before them. A group's
+//! entries are not deferred while a member read is waiting for them.
 
 use scatter_core::effects::Apply;
 use scatter_core::entry::EntryKind;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-/// The time between two batches, and so the longest that an entry is held, while few groups are written.
+/// The interval between batches while few groups receive writes. It is also the maximum delay of an entry.
 const INTERVAL: Duration = Duration::from_millis(10);
 
 /// Each group in a batch costs a store write, an applied mark and a lane record, however few commands it has. So the
@@ -20,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL_PER_GROUP: Duration = Duration::from_micros(2500);
 const MAX_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Bytes of entries beyond which none is held.
+/// All deferred entries are released once they exceed this size.
 const MOST_BYTES: usize = 256 << 10;
 
 /// Decided entries that the apply thread has not been given yet.
@@ -32,8 +33,8 @@ pub(super) struct Behind {
 }
 
 impl Behind {
-    /// Takes what is decided; `may_defer` is true for groups that nobody here waits for.
-    /// Returns what is to be applied now, in order.
+    /// Accepts decided entries and returns those to apply now, in order. `may_defer` must be true only for groups
+    /// without local waiters.
     pub(super) fn pass(
         &mut self,
         applies: Vec<Apply>,
@@ -68,18 +69,18 @@ impl Behind {
         }
     }
 
-    /// Whether entries of a group are held.
+    /// Returns true if `group` has deferred entries.
     pub(super) fn holds(&self, group: GroupId) -> bool {
         self.held.contains_key(&group)
     }
 
-    /// All that is held.
+    /// Removes and returns all deferred entries.
     pub(super) fn take(&mut self) -> Vec<Apply> {
         self.bytes = 0;
         std::mem::take(&mut self.held).into_values().collect()
     }
 
-    /// When [`Self::pass`] lets go of what is held.
+    /// Returns the time at which the deferred entries are due, if there are any.
     pub(super) fn deadline(&self) -> Option<Instant> {
         (!self.held.is_empty()).then_some(self.due)
     }
@@ -128,7 +129,7 @@ mod tests {
     }
 
     proptest! {
-        /// Slots are numbered over all groups here, in the order in which they were decided.
+        /// In this test, slots are numbered across all groups in decision order.
         #[test]
         fn only_commands_of_different_groups_change_places(
             steps in prop::collection::vec((0..3u64, prop::bool::weighted(0.8), prop::bool::weighted(0.7), 0..4u64), 0..40),

@@ -1,29 +1,31 @@
-//! Clients' commands go to the log no faster than the data store takes them.
+//! Backpressure from the data store to the log: client commands are logged no faster than they are applied.
 //!
-//! A leader answers once it has applied, so its own store paces its clients. A follower's does not: it could fall behind until it refuses writes,
-//! and would need seconds to catch up once it leads. So while much waits for the store, batches of commands wait in front of the log. To the
-//! protocol that is a slow disk: the leader goes on with other members, or, if it needs this one, at the pace of its store.
+//! A leader replies after applying, so its store already paces its clients. A follower's store does not. It could fall
+//! behind until the node rejects writes, and would need seconds to catch up after an election. Batches of commands are
+//! therefore held in front of the log while the apply backlog is large. The protocol sees a slow disk: the leader
+//! proceeds with other members, or at this store's pace if it needs this member.
 
 use scatter_core::time::Instant;
 use std::time::Duration;
 
-/// Which part of a queue's bytes may wait for the store before the log waits too.
+/// Backpressure starts when the apply backlog exceeds `queue_bytes` divided by this value.
 const UNAPPLIED_SHARE: usize = 8;
-/// Which part of them may be held: with all of it the node would count as one without room.
+/// At most `queue_bytes` divided by this value is held. At the full `queue_bytes` the node would reject writes.
 const HELD_SHARE: usize = 2;
-/// The longest that a batch is held: a hand-over may wait for it.
+/// The maximum time for which a batch is held. A leadership transfer may be waiting for the batch.
 const LONGEST: Duration = Duration::from_millis(250);
-/// And at most this part of `consensus.disk_stall_ms`, towards which the time counts.
+/// The hold time is also limited to `consensus.disk_stall_ms` divided by this value, because it counts as stall time.
 const STALL_SHARE: u32 = 4;
-/// A store that has taken nothing while batches were held for so long hangs: to wait for it helps nobody.
+/// Backpressure is lifted if the store makes no progress during this much hold time. Waiting for a hung store is
+/// useless.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How often it is looked whether the store has caught up.
+/// The interval between checks of the apply backlog while batches are held.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// What waits in front of the log and of the store.
+/// The backlogs of the log and the data store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiting {
-    /// When the oldest batch for the log was made, if there is one.
+    /// The creation time of the oldest batch waiting for the log.
     pub(super) since: Option<Instant>,
     pub(super) log_bytes: usize,
     pub(super) store_bytes: usize,
@@ -34,11 +36,11 @@ pub(super) struct Waiting {
 pub(super) struct Brake {
     queue_bytes: usize,
     longest: Duration,
-    /// When it was last found that batches are to wait, if they still are.
+    /// The time of the last check, if that check held the batches.
     held_at: Option<Instant>,
-    /// What waited for the store at the last look.
+    /// The apply backlog at the last check.
     store_bytes: usize,
-    /// For how long batches were held since that last fell.
+    /// The accumulated hold time since the apply backlog last shrank.
     fruitless: Duration,
     total: Duration,
 }
@@ -48,7 +50,7 @@ impl Brake {
         Self { queue_bytes, longest: LONGEST.min(disk_stall / STALL_SHARE), ..Self::default() }
     }
 
-    /// Whether what waits for the log is to wait on. `is_urgent` tells whether something among it must not.
+    /// Returns true if the log backlog must be held. `is_urgent` reports whether any batch must not be delayed.
     pub(super) fn holds(&mut self, waiting: Waiting, is_urgent: impl FnOnce() -> bool, now: Instant) -> bool {
         let held = self.held_at.map_or(Duration::ZERO, |at| now.since(at));
         self.total += held;
@@ -63,12 +65,12 @@ impl Brake {
         holds
     }
 
-    /// When [`Self::holds`] is to be asked again.
+    /// Returns the time at which [`Self::holds`] must be called again.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.held_at.map(|at| at.after(LOOK_INTERVAL))
     }
 
-    /// All the time for which batches were held.
+    /// Returns the total time for which batches have been held.
     pub(super) const fn total(&self) -> Duration {
         self.total
     }

@@ -1,7 +1,8 @@
-//! Letting others lead: because the process is about to end, or because this node has no room for what clients write, or cannot read its disk.
+//! Graceful shutdown and the leadership transfers that precede it. A node that is low on disk space or cannot read its
+//! disk transfers its leaderships in the same way.
 //!
 //! ```text
-//!   SIGTERM ──► lets others lead, and serves on what is still asked here ──► HTTP has drained ──► takes nothing more ──► ends
+//!   SIGTERM ──► transfer leaderships, keep serving ──► HTTP has drained ──► reject new writes ──► exit
 //! ```
 
 use super::Driver;
@@ -13,44 +14,45 @@ use scatter_core::types::{Ballot, GroupId, NodeId, RequestId};
 use scatter_service::process::GRACE;
 use std::time::Duration;
 
-/// How long a node that takes nothing more waits for others to take over what it leads.
+/// How long a stopping node waits for its leadership transfers after it has begun to reject writes.
 pub(super) const HAND_OVER_PATIENCE: Duration = Duration::from_secs(2);
 
-/// What the log and the store may take after that.
+/// The time left for the final writes of the log and the store.
 const LAST_WRITES: Duration = Duration::from_secs(1);
 
 const _: () = assert!(HAND_OVER_PATIENCE.as_millis() + LAST_WRITES.as_millis() < GRACE.as_millis());
 
-/// How often a node that is about to end hands the same group over, should it still lead it, or again. Nodes that end together
-/// would else pass it round without a pause.
+/// The minimum interval between two leadership transfers of a group. Without it, nodes that stop together would pass
+/// leadership around continuously.
 const HAND_OVER_AGAIN: Duration = Duration::from_millis(500);
 
-/// How often a node without room for clients' writes, or with a disk that cannot be read, tries to let others lead. They may be no
-/// better off, and say so the same way.
+/// The interval between leadership transfers of an unhealthy node. The transferee may be unhealthy too and transfer
+/// leadership back.
 const UNFIT_HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 
-/// How far the process is from its end.
+/// The progress of a graceful shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Stage {
-    /// Nobody asked for it.
+    /// No shutdown has been requested.
     Serves,
-    /// Others are to lead. What clients ask is still answered, by them if need be.
+    /// The node is transferring its leaderships. It still serves or redirects client requests.
     StepsBack,
-    /// Clients have been let go: what still comes is refused.
+    /// The HTTP server has drained, and new writes are rejected.
     Drains,
 }
 
-/// A group was handed over.
+/// A leadership transfer that this node started.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HandedOver {
-    /// The ballot in which this node led it.
+    /// The ballot in which this node led the group.
     ballot: Ballot,
-    /// When that was last under way.
+    /// The last time at which the transfer was in progress.
     at: Instant,
 }
 
 impl Driver {
-    /// A leader without room refuses every write of its groups, and one whose disk cannot be read refuses reads: others may do better.
+    /// Transfers all leaderships if this node is low on disk space or cannot read its disk. Such a leader would reject
+    /// requests that other members can serve.
     pub(super) fn hand_over_if_unfit(&mut self) {
         let now = crate::clock::instant();
         let is_unfit = self.room() < Room::Enough || self.serving.store.failed_to_read(UNFIT_HAND_OVER_EVERY);
@@ -64,13 +66,13 @@ impl Driver {
         }
     }
 
-    /// Who is to lead a group instead of this node: rather nobody whose node is full, about to be emptied, or not heard of.
+    /// Chooses the next leader of a group. Prefers nodes that are alive, have free space and are not draining.
     pub(super) fn heir(&self, group: GroupId) -> Option<NodeId> {
         self.node.successor(group, |node| self.hearsay.as_ref().is_none_or(|hearsay| hearsay.is_usable(node)))
     }
 
-    /// The same, but after a try that came to nothing whoever has caught up, so that the group does not wait again for one who
-    /// cannot.
+    /// Like [`Self::transferee`], but after a failed transfer accepts any member that has caught up. This avoids
+    /// waiting again for a preferred member that cannot catch up.
     fn next_heir(&self, group: GroupId) -> Option<NodeId> {
         match self.handed_over.contains_key(&group) {
             true => self.node.successor(group, |_| true),
@@ -78,11 +80,13 @@ impl Driver {
         }
     }
 
-    /// Lets others lead what this node leads. If that came to nothing, for the group was busy or the successor may not vote yet
-    /// after its own restart, this node still leads or is elected again, and hands over again.
+    /// Starts a leadership transfer for each group that this node leads.
+    ///
+    /// A transfer can fail because the group is busy, or because the transferee has just restarted and may not vote
+    /// yet. This node then remains or becomes leader, and a later call retries.
     pub(super) fn hand_over(&mut self) {
         let now = crate::clock::instant();
-        // While a group waits for its heir to catch up it takes no writes, so it rests after that and not meanwhile.
+        // A group accepts no writes while the transferee catches up, so the retry interval starts after that.
         for (group, handed_over) in &mut self.handed_over {
             if self.node.busy(*group) == Some(Busy::HandingOver) {
                 handed_over.at = now;
@@ -104,8 +108,8 @@ impl Driver {
         }
     }
 
-    /// Whether others lead what this node led. Only a later ballot tells: this node steps back before the message that asks
-    /// its successor to stand has left.
+    /// Returns true once other nodes lead all transferred groups. This requires a higher ballot, because this node
+    /// steps down before its message to the transferee has been sent.
     pub(super) fn is_relieved(&self) -> bool {
         self.handed_over.iter().all(|(group, led)| match self.node.leadership(*group) {
             Some((leader, ballot)) => leader.is_some_and(|leader| leader != self.node.id()) && ballot > led.ballot,
@@ -113,7 +117,7 @@ impl Driver {
         })
     }
 
-    /// The others need not find out that this node is gone.
+    /// Announces through gossip that this node is leaving, so that peers need not wait for failure detection.
     pub(super) fn say_goodbye(&mut self) {
         if let Some(hearsay) = &mut self.hearsay {
             hearsay.leave(crate::clock::instant());
@@ -121,7 +125,7 @@ impl Driver {
         self.send_gossip();
     }
 
-    /// The last that the log hears.
+    /// Submits the final log writes before exit.
     pub(super) fn settle(&mut self) {
         self.node.settle(crate::clock::now(), &mut self.effects);
         self.carry_out();

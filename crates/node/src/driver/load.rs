@@ -11,16 +11,16 @@ use std::time::Duration;
 /// The node's load, for the status page and the metrics.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct NodeLoad {
-    /// The measurements.
+    /// The measured CPU and disk utilisation.
     pub utilisation: Utilisation,
     /// Operations per second, in thousandths of `policy.node_operations_per_second`.
     pub operations_permille: u32,
-    /// Why the node does not shed load.
+    /// The reason why the policies cannot move load off this node, if any.
     pub blocked: Option<Blocked>,
 }
 
 impl NodeLoad {
-    /// The name of the scarcest resource, and its use in thousandths.
+    /// Returns the name of the most heavily used resource, and its utilisation in thousandths.
     #[must_use]
     pub fn scarcest(&self) -> (&'static str, u32) {
         let Utilisation { cpu_permille, disk_time_permille, .. } = self.utilisation;
@@ -61,7 +61,8 @@ impl Driver {
         self.adapt_intake();
     }
 
-    /// Sets how long client requests are held. A node that stops holds none, so that it answers them before it exits.
+    /// Sets how long client requests are held for batching. A stopping node holds none, so that it replies before it
+    /// exits.
     pub(super) fn adapt_intake(&mut self) {
         let linger = if self.stage == Stage::Serves { self.node.config().linger } else { Duration::ZERO };
         let led_groups = self.leadership.values().filter(|known| known.leader == Some(self.node.id())).count();
@@ -73,7 +74,7 @@ impl Driver {
         }
     }
 
-    /// The measurements for gossip.
+    /// Returns the resource usage to publish through gossip.
     pub(super) fn usage(&self, now: Instant) -> Usage {
         self.organiser.runner.usage(now, self.resources.utilisation().usage())
     }

@@ -1,4 +1,4 @@
-//! Tracks the longest turn of the consensus thread over the last minute.
+//! Tracks the longest event loop iteration of the last minute.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -6,7 +6,7 @@ use tokio::time::Instant;
 const PERIOD: Duration = Duration::from_secs(10);
 const PERIODS: usize = 6;
 
-/// The longest turn of each period, the current one first.
+/// The longest iteration of each 10 s period, newest period first.
 pub(super) struct LongestTurn {
     periods: [Duration; PERIODS],
     period_ends: Instant,
@@ -17,7 +17,7 @@ impl LongestTurn {
         Self { periods: [Duration::ZERO; PERIODS], period_ends: now + PERIOD }
     }
 
-    /// Records a turn, and returns the longest of the last minute.
+    /// Records an iteration and returns the longest one of the last minute.
     pub(super) fn record(&mut self, begun: Instant, ended: Instant) -> Duration {
         if ended >= self.period_ends {
             self.period_ends = ended + PERIOD;

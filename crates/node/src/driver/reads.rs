@@ -1,19 +1,18 @@
-//! Linearizable reads that the read word did not let through: they wait until a majority has confirmed that this node
-//! leads.
+//! ReadIndex reads: linearizable reads without a lease wait here until a majority has confirmed the leader.
 //!
 //! ```text
-//! HTTP worker              loop                            followers
-//!   | may I read? ---------> | [all who ask in this turn]      |
-//!   | may I read? ---------> | --------- one round ----------> |
+//! HTTP worker              driver                          followers
+//!   | read ----------------> | [batch of one iteration]        |
+//!   | read ----------------> | ----- one ReadIndex round ----> |
 //!   |                        | <------------------------------ |
-//!   | <-- both may --------- |
+//!   | <-- both confirmed --- |
 //!   | reads the store        |
 //! ```
 //!
-//! All who ask during one turn of the loop are one read to the core. Who stands beside the loop reads by himself when he may; for
-//! those who asked over the network the loop reads, as far as memory and [`TURN_BYTES`] go.
+//! All reads of a group in one iteration form a single request to the core. After confirmation, local tasks read the
+//! store themselves. For clients on the peer port, the driver reads cached values up to [`MAX_ITERATION_BYTES`].
 //!
-//! Member reads take the same path at a voting follower. The core then asks the leader instead of running a round.
+//! Member reads take the same path at a voting follower. The core then sends a ReadIndex request to the leader.
 
 use super::{Driver, Pending};
 use crate::apply::{ApplyHandle, Job};
@@ -31,25 +30,25 @@ use scatter_wire::{ReadSource, Refusal, ReplyBody};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The most bytes that the loop reads in one turn. Reader threads take the rest.
+/// The maximum number of bytes that the driver reads in one iteration. Reader threads serve the remaining reads.
 const TURN_BYTES: usize = 4 << 20;
 
-/// The cost of a lookup, in bytes of a value.
+/// The fixed cost of a lookup, expressed in value bytes.
 const LOOKUP_BYTES: usize = 2 << 10;
 
-/// Who waits to read.
+/// The reads that are waiting for confirmation.
 #[derive(Default)]
 pub(super) struct Readers {
-    /// Those who came in the burst under way.
+    /// The reads that arrived in this iteration.
     gathered: BTreeMap<(GroupId, ReadAt), Vec<Reader>>,
-    /// The part of [`TURN_BYTES`] that this turn has used.
+    /// The part of [`MAX_ITERATION_BYTES`] used in this iteration.
     turn_bytes: usize,
-    /// How many wait in all.
+    /// The total number of waiting reads.
     pub(super) waiting: usize,
 }
 
 impl Driver {
-    /// Somebody wants to read.
+    /// Adds a read to this iteration's batch, or rejects it if too many reads are waiting.
     pub(super) fn gather_reader(&mut self, group: GroupId, at: ReadAt, mut reader: Reader) {
         reader.reach(Step::Handed);
         if self.readers.waiting >= self.node.config().queue_reads {
@@ -59,7 +58,7 @@ impl Driver {
         self.readers.gathered.entry((group, at)).or_default().push(reader);
     }
 
-    /// Asks the core for all who came in this burst.
+    /// Submits this iteration's reads to the core.
     pub(super) fn ask_for_readers(&mut self) {
         self.readers.turn_bytes = 0;
         for ((group, at), readers) in std::mem::take(&mut self.readers.gathered) {
@@ -75,7 +74,7 @@ impl Driver {
         }
     }
 
-    /// They may read.
+    /// Serves a batch of reads that the core has confirmed.
     pub(super) fn let_read(&mut self, group: GroupId, readers: Vec<Reader>) {
         self.readers.waiting -= readers.len();
         let leads = self.leadership.get(&group).is_some_and(|known| known.leader == Some(self.node.id()));
@@ -118,7 +117,7 @@ impl Driver {
         }
     }
 
-    /// They may not read.
+    /// Rejects a batch of reads.
     pub(super) fn refuse_readers(&mut self, readers: Vec<Reader>, why: impl Fn(&Self) -> ReplyBody) {
         self.readers.waiting -= readers.len();
         for reader in readers {
@@ -136,8 +135,8 @@ struct Permit {
 }
 
 impl Permit {
-    /// Reads a key and answers, or passes the read on: to a reader thread if it must wait, and to the apply thread if
-    /// its data is moving. Returns the bytes that it read.
+    /// Reads a key and replies. A read that would block goes to a reader thread, and a read whose data is moving goes
+    /// to the apply thread. Returns the number of bytes read.
     fn read(self, serving: &Arc<Serving>, apply: &ApplyHandle, depth: Depth, key: Key, mut waiter: Waiter) -> usize {
         match serving.read_confirmed(&self.served, &key, depth) {
             Ok(found) => {
@@ -152,7 +151,7 @@ impl Permit {
             }
             Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
             Err(Unread::Barred) => {
-                // The apply thread may lag, and other reads need the room meanwhile.
+                // Release the reply window: the apply thread may lag, and other reads need the window.
                 waiter.responder().into_iter().for_each(Responder::release);
                 apply.push(Job::Read(self.served.group, self.word, key, waiter));
             }
@@ -161,7 +160,7 @@ impl Permit {
         0
     }
 
-    /// [`Self::read`] for another thread.
+    /// Returns a closure that runs [`Self::read`] on another thread.
     fn deferred(
         self,
         serving: &Arc<Serving>,
@@ -173,7 +172,7 @@ impl Permit {
         move |waiter| _ = self.refreshed(&serving).read(&serving, &apply, depth, key, waiter)
     }
 
-    /// The permit with the replica's current tablets. A change to any group republishes those of all groups.
+    /// Returns the permit with the replica's current view. A change to any group republishes the views of all groups.
     fn refreshed(self, serving: &Serving) -> Self {
         let current = serving.group(self.served.group).filter(|served| Arc::ptr_eq(&served.word, &self.word));
         Self { served: current.unwrap_or(self.served), ..self }

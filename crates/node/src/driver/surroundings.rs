@@ -1,4 +1,4 @@
-//! The driver's work outside consensus: gossip, maintenance of the node's groups, and status reporting.
+//! Runs gossip and the policies from the event loop, and maintains the node's routing hints.
 
 use super::ending::Stage;
 use super::{Driver, Ended, Pending};
@@ -17,26 +17,26 @@ use scatter_wire::{Channel, Frame};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the view for status pages is made anew on a node of few replicas.
+/// The refresh interval of the status view on a node with few replicas.
 pub(super) const VIEW_EVERY: Duration = Duration::from_millis(250);
 
-/// With so many replicas more it is made later by as much again: it tells of each.
+/// The interval grows by [`VIEW_INTERVAL`] per this many replicas, because the view lists every replica.
 const REPLICAS_AT_ONCE: usize = 512;
 
-/// The most that it is made later for that.
+/// The maximum refresh interval, as a multiple of [`VIEW_INTERVAL`].
 const LATEST_VIEW: u32 = 8;
 
-/// How often the routes along far links are used, so that others do not take their place.
+/// The interval at which far links are refreshed in the routing table, to prevent their eviction.
 const FAR_ROUTES_EVERY: Duration = Duration::from_secs(5);
 
-/// How long a node may miss its cluster before that is logged: longer than a start of all takes.
+/// How long a problem must last before it is logged. This is longer than a normal cluster startup.
 const FIRST_COMPLAINT: Duration = Duration::from_secs(3);
 
-/// How often it is logged then.
+/// The interval between repeated warnings about a problem.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(30);
 
 impl Driver {
-    /// Joins the gossip of the cluster, once there is one, and does what is due of it.
+    /// Starts gossip once the node belongs to a cluster, runs its timers and sends its datagrams.
     pub(super) fn gossip(&mut self) {
         let now = crate::clock::instant();
         if self.hearsay.is_none() && self.node.cluster().is_some() {
@@ -70,7 +70,7 @@ impl Driver {
         }
     }
 
-    /// Tells by gossip what is new here.
+    /// Publishes this node's current status through gossip.
     fn tell_hearsay(&mut self, view: &NodeView) {
         let full = self.room() < Room::Enough;
         let is_worn = self.serving.store.is_disk_worn();
@@ -88,7 +88,7 @@ impl Driver {
             u32::try_from(found).unwrap_or(u32::MAX)
         };
         let own = Own {
-            // A restart is no reason to move replicas: that a node steps back is not told.
+            // The leadership transfer phase does not count as draining, because a restart must not move replicas.
             draining: self.emptying || is_worn || self.stage == Stage::Drains,
             full,
             incoming: u32::try_from(self.node.incoming()).unwrap_or(u32::MAX),
@@ -100,7 +100,7 @@ impl Driver {
         hearsay.exchange(crate::clock::instant(), &self.serving, own, &view.round_trips);
     }
 
-    /// Has the groups led here looked after.
+    /// Runs the policies for the groups that this node leads, if a run is due.
     pub(super) fn organise(&mut self) {
         let now = crate::clock::instant();
         if now < self.organise_at || self.stage > Stage::Serves {
@@ -112,7 +112,7 @@ impl Driver {
         let Some(hearsay) = &mut self.hearsay else { return };
         self.node.note_cluster_level(hearsay.common_level(now));
         let mut hints = hearsay.node_hints(self.organiser.capacity());
-        // Whoever is condemned is dead to all groups, whatever gossip has heard.
+        // A fenced node counts as dead for all groups, even if gossip reports it alive.
         for hint in hints.iter_mut().filter(|hint| self.node.is_condemned(hint.node)) {
             hint.health = Health::Dead { since: Instant(0) };
         }
@@ -122,7 +122,8 @@ impl Driver {
         }
     }
 
-    /// Tells the groups led here that hear nothing of a neighbour or a loser where else to look, as far as gossip goes.
+    /// Gives routing hints from gossip to local leaders that cannot reach a neighbour or the source group of a
+    /// transfer.
     fn suggest_neighbours(&mut self) {
         for group in self.node.seeking_neighbours().collect::<Vec<_>>() {
             let links = self.serving.with_routes(|routes| self.node.hints(group, routes));
@@ -132,7 +133,7 @@ impl Driver {
         }
     }
 
-    /// Gives an order of the policies, beside the loop.
+    /// Executes a policy command in a separate task.
     fn order(&self, ordered: Ordered) {
         let (serving, inbox) = (self.serving.clone(), self.inbox.clone());
         tokio::task::spawn_local(async move {
@@ -142,7 +143,7 @@ impl Driver {
         });
     }
 
-    /// Keeps the links to groups far ahead among the routes.
+    /// Enables far links on a large ring and keeps them in the routing table.
     fn look_around(&mut self) {
         let far = self.hearsay.as_ref().is_some_and(Hearsay::is_half_full);
         self.node.seek_far_links(far);
@@ -164,7 +165,8 @@ impl Driver {
         VIEW_EVERY * u32::try_from(late).unwrap_or(LATEST_VIEW).min(LATEST_VIEW)
     }
 
-    /// Why the node belongs to no cluster, finds nobody of it, or has groups that nobody leads; logged if that lasts.
+    /// Returns a description if the node has no cluster, cannot reach it, or has leaderless groups. Logs the problem if
+    /// it persists.
     fn problem(&mut self, replicas: &[ReplicaStatus]) -> Option<String> {
         let problem = self.node.birth_problem().map(str::to_owned);
         let awaited = awaited(&self.node.birth_awaits(), &self.node.seeds_awaited());
@@ -212,7 +214,7 @@ impl Driver {
     }
 }
 
-/// What a founder, or a node that joins, waits for, in words.
+/// Describes which addresses a bootstrapping or joining node is waiting for.
 fn awaited(founders: &[String], seeds: &[String]) -> Option<String> {
     let (waits, addresses) = if founders.is_empty() {
         ("the node finds its cluster by its seeds, of which one must answer; nobody has yet at", seeds)
@@ -222,7 +224,7 @@ fn awaited(founders: &[String], seeds: &[String]) -> Option<String> {
     (!addresses.is_empty()).then(|| format!("{waits} {}", addresses.join(", ")))
 }
 
-/// What is wrong if the founders do not name this node, in words.
+/// Describes the problem that `cluster.founders` does not list this node.
 fn left_out(own: &str, awaited: Option<&str>) -> String {
     let rest = awaited.map_or_else(String::new, |awaited| format!("; {awaited}"));
     format!(
@@ -230,15 +232,15 @@ fn left_out(own: &str, awaited: Option<&str>) -> String {
     )
 }
 
-/// When what keeps a node from its cluster is logged: not before it has lasted, and then only now and then.
+/// Delays the first warning about a problem and rate-limits later warnings.
 #[derive(Debug, Default)]
 pub(super) struct Complaint {
-    /// When it is logged next; `None` while nothing is wrong.
+    /// The time of the next warning, or `None` while there is no problem.
     due: Option<Instant>,
 }
 
 impl Complaint {
-    /// Whether it is to be logged.
+    /// Returns true if a warning should be logged now.
     fn is_due(&mut self, wrong: bool, now: Instant) -> bool {
         if !wrong {
             self.due = None;

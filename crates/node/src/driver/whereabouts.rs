@@ -1,4 +1,4 @@
-//! Where other nodes live, as far as this one has found out.
+//! The driver's interface to its peers: handshakes, incoming frames and address discovery.
 
 use super::Driver;
 use crate::events::Event;
@@ -11,17 +11,17 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-/// Addresses at which somebody is being asked who lives there.
+/// The addresses with a probe in flight.
 pub(super) type Dials = Rc<RefCell<BTreeSet<String>>>;
 
 impl Driver {
-    /// Somebody else lives at an address than was thought. Settled by the loop, not inside the transport's own call.
+    /// Reports that an unexpected node answered at `address`. The event is queued, to avoid re-entering the transport.
     pub fn misdirected(&self, address: &str) {
         self.inbox.push(Event::Misdirected { address: address.to_owned() });
     }
 
-    /// What was learned of an address holds no longer: the next hint is tried. Whoever is connected is not looked for: a name may
-    /// stand for several nodes.
+    /// Forgets a stale address, so that the next hint is tried. Connected nodes keep the address, because one host name
+    /// may resolve to several nodes.
     pub(super) fn forget_address(&self, address: &str) {
         let Some(transport) = &self.transport else { return };
         for node in self.known.keys() {
@@ -32,8 +32,8 @@ impl Driver {
         }
     }
 
-    /// Returns the connected peers that advertise a host name, each with its IP address instead. No node connects to
-    /// a client, so clients depend on these while their DNS cache is stale.
+    /// Returns the connected peers that advertise a host name, with the name replaced by their IP address. Clients need
+    /// these addresses while their DNS cache is stale, because nodes never connect to clients.
     pub(super) fn resolved(&self, nodes: &[NodeInfo]) -> Vec<NodeInfo> {
         let resolve = |info: &NodeInfo| {
             let socket = self.transport.as_ref()?.remote_address(info.node)?;
@@ -42,7 +42,7 @@ impl Driver {
         nodes.iter().filter(|info| info.peer_address.parse::<SocketAddr>().is_err()).filter_map(resolve).collect()
     }
 
-    /// Asks some node that gossip says to live.
+    /// Probes a random node that gossip reports as alive.
     pub(super) fn dial_anybody(&self) {
         let own = self.node.id();
         let nodes = self.hearsay.as_ref().map(Hearsay::nodes).unwrap_or_default();
@@ -52,8 +52,10 @@ impl Driver {
         }
     }
 
-    /// Asks who lives at an address of the founders or seeds. The protocol wants that again and again until somebody answers, and
-    /// finding a name may take longer than its patience: one question at a time does.
+    /// Probes which node listens at the address of an initial member or seed.
+    ///
+    /// The core repeats this request until a node answers, and a DNS lookup may outlast the retry interval. So only one
+    /// probe per address runs at a time.
     pub(super) fn dial(&self, address: String) {
         let Some(transport) = self.transport.clone() else { return };
         if !self.dials.borrow_mut().insert(address.clone()) {

@@ -1,4 +1,4 @@
-//! What the node's threads count as they go: each an addition beside the work, shared by nobody's cache line.
+//! The counters and histograms that the node's threads update on their hot paths. Counters avoid shared cache lines.
 
 use prometheus::core::Collector;
 use prometheus::{Gauge, Registry};
@@ -12,7 +12,7 @@ use scatter_wire::ReadSource;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Why a command that was proposed here failed; the index of its counter.
+/// The reason why a proposal failed. The discriminant is the counter index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Failed {
     NotLeader,
@@ -29,16 +29,16 @@ impl Failed {
         ["not_leader", "no_replica", "overloaded", "disk_full", "draining", "leadership_lost", "other"];
 }
 
-/// Which way a replica here answered a read; the index of its counter.
+/// How a local replica served a read. The discriminant is the counter index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ServedRead {
-    /// By the leader under its lease.
+    /// The leader served the read under its lease.
     Lease,
-    /// By the leader after a round of heartbeats.
+    /// The leader served the read after a ReadIndex round.
     Quorum,
-    /// From whatever was applied.
+    /// A replica served the read from its applied state, which may be stale.
     Stale,
-    /// By a voting follower, linearizably.
+    /// A voting follower served the read linearizably.
     Member,
 }
 
@@ -57,21 +57,21 @@ impl From<ReadSource> for ServedRead {
     }
 }
 
-/// Group operations by kind; the index of their counters.
+/// The kinds of group operation, in counter order.
 const OPERATIONS: [&str; 3] = ["merge", "repartition", "split"];
 
 /// The index of a split in [`OPERATIONS`].
 const SPLIT: usize = 2;
 
-/// What policies decide, and how it ends: the index of each pair's counter is that of the action times the number of endings
-/// plus that of the ending. What is due and cannot be done comes after all of them.
+/// The policy actions and outcomes. The counter index of a pair is `action * OUTCOMES.len() + outcome`. One more
+/// counter, for blocked actions, comes last.
 const ACTIONS: [&str; 5] = ["change_members", "transfer_leader", "split", "merge", "repartition"];
 const ENDINGS: [&str; 3] = ["done", "refused", "failed"];
 
-/// Snapshots begun for others, bytes of them, snapshots installed here, bytes of them: the indices of their counters.
+/// The number of snapshot counters: snapshots sent, bytes sent, snapshots installed and bytes received.
 const SNAPSHOT_COUNTS: usize = 4;
 
-/// Everything that is counted. Shared by all threads of the node.
+/// The node's counters, shared by all threads.
 pub struct NodeCounts {
     decided: Counters,
     failed: Counters,
@@ -82,7 +82,7 @@ pub struct NodeCounts {
     expired: Counters,
     longest_turn: Gauge,
     snapshots: [Counters; SNAPSHOT_COUNTS],
-    /// Group operations that began, were committed, were aborted.
+    /// The numbers of started, committed and aborted group operations.
     operations: [Counters; 3],
     operation_seconds: Durations,
     policies: Counters,
@@ -90,14 +90,14 @@ pub struct NodeCounts {
     apply_entries: Sizes,
     apply_wait: Durations,
     apply: Durations,
-    /// Pieces of work that wait for the apply thread.
+    /// The number of jobs queued for the apply thread.
     jobs: AtomicU64,
-    /// Requests that wait for keys.
+    /// The number of registered long polls.
     waiters: AtomicU64,
 }
 
 impl NodeCounts {
-    /// Nothing counted yet.
+    /// Creates all counters at zero.
     pub fn new() -> prometheus::Result<Self> {
         let plain = |name, help| Counters::new(name, help, &[], &[vec![]]);
         let labelled = |name, help, label, names: &[&'static str]| {
@@ -189,7 +189,7 @@ impl NodeCounts {
         })
     }
 
-    /// Shows all of it.
+    /// Registers all counters with `registry`.
     pub fn register(&self, registry: &Registry) -> prometheus::Result<()> {
         let counters = [
             &self.decided,
@@ -209,7 +209,7 @@ impl NodeCounts {
         counters.chain(sizes).chain(durations).try_for_each(|collector| registry.register(collector))
     }
 
-    /// Decided entries go to the apply thread.
+    /// Counts the locally proposed commands in decided entries.
     pub fn on_decided(&self, apply: &Apply) {
         for (_, requests) in &apply.waiting {
             self.decided.add(0, requests.len() as u64);
@@ -217,7 +217,7 @@ impl NodeCounts {
         }
     }
 
-    /// A command that was proposed here gets an answer that does not come from the state machine.
+    /// Counts a proposal that failed before it reached the state machine.
     pub fn on_failed(&self, reply: &Reply) {
         let reason = match reply {
             Reply::Lost => Failed::Lost,
@@ -233,68 +233,68 @@ impl NodeCounts {
         self.failed.raise(reason as usize);
     }
 
-    /// A command came while the node drains.
+    /// Counts a command that was rejected during shutdown.
     pub fn on_draining(&self) {
         self.failed.raise(Failed::Draining as usize);
     }
 
-    /// A replica here promised a higher ballot.
+    /// Counts a local replica's promise of a higher ballot.
     pub fn on_ballot(&self) {
         self.ballots.raise(0);
     }
 
-    /// A replica here answered a read.
+    /// Counts a read served by a local replica.
     pub fn on_read(&self, way: ServedRead) {
         self.reads.raise(way as usize);
     }
 
-    /// A replica here read a page of so many rows.
+    /// Counts a scan page and its rows.
     pub fn on_page(&self, way: ServedRead, rows: usize) {
         self.pages.raise(way as usize);
         self.rows.add(0, rows as u64);
     }
 
-    /// A read or a page was dropped after its deadline.
+    /// Counts a read or scan page that was dropped after its deadline.
     pub fn on_expired(&self) {
         self.expired.raise(0);
     }
 
-    /// Publishes the longest recent turn of the consensus thread.
+    /// Publishes the duration of the longest recent event loop iteration.
     pub fn set_longest_turn(&self, turn: Duration) {
         self.longest_turn.set(turn.as_secs_f64());
     }
 
-    /// So many requests wait for keys.
+    /// Sets the number of registered long polls.
     pub fn set_waiters(&self, waiters: usize) {
         self.waiters.store(waiters as u64, Ordering::Relaxed);
     }
 
-    /// How many requests wait for keys.
+    /// Returns the number of registered long polls.
     #[must_use]
     pub fn waiters(&self) -> u64 {
         self.waiters.load(Ordering::Relaxed)
     }
 
-    /// A group led from here was split.
+    /// Counts a split of a group that this node leads.
     pub fn on_split(&self) {
         let [started, committed, _] = &self.operations;
         started.raise(SPLIT);
         committed.raise(SPLIT);
     }
 
-    /// A group led from here began to take over positions: all that the neighbour has, or some.
+    /// Counts the start of a merge or repartition whose target group this node leads.
     pub fn on_operation_began(&self, merge: bool) {
         self.operations[0].raise(usize::from(!merge));
     }
 
-    /// The takeover that a group led from here had begun was decided.
+    /// Counts the commit or abort of a merge or repartition, and records its duration.
     pub fn on_operation_ended(&self, merge: bool, committed: bool, took: Duration) {
         let [_, committed_ones, aborted] = &self.operations;
         if committed { committed_ones } else { aborted }.raise(usize::from(!merge));
         self.operation_seconds.observe(0, took);
     }
 
-    /// What the policies had ordered of a group, by the name of the action, came to its end.
+    /// Counts a finished policy command by action name and outcome.
     pub fn on_policy_ended(&self, action: &str, outcome: PolicyOutcome) {
         if let Some(index) = ACTIONS.iter().position(|known| *known == action) {
             let ending = match outcome {
@@ -306,35 +306,35 @@ impl NodeCounts {
         }
     }
 
-    /// The policies found something due that cannot be done.
+    /// Counts a policy action that is due but blocked.
     pub fn on_policy_waits(&self) {
         self.policies.raise(ACTIONS.len() * ENDINGS.len());
     }
 
-    /// A piece of work waits for the apply thread.
+    /// Records that a job was queued for the apply thread.
     pub fn on_job(&self) {
         self.jobs.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The apply thread took a piece of work.
+    /// Records that the apply thread dequeued a job.
     pub fn on_job_taken(&self) {
         self.jobs.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// How many pieces of work wait for the apply thread.
+    /// Returns the number of jobs queued for the apply thread.
     #[must_use]
     pub fn jobs(&self) -> u64 {
         self.jobs.load(Ordering::Relaxed)
     }
 
-    /// Entries were applied, having waited and taken this long.
+    /// Records the size, queueing time and duration of an applied batch.
     pub fn on_applied(&self, entries: usize, waited: Duration, took: Duration) {
         self.apply_entries.observe(entries);
         self.apply_wait.observe(0, waited);
         self.apply.observe(0, took);
     }
 
-    /// A piece of a snapshot was read for somebody.
+    /// Counts an outgoing snapshot chunk.
     pub fn on_snapshot_read(&self, input: &Input) {
         let [sent, sent_bytes, _, _] = &self.snapshots;
         if let Input::SnapshotRead { piece: Piece { cursor, chunk, .. }, .. } = input
@@ -345,7 +345,7 @@ impl NodeCounts {
         }
     }
 
-    /// An order was carried out: pieces of snapshots are counted.
+    /// Counts an incoming snapshot chunk, if `order` contains one.
     pub fn on_order(&self, order: &MachineOrder, done: &Done) {
         if let MachineOrder::StoreSnapshot { chunk, .. } = order {
             let [_, _, _, received_bytes] = &self.snapshots;
@@ -354,7 +354,7 @@ impl NodeCounts {
         }
     }
 
-    /// A piece of a snapshot was stored.
+    /// Counts an installed snapshot, if the stored chunk was its last.
     pub fn on_snapshot_stored(&self, done: &Done) {
         let [_, _, installed, _] = &self.snapshots;
         let whole = done.inputs.iter().any(|input| matches!(input, Input::Installed { .. }));

@@ -1,5 +1,5 @@
-//! The node's metrics beyond those that all programs have: what its threads count, and what is read off it when
-//! somebody asks.
+//! The node's Prometheus metrics. This file defines the metrics that are sampled at scrape time, and the log
+//! histograms.
 
 mod counts;
 mod transport;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What gossip takes nodes for.
+/// The gossip node states and their label values.
 const STATES: [(NodeState, &str); 5] = [
     (NodeState::Alive, "alive"),
     (NodeState::Suspect, "suspect"),
@@ -29,17 +29,17 @@ const STATES: [(NodeState, &str); 5] = [
     (NodeState::Dead, "dead"),
 ];
 
-/// One look at the node. The view in it is up to a quarter of a second old.
+/// The node's state at one scrape. `view` is refreshed periodically, normally every 250 ms.
 struct Look {
     view: Arc<NodeView>,
     groups: Arc<Table>,
-    /// Groups with a replica here whose leader is known.
+    /// The number of local replicas that know their leader.
     with_leader: usize,
     jobs: u64,
     waiters: u64,
     inbox: usize,
     store: RocksStatistics,
-    /// How large the disk is, and how much of it is free.
+    /// The total and free bytes of the disk.
     disk: (u64, u64),
 }
 
@@ -88,7 +88,7 @@ fn least(values: impl Iterator<Item = u64>) -> f64 {
     values.min().unwrap_or(0) as f64
 }
 
-/// Registers everything that is counted or read off the node, but for its transport and its log.
+/// Registers all node metrics except those of the transport and the log.
 pub fn register(
     registry: &Registry,
     serving: Arc<Serving>,
@@ -104,7 +104,7 @@ pub fn register(
     Sampled::register(registry, readings, move || Look::at(&serving, inbox.len()))
 }
 
-/// Leaders, leases, proposals.
+/// Returns the metrics for leaders, leases and proposals.
 fn consensus() -> Vec<Reading<Look>> {
     vec![
         Reading::gauge(
@@ -182,7 +182,6 @@ fn consensus() -> Vec<Reading<Look>> {
     ]
 }
 
-/// The measured load.
 fn load() -> Vec<Reading<Look>> {
     let ratios = |look: &Look| {
         let NodeLoad { utilisation, operations_permille, .. } = look.view.load;
@@ -214,7 +213,7 @@ fn load() -> Vec<Reading<Look>> {
     ]
 }
 
-/// What the replicas hold.
+/// Returns the metrics for replicas, peers and disk space.
 fn replicas() -> Vec<Reading<Look>> {
     vec![
         Reading::gauge(
@@ -284,7 +283,6 @@ fn replicas() -> Vec<Reading<Look>> {
     ]
 }
 
-/// What gossip knows, and what it costs.
 fn gossip() -> Vec<Reading<Look>> {
     let counter = |name: &str, help, read: fn(&Counters) -> u64| {
         Reading::counter(name, help, move |look: &Look| read(&look.view.gossiped) as f64)
@@ -321,7 +319,6 @@ fn gossip() -> Vec<Reading<Look>> {
     ]
 }
 
-/// What waits where.
 fn queues() -> Vec<Reading<Look>> {
     vec![
         Reading::gauges(
@@ -347,7 +344,7 @@ fn queues() -> Vec<Reading<Look>> {
     ]
 }
 
-/// RocksDB's own figures.
+/// Returns the metrics for RocksDB and the store's caches.
 fn store() -> Vec<Reading<Look>> {
     let gauge = |name: &str, help, read: fn(&RocksStatistics) -> u64| {
         Reading::gauge(name, help, move |look: &Look| read(&look.store) as f64)
@@ -441,7 +438,7 @@ fn store() -> Vec<Reading<Look>> {
     ]
 }
 
-/// How long the log's disk takes, and how much it gets at a time.
+/// Histograms of the log's append time, fsync time and batches per fsync.
 #[derive(Clone)]
 pub struct LogTimes {
     append: Durations,
@@ -467,7 +464,7 @@ impl LogTimes {
 
 impl LogObserver for LogTimes {
     fn appended(&self, batches: usize, elapsed: Duration) {
-        // Without room nothing is appended, again and again.
+        // Ignore the empty attempts that repeat while the log is full.
         if batches > 0 {
             self.append.observe(0, elapsed);
             self.batches.observe(batches);

@@ -1,4 +1,4 @@
-//! What the transport counts, as metrics.
+//! Exports the transport's counters as Prometheus metrics.
 
 use crate::transport::{Counter, TransportMetrics};
 use prometheus::Registry;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 type Look = Arc<TransportMetrics>;
 
-/// Shows everything on the peer port.
+/// Registers all metrics of the peer port.
 pub fn register(registry: &Registry, metrics: Look) -> prometheus::Result<()> {
     let mut readings = peers();
     readings.extend(accepted());
@@ -23,7 +23,7 @@ fn gauge(name: &str, help: &'static str, pick: fn(&TransportMetrics) -> &Counter
     Reading::gauge(name, help, move |metrics: &Look| pick(metrics).get() as f64)
 }
 
-/// What this node says to others, on connections of its own.
+/// Returns the metrics for peer traffic and outgoing connections.
 fn peers() -> Vec<Reading<Look>> {
     vec![
         counter("scatter_peer_sent_frames_total", "Frames written to peers.", |of| &of.frames_sent),
@@ -61,7 +61,7 @@ fn peers() -> Vec<Reading<Look>> {
     ]
 }
 
-/// Connections that others opened to the peer port.
+/// Returns the metrics for incoming connections.
 fn accepted() -> Vec<Reading<Look>> {
     vec![
         gauge(
@@ -91,7 +91,7 @@ fn accepted() -> Vec<Reading<Look>> {
     ]
 }
 
-/// Clients on the peer port: gateways, other nodes' own clients, `scatterctl`.
+/// Returns the metrics for clients on the peer port: gateways, other nodes' embedded clients and `scatterctl`.
 fn clients() -> Vec<Reading<Look>> {
     vec![
         gauge("scatter_native_connections", "Client connections on the peer port that stand.", |of| {

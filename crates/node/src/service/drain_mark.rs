@@ -1,4 +1,4 @@
-//! The file that tells the node's next start that it is being emptied.
+//! The marker file that keeps a node draining across restarts.
 
 use parking_lot::Mutex;
 use scatter_wire::Refusal;
@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
-/// Its path. One order at a time changes it.
+/// The marker's path. The mutex serialises changes.
 pub(super) struct DrainMark(Mutex<PathBuf>);
 
 impl DrainMark {
@@ -14,8 +14,8 @@ impl DrainMark {
         Self(Mutex::new(path))
     }
 
-    /// Makes or removes the file durably, and tells how that went before the next order begins. An order that is refused has changed
-    /// nothing, unless its outcome is unknown.
+    /// Durably creates or removes the marker, and calls `then` before the next change can start. After any error other
+    /// than `Unknown`, the marker is unchanged.
     pub(super) fn set(&self, marked: bool, then: impl FnOnce(Result<(), Refusal>)) {
         let path = self.0.lock();
         let change = || -> io::Result<(File, Option<File>)> {
@@ -56,7 +56,7 @@ mod tests {
         for marked in [false, true, true, false] {
             assert_eq!((set(&mark, marked), path.exists()), (Ok(()), marked));
         }
-        // A name that can be removed, and not opened.
+        // A symlink to itself can be removed but not opened.
         std::os::unix::fs::symlink(&path, &path).expect("a link");
         assert!(matches!(set(&mark, true), Err(Refusal::Unavailable { .. })));
         assert!(path.is_symlink());

@@ -1,4 +1,4 @@
-//! Pages of scans. One is allowed as a read of a key is, and read on threads that let everybody else go first.
+//! Serves scan pages. A page has the same consistency checks as a key read, but is read on a low-priority thread.
 
 use super::{NodeService, failed, whole_milliseconds};
 use crate::events::{Event, ReadAt, Reader, Waiter};
@@ -16,19 +16,19 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
-/// The most pages that are read, or wait for that.
+/// The maximum number of pages that are being read or queued.
 pub(crate) const MOST_PAGES: usize = 1024;
 
-/// The most threads that read pages; there is one for each processor.
+/// The maximum number of scan threads. Below this limit there is one thread per CPU.
 const MOST_THREADS: usize = 4;
 
 type Reading = Box<dyn FnOnce() + Send>;
 
-/// The threads that read pages. They end with this handle.
+/// The pool of scan threads. Dropping it stops the threads.
 pub(super) struct PageReaders {
     readings: Sender<Reading>,
     room: Arc<Semaphore>,
-    /// Pages queue here for a thread, where they can still be dropped. Each thread has one more page ready.
+    /// Admits two pages per thread. Further pages wait on this semaphore, so that expired ones can still be dropped.
     turns: Semaphore,
 }
 
@@ -41,14 +41,15 @@ impl PageReaders {
             let work = work.clone();
             std::thread::Builder::new().name("scan".to_owned()).spawn(move || {
                 crate::priority::give_way();
-                // The lock is let go before the page is read.
+                // The lock is released before the page is read.
                 std::iter::from_fn(|| work.lock().recv().ok()).for_each(|reading| reading());
             })?;
         }
         Ok(Self { readings, room: Arc::new(Semaphore::new(MOST_PAGES)), turns: Semaphore::new(2 * threads) })
     }
 
-    /// The reply goes back through the caller's task: a thread of low priority must hold no lock that the loop needs.
+    /// Runs `read` on a scan thread. The calling task sends the reply, because a low-priority thread must not hold a
+    /// lock that the event loop needs.
     async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let (answer, answered) = oneshot::channel();
         self.readings.send(Box::new(move || drop(answer.send(read())))).ok()?;
@@ -56,19 +57,19 @@ impl PageReaders {
     }
 }
 
-/// By what right a page is read.
+/// The reason why a replica may serve a page.
 #[derive(Clone, Copy)]
 enum Right {
-    /// The read word has let it through.
+    /// The leader holds a valid lease.
     Lease(Glance),
-    /// A majority has confirmed the leader since it came.
+    /// A majority has confirmed the leader since the request arrived.
     Confirmed(ReadSource),
-    /// It may be so old, or of any age.
+    /// The client accepts stale data up to this age, or of any age if `None`.
     Aged(Option<Duration>),
 }
 
 impl NodeService {
-    /// This node's own answer to a scan: a page or a refusal.
+    /// Scans the local replica, and returns a page or a rejection.
     pub async fn page_here(&self, scan: Scan, limits: PageLimits, consistency: Consistency) -> Option<ReplyBody> {
         let (answer, answered) = oneshot::channel();
         let at = if consistency == Consistency::Linearizable { ReadAt::Voter } else { ReadAt::Leader };
@@ -76,7 +77,7 @@ impl NodeService {
         answered.await.ok()?.ok()
     }
 
-    /// Answers with the next page of a scan, later.
+    /// Spawns a task that replies with the next page of a scan.
     pub(super) fn scan(
         &self,
         scan: Scan,
@@ -123,10 +124,10 @@ impl NodeService {
         }
         let source = self.confirm(group, at).await?;
         waiter.reach(Step::Decided);
-        // The range may have changed since, or the replica may have been removed and added again with older data.
+        // During confirmation the range may have changed, or the replica may have been re-added with older data.
         let is_same = |served: &Arc<Served>| Arc::ptr_eq(&served.word, &word) && served.range.contains(&edge);
         let served = self.serving.group(group).filter(is_same).ok_or_else(not_owner)?;
-        // The edge is sealed, or the data moved under the reader: the client comes again in a moment.
+        // The page's start is sealed or the data moved during the read. The client retries shortly.
         self.read_by(Right::Confirmed(source), served, scan, limits, waiter)
             .await?
             .ok_or_else(|| ReplyBody::refused(Refusal::Sealed))
@@ -139,7 +140,7 @@ impl NodeService {
         told.await.unwrap_or_else(|_| Err(ReplyBody::refused(Refusal::Draining)))
     }
 
-    /// `None` if the right does not reach.
+    /// Reads a page on a scan thread. Returns `None` if `basis` does not permit the read.
     async fn read_by(
         &self,
         right: Right,
@@ -172,7 +173,8 @@ impl NodeService {
 }
 
 impl Serving {
-    /// A page, and how old it may be: read word, pinned view, generation again. The view goes before anybody is answered.
+    /// Reads a page from a pinned view and returns it with its maximum staleness. The read gate is checked before and
+    /// after the read. The view is released before the reply is sent.
     fn page(
         &self,
         served: &Served,

@@ -1,4 +1,4 @@
-//! Reads of one key, from this node's HTTP port and from clients.
+//! Serves single-key reads for the local HTTP API and for clients on the peer port.
 
 use super::{NodeService, failed, whole_milliseconds};
 use crate::events::{Event, ReadAt, Reader, Waiter};
@@ -13,35 +13,35 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// How many more periods of patience a read waits for a replica that answers other reads. Under overload, a second
-/// attempt elsewhere would only add work.
+/// How many times a read extends its local timeout while the replica is serving other reads. Under overload, a second
+/// attempt on another node would only add work.
 const MAX_EXTENSIONS: u32 = 9;
 
-/// A read that was answered where it arrived.
+/// The result of a read served by a local replica.
 #[derive(Debug)]
 pub struct Here {
-    /// The group that answered.
+    /// The replica that served the read.
     pub served: Arc<Served>,
     /// The key's entry, if the key exists.
     pub found: Option<Found>,
-    /// How it was answered.
+    /// How the read was served.
     pub path: ReadSource,
-    /// How old the answer may be; `None` if that is not known.
+    /// The maximum staleness of the result, or `None` if unknown.
     pub staleness: Option<Duration>,
 }
 
 impl Here {
-    /// An answer by leave of a majority.
+    /// Creates the result of a read that was confirmed by a majority.
     pub(crate) fn confirmed(served: Arc<Served>, found: Option<Found>, path: ReadSource) -> Self {
         Self { served, found, path, staleness: Some(Duration::ZERO) }
     }
 
-    /// The size of the value.
+    /// Returns the size of the value in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.found.as_ref().map_or(0, |found| found.value.len())
     }
 
-    /// For those who asked over the network.
+    /// Converts the result to a wire reply.
     pub(crate) fn into_reply(self) -> ReplyBody {
         let Self { served, found, path, staleness } = self;
         let (group, epoch, stamp) = (served.group, served.epoch(), served.stamp());
@@ -51,7 +51,7 @@ impl Here {
 }
 
 impl NodeService {
-    /// Whether this node is a voting follower of the group that owns a position.
+    /// Returns true if this node is a voting follower of the group that owns `position`.
     #[must_use]
     pub fn follows_at(&self, position: &Position) -> bool {
         let groups = self.serving.groups.load();
@@ -60,7 +60,7 @@ impl NodeService {
             .is_some_and(|served| served.has_voter(self.node()) && !self.serving.leads(self.node(), served.group))
     }
 
-    /// Whether this node is a voter of the group that owns a key.
+    /// Returns true if this node is a voter of the group that owns `key`.
     #[must_use]
     pub fn votes_for(&self, key: &Key) -> bool {
         self.serving.find(key).is_some_and(|served| served.has_voter(self.node()))
@@ -101,7 +101,7 @@ impl NodeService {
         };
         let (reader, leave) = oneshot::channel();
         self.courier.send(Event::Read { group: served.group, at, reader: Reader::Beside(reader) });
-        // Others may wait for it to be passed on, which need not wait for the store.
+        // Drop the grant before reading the store, because that wakes the other readers of the batch.
         drop(leave.await.ok()?);
         let found = match self.serving.read_confirmed(&served, key, Depth::Memory) {
             Err(Unread::NotInMemory) => {
@@ -126,7 +126,7 @@ impl NodeService {
         }
     }
 
-    /// Reads the disk, which may take as long as it likes. Nothing if that is too long.
+    /// Runs `read` on a disk reader thread. Returns `None` if it takes longer than `within`.
     async fn unhurried<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
@@ -141,7 +141,7 @@ impl NodeService {
         tokio::time::timeout(within, answered).await.ok()?.ok()
     }
 
-    /// A read beside the loop, as up to date as possible.
+    /// Tries a lease read, and then a stale read if `consistency` allows it. Neither involves the driver.
     fn look(&self, served: &Arc<Served>, key: &Key, consistency: Consistency, depth: Depth) -> Result<Here, Unread> {
         match self.serving.read(served, key, depth) {
             Ok(found) => {
@@ -160,7 +160,7 @@ impl NodeService {
         Ok(Here { served: served.clone(), found, path: ReadSource::Stale, staleness })
     }
 
-    /// Often called on the loop's thread, which waits for no disk.
+    /// Handles a read request. This often runs on the consensus thread, so it defers disk I/O unless `depth` allows it.
     pub(super) fn read(&self, key: Key, consistency: Consistency, at: ReadAt, depth: Depth, mut waiter: Waiter) {
         let Some(served) = self.serving.find(&key) else { return waiter.answer(self.not_owner(Some(&key))) };
         let again = |key, depth| {
@@ -174,7 +174,7 @@ impl NodeService {
             }
             Ok(here) => self.serving.read_with_room(here.bytes(), waiter, again(key, Depth::Memory)),
             Err(Unread::Barred) => {
-                // The quorum may take long, and other reads need the room meanwhile.
+                // Release the reply window: confirmation may take long, and other reads need the window.
                 waiter.responder().into_iter().for_each(Responder::release);
                 self.inbox.push(Event::Read { group: served.group, at, reader: Reader::Asks(key, waiter) });
             }
@@ -184,7 +184,7 @@ impl NodeService {
     }
 }
 
-/// Whether a read that a follower could serve goes to the leader; see [`is_leader_sample`].
+/// Returns true if a read that a follower could serve should go to the leader; see [`is_leader_sample`].
 fn is_sample() -> bool {
     static MEMBER_READS: AtomicU32 = AtomicU32::new(1);
     is_leader_sample(MEMBER_READS.fetch_add(1, Ordering::Relaxed))

@@ -1,4 +1,4 @@
-//! Reads that leave the consensus thread, to wait for the disk or for room on the client's connection.
+//! Moves reads off the consensus thread when they must wait for the disk or for the connection's reply window.
 
 use super::Serving;
 use crate::events::Waiter;
@@ -16,7 +16,7 @@ impl Serving {
         );
     }
 
-    /// Like [`Self::read_later`], once the client's connection has room for a value of `bytes`.
+    /// Like [`Self::read_later`], but first reserves `bytes` in the connection's reply window.
     pub(crate) fn read_with_room(
         self: &Arc<Self>,
         bytes: usize,
@@ -35,7 +35,7 @@ impl Serving {
         });
     }
 
-    /// Counts a read that is dropped because nobody waits for it, and returns its reply.
+    /// Counts an expired read and returns its rejection.
     pub(crate) fn drop_expired(&self) -> ReplyBody {
         self.counts.on_expired();
         ReplyBody::refused(Refusal::Deadline)

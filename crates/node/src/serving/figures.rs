@@ -8,23 +8,23 @@ use scatter_core::rng::Rng;
 use scatter_core::time::{Instant, LogTime};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Figures of a replica that change with every batch.
+/// The statistics of one replica.
 #[derive(Debug, Default)]
 pub struct Figures {
-    /// User keys.
+    /// The number of user keys.
     pub keys: AtomicU64,
-    /// Bytes of keys and values.
+    /// The total size of keys and values in bytes.
     pub bytes: AtomicU64,
     /// The version of the last operation applied.
     pub stamp: AtomicU64,
-    /// Lanes remembered.
+    /// The number of lanes in the deduplication table.
     pub lanes: AtomicU64,
     /// Commands applied since the process started, and their bytes.
     writes: AtomicU64,
     write_bytes: AtomicU64,
     /// Reads answered since the process started.
     reads: AtomicU64,
-    /// Rows in the pages of scans among them.
+    /// Rows returned by scans since the process started.
     rows: AtomicU64,
     /// Commands and reads answered in the last full second.
     pub per_second: AtomicU64,
@@ -32,19 +32,19 @@ pub struct Figures {
     pub load_permille: AtomicU64,
     /// True while this node leads the group and the group's reads should be spread over all voters.
     pub read_hot: AtomicBool,
-    /// The log time of the last entry applied, and when that was.
+    /// The log time of the last applied entry, and the local time at which it was applied.
     clock: Mutex<(LogTime, Instant)>,
-    /// Writes asked for since the process started.
+    /// Write requests received since the process started.
     asked: AtomicU64,
-    /// Where some of them were, to find the middle of the load by.
+    /// A sample of accessed positions, used to find the split point that halves the load.
     sample: Mutex<Sampler>,
 }
 
-/// After the first operations have filled the sample, one in so many is sampled.
+/// Once the sample is full, one operation in this many is sampled.
 const SAMPLED: u64 = 8;
 
 impl Figures {
-    /// The group's clock has come so far.
+    /// Records the log time of the last applied entry.
     pub fn set_log_time(&self, log_time: LogTime) {
         let mut clock = self.clock.lock();
         if clock.0 != log_time {
@@ -52,20 +52,20 @@ impl Figures {
         }
     }
 
-    /// About what the group's clock would show if an entry came now.
+    /// Estimates the log time that an entry would have if it were proposed now.
     #[must_use]
     pub fn log_time(&self) -> LogTime {
         let (log_time, at) = *self.clock.lock();
         log_time.after_micros(crate::clock::instant().since(at).as_micros() as u64)
     }
 
-    /// A read of `key` was answered.
+    /// Counts a served read of `key`.
     pub fn on_read(&self, key: &Key) {
         let count = self.reads.fetch_add(1, Ordering::Relaxed);
         self.sample(key, count);
     }
 
-    /// The reads answered since the process started.
+    /// Returns the number of reads served since the process started.
     #[must_use]
     pub fn reads(&self) -> u64 {
         self.reads.load(Ordering::Relaxed)
@@ -78,7 +78,7 @@ impl Figures {
         self.sample.lock().record(position, &mut Rng::new(count));
     }
 
-    /// A write of `key` was asked for.
+    /// Counts a write request for `key`.
     pub fn on_write(&self, key: &Key) {
         let count = self.asked.fetch_add(1, Ordering::Relaxed);
         self.sample(key, count);
@@ -86,14 +86,14 @@ impl Figures {
 
     /// Counts the commands of an applied entry.
     pub fn on_applied(&self, entry: &Entry) {
-        // The body of such an entry begins with the number of its commands.
+        // The body of a `Commands` entry starts with the number of commands.
         if let (EntryKind::Commands, Some(count)) = (entry.kind, entry.body.first_chunk()) {
             self.writes.fetch_add(u32::from_le_bytes(*count).into(), Ordering::Relaxed);
             self.write_bytes.fetch_add(entry.body.len() as u64, Ordering::Relaxed);
         }
     }
 
-    /// The requests since the process started, given the reads that the other voters reported.
+    /// Returns the request totals since the process started. `member_reads` is the count reported by the other voters.
     #[must_use]
     pub fn traffic(&self, member_reads: u64) -> Traffic {
         let [writes, write_bytes, reads, rows] =
@@ -110,7 +110,7 @@ impl Figures {
         }
     }
 
-    /// A copy of the sample of recent operations.
+    /// Returns a copy of the sample of recent operations.
     #[must_use]
     pub fn sampler(&self) -> Sampler {
         self.sample.lock().clone()

@@ -7,25 +7,25 @@ use scatter_core::ring::routing::{around, best_hints, newest_per_group};
 use scatter_core::types::GroupId;
 use std::sync::Arc;
 
-/// The most routes in the description that a new client gets.
+/// The maximum number of routes in the cluster description sent to a new client.
 const MOST_TOLD: usize = 4096;
 
 impl Table {
-    /// The groups that claim a position, and those that start next to it on either side.
+    /// Returns the replicas whose range contains `position`, and the nearest replicas on either side.
     fn around(&self, position: &Position) -> impl Iterator<Item = &Arc<Served>> {
         let overlapping = if self.overlaps { &self.by_start[..] } else { &[] };
         let claims = overlapping.iter().filter(move |served| served.range.contains(position));
         claims.chain(around(&self.by_start, position, |served| served.range.start.clone()))
     }
 
-    /// The group here that a group was merged into.
+    /// Returns the local replica of the group into which `group` was merged.
     fn heir(&self, group: GroupId) -> Option<&Arc<Served>> {
         self.by_start.iter().find(|served| served.absorbed.contains(&group))
     }
 }
 
 impl Serving {
-    /// The descriptors of the hosted groups, of their neighbours, and of the routes.
+    /// Returns the descriptors of the hosted groups, their neighbours and the groups in the routing table.
     #[must_use]
     pub fn known_descriptors(&self) -> Vec<Descriptor> {
         let mut found = self.with_neighbours(self.groups.load().iter());
@@ -33,14 +33,15 @@ impl Serving {
         newest_per_group(found)
     }
 
-    /// The groups that most likely own a position, the likeliest first.
+    /// Returns the likely owners of `position`, most likely first.
     #[must_use]
     pub fn hints(&self, position: &Position) -> Vec<Descriptor> {
         let hosted = self.with_neighbours(self.groups.load().around(position));
         best_hints(position, hosted, self.routes.read().closest_before(position).map(|route| Descriptor::clone(route)))
     }
 
-    /// The descriptors of a group and its neighbours, or those of the hosted group that it was merged into.
+    /// Returns the descriptors of `group` and its neighbours. For a merged group, uses its merge target if that is
+    /// hosted here.
     #[must_use]
     pub fn hints_of(&self, group: GroupId) -> Vec<Descriptor> {
         let groups = self.groups.load();
@@ -49,7 +50,7 @@ impl Serving {
         newest_per_group(found)
     }
 
-    /// The descriptors of these groups and of their neighbours. A group may occur more than once.
+    /// Returns the descriptors of `groups` and their neighbours, possibly with duplicates.
     fn with_neighbours<'a>(&self, groups: impl Iterator<Item = &'a Arc<Served>>) -> Vec<Descriptor> {
         let leadership = self.leadership.load();
         let described = groups.flat_map(|served| {

@@ -1,16 +1,16 @@
-//! File descriptors: connections take as many as there are, and log and store need some at any time.
+//! Budgets file descriptors, so that the log and the store can still open files when connections exhaust the limit.
 
 use parking_lot::Mutex;
 use std::fs::{File, OpenOptions};
 use std::io::{Error, Result};
 use std::path::Path;
 
-/// The data store's table files keep at most this share of what the process may open.
+/// Open SST files may use the process's file descriptor limit divided by this value.
 const TABLE_FILES_SHARE: u64 = 4;
 
-/// How many table files may stay open of `wanted`, so that others find descriptors, too.
+/// Returns `wanted`, capped to the store's share of the file descriptor limit.
 pub fn table_files(wanted: i32) -> i32 {
-    // The lower one of the two limits is raised when clients are let in.
+    // Use the hard limit, because the HTTP server raises the soft limit.
     let Ok((_, allowed)) = rlimit::Resource::NOFILE.get() else { return wanted };
     let most = i32::try_from(allowed / TABLE_FILES_SHARE).unwrap_or(i32::MAX);
     if wanted > most {
@@ -19,12 +19,12 @@ pub fn table_files(wanted: i32) -> i32 {
     wanted.min(most)
 }
 
-/// Whether a file could not be opened for want of a descriptor, or of the memory for it: a matter of time.
+/// Returns true if `error` is a temporary shortage of file descriptors or kernel memory.
 pub fn are_used_up(error: &Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
 }
 
-/// Descriptors that are taken while there are some, to be given up for files that are needed.
+/// A reserve of file descriptors. One is released when an essential file cannot be opened otherwise.
 #[derive(Debug)]
 pub struct Kept {
     files: Mutex<Vec<File>>,
@@ -32,14 +32,14 @@ pub struct Kept {
 }
 
 impl Kept {
-    /// Keeps so many, as far as there are.
+    /// Reserves up to `capacity` descriptors.
     pub fn new(most: usize) -> Self {
         let kept = Self { files: Mutex::default(), most };
         kept.refill();
         kept
     }
 
-    /// Opens a file, in the place of a kept one if need be.
+    /// Opens a file, releasing a reserved descriptor if necessary.
     pub fn open(&self, options: &OpenOptions, path: &Path) -> Result<File> {
         let opened = options.open(path);
         match &opened {
@@ -48,7 +48,7 @@ impl Kept {
         }
     }
 
-    /// Takes again what was given up, as far as there are descriptors.
+    /// Refills the reserve as far as descriptors are available.
     pub fn refill(&self) {
         let mut files = self.files.lock();
         while files.len() < self.most

@@ -1,31 +1,31 @@
-//! What a node has to know of the file system that it writes to.
+//! Detects file systems that need special handling: copy-on-write file systems and NFS.
 
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags, statfs};
 use std::fs::File;
 use std::path::Path;
 
-/// Numbers of file systems, as the system tells them.
+/// The magic numbers that `statfs` returns.
 const BTRFS: u32 = 0x9123_683e;
 const ZFS: u32 = 0x2fc1_2fc1;
 const BCACHEFS: u32 = 0xca45_1a4e;
 const NFS: u32 = 0x6969;
 
-/// A file system that does not keep what others do.
+/// A file system on which preallocation or file locking may not work as usual.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Special {
-    /// It writes each change to another place, unless it is told not to.
+    /// Btrfs, which uses copy-on-write unless a file has the `NOCOW` flag.
     Btrfs,
-    /// It always does; here is its name.
+    /// The named file system always uses copy-on-write.
     CopiesOnWrite(&'static str),
-    /// Others may have it, too.
+    /// NFS, which other hosts may mount too.
     Nfs,
 }
 
 impl Special {
-    /// What is special about the file system under `path`, if the system says so.
+    /// Returns the file system of `path` if it is known to need special handling.
     #[must_use]
     pub fn of(path: &Path) -> Option<Self> {
-        // Its width differs between processors, and the number has 32 bits.
+        // The width of `f_type` depends on the architecture, but magic numbers have 32 bits.
         Self::from_number(statfs(path).ok()?.f_type as u32)
     }
 
@@ -40,7 +40,7 @@ impl Special {
     }
 }
 
-/// Has files that will be made in a folder changed in place, where the file system can do both.
+/// Sets the `NOCOW` flag on a directory, so that new files in it are overwritten in place.
 pub fn change_in_place(folder: &File) -> std::io::Result<()> {
     let flags = ioctl_getflags(folder)?;
     if !flags.contains(IFlags::NOCOW) {
@@ -49,12 +49,12 @@ pub fn change_in_place(folder: &File) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Whether a file is changed in place, on a file system that can do both.
+/// Returns true if `file` has the `NOCOW` flag.
 pub fn is_changed_in_place(file: &File) -> bool {
     ioctl_getflags(file).is_ok_and(|flags| flags.contains(IFlags::NOCOW))
 }
 
-/// Says what an operator should know of the file system under the data directory.
+/// Logs a warning if the data directory is on NFS.
 pub fn warn(path: &Path) {
     if Special::of(path) == Some(Special::Nfs) {
         tracing::warn!(

@@ -1,36 +1,36 @@
-//! Folders and small files that outlive a power failure: whatever is new in a folder is durable only once the folder is
-//! synced.
+//! Crash-safe creation of directories and small files. A new directory entry is durable only after its directory is
+//! fsynced.
 
 use std::fs::File;
 use std::io::{ErrorKind, Result, Write};
 use std::path::Path;
 
-/// Makes a folder, and those that it lies in, unless they are there.
+/// Durably creates a directory and any missing ancestors.
 pub(super) fn create(path: &Path) -> Result<()> {
     let parents = parents_of_new(path);
     std::fs::create_dir_all(path)?;
     parents.into_iter().try_for_each(sync)
 }
 
-/// The folders in which others are new, if `path` is made. A crash may have come before the last of them was synced, so
-/// that one counts as new in any case.
+/// Returns the directories that gain an entry when `path` is created. The direct parent is always included, because an
+/// earlier process may have crashed before fsyncing it.
 fn parents_of_new(path: &Path) -> Vec<&Path> {
     let missing = path.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).count();
     path.ancestors().skip(1).take(missing.max(1)).collect()
 }
 
-/// Puts what a folder holds on disk: which files there are, not what is in them.
+/// Fsyncs a directory. This persists its entries, but not the contents of its files.
 pub(super) fn sync(path: &Path) -> Result<()> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     match File::open(path) {
         Ok(folder) => folder.sync_all(),
-        // One that may be passed through but not read: whoever made it has to see to it.
+        // A directory without read permission cannot be fsynced. Its creator is responsible for its durability.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// Writes a file in a folder, all of it or nothing.
+/// Writes a file atomically and durably.
 pub(super) fn write(folder: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     let unfinished = folder.join(format!("{name}.unfinished"));
     let mut file = File::create(&unfinished)?;

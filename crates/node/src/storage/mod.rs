@@ -1,5 +1,7 @@
-//! What a node keeps on disk: the consensus log, which is synced before anything is told to anybody, and the data store,
-//! which is rebuilt from the log after a crash.
+//! The node's persistent storage.
+//!
+//! [`log`] is the consensus log. The thread in [`fsync`] makes its writes durable before the node acknowledges them.
+//! [`rocks`] is the data store, whose unflushed writes are replayed from the log after a crash.
 
 pub mod descriptors;
 pub mod file_system;

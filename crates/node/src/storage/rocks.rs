@@ -1,13 +1,13 @@
-//! The data store over RocksDB.
+//! The data store, implemented on RocksDB.
 //!
-//! RocksDB's own write-ahead log is off: the consensus log is synced before anything is applied, and what the store lost in
-//! a crash is applied again from there. With one column family a flush keeps a prefix of the batches, which is the
-//! contract of [`scatter_core::store`].
+//! RocksDB's write-ahead log is disabled. Entries are durable in the consensus log before they are applied, and are
+//! replayed from there after a crash. With a single column family, a flush persists a prefix of the batches, as
+//! [`scatter_core::store`] requires.
 //!
-//! # After an error
+//! # Error handling
 //!
-//! The store goes on by itself once the cause has gone, whatever it was: see `background.rs`. Until then it takes writes
-//! as long as memory for them is left, and then refuses them.
+//! The store recovers from transient errors once their cause is gone; see `background.rs`. Until then it accepts writes
+//! while its memtables have space, and then rejects them.
 
 mod background;
 mod browsing;
@@ -57,32 +57,32 @@ use std::time::{Duration, Instant};
 use trash::Trash;
 pub use trash::clear_trash;
 
-/// Where a file is written that the store then takes, and its name there.
+/// The subdirectory and file name of the SST file being ingested.
 const LOAD_FOLDER: &str = "loading";
 const LOADED: &str = "table";
-/// Memtables in memory, the one in use included, beyond which writes are held back.
+/// The number of full memtables, including the active one, at which writes are held back.
 pub(crate) const MOST_MEMTABLES: usize = 3;
-/// Bytes of a table after which they are synced, so that no sync of the log queues behind a whole one.
+/// An SST file is written back in steps of this many bytes, so that log fsyncs never queue behind a whole file.
 const SYNC_EVERY: usize = 1 << 20;
-/// Which part of the cache keeps whole values.
+/// The row cache gets the cache budget divided by this value.
 const ROWS_SHARE: usize = 8;
-/// How often a flush under way is looked at, though nothing is told of it.
+/// The interval at which a running flush is polled if RocksDB reports no event.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a flush that failed is not repeated. RocksDB's own thread rests as long.
+/// The delay before a failed flush is retried. RocksDB's flush thread sleeps equally long.
 const FLUSH_PAUSE: Duration = Duration::from_secs(1);
 
-/// Sizes and limits of the store. None of the memory is taken before it is used.
+/// The store's sizes and limits. Memory is allocated only on use.
 #[derive(Clone, Debug)]
 pub struct RocksSettings {
-    /// The most bytes of decompressed blocks, indexes, filters and values that are read often kept in memory.
+    /// The combined size of the block cache (including indexes and filters) and the row cache, in bytes.
     pub cache_bytes: usize,
-    /// The most bytes of what is recalled of written values.
+    /// The maximum size of the key index in bytes.
     pub index_bytes: usize,
-    /// Bytes of one memtable: what is written before it is flushed. Up to three fill while flushes lag behind.
+    /// The size of one memtable. Up to three memtables fill up while flushes lag.
     pub memtables: Memtables,
-    /// The most table files kept open.
+    /// The maximum number of open SST files.
     pub most_open_files: i32,
-    /// Threads for flushes and compactions together.
+    /// The total number of flush and compaction threads.
     pub background_jobs: i32,
 }
 
@@ -98,7 +98,7 @@ impl Default for RocksSettings {
     }
 }
 
-/// The store: a handle, clones of which share the same data.
+/// A handle to the data store. Clones share the same database.
 #[derive(Clone)]
 pub struct RocksStore {
     inner: Arc<Inner>,
@@ -106,12 +106,12 @@ pub struct RocksStore {
 
 struct Inner {
     db: DB,
-    /// Kept for the counters that hang on it.
+    /// Retained for access to RocksDB's statistics.
     options: Options,
     cache: Cache,
     recent_pages: RecentPages,
     rows: RowCache,
-    /// Held while a batch is written, so that store and index take batches in one order.
+    /// Held during a write, so that RocksDB and the key index see batches in the same order.
     writing: Mutex<()>,
     index: Mutex<KeyIndex>,
     index_hits: AtomicU64,
@@ -121,17 +121,17 @@ struct Inner {
     memory_options: ReadOptions,
     background: Arc<Background>,
     failed_reads: FailedReads,
-    /// When and how the last flush failed, if it did. Held while flushing: others want the same.
+    /// The time and error of the last flush, if it failed. The lock also serialises flushes.
     failed_flush: Mutex<Option<(Instant, StoreError)>>,
     gate: Mutex<Gate>,
-    /// What was dropped and may still take space.
+    /// The dropped ranges whose disk space has not been reclaimed yet.
     waiting: Waiting,
     trash: Trash,
-    /// Held while a table is loaded: one at a time.
+    /// Serialises SST ingestions.
     loading: Mutex<()>,
-    /// The last load failed, but the manifest may name its table. Changed only while `loading` is held.
+    /// True if the last ingestion failed but the manifest may list its file. Changed only while `loading` is held.
     is_load_in_doubt: AtomicBool,
-    /// Called whenever something was loaded beside other things, or could not be.
+    /// Called whenever a background ingestion finishes or fails.
     on_loaded: Mutex<Option<Box<dyn Fn() + Send>>>,
     /// Microseconds for which writes were held back.
     held_micros: AtomicU64,
@@ -185,76 +185,77 @@ impl RocksStore {
         Ok(store)
     }
 
-    /// Has `tell` called whenever a [`Store::load_beside`] has ended.
+    /// Sets the callback that runs whenever a [`Store::load_beside`] finishes.
     pub fn on_loaded(&self, tell: impl Fn() + Send + 'static) {
         *self.inner.on_loaded.lock() = Some(Box::new(tell));
     }
 
-    /// Bytes that must be free on the disk so that what is in memory, and what is decided and not applied yet, can still be
-    /// written, and what was removed be compacted away.
+    /// Returns the free disk space needed to flush the memtables, apply the decided entries and run a compaction.
     #[must_use]
     pub fn needed_bytes(&self) -> u64 {
         self.inner.sizing.lock().needed_bytes()
     }
 
-    /// Room is wanted: tables that were replaced go at once, until [`Self::fit_shape`] finds much of it.
+    /// Lifts the rate limit on deleting obsolete SST files, until [`Self::adapt_sizing`] finds ample free space.
     pub fn hurry_trash(&self) {
         self.inner.trash.fit(0, 0);
     }
 
-    /// Notes that a record does not read back, which the store itself may not see: it is not to be opened again.
+    /// Marks the store as corrupt, so that it is not reopened. This is for undecodable records, which RocksDB cannot
+    /// detect.
     pub fn note_damage(&self, what: &str) {
         damage::note(self.inner.db.path(), what);
     }
 
-    /// Gives back what removed keys took, level by level, in steps that need little room. Takes long where much is stored.
+    /// Compacts the whole store to reclaim the space of deleted keys. Each step needs little free space, but a large
+    /// store takes a long time.
     pub fn compact_removed(&self) -> Result<(), StoreError> {
         self.flush()?;
         self.inner.db.compact_range(None::<&[u8]>, None::<&[u8]>);
         Ok(())
     }
 
-    /// Ends compactions half-way, which changes nothing that is stored, and waits until none goes on: threads must not work on the store
-    /// while the process ends. For the end of a process only.
+    /// Cancels all compactions and waits for them to stop, so that no thread uses the store during process exit. The
+    /// stored data is unaffected. Call this only at shutdown.
     pub fn stop_background_work(&self) {
-        // What is not flushed is applied again from the log.
+        // A failed flush is harmless, because unflushed entries are replayed from the log.
         let _ = self.inner.flush();
         self.inner.db.cancel_all_background_work(true);
         self.inner.background.end();
         self.inner.trash.empty();
     }
 
-    /// Why the store will never take another write, if so: it has to be opened again.
+    /// Returns the fatal error, if any, after which the store rejects writes until it is reopened.
     #[must_use]
     pub fn final_error(&self) -> Option<StoreError> {
         self.inner.background.told().final_error
     }
 
-    /// Whether the disk could not read something that was asked for in the last `time`.
+    /// Returns true if a disk read has failed with an I/O error within the last `time`.
     #[must_use]
     pub fn failed_to_read(&self, time: Duration) -> bool {
         self.inner.failed_reads.within(time, Instant::now())
     }
 
-    /// Whether that has gone on for minutes: nothing but another disk helps.
+    /// Returns true if disk reads have been failing for minutes, which means that the disk must be replaced.
     #[must_use]
     pub fn is_disk_worn(&self) -> bool {
         self.inner.failed_reads.are_lasting(Instant::now())
     }
 
-    /// Bytes that are free on the disk; `None` if the system does not say.
+    /// Returns the free bytes on the disk, or `None` if unknown.
     #[must_use]
     pub fn free_bytes(&self) -> Option<u64> {
         self.disk_bytes().map(|(_, free)| free)
     }
 
-    /// How large the disk is, and how much of it is free; `None` if the system does not say.
+    /// Returns the total and free bytes of the disk, or `None` if unknown.
     #[must_use]
     pub fn disk_bytes(&self) -> Option<(u64, u64)> {
         disk_bytes(self.inner.db.path())
     }
 
-    /// What RocksDB counts about itself.
+    /// Returns the current statistics of RocksDB and the caches.
     #[must_use]
     pub fn statistics(&self) -> RocksStatistics {
         let ticker = |ticker| self.inner.options.get_ticker_count(ticker);
@@ -300,7 +301,8 @@ impl RocksStore {
         self.inner.integer(name)
     }
 
-    /// Replaces a manifest that may name the table of a failed load, then removes the table. Needs the `loading` lock.
+    /// Rewrites a manifest that may list the file of a failed ingestion, and then deletes that file. The caller must
+    /// hold the `loading` lock.
     fn settle_failed_load(&self) -> Result<(), StoreError> {
         if !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {
             return Ok(());
@@ -311,18 +313,18 @@ impl RocksStore {
         self.write(batch)?;
         self.inner.flush()?;
         self.inner.is_load_in_doubt.store(false, Ordering::Relaxed);
-        // The next load tries again if this fails.
+        // If the deletion fails, the next ingestion retries it.
         let _ = std::fs::remove_file(self.inner.db.path().join(LOAD_FOLDER).join(LOADED));
         Ok(())
     }
 
-    /// Which calls fail.
+    /// Returns the fault injector.
     #[cfg(test)]
     pub(crate) fn faults(&self) -> &faults::Faults {
         &self.inner.faults
     }
 
-    /// Gives the trash the pace of a large store on a roomy disk. Returns what tells whether it still has one.
+    /// Enables the rate limit on file deletion. Returns a closure that reports whether the limit is still active.
     #[cfg(test)]
     pub(crate) fn pace_trash(&self) -> impl Fn() -> bool + use<> {
         self.inner.trash.fit(1 << 30, u64::MAX);
@@ -330,7 +332,7 @@ impl RocksStore {
         move || inner.trash.told() > 0
     }
 
-    /// Stands before every call that may fail. Outside of tests they fail by themselves.
+    /// Returns an injected error if a test has planned one. Does nothing outside tests.
     fn call(&self) -> Result<(), StoreError> {
         #[cfg(test)]
         self.inner.faults.call()?;
@@ -343,7 +345,7 @@ impl Inner {
         self.sizing.lock().shape
     }
 
-    /// Makes durable what was written so far. One that failed is repeated by nobody else.
+    /// Makes all previous writes durable. The caller must retry a failed flush, because RocksDB does not.
     fn flush(&self) -> Result<(), StoreError> {
         if let Some(error) = self.background.told().final_error {
             return Err(error);
@@ -399,7 +401,7 @@ impl Inner {
         pairs.status().map_err(|error| self.read_error(error))
     }
 
-    /// What an error means that somebody met who reads. Damage is everybody's matter.
+    /// Converts and records a read error. Corruption is fatal for the whole store.
     fn read_error(&self, error: rocksdb::Error) -> StoreError {
         let error = store_error(error);
         self.background.met(&error);
@@ -410,12 +412,12 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // RocksDB does not do it: it would wait for one that fails.
+        // RocksDB's own flush on shutdown is disabled, because it would hang on a failing disk.
         let _ = self.flush();
     }
 }
 
-/// RocksDB's own figures, for metrics. Counters rise from the opening of the store.
+/// Store statistics for metrics. Counters start at zero when the store is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[expect(missing_docs, reason = "each name says it, unit included")]
 pub struct RocksStatistics {
@@ -448,11 +450,11 @@ pub struct RocksStatistics {
     pub stall_micros: u64,
     /// Microseconds for which writes were held back before they reached RocksDB.
     pub held_micros: u64,
-    /// Bytes of files whose range was dropped and which are still there, as of the last look.
+    /// The size of the files in dropped ranges that still await deletion, as of the last check.
     pub waiting_bytes: u64,
-    /// Bytes of files that went because their range was dropped.
+    /// The total size of the files deleted because their range was dropped.
     pub given_back_bytes: u64,
-    /// Bytes per second to which writes are slowed; zero if they are not.
+    /// The rate to which RocksDB limits writes in bytes per second, or zero if there is no limit.
     pub delayed_write_rate: u64,
     pub is_write_stopped: bool,
     /// Failed flushes and compactions so far.
@@ -504,11 +506,11 @@ impl Store for RocksStore {
     fn load(&self, pairs: &[(Vec<u8>, Bytes)]) -> Result<(), StoreError> {
         self.call()?;
         let _alone = self.inner.loading.lock();
-        // The file that was loaded last may have to be put back when the store is opened again.
+        // After a fatal error, keep the last ingested file: it may have to be restored when the store is reopened.
         self.final_error().map_or(Ok(()), Err)?;
         self.settle_failed_load()?;
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
-        // Copies must leave room for flushes, without which nothing that takes room would ever go.
+        // Snapshots must leave space for flushes, because no space can be freed without a flush.
         if self.free_bytes().is_some_and(|free| free < self.needed_bytes() + bytes as u64) {
             return Err(StoreError::NoSpace);
         }
@@ -516,7 +518,7 @@ impl Store for RocksStore {
         let path = folder.join(LOADED);
         let loaded = load_table(&self.inner, &folder, &path, pairs);
         if loaded.is_err() && self.final_error().is_none() && !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {
-            // On a full disk it would be in the way of what gets room again.
+            // On a full disk, the leftover file could block the flushes that free space.
             let _ = std::fs::remove_file(&path);
         }
         loaded
@@ -552,7 +554,7 @@ impl Store for RocksStore {
     }
 }
 
-/// Tells that a load has ended, however it did.
+/// Signals the end of an ingestion when dropped, even after a panic.
 struct LoadEnd {
     store: RocksStore,
     has_ended: Arc<AtomicBool>,
@@ -567,15 +569,15 @@ impl Drop for LoadEnd {
     }
 }
 
-/// Writes a table file of its own and gives it to RocksDB, which puts it on the lowest level where nothing is in its way:
-/// what is loaded costs neither a memtable nor a flush nor a compaction.
+/// Writes `pairs` to an SST file and ingests it. RocksDB places the file on the deepest level without an overlap, so
+/// the data needs no memtable, flush or compaction.
 fn load_table(inner: &Inner, folder: &Path, path: &Path, pairs: &[(Vec<u8>, Bytes)]) -> Result<(), StoreError> {
     let failed = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => StoreError::NoSpace,
         _ => StoreError::Failed(format!("cannot prepare {}: {error}", path.display())),
     };
     std::fs::create_dir_all(folder).map_err(failed)?;
-    // After a crash it may be a second name of a file that the store has taken: never to be opened for writing.
+    // After a crash, `path` may be a hard link to a live SST file. Unlink it instead of overwriting it.
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
         Ok(()) | Err(_) => {}
@@ -595,14 +597,14 @@ fn load_table(inner: &Inner, folder: &Path, path: &Path, pairs: &[(Vec<u8>, Byte
     writer.finish().map_err(store_error)?;
     let mut how = IngestExternalFileOptions::default();
     how.set_move_files(true);
-    // A flush in there would hold up all writes, and every other flush, for as long as it fails.
+    // A failing flush inside the ingestion would block all writes and all other flushes.
     how.set_allow_blocking_flush(false);
     let ingest = || {
         let _writing = inner.rows.begin(Written { keys: Vec::new(), ranges: true });
         inner.db.ingest_external_file_opts(&how, vec![path])
     };
     let taken = match ingest() {
-        // Something between these keys is still in memory.
+        // The file's key range overlaps a memtable.
         Err(error) if error.kind() == rocksdb::ErrorKind::InvalidArgument => {
             inner.flush()?;
             ingest()
@@ -610,7 +612,7 @@ fn load_table(inner: &Inner, folder: &Path, path: &Path, pairs: &[(Vec<u8>, Byte
         result => result,
     };
     taken.map_err(|error| {
-        // What is said of the file itself concerns nobody else.
+        // An error about the ingested file itself does not affect the manifest.
         let is_own = error.as_ref().contains(&*path.to_string_lossy());
         if error.kind() == rocksdb::ErrorKind::IOError && !is_own {
             inner.is_load_in_doubt.store(true, Ordering::Relaxed);
@@ -620,23 +622,23 @@ fn load_table(inner: &Inner, folder: &Path, path: &Path, pairs: &[(Vec<u8>, Byte
     })
 }
 
-/// Waits until the first `bytes` of a file are written to the disk, if they have been handed to the system. A system that cannot do
-/// that loses nothing but the pace, and a disk that fails says so to whoever syncs the whole file.
+/// Waits for the writeback of the first `bytes` of a file. Errors are ignored: this call only paces the writes, and the
+/// final fsync reports disk failures.
 fn await_written(file: &std::fs::File, bytes: usize) {
     let how = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    // Zero would stand for the whole file.
+    // A length of zero would mean the whole file.
     let bytes = libc::off64_t::try_from(bytes.max(1)).unwrap_or(libc::off64_t::MAX);
-    // SAFETY: the descriptor is open as long as the file is; no memory is passed.
+    // SAFETY: the descriptor stays open while `file` is borrowed, and no pointers are passed.
     unsafe { libc::sync_file_range(file.as_raw_fd(), 0, bytes, how) };
 }
 
-/// Changes under construction.
+/// An atomic batch of changes.
 #[derive(Default)]
 pub struct RocksBatch {
     changes: WriteBatch,
     written: Written,
     indexed: Vec<Change>,
-    /// What it drops for good.
+    /// The ranges that the batch drops permanently.
     dropped: Vec<StoreSpan>,
 }
 
@@ -654,7 +656,7 @@ impl Batch for RocksBatch {
     }
 
     fn delete_range(&mut self, start: &[u8], end: &[u8]) {
-        // RocksDB calls a range that ends before it starts corrupt; here it is an empty one.
+        // RocksDB reports an inverted range as corruption. Treat it as empty instead.
         if start < end {
             self.changes.delete_range(start, end);
             self.written.ranges = true;
@@ -668,19 +670,19 @@ impl Batch for RocksBatch {
     }
 }
 
-/// A pinned view that owns its share of the store, and so may go to any thread and outlive every other handle.
+/// A RocksDB snapshot that keeps the store open. It can move to any thread and outlive all other handles.
 pub struct RocksView {
-    /// Borrows from the database that `inner` keeps alive. Fields drop in order: this one first.
+    /// Borrows from the database in `inner`. This field is declared first, so that it is dropped first.
     snapshot: SnapshotWithThreadMode<'static, DB>,
     inner: Arc<Inner>,
 }
 
 impl RocksView {
     fn pin(inner: Arc<Inner>) -> Self {
-        // SAFETY: the reference points into the allocation of `inner`, which never moves and which this view's own `Arc`
-        // keeps alive. The lifetime is lengthened only here: `snapshot` is private, is dropped before `inner`, and
-        // everything that `get` and `scan` borrow from it is bound to `&self` and gone when they return. `DB` is never
-        // borrowed mutably, for it is reached through `Arc` alone.
+        // SAFETY: the reference points into the allocation of `inner`, which never moves and which this view's `Arc`
+        // keeps alive. The extended lifetime does not escape: `snapshot` is private and is dropped before `inner`, and
+        // borrows from it end when `get` and `scan` return. `DB` is never borrowed mutably, because it is only
+        // reachable through the `Arc`.
         let db: &'static DB = unsafe { &*std::ptr::from_ref(&inner.db) };
         Self { snapshot: db.snapshot(), inner }
     }
@@ -692,14 +694,14 @@ impl Read for RocksView {
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// Of what is in table files, whatever the view shows.
+    /// Estimates the size from the current SST files, regardless of the snapshot.
     fn size_between(&self, start: &[u8], end: &[u8]) -> Option<u64> {
         self.inner.db.get_approximate_sizes(&[rocksdb::Range::new(start, end.max(start))]).first().copied()
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
         let mut options = range(start, end);
-        // All of a group is read once: it must not push out what users read.
+        // A one-off scan of a whole group must not evict the blocks that clients read.
         options.fill_cache(false);
         self.inner.walk(self.snapshot.raw_iterator_opt(options), visit)
     }
@@ -713,12 +715,12 @@ fn disk_bytes(path: &Path) -> Option<(u64, u64)> {
 
 fn range(start: &[u8], end: &[u8]) -> ReadOptions {
     let mut options = ReadOptions::default();
-    // An upper bound below the lower one would be an error; an empty range is none.
+    // RocksDB rejects an inverted range but accepts an empty one.
     options.set_iterate_range(start.to_vec()..end.max(start).to_vec());
     options
 }
 
-/// What an error of RocksDB's means.
+/// Classifies a RocksDB error message.
 fn store_error(text: impl Into<String>) -> StoreError {
     let text = text.into();
     let is_table_missing = text.contains("for random read") && text.contains(".sst: No such file or directory");

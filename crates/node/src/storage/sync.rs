@@ -1,21 +1,25 @@
-//! The log's thread: takes batches of writes, appends all that wait, syncs once, and says how far the disk has come.
+//! The log thread, where a write becomes durable: it appends all queued batches and calls fsync once (group commit).
 //!
 //! ```text
-//!   loop ── submit(id, writes) ──▶ bounded queue ──▶ append, append, …, sync ──▶ tell(Synced(id)) ── tidy
+//!   driver ── submit(id, writes) ──▶ bounded queue ──▶ append, append, …, fsync ──▶ Synced(id) ──▶ driver
 //! ```
 //!
-//! Whoever submits never waits for the disk: a full queue is an answer. While one sync is under way the next batches
-//! gather, across all groups, and share the one after it.
+//! `Worker::fsync` below is the durability point. It calls [`Log::sync`], which ends in the `fdatasync` of
+//! `SegmentFile::fsync` in `log/directory.rs`. The driver passes the result to the core as `Input::Synced`.
+//!
+//! Submitting never blocks on the disk; a full queue returns an error. Batches of all groups that arrive during one
+//! fsync share the next one.
 //!
 //! # A full log
 //!
-//! Batches wait in their order until there is room. What makes room may stand far behind, and more before it than the log's
-//! reserve takes. So truncations that wait are written ahead of all the rest, and once more in their place.
+//! Batches wait in order until there is space. The truncation that would free space may be queued behind more data than
+//! the log's reserve can hold. Queued truncations are therefore written ahead of all other batches, and again in their
+//! original position.
 //!
-//! Nobody is told of them early, but a crash may come right then. It leaves the log as if the replica had crashed before the
-//! waiting writes and had truncated after its restart, and that it may do at any time: a truncation reaches only so far as the
-//! data store has flushed, and none of the writes that wait was ever told of. This holds for the replica that is truncated,
-//! so a truncation does not overtake the record of another's birth or end in the same group.
+//! An early truncation is not reported, but a crash may follow it. The log then looks as if the replica had crashed
+//! before the queued writes and truncated after its restart. That is always safe: a truncation covers only flushed
+//! entries, and no queued write was acknowledged. The argument holds only within one replica, so a truncation never
+//! overtakes a `Create` or `Tombstone` of its group.
 
 use super::log::{Log, LogError, Space};
 use crate::resources::LogTime;
@@ -27,40 +31,40 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// What the log's thread tells.
+/// An event from the log thread.
 #[derive(Debug)]
 pub enum LogEvent {
-    /// Everything up to and including this batch is on disk.
+    /// All batches up to and including this one are fsynced.
     Synced(WriteId),
-    /// The room for appending has changed. Below [`Space::Enough`] clients' writes are to be refused; batches already
-    /// submitted are kept until there is room.
+    /// The free space level has changed. Below [`Space::Enough`], client writes must be rejected. Batches that were
+    /// already submitted are kept until there is space.
     Space(Space),
-    /// The log cannot go on: the process must end. The last event.
+    /// The log has failed and the process must exit. No further events follow.
     Failed(LogError),
 }
 
-/// Sees how long the disk takes.
+/// Receives the log's latency measurements.
 pub trait LogObserver: Send + 'static {
-    /// So many batches were appended in this time.
+    /// Called after a set of batches has been appended.
     fn appended(&self, _batches: usize, _elapsed: Duration) {}
-    /// A sync took this time.
+    /// Called after each successful fsync.
     fn synced(&self, _elapsed: Duration) {}
 }
 
 impl LogObserver for () {}
 
-/// Limits of the log's thread.
+/// The limits of the log thread.
 #[derive(Clone, Copy, Debug)]
 pub struct LogThreadSettings {
-    /// The most batches that wait.
+    /// The maximum number of queued batches.
     pub most_batches: usize,
-    /// The most bytes of entries that wait. One batch is taken whatever it measures.
+    /// The maximum size of the queued entries in bytes. An empty queue accepts a batch of any size.
     pub most_bytes: usize,
-    /// The most bytes of entries in one sync, so that no batch waits for the whole queue's.
+    /// The maximum size of the entries in one fsync, so that a batch does not wait for the whole queue.
     pub sync_bytes: usize,
-    /// After this long without a batch the log is told to settle.
+    /// The idle time after which [`Log::on_idle`] is called.
     pub settle_after: Duration,
-    /// How often a log without room is asked again.
+    /// The retry interval while the log is full.
     pub retry_after: Duration,
 }
 
@@ -76,13 +80,13 @@ impl Default for LogThreadSettings {
     }
 }
 
-/// Why a batch was not taken.
+/// The reason why a batch was not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum SubmitError {
-    /// Too much waits already. The batch comes back; submit it again, before any other, after the next event.
+    /// The queue is full. Resubmit the returned batch after the next event, before any other batch.
     #[error("the log's queue is full")]
     Full(Vec<Write>),
-    /// The thread has ended; an event has told why.
+    /// The thread has exited, and has reported the reason in an event.
     #[error("the log has stopped")]
     Stopped,
 }
@@ -112,7 +116,7 @@ struct Shared {
     disk_time: LogTime,
 }
 
-/// Hands batches to the log's thread. Dropping it syncs what waits and ends the thread.
+/// A handle for submitting batches to the log thread. Dropping it fsyncs the queued batches and stops the thread.
 #[derive(Debug)]
 pub struct LogHandle {
     shared: Arc<Shared>,
@@ -120,14 +124,14 @@ pub struct LogHandle {
 }
 
 impl LogHandle {
-    /// Starts the thread. `tell` is called on it, and must not block: until it returns nothing is synced.
+    /// Starts the thread. `notify` runs on that thread and must not block, because it delays the next fsync.
     pub fn start<L: Log, O: LogObserver>(
         log: L,
         settings: LogThreadSettings,
         observer: O,
         tell: impl FnMut(LogEvent) + Send + 'static,
     ) -> std::io::Result<Self> {
-        // Whoever listens takes it that there is room until it hears otherwise.
+        // The driver assumes that there is enough space until it receives an event.
         let space = Space::Enough;
         let queue = Queue { waiting: VecDeque::new(), bytes: 0, stopping: false, stopped: false, space };
         let shared = Arc::new(Shared {
@@ -152,14 +156,16 @@ impl LogHandle {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// The time for which log writes have occupied the disk; see [`LogTime`].
+    /// Returns the time for which log writes have occupied the disk; see [`LogTime`].
     #[must_use]
     pub fn disk_time(&self) -> Duration {
         self.shared.disk_time.total()
     }
 
-    /// Hands over a batch; ids rise. With `may_use_reserve` it goes through on a full disk, and so does every batch
-    /// before it: for structural entries, truncations and tombstones.
+    /// Queues a batch. IDs must increase.
+    ///
+    /// With `may_use_reserve`, this batch and all earlier ones may use the reserve of a full disk. Set it for
+    /// configuration entries, truncations and tombstones.
     pub fn submit(&self, id: WriteId, writes: Vec<Write>, may_use_reserve: bool) -> Result<(), SubmitError> {
         let bytes = writes.iter().map(Write::weight).sum();
         let settings = &self.shared.settings;
@@ -168,7 +174,7 @@ impl LogHandle {
             return Err(SubmitError::Stopped);
         }
         let over = queue.waiting.len() >= settings.most_batches || queue.bytes + bytes > settings.most_bytes;
-        // A full log has to see all that waits: what would make room may be the last of it.
+        // A full log ignores the queue limits, because the batch that frees space may come last.
         if over && !queue.waiting.is_empty() && queue.space != Space::Full {
             return Err(SubmitError::Full(writes));
         }
@@ -179,20 +185,20 @@ impl LogHandle {
         Ok(())
     }
 
-    /// How much room the log has.
+    /// Returns the log's free space level.
     #[must_use]
     pub fn space(&self) -> Space {
         self.shared.queue.lock().space
     }
 
-    /// Batches that wait, and bytes of entries in them.
+    /// Returns the number of queued batches and the size of their entries.
     #[must_use]
     pub fn waiting(&self) -> (usize, usize) {
         let queue = self.shared.queue.lock();
         (queue.waiting.len(), queue.bytes)
     }
 
-    /// Syncs what waits and ends the thread.
+    /// Fsyncs the queued batches and stops the thread.
     pub fn stop(mut self) {
         self.join();
     }
@@ -201,7 +207,7 @@ impl LogHandle {
         self.shared.queue.lock().stopping = true;
         self.shared.changed.notify_one();
         if let Some(thread) = self.thread.take() {
-            // A panic on that thread has printed itself; the queue says that it has stopped.
+            // A panic on the log thread has already been printed and has marked the queue as stopped.
             let _ = thread.join();
         }
     }
@@ -213,7 +219,7 @@ impl Drop for LogHandle {
     }
 }
 
-/// Says that the thread has ended, however it ended.
+/// Marks the queue as stopped when the thread exits, even after a panic.
 struct StoppedOnDrop(Arc<Shared>);
 
 impl Drop for StoppedOnDrop {
@@ -224,7 +230,7 @@ impl Drop for StoppedOnDrop {
     }
 }
 
-/// What woke the thread.
+/// The reason why the thread woke up.
 enum Woken {
     Work,
     Quiet,
@@ -236,15 +242,15 @@ struct Worker<L, O, T> {
     observer: O,
     tell: T,
     shared: Arc<Shared>,
-    /// Taken from the queue, not yet appended.
+    /// The batches taken from the queue but not yet appended.
     batches: VecDeque<Waiting>,
-    /// How many of those may use the reserve.
+    /// The number of `batches` that may use the reserve.
     reserved: usize,
-    /// The log had no room for the first of them.
+    /// True if the last append or fsync must be retried for lack of space.
     blocked: bool,
-    /// How far groups were truncated ahead of what waits.
+    /// The slot through which each group was truncated ahead of the queue.
     ahead: BTreeMap<GroupId, Slot>,
-    /// The last batch that was appended, if it is not on disk yet.
+    /// The last appended batch, if it has not been fsynced yet.
     unsynced: Option<WriteId>,
     settled: bool,
 }
@@ -281,12 +287,12 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         }
     }
 
-    /// Waits for batches and takes them, as many as one sync shall carry.
+    /// Waits for batches and dequeues as many as fit in one fsync.
     fn wait(&mut self) -> Woken {
         let settings = self.shared.settings;
         let mut queue = self.shared.queue.lock();
         let mut bytes: usize = self.batches.iter().map(|batch| batch.bytes).sum();
-        // Only another batch can bring room before that.
+        // Wait for the retry interval. Only a new batch can free space sooner.
         if self.blocked && (queue.waiting.is_empty() || bytes >= settings.sync_bytes) {
             if queue.stopping {
                 return Woken::Stop;
@@ -320,13 +326,13 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         Woken::Work
     }
 
-    /// Appends what was taken, in order, as far as there is room.
+    /// Appends the dequeued batches in order, until the log is full.
     fn append(&mut self) -> Result<(), LogError> {
         let started = Instant::now();
         let mut appended = 0;
         self.blocked = false;
         if self.unsynced.is_some() {
-            // The disk is full: more would only take memory.
+            // The last fsync found the disk full, so further appends would only use memory.
             return Ok(());
         }
         while !self.batches.is_empty() {
@@ -347,7 +353,7 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         Ok(())
     }
 
-    /// Appends the first batch that was taken; false if there is no room for it.
+    /// Appends the first dequeued batch. Returns false if there is no space for it.
     fn append_first(&mut self) -> Result<bool, LogError> {
         let Some(batch) = self.batches.front() else { return Ok(true) };
         if unless_full(self.log.append(&batch.writes))? {
@@ -358,11 +364,11 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         if has_freed && unless_full(self.log.append(&batch.writes))? {
             return Ok(true);
         }
-        // Order is part of the promise, so what stands before a batch with a right to the reserve shares it.
+        // Batches must stay in order, so a batch may use the reserve if any later batch may.
         Ok(self.reserved > 0 && unless_full(self.log.append_reserved(&batch.writes))?)
     }
 
-    /// Writes truncations that wait, wherever they stand. Returns whether there were some that had not been written so.
+    /// Writes all queued truncations out of order. Returns true if any new truncation became durable.
     fn truncate_ahead(&mut self) -> Result<bool, LogError> {
         let mut found = {
             let queue = self.shared.queue.lock();
@@ -378,7 +384,8 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
         unless_full(self.log.sync())
     }
 
-    /// Syncs what was appended, and tells. It is tried again later if there is no room.
+    /// Makes all appended batches durable with one fsync, and then reports [`LogEvent::Synced`]. If the disk is full, a
+    /// later call retries.
     fn sync(&mut self) -> Result<(), LogError> {
         let Some(id) = self.unsynced else { return Ok(()) };
         let started = Instant::now();
@@ -405,7 +412,7 @@ impl<L: Log, O: LogObserver, T: FnMut(LogEvent)> Worker<L, O, T> {
     }
 }
 
-/// Whether it was done; false if that has to wait until there is room, or a descriptor.
+/// Returns true on success, and false if the operation must wait for disk space or a file descriptor.
 fn unless_full(result: Result<(), LogError>) -> Result<bool, LogError> {
     match result {
         Ok(()) => Ok(true),
@@ -414,7 +421,8 @@ fn unless_full(result: Result<(), LogError>) -> Result<bool, LogError> {
     }
 }
 
-/// How far groups are truncated by writes that wait, as far as that concerns the replicas that are in the log.
+/// Returns each group's highest queued truncation. Truncations after a `Create` or `Tombstone` are ignored, because
+/// they apply to a replica that is not in the log yet.
 fn truncations<'a>(waiting: impl Iterator<Item = &'a Write>) -> BTreeMap<GroupId, Slot> {
     let (mut found, mut others) = (BTreeMap::new(), BTreeSet::new());
     for write in waiting {

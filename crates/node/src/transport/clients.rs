@@ -1,7 +1,8 @@
-//! Client connections: batches of requests in, batches of replies out.
+//! Serves client connections on the peer port.
 //!
-//! One task serves a connection, in [turns](super::turns). Immediate replies go out in one write after their requests,
-//! and later ones in as few writes as the scheduling allows. A client that does not read its replies is not read from.
+//! Each connection has one task, which runs in [time slices](super::time_slices). Immediate replies share one socket
+//! write, and later replies are batched as far as scheduling allows. The node stops reading from a client that does not
+//! read its replies.
 
 use super::Inner;
 use super::responder::{Client, Incoming};
@@ -17,12 +18,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// The most requests that are served between two checks of the turn's time.
+/// The maximum number of requests served between two checks of the time slice.
 const REQUESTS_AT_ONCE: usize = 32;
 
 /// Serves client requests. It is called on the transport's thread and must not block, but may answer from any thread.
 pub trait ClientService {
-    /// Takes the next requests of one connection.
+    /// Handles a batch of requests from one connection.
     fn serve(&self, batch: Vec<Incoming>);
 }
 
@@ -41,7 +42,7 @@ pub(super) async fn serve(
     Session { inner, client, stream, caller, buffer, decoded, received_at, writing: None, held_until: None }.run().await
 }
 
-/// Counts a connection while it stands, however it ends.
+/// Counts a connection as open, and closes its reply state when dropped.
 struct Open<'a> {
     client: &'a Client,
     inner: &'a Inner,
@@ -67,12 +68,12 @@ struct Session<'a> {
     stream: Stream,
     caller: Caller,
     buffer: FrameBuffer,
-    /// The rest of the last frame, which waits for a turn or for open requests to end.
+    /// The last frame's remaining requests, which wait for a time slice or for in-flight requests to finish.
     decoded: VecDeque<ClientRequest>,
-    /// The time of the last socket read, from which the budgets of requests count.
+    /// The time of the last socket read. Request timeouts are measured from it.
     received_at: Instant,
     writing: Option<Unsent>,
-    /// Requests wait in `buffer` and in the socket until then; see [`super::intake`].
+    /// The time until which requests are held in `buffer` and in the socket; see [`super::intake`].
     held_until: Option<Instant>,
 }
 
@@ -104,7 +105,7 @@ impl Session<'_> {
                 biased;
                 () = end_of_hold(self.held_until) => {}
                 () = self.client.wake.notified(), if left == 0 => {
-                    // Whoever else is about to answer does so first.
+                    // Let other ready tasks add their replies to this write.
                     tokio::task::yield_now().await;
                 }
                 read = self.stream.receive(self.buffer.space()), if may_read && self.held_until.is_none() => {
@@ -131,7 +132,7 @@ impl Session<'_> {
         self.inner.metrics.client_bytes_received.add(bytes);
     }
 
-    /// Reads and hands over the requests that have arrived during a hold.
+    /// Reads and dispatches the requests that arrived while the connection was held.
     fn receive_rest(&mut self, turn: &Turn<'_>) -> io::Result<()> {
         loop {
             self.hand_over(turn)?;
@@ -146,12 +147,12 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Bytes of the last write that wait. Those that TLS has taken and the socket has not count as one.
+    /// Returns the unsent bytes of the current write. Data buffered inside TLS counts as one byte.
     fn left(&self) -> usize {
         self.writing.as_ref().map_or(0, |unsent| unsent.bytes().max(1))
     }
 
-    /// Hands requests that have arrived whole to the service, as many as the client may have open.
+    /// Passes complete requests to the service, up to the connection's in-flight limit.
     fn hand_over(&mut self, turn: &Turn<'_>) -> io::Result<()> {
         let left = self.left();
         while self.client.may_ask(left, &self.inner.config) {
@@ -173,7 +174,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Writes what the socket takes. Returns whether it took anything or nothing was left.
+    /// Writes replies without blocking. Returns true if any bytes were written or none are left.
     fn write(&mut self, turn: &Turn<'_>) -> io::Result<bool> {
         let mut progress = false;
         loop {

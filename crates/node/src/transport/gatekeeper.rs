@@ -1,32 +1,32 @@
-//! Who may connect.
+//! The checks that decide whether a peer handshake is accepted.
 
 use scatter_core::types::NodeId;
 use scatter_wire::{Identity, PeerHello, Refused, RefusedReason};
 
-/// Decides about handshakes, for the node. Called on the transport's thread.
+/// Accepts or rejects peer handshakes. It is called on the transport's thread.
 pub trait Gatekeeper {
-    /// What this node says about itself at this moment.
+    /// Returns this node's current identity.
     fn identity(&self) -> Identity;
 
-    /// Whether others may be told who this node is. Not before it has recorded its start.
+    /// Returns true if this node may send its identity to peers. Its boot counter must be durable first.
     fn may_introduce_itself(&self) -> bool {
         true
     }
 
-    /// Whether a node that connects may; that it means this node was checked before. What is to be remembered of it (its
-    /// boot counter) is remembered here.
+    /// Validates an incoming handshake and records the peer's boot counter. The transport has already checked the
+    /// target node ID.
     fn check(&self, hello: &PeerHello) -> Result<(), Refused>;
 
-    /// Whether the node that answered is the one that was asked for (`None`: whoever is there) and may be talked to.
+    /// Validates the reply to an outgoing handshake. `asked` is the expected node, or `None` to accept any node.
     fn check_answer(&self, asked: Option<NodeId>, answer: &Identity) -> Result<(), Refused>;
 
-    /// The node at `address` refused this node. See [`RefusedReason::gives_up_id`].
+    /// Called when the node at `address` has rejected this node. See [`RefusedReason::gives_up_id`].
     fn refused(&self, address: &str, refused: &Refused);
 }
 
-/// Refuses a node of another cluster, by name or by id.
+/// Rejects a node with a different cluster name or cluster ID.
 ///
-/// A node without a cluster may talk to one that has a cluster of the same name: that is how it joins.
+/// If either node has no cluster ID yet, only the names must match. This lets new nodes join.
 pub fn check_introduction(ours: &Identity, theirs: &Identity) -> Result<(), Refused> {
     if ours.cluster_name != theirs.cluster_name {
         let text = format!("the cluster here is named \"{}\", not \"{}\"", ours.cluster_name, theirs.cluster_name);
@@ -41,7 +41,7 @@ pub fn check_introduction(ours: &Identity, theirs: &Identity) -> Result<(), Refu
     }
 }
 
-/// Refuses a connection that was meant for another node than the one `here`. `None` asks for whoever is here.
+/// Rejects a connection that was meant for a node other than `here`. `None` matches any node.
 pub fn check_target(asked: Option<NodeId>, here: NodeId) -> Result<(), Refused> {
     match asked {
         Some(asked) if asked != here => {

@@ -1,4 +1,4 @@
-//! Connections that others open: the handshake, then a reader for peers or the service for clients.
+//! Accepts connections on the peer port, performs the handshake, and then serves the peer or client.
 
 use super::{Inner, Link, busy, check_target, clients, listen};
 use scatter_auth::Need;
@@ -17,19 +17,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-/// The pause after the system refused to accept, which it does when it is out of descriptors.
+/// The pause after `accept` fails, which happens when file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The most bytes that are read of a browser that has lost its way.
+/// The maximum number of bytes read from an HTTP request that was sent to the peer port by mistake.
 const HEARD_OUT_BYTES: u64 = 64 << 10;
 
-/// The newest connection of each peer and channel. An older one is dead or about to be: it is closed.
+/// The close signal of the newest connection for each peer and channel. A new connection closes its predecessor.
 type Readers = RefCell<HashMap<(NodeId, Channel), Rc<Notify>>>;
 
-/// The connections that have yet to say who they are, the oldest first, each with the way to end it.
+/// The close signals of the connections that are still in the handshake, oldest first.
 type Greeting = RefCell<BTreeMap<u64, Rc<Notify>>>;
 
-/// Accepts until it is dropped; then every connection it accepted is closed.
+/// Accepts connections. Dropping the future closes all accepted connections.
 pub(super) async fn accept(inner: Rc<Inner>, listeners: Vec<TcpListener>) {
     let readers = Rc::<Readers>::default();
     let (mut connections, greeting) = (JoinSet::new(), Rc::<Greeting>::default());
@@ -42,7 +42,7 @@ pub(super) async fn accept(inner: Rc<Inner>, listeners: Vec<TcpListener>) {
             Ok((stream, from)) => {
                 if connections.len() >= inner.config.max_connections {
                     inner.metrics.accept_overflow.add(1);
-                    // A crowd that says nothing must not keep peers out.
+                    // Evict the oldest unfinished handshake, so that silent connections cannot lock peers out.
                     let Some((_, oldest)) = greeting.borrow_mut().pop_first() else { continue };
                     oldest.notify_one();
                     tokio::task::yield_now().await;
@@ -89,7 +89,7 @@ async fn connection(
     inner.metrics.accepted_open.subtract(1);
 }
 
-/// The answering side of the handshake. `None` if this node refused.
+/// Performs the server side of the handshake. Returns `None` if this node rejected the connection.
 async fn greet(
     inner: &Inner,
     socket: TcpStream,
@@ -126,7 +126,7 @@ async fn greet(
     }
 }
 
-/// Answers a GET with a sentence, and fails.
+/// If the connection starts with an HTTP GET, sends an explanatory 400 response and returns an error.
 async fn send_browsers_away(stream: &mut Stream) -> io::Result<()> {
     const ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n\r\n\
         This is the peer port of a Scatter node (`peer.listen`). HTTP is served on another (`http.listen`).\n";
@@ -136,13 +136,14 @@ async fn send_browsers_away(stream: &mut Stream) -> io::Result<()> {
     }
     stream.write_all(ANSWER).await?;
     stream.shutdown().await?;
-    // Closing with the request unread would destroy the answer on its way.
+    // Closing with unread data would reset the connection and discard the response.
     tokio::io::copy(&mut stream.take(HEARD_OUT_BYTES), &mut tokio::io::sink()).await?;
     Err(io::Error::other("it speaks HTTP"))
 }
 
-/// Refuses a plain connection where TLS is required, a peer that is no node, and a client without any role. The reason is one that all releases know,
-/// and for which none gives up its id.
+/// Rejects plaintext if TLS is required, a peer without a node certificate, and a client without any role.
+///
+/// The reason is always `Malformed`. All releases understand it, and it never makes a node abandon its ID.
 fn check_certificate(inner: &Inner, stream: &Stream, hello: &Hello, from: SocketAddr) -> Result<(), Refused> {
     let (guard, from) = (&inner.config.guard, Some(from.ip()));
     let refused = |text: &str| Refused::new(RefusedReason::Malformed, text);
@@ -182,7 +183,7 @@ async fn established(inner: &Rc<Inner>, readers: &Readers, stream: Stream, intro
     buffer.set_limit(inner.config.frame_limit);
     let result = match introduced.hello {
         Hello::Peer { hello } if hello.to.is_some() => peer(inner, readers, stream, buffer, &hello, from).await,
-        // Somebody who only asked who is here, and told where it lives.
+        // A probe sends no frames, but its handshake reveals the sender's address.
         Hello::Peer { hello } => {
             remember(inner, &hello, from);
             Ok(())
@@ -199,7 +200,7 @@ async fn established(inner: &Rc<Inner>, readers: &Readers, stream: Stream, intro
     }
 }
 
-/// Where a node says that it lives; who says "everywhere" lives where its connection comes from.
+/// Records a peer's advertised address. A wildcard IP address is replaced by the connection's source address.
 fn remember(inner: &Inner, hello: &PeerHello, from: SocketAddr) {
     let told = &hello.from.peer_address;
     let everywhere = told.parse().ok().filter(|told: &SocketAddr| told.ip().is_unspecified());
@@ -215,7 +216,7 @@ fn remember(inner: &Inner, hello: &PeerHello, from: SocketAddr) {
     }
 }
 
-/// Reads a peer's frames until it closes or opens a newer connection of the same kind.
+/// Reads a peer's frames until the peer closes the connection or opens a newer one for the same channel.
 async fn peer(
     inner: &Inner,
     readers: &Readers,
@@ -230,7 +231,7 @@ async fn peer(
         older.notify_one();
     }
     remember(inner, hello, from);
-    // It can reach this node, so this node may well reach it.
+    // The peer is probably reachable again, so reconnect without waiting for the backoff.
     inner.hurry(hello.from.node);
     let reads = async {
         match hello.channel {
@@ -271,13 +272,13 @@ async fn read_peer(inner: &Inner, mut stream: Stream, mut buffer: FrameBuffer, f
         buffer.filled(read);
         inner.metrics.bytes_received.add(read);
         if read == room {
-            // More is waiting. What has arrived is handled first, so that a fast sender cannot fill the node.
+            // More data is waiting. Let the driver run first, so that a fast sender cannot exhaust memory.
             tokio::task::yield_now().await;
         }
     }
 }
 
-/// The same where another thread reads.
+/// Like [`read_peer`], but the bulk thread reads the socket.
 async fn hear_mover(inner: &Inner, stream: Stream, buffer: FrameBuffer, from: NodeId) -> io::Result<()> {
     let mut frames = inner.mover.read(stream, buffer)?;
     while let Some(frame) = frames.recv().await {

@@ -1,33 +1,33 @@
-//! Batches client requests more, the scarcer the node's CPU is.
+//! Adaptive batching of client requests: the higher the node's CPU use, the larger the batches.
 //!
-//! Every batch has a fixed cost: socket calls, thread wake-ups, and a log entry with its fsync or a round that confirms
-//! the leader. The clients of a single group stay in step, because they are answered together. With many groups their
-//! requests trickle in, and a node can spend most of its CPU on that fixed cost. So a busy node takes the requests of
-//! all client connections together, once per interval. Replies and the messages of peers are never delayed.
+//! Every batch has a fixed cost: socket calls, thread wake-ups, and an fsync or a ReadIndex round. The clients of a
+//! single group stay in step, because they get their replies together. With many groups, requests trickle in and the
+//! fixed cost can use most of the CPU. A busy node therefore dispatches the requests of all client connections
+//! together, once per interval. Replies and peer messages are never delayed.
 
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// With fewer open requests a delay would only slow down the clients, since batches cannot grow.
+/// Below this many in-flight requests, batches cannot grow and a delay would only slow clients down.
 const MIN_OPEN_REQUESTS: usize = 16;
 
-/// The interval grows linearly between these uses of the CPU limit. A node that is short of CPU settles in between.
+/// The interval grows linearly between these two CPU utilisations. A CPU-bound node settles between them.
 const GROWS_FROM_PERMILLE: u32 = 700;
 const LONGEST_AT_PERMILLE: u32 = 1000;
 
-/// The longest interval of a node with one core, in lingers. It is inversely proportional to the CPU limit, which keeps
-/// the fixed cost at the same share of every node.
+/// The maximum interval of a one-core node, as a multiple of the linger. The interval is inversely proportional to the
+/// CPU limit, so the fixed cost has the same share on every node.
 const LINGERS_PER_CORE: u32 = 4;
 
-/// The limit is well below the client's default patience, so that a held request is not retried.
+/// This limit is well below the client's default attempt timeout, so a held request is not retried.
 const MAX_INTERVAL: Duration = Duration::from_millis(40);
 
-/// Timers are no more precise than this.
+/// The resolution of Tokio's timers.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A node that leads so many groups, on a host where its consensus thread waits so much for a core, uses at least one
-/// linger. Its own CPU use does not show that the host is full.
+/// The interval is at least one linger if the node leads this many groups and its consensus thread waits this much for
+/// a core. The node's own CPU use does not reveal a contended host.
 const MANY_GROUPS: usize = 8;
 const CONTENDED_PERMILLE: u32 = 50;
 
@@ -40,9 +40,9 @@ pub struct Pressure {
     pub cpu_millicores: u32,
     /// The share of time in which the consensus thread was runnable but had no core, in thousandths.
     pub cpu_wait_permille: u32,
-    /// The most reads and writes that were open at once.
+    /// The peak number of in-flight reads and writes.
     pub peak_requests: usize,
-    /// The groups that the node leads.
+    /// The number of groups that the node leads.
     pub led_groups: usize,
 }
 
@@ -59,11 +59,11 @@ impl Pressure {
     }
 }
 
-/// The schedule on which client connections hand over their requests.
+/// The schedule on which client connections dispatch their requests.
 #[derive(Debug, Default)]
 pub(super) struct Intake {
     interval: Cell<Duration>,
-    /// The time of the next hand-over, or of the last one.
+    /// The time of the next dispatch, or of the last one if none is scheduled.
     tick: Cell<Option<Instant>>,
 }
 
@@ -77,7 +77,7 @@ impl Intake {
         self.interval.set(if is_damped { (current + wanted) / 2 } else { wanted });
     }
 
-    /// When a request that arrives now is handed over; `None` for at once.
+    /// Returns the time at which to dispatch a request that arrives now, or `None` to dispatch it immediately.
     pub(super) fn hold_until(&self, now: impl FnOnce() -> Instant) -> Option<Instant> {
         let interval = self.interval.get();
         if interval < MIN_INTERVAL {

@@ -1,8 +1,7 @@
-//! One connection that this node opens to say something to a peer.
+//! An outgoing connection to a peer, with its send queue and reconnect loop.
 //!
-//! A link lives as long as somebody may want to send; its task connects, keeps the connection, and connects again.
-//! Frames are written by whoever sends as long as the socket takes them; the task only steps in when it does not. Those of
-//! a bulk channel are handed to the [`mover`](super::mover) in the same way, as long as it takes them.
+//! The sender writes frames directly while the socket accepts them. The link's task takes over only when the socket
+//! blocks or fails. Bulk frames are passed to the [bulk thread](super::bulk_io) in the same way.
 
 use super::Inner;
 use super::mover::Written;
@@ -19,15 +18,15 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 
-/// A node that cannot be reached is not sought any more once nobody has sent it anything for so long.
+/// A link to an unreachable node is removed after this long without a frame to send.
 const UNWANTED_AFTER: Duration = Duration::from_secs(300);
 
-/// What became of a frame given to the transport.
+/// The result of passing a frame to the transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sent {
-    /// It is written or waits for its turn. It may still be lost.
+    /// The frame was written or queued. It may still be lost.
     Taken,
-    /// It is dropped: the bulk queue is full, the node's address unknown, or the frame too large.
+    /// The frame was dropped because the bulk queue is full, the address is unknown or the frame is too large.
     Dropped,
 }
 
@@ -38,29 +37,29 @@ pub(super) struct Link {
     queue: RefCell<FrameQueue>,
     writer: RefCell<Option<Rc<Writer>>>,
     remote_address: Cell<Option<SocketAddr>>,
-    /// The socket, or the mover, takes no more for the moment: the task waits until it does, and nobody else writes.
+    /// True while the socket or the bulk thread accepts no more data. Only the link's task writes in this state.
     blocked: Cell<bool>,
-    /// Tells the task that the socket is blocked or broken.
+    /// Notifies the task that the socket is blocked or broken.
     wake: Notify,
-    /// The last attempt found nobody, or somebody else.
+    /// True if the last connection attempt failed or reached the wrong node.
     failed: Cell<bool>,
-    /// When somebody last wanted to send anything.
+    /// The time of the last attempt to send a frame.
     wanted_at: Cell<Instant>,
-    /// Ends the pause before the next attempt.
+    /// Ends the backoff before the next connection attempt.
     hurry: Notify,
-    /// Ends an attempt at an address that is no longer the node's.
+    /// Cancels a connection attempt to an outdated address.
     moved: Notify,
     task: RefCell<Option<AbortHandle>>,
 }
 
-/// What takes a connection's frames.
+/// The destination of a connection's frames.
 enum Writer {
     Socket(Rc<Stream>),
-    /// Another thread writes them: see [`super::mover`].
+    /// The [bulk thread](super::bulk_io) writes the frames.
     Mover(Written),
 }
 
-/// What tells that a connection has ended.
+/// Detects that a connection has closed.
 enum OtherEnd {
     Socket(Rc<Stream>),
     Mover(mpsc::Sender<Frame>),
@@ -104,15 +103,15 @@ impl Link {
         self.hurry.notify_waiters();
     }
 
-    /// The node lives elsewhere: neither a pause nor an attempt at the old address, whose name may take long to find, is worth
-    /// waiting for.
+    /// Reconnects immediately after an address change. This cancels the backoff and any attempt at the old address,
+    /// whose DNS lookup may be slow.
     pub(super) fn readdress(&self) {
         self.failed.set(false);
         self.hurry();
         self.moved.notify_waiters();
     }
 
-    /// Whether nobody was found at the address that is known.
+    /// Returns true if the node was not reachable at its known address.
     pub(super) fn has_failed(&self) -> bool {
         self.failed.get()
     }
@@ -132,7 +131,7 @@ impl Link {
         }
     }
 
-    /// Frames that wait, and their bytes.
+    /// Returns the number and total size of the queued frames.
     pub(super) fn waiting(&self) -> (usize, usize) {
         let queue = self.queue.borrow();
         (queue.len(), queue.bytes())
@@ -160,7 +159,7 @@ impl Link {
         }
     }
 
-    /// Writes what the socket takes. What it does not take, and every error, is left to the task.
+    /// Writes queued frames without blocking. The link's task handles any remainder and any error.
     pub(super) fn flush(&self) {
         if self.blocked.get() || self.queue.borrow().is_empty() {
             return;
@@ -173,7 +172,7 @@ impl Link {
         }
     }
 
-    /// Writes until nothing is left; fails with `WouldBlock` when whoever takes the frames is full.
+    /// Writes until the queue is empty. Fails with `WouldBlock` if the writer is full.
     fn write(&self, writer: &Writer) -> io::Result<()> {
         let mut queue = self.queue.borrow_mut();
         while !queue.is_empty() {
@@ -198,7 +197,7 @@ impl Link {
             }
         }
         match writer {
-            // TLS may have taken more than the socket.
+            // TLS may have buffered data that the socket has not accepted yet.
             Writer::Socket(stream) => stream.try_flush(),
             Writer::Mover(_) => Ok(()),
         }
@@ -229,14 +228,14 @@ impl Link {
                     }
                     failures += 1;
                     if self.wanted_at.get().elapsed() > UNWANTED_AFTER {
-                        // It may be gone for good. The next frame begins anew.
+                        // The node may be gone permanently. The next frame creates a new link.
                         self.inner.links.borrow_mut().remove(&(self.node, self.channel));
                         return;
                     }
                 }
             }
             let pause = async {
-                // Questions about a node that stays down become ever rarer.
+                // Ask for referrals exponentially less often while the node stays down.
                 if self.channel == Channel::Control && failures.is_power_of_two() {
                     super::referral::find(&self.inner, self.node).await;
                 }
@@ -258,7 +257,7 @@ impl Link {
         self.inner.connect(&address, Some(self.node), self.channel).await.map(|(stream, _)| stream)
     }
 
-    /// Keeps a connection until it breaks; says why it did.
+    /// Serves a connection until it breaks, and returns the error.
     async fn keep(&self, stream: Stream) -> io::Error {
         self.remote_address.set(stream.socket().peer_addr().ok());
         let (writer, mut other_end) = match self.take(stream) {
@@ -285,7 +284,7 @@ impl Link {
         }
     }
 
-    /// Parts a connection, or gives it to the thread for what is large.
+    /// Splits a connection into a writer and a close watcher. A bulk connection moves to the bulk thread.
     fn take(&self, stream: Stream) -> io::Result<(Rc<Writer>, OtherEnd)> {
         Ok(match self.channel {
             Channel::Control => {
@@ -300,7 +299,7 @@ impl Link {
         })
     }
 
-    /// Writes whenever there is room, until nothing is left.
+    /// Writes whenever the writer becomes ready, until the queue is empty.
     async fn unblock(&self, writer: &Writer) -> io::Result<()> {
         loop {
             match writer {
@@ -310,7 +309,7 @@ impl Link {
                         Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer takes no more bytes")),
                     }
                 }
-                // The thread itself gives a peer up that takes nothing.
+                // No timeout is needed, because the bulk thread disconnects a stalled peer.
                 Writer::Mover(Written { frames, .. }) => drop(frames.reserve().await.map_err(|_| ended())?),
             }
             match self.write(writer) {
@@ -323,7 +322,7 @@ impl Link {
         Ok(())
     }
 
-    /// The connection is gone, and with it what waited for it: whatever still matters is sent again by the protocol.
+    /// Drops the connection and its queued frames. The protocol retransmits any message that is still needed.
     fn disconnected(&self) {
         if self.writer.borrow_mut().take().is_some() {
             self.inner.metrics.disconnected.add(1);
@@ -355,7 +354,7 @@ fn ended() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the thread for what is large ended the connection")
 }
 
-/// Waits until the connection ends. The answering side has nothing to say on it.
+/// Waits until the connection closes. Any received data is an error, because peer connections are one-way.
 pub(super) async fn silence(stream: &Stream) -> io::Error {
     match stream.receive(&mut bytes::BytesMut::with_capacity(16)).await {
         Ok(0) => io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the connection"),

@@ -1,4 +1,4 @@
-//! The peer port.
+//! Binds the listeners of the peer port.
 
 use std::future::poll_fn;
 use std::io;
@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::task::Poll;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// Connections that the kernel may hold until they are accepted.
+/// The length of the kernel's accept queue.
 const BACKLOG: u32 = 1024;
 
-/// Listens on every address that this machine has of those given, at least on one.
+/// Listens on each of `addresses` that belongs to this host. Fails if none does.
 pub(super) fn listen(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     let mut listeners: Vec<TcpListener> = Vec::new();
     let mut failure = io::Error::other("`peer.listen` has no address");
@@ -22,7 +22,7 @@ pub(super) fn listen(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
         }
         match listen_on(address) {
             Ok(listener) => listeners.push(listener),
-            // A name may have addresses that are others' or are there only for some.
+            // A host name may also resolve to addresses that are not available on this host.
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => failure = explained(address, &error),
             Err(error) => return Err(explained(address, &error)),
         }
@@ -41,7 +41,7 @@ fn explained(address: SocketAddr, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot listen on {address} (the setting `peer.listen`): {error}"))
 }
 
-/// The next connection, whichever listener it comes to.
+/// Accepts the next connection from any of the listeners.
 pub(super) async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)> {
     poll_fn(|context| {
         for listener in listeners {

@@ -1,8 +1,8 @@
-//! What the transport counts.
+//! The transport's counters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A number that only its readers put into any order.
+/// An atomic counter with relaxed ordering.
 #[derive(Default, Debug)]
 pub struct Counter(AtomicU64);
 
@@ -15,69 +15,69 @@ impl Counter {
         self.0.fetch_sub(by as u64, Ordering::Relaxed);
     }
 
-    /// The number.
+    /// Returns the current value.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Counts of everything on the peer port. Totals since the start unless a line says otherwise.
+/// The counters of the peer port. They are totals since startup unless documented as current values.
 #[derive(Default, Debug)]
 pub struct TransportMetrics {
     /// Frames written to peers.
     pub frames_sent: Counter,
     /// Bytes written to peers.
     pub bytes_sent: Counter,
-    /// Writes to peers. Frames over writes is the mean batch.
+    /// Socket writes to peers. Frames divided by writes is the mean batch size.
     pub writes: Counter,
     /// Frames read from peers.
     pub frames_received: Counter,
     /// Bytes read from peers.
     pub bytes_received: Counter,
-    /// Frames dropped, or refused on the bulk channel, because a queue was full.
+    /// Frames dropped because a send queue was full.
     pub dropped_overflow: Counter,
-    /// Frames dropped because a connection broke or did not come to be.
+    /// Frames dropped because a connection broke or could not be established.
     pub dropped_disconnected: Counter,
-    /// Frames dropped because nobody knows where their node lives.
+    /// Frames dropped because the peer's address was unknown.
     pub dropped_unaddressed: Counter,
-    /// Frames dropped because they are over the frame limit.
+    /// Frames dropped because they exceeded the frame size limit.
     pub dropped_oversized: Counter,
-    /// Connections to peers that stood.
+    /// Outgoing peer connections that were established.
     pub connected: Counter,
-    /// Connections to peers that broke.
+    /// Outgoing peer connections that broke.
     pub disconnected: Counter,
-    /// Attempts to connect to a peer that failed.
+    /// Failed attempts to connect to a peer.
     pub connect_failures: Counter,
-    /// Connections to peers that stand at this moment.
+    /// The current number of outgoing peer connections.
     pub peers_connected: Counter,
-    /// Connections of others that stand at this moment, those still in the handshake included.
+    /// The current number of incoming connections, including those in the handshake.
     pub accepted_open: Counter,
-    /// Connections of others that were accepted.
+    /// Incoming connections that were accepted.
     pub accepted: Counter,
-    /// Connections closed at once because too many were open.
+    /// Connections closed because the connection limit was reached.
     pub accept_overflow: Counter,
-    /// Connections of others that never became any: garbage, timeouts, versions.
+    /// Incoming handshakes that failed because of invalid data, a timeout or a version mismatch.
     pub handshake_failures: Counter,
-    /// Peers and clients this node refused.
+    /// Peers and clients that this node rejected.
     pub refused_here: Counter,
-    /// Refusals this node heard from peers.
+    /// Outgoing handshakes that the peer rejected.
     pub refused_by_peers: Counter,
-    /// Connections of others that ended with a protocol error after the handshake.
+    /// Incoming connections closed because of a protocol error after the handshake.
     pub protocol_errors: Counter,
-    /// Client connections that stand at this moment.
+    /// The current number of client connections.
     pub clients_connected: Counter,
     /// Requests read from clients.
     pub client_requests: Counter,
     /// Replies written to clients.
     pub client_replies: Counter,
-    /// Writes to clients. Replies over writes is the mean batch.
+    /// Socket writes to clients. Replies divided by writes is the mean batch size.
     pub client_writes: Counter,
     /// Bytes read from clients.
     pub client_bytes_received: Counter,
     /// Bytes written to clients.
     pub client_bytes_sent: Counter,
-    /// Times a client was not read from because too much of it was waiting.
+    /// Times that reading from a client was paused because of too many in-flight requests or unsent replies.
     pub client_pauses: Counter,
     /// Values withheld because a client did not read its replies.
     pub client_values_withheld: Counter,

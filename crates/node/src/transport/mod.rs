@@ -1,16 +1,14 @@
-//! Connections between nodes, and of clients to this node: everything on the peer port.
+//! The peer port: connections between nodes, and from native clients to this node.
 //!
-//! All of it runs as tasks of one thread, the thread of the driver that steps the core, so a message from or to a peer
-//! crosses no thread boundary. Only what goes over bulk channels another thread reads and writes (the `mover`).
-//! [`Transport::start`] must therefore be called where `tokio::task::spawn_local` works: in a [`tokio::runtime::LocalRuntime`]
-//! or a [`tokio::task::LocalSet`].
+//! The transport runs as tasks on the consensus thread, so peer messages cross no thread boundary. Only bulk
+//! connections are read and written on a separate thread. [`Transport::start`] must be called inside a
+//! [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
 //!
-//! Between two nodes there are up to four connections: each side opens two for what it has to say, one for each
-//! [`Channel`], and only listens on those the other side opened. A peer that restarts is thus noticed by both directions
-//! on their own, and a snapshot on the bulk connection never stands in front of a heartbeat.
+//! Two nodes share up to four one-way connections: each node opens one per [`Channel`] for sending. Each direction
+//! therefore detects a peer's restart independently, and a snapshot never delays a heartbeat.
 //!
-//! Messages may be lost, whole ones only: when a queue overflows, when a peer is away, when a connection breaks. Those that
-//! arrive on one connection arrive in order and unharmed. The consensus protocol asks for no more.
+//! Whole messages may be lost when a queue overflows, a peer is down or a connection breaks. Messages on one connection
+//! arrive intact and in order. The consensus protocol needs no stronger guarantee.
 
 mod clients;
 mod gatekeeper;
@@ -63,43 +61,43 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use turns::Turns;
 
-/// Limits and times of the transport.
+/// The transport's limits and timeouts.
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
-    /// Where to listen for peers and clients: all that are this machine's.
+    /// The listen addresses. Addresses that do not belong to this host are skipped.
     pub listen: Vec<SocketAddr>,
-    /// The most bytes of one frame, in either direction.
+    /// The maximum size of a frame in bytes, in either direction.
     pub frame_limit: usize,
-    /// How long the other side may take to say who it is.
+    /// The timeout for an incoming handshake.
     pub handshake_timeout: Duration,
-    /// Finds the way to peers that are known by name.
+    /// Resolves host names and opens outgoing connections.
     pub dialler: Dialler,
-    /// Shakes hands with those that connect, and judges clients.
+    /// Performs incoming TLS handshakes and authorizes clients.
     pub guard: scatter_service::Guard,
-    /// How long connecting to one address of a peer may take, handshake included.
+    /// The timeout for connecting to one address of a peer, including the handshake.
     pub connect_timeout: Duration,
-    /// After how long without an acknowledgement the kernel gives a connection up.
+    /// The time without a TCP acknowledgement after which the kernel closes a connection.
     pub dead_after: Duration,
     /// How long a write may make no progress before the connection counts as dead.
     pub stall_timeout: Duration,
-    /// The pause after a first failed connection attempt. It doubles with each failure, and each is shortened at random.
+    /// The initial reconnect backoff. It doubles with each failure, and jitter shortens each delay.
     pub first_pause: Duration,
-    /// The longest pause between connection attempts.
+    /// The maximum reconnect backoff.
     pub longest_pause: Duration,
-    /// What may wait for one peer's control connection. The oldest is dropped for the newest.
+    /// The limits of each peer's control queue. On overflow, the oldest frames are dropped.
     pub control_queue: QueueLimits,
-    /// What may wait for one peer's bulk connection. When it is full, sending is refused.
+    /// The limits of each peer's bulk queue. On overflow, the new frame is dropped.
     pub bulk_queue: QueueLimits,
-    /// The most connections that others opened: peers, clients, and those that have not said who they are.
+    /// The maximum number of incoming connections: peers, clients and unfinished handshakes.
     pub max_connections: usize,
-    /// The most of them that are clients.
+    /// The maximum number of client connections.
     pub max_clients: usize,
-    /// The most requests of one client connection that wait for a reply; then it is not read from.
+    /// The maximum number of in-flight requests per client connection. At the limit, reading pauses.
     pub max_client_requests: usize,
-    /// The most bytes of those requests.
+    /// The maximum size of the in-flight requests per client connection, in bytes.
     pub max_client_request_bytes: usize,
-    /// The most bytes of replies that wait for one client to read them. Past it large replies are withheld and the
-    /// client is told that the node is overloaded.
+    /// The maximum size of the unsent replies per client connection, in bytes. Above it, large replies are replaced by
+    /// `Overloaded`.
     pub max_client_reply_bytes: usize,
 }
 
@@ -127,25 +125,25 @@ impl Default for TransportConfig {
     }
 }
 
-/// Who hears what peers send. Called on the transport's thread, between two steps of nothing else: it must not block.
+/// Receives frames from peers. It is called on the transport's thread and must not block.
 pub trait PeerSink {
-    /// One frame, in the order of its connection. `frame` shares its buffer with its neighbours: what is to be kept for
-    /// long is better copied.
+    /// Handles one frame, in connection order. `frame` shares the receive buffer, so copy any data that is kept for
+    /// long.
     fn frame(&self, from: NodeId, channel: Channel, frame: Bytes);
 
-    /// Everything that one read brought has been handed over: the moment to act on all of it together. Whether the peer is to be
-    /// listened to any longer.
+    /// Called after all frames of one socket read, so that they can be processed together. Returns false to close the
+    /// connection.
     fn batch_end(&self, from: NodeId) -> bool;
 }
 
-/// The handle of the driver. Clones share the transport; it stops when the last one is dropped.
+/// A handle to the transport. The transport stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Transport {
     inner: Rc<Inner>,
     guard: Rc<Guard>,
 }
 
-/// What every task of the transport shares.
+/// The state shared by all transport tasks.
 struct Inner {
     config: TransportConfig,
     gatekeeper: Rc<dyn Gatekeeper>,
@@ -162,7 +160,7 @@ struct Inner {
     refusals: RefCell<Repeats>,
 }
 
-/// Stops every task when the last [`Transport`] goes.
+/// Stops all tasks when the last [`Transport`] is dropped.
 struct Guard {
     inner: Rc<Inner>,
     accepting: AbortHandle,
@@ -178,7 +176,7 @@ impl Drop for Guard {
 }
 
 impl Transport {
-    /// Listens, and starts to accept connections.
+    /// Binds the listeners and starts accepting connections.
     pub fn start(
         config: TransportConfig,
         gatekeeper: Rc<dyn Gatekeeper>,
@@ -208,32 +206,31 @@ impl Transport {
         Ok(Self { guard: Rc::new(Guard { inner: Rc::clone(&inner), accepting, local_address }), inner })
     }
 
-    /// Where the transport listens, or the first of several places; tells the port if the setting left it open.
+    /// Returns the first listener's address, with the actual port if port 0 was configured.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.guard.local_address
     }
 
-    /// Counts of everything that happened. May be read on any thread.
+    /// Returns the transport's counters, which any thread may read.
     #[must_use]
     pub fn metrics(&self) -> Arc<TransportMetrics> {
         Arc::clone(&self.inner.metrics)
     }
 
-    /// Adapts the batching of client requests to the node's load. To be called about once a second.
+    /// Adapts the batching of client requests to the node's load. Call this about once per second.
     pub fn adapt_intake(&self, pressure: Pressure, linger: Duration) {
         self.inner.intake.adapt(pressure, linger);
     }
 
-    /// Remembers where a node listens. A connection that stands is kept; the next attempt goes to the new address, at
-    /// once if the old one did not answer.
+    /// Sets a node's address. Open connections are kept, and disconnected links try the new address immediately.
     pub fn set_address(&self, node: NodeId, address: impl Into<String>) {
         self.inner.set_address(node, address.into());
     }
 
-    /// Remembers where a node may listen, unless a better place is known: one at which it was not looked for in vain.
+    /// Sets a node's address only if none is known or the known address has failed.
     pub fn suggest_address(&self, node: NodeId, address: impl Into<String>) {
-        // A connection that stands says nothing of where the next one can be made.
+        // Check both channels: one open connection does not prove that the address is still valid.
         let has_failed =
             |channel| self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.has_failed());
         if has_failed(Channel::Control) || has_failed(Channel::Bulk) || self.address(node).is_none() {
@@ -241,13 +238,13 @@ impl Transport {
         }
     }
 
-    /// Where a node listens, as far as is known: told by the driver or by the node itself.
+    /// Returns a node's last known address, from the driver or from the node's own handshake.
     #[must_use]
     pub fn address(&self, node: NodeId) -> Option<String> {
         self.inner.addresses.borrow().get(&node).cloned()
     }
 
-    /// Closes the connections to a node, drops what waits for it, and forgets its address.
+    /// Closes the connections to a node, drops its queued frames and forgets its address.
     pub fn forget(&self, node: NodeId) {
         self.inner.addresses.borrow_mut().remove(&node);
         for channel in [Channel::Control, Channel::Bulk] {
@@ -257,7 +254,7 @@ impl Transport {
         }
     }
 
-    /// Sends a frame to a node: written at once if the connection takes it, else left in the queue.
+    /// Sends a frame to a node. The frame is queued if it cannot be written immediately.
     pub fn send(&self, to: NodeId, channel: Channel, frame: Frame) -> Sent {
         self.with_link(to, channel, |link| {
             let sent = link.push(frame);
@@ -266,45 +263,46 @@ impl Transport {
         })
     }
 
-    /// Queues a frame that goes out with the next [`Transport::flush`] (or [`Transport::send`] to the same connection), for
-    /// callers that have more to say to the same node.
+    /// Queues a frame until the next [`Transport::flush`], or the next [`Transport::send`] on the same connection. Use
+    /// this to batch frames.
     pub fn queue(&self, to: NodeId, channel: Channel, frame: Frame) -> Sent {
         self.with_link(to, channel, |link| link.push(frame))
     }
 
-    /// Writes what [`Transport::queue`] left, one write for each connection.
+    /// Writes the queued frames, with one vectored write per connection.
     pub fn flush(&self) {
         for link in self.inner.links.borrow().values() {
             link.flush();
         }
     }
 
-    /// Whether a connection to the node stands.
+    /// Returns true if the outgoing connection to `node` on `channel` is open.
     #[must_use]
     pub fn is_connected(&self, node: NodeId, channel: Channel) -> bool {
         self.inner.links.borrow().get(&(node, channel)).is_some_and(|link| link.is_connected())
     }
 
-    /// The remote address of the control connection, if it is open. The node has proved its identity there.
+    /// Returns the remote address of the open control connection. The handshake has verified the node's ID at that
+    /// address.
     #[must_use]
     pub fn remote_address(&self, node: NodeId) -> Option<SocketAddr> {
         self.inner.links.borrow().get(&(node, Channel::Control))?.remote_address()
     }
 
-    /// The kernel's smoothed round-trip time on the control connection, if one stands.
+    /// Returns the kernel's smoothed round-trip time of the control connection, if it is open.
     #[must_use]
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.inner.links.borrow().get(&(node, Channel::Control)).and_then(|link| link.round_trip())
     }
 
-    /// Frames that wait for peers' connections, and their bytes.
+    /// Returns the number and total size of the frames queued for all peers.
     #[must_use]
     pub fn waiting(&self) -> (usize, usize) {
         let links = self.inner.links.borrow();
         links.values().map(|link| link.waiting()).fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
     }
 
-    /// Asks who is at `address`, as a peer. No message can follow on this connection.
+    /// Performs a peer handshake with `address` and returns the remote identity. The connection carries no messages.
     pub async fn probe(&self, address: &str) -> Result<Identity, ConnectError> {
         self.inner.connect(address, None, Channel::Control).await.map(|(_, identity)| identity)
     }
@@ -332,7 +330,7 @@ impl Inner {
         }
     }
 
-    /// Ends the pauses between connection attempts to a node: there is news of it.
+    /// Ends the reconnect backoff of the links to `node`.
     fn hurry(&self, node: NodeId) {
         self.for_links(node, Link::hurry);
     }
@@ -345,7 +343,7 @@ impl Inner {
         }
     }
 
-    /// Connects to `address` as a peer and checks who answers.
+    /// Connects to `address` as a peer and verifies the remote identity.
     async fn connect(
         &self,
         address: &str,
@@ -358,7 +356,7 @@ impl Inner {
         if let Some((node, socket)) = hint {
             match dialler.connect_with_hint(address, Some(socket), limit, greet).await {
                 Ok((stream, identity)) if identity.node == node => {
-                    // The name has won the race, so the hint would only delay later attempts.
+                    // The host name connected first, so the hint would only delay later attempts.
                     if stream.socket().peer_addr().is_ok_and(|reached| reached != socket) {
                         self.sources.borrow_mut().discard(node, socket);
                     }
@@ -397,7 +395,7 @@ impl Inner {
             }
             refuse(error)
         })?;
-        // A name may stand for all nodes, and this one is often the first of them.
+        // A host name may resolve to all nodes, often with this node first.
         if to.is_none() && welcomed.identity.node == own {
             let refused = Refused::new(RefusedReason::OtherNode, "this node itself answers there");
             return Err(refuse(HandshakeError::Refused(refused)));
@@ -409,15 +407,15 @@ impl Inner {
         Ok((stream, welcomed.identity))
     }
 
-    /// How long to wait before connection attempt number `failures + 1`: doubling, bounded, and somewhere in the upper
-    /// half, so that peers of a node that comes back do not come all at once.
+    /// Returns the delay after `failures` failed attempts: capped exponential backoff, with jitter between 50 and 100
+    /// %. The jitter keeps peers from reconnecting to a restarted node all at once.
     fn pause(&self, failures: u32) -> Duration {
         let pause = self.config.first_pause.saturating_mul(1 << failures.min(16)).min(self.config.longest_pause);
         pause.mul_f64(self.random.borrow_mut().random_range(0.5..1.0))
     }
 }
 
-/// A refusal because the limit on connections is reached.
+/// Returns the rejection for an exceeded connection limit.
 fn busy(limit: usize) -> Refused {
     Refused::new(RefusedReason::Busy, format!("all {limit} connections are in use"))
 }

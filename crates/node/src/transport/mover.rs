@@ -1,7 +1,7 @@
-//! The thread that moves what is large, pieces of snapshots above all, between sockets and memory.
+//! The bulk thread: socket I/O for large frames, mainly snapshot chunks.
 //!
-//! A piece takes about as long to copy as a write of a user may take in all. So connections of the bulk channel are
-//! made, answered, superseded and ended where all others are, but read and written here, behind everybody else.
+//! Copying one chunk takes about as long as a whole client write. Bulk connections are therefore read and written on
+//! this low-priority thread. The consensus thread still opens, accepts and closes them.
 
 use super::link::silence;
 use super::metrics::TransportMetrics;
@@ -15,22 +15,22 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot};
 
-/// Frames of one connection that are handed over and not written yet, beside those that wait in its queue.
+/// The number of outgoing frames buffered per connection, in addition to the link's queue.
 const HANDED_OVER: usize = 2;
 
-/// Frames of one connection that are read and not heard yet.
+/// The number of incoming frames buffered per connection.
 const UNHEARD: usize = 2;
 
-/// The handle of the thread, which ends with it, and closes its connections.
+/// A handle to the bulk thread. Dropping it stops the thread and closes its connections.
 pub(super) struct Mover {
     tasks: mpsc::UnboundedSender<Task>,
 }
 
-/// A connection that the thread writes to.
+/// A connection to which the bulk thread writes.
 pub(super) struct Written {
-    /// Takes frames. It is closed when the connection has ended.
+    /// The channel for outgoing frames. It closes when the connection ends.
     pub(super) frames: mpsc::Sender<Frame>,
-    /// With it goes the connection, and what it was not yet written.
+    /// Dropping this sender closes the connection and discards its unwritten frames.
     _kept: oneshot::Sender<()>,
 }
 
@@ -48,7 +48,7 @@ impl Mover {
             give_way();
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
-                    // Who waits for it waits until then.
+                    // The send cannot fail, because `start` is waiting for it.
                     let _ = ready.send(Ok(()));
                     runtime.block_on(run(received, &metrics, stall));
                 }
@@ -59,14 +59,15 @@ impl Mover {
         Ok(Self { tasks })
     }
 
-    /// Reads a connection's frames, those in `buffer` first, until it ends or the receiver goes. An error comes last.
+    /// Reads frames from `buffer` and then from `stream`, until the connection ends or the receiver is dropped. An
+    /// error is always the last item.
     pub(super) fn read(&self, stream: Stream, buffer: FrameBuffer) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
         let (frames, received) = mpsc::channel(UNHEARD);
         self.give(Task::Read(stream.detach()?, buffer, frames))?;
         Ok(received)
     }
 
-    /// Writes frames to a connection.
+    /// Moves a connection to the bulk thread for writing.
     pub(super) fn write(&self, stream: Stream) -> io::Result<Written> {
         let (frames, received) = mpsc::channel(HANDED_OVER);
         let (kept, gone) = oneshot::channel();
@@ -133,7 +134,7 @@ async fn read(
     };
     let ended: io::Result<()> = ended.await;
     if let Err(error) = ended {
-        // Nobody to hear it is nobody who misses it.
+        // The error is irrelevant if the receiver is gone.
         let _ = frames.send(Err(error)).await;
     }
 }

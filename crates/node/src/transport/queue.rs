@@ -1,27 +1,27 @@
-//! Frames that wait for a connection, bounded by number and by bytes.
+//! A connection's send queue, bounded by frame count and by size.
 
 use scatter_wire::Frame;
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-/// The most parts of frames in one vectored write.
+/// The maximum number of buffers in one vectored write.
 const MAX_SLICES: usize = 64;
 
-/// What may wait. The first frame of an empty queue is always taken.
+/// The limits of a send queue. An empty queue accepts a frame of any size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueueLimits {
-    /// The most frames.
+    /// The maximum number of frames.
     pub frames: usize,
-    /// The most bytes.
+    /// The maximum total size in bytes.
     pub bytes: usize,
 }
 
-/// The frames, oldest first.
+/// The queued frames, oldest first.
 #[derive(Debug)]
 pub(super) struct FrameQueue {
     frames: VecDeque<Frame>,
     bytes: usize,
-    /// Part of the first frame is written: it is to go on there, and nowhere else.
+    /// True if the first frame is partly written. It must then be completed on the same connection.
     begun: bool,
     limits: QueueLimits,
 }
@@ -48,7 +48,7 @@ impl FrameQueue {
             || (self.frames.len() < self.limits.frames && self.bytes.saturating_add(length) <= self.limits.bytes)
     }
 
-    /// Adds a frame if there is room.
+    /// Adds a frame. Returns false if the queue is full.
     #[must_use]
     pub(super) fn push(&mut self, frame: Frame) -> bool {
         let room = self.has_room(frame.len());
@@ -59,8 +59,8 @@ impl FrameQueue {
         room
     }
 
-    /// Adds a frame and drops the oldest until there is room for it; a frame that is partly written stays. Returns how
-    /// many were dropped.
+    /// Adds a frame, dropping the oldest frames to make space. A partly written frame is kept. Returns the number of
+    /// dropped frames.
     pub(super) fn push_newest(&mut self, frame: Frame) -> usize {
         let mut dropped = 0;
         let kept = usize::from(self.begun);
@@ -74,14 +74,14 @@ impl FrameQueue {
         dropped
     }
 
-    /// Takes the first frame out, none of which was written.
+    /// Removes the first frame, which must not be partly written.
     pub(super) fn pop(&mut self) -> Option<Frame> {
         let frame = self.frames.pop_front()?;
         self.bytes -= frame.len();
         Some(frame)
     }
 
-    /// The next bytes to write, as many slices as one write takes.
+    /// Returns the buffers for the next vectored write, and their number.
     pub(super) fn slices(&self) -> ([IoSlice<'_>; MAX_SLICES], usize) {
         let mut slices = [IoSlice::new(&[]); MAX_SLICES];
         let mut used = 0;
@@ -93,7 +93,7 @@ impl FrameQueue {
         (slices, used)
     }
 
-    /// Removes `written` bytes from the front. Returns how many frames that completed.
+    /// Removes `written` bytes from the front. Returns the number of completed frames.
     pub(super) fn advance(&mut self, written: usize) -> usize {
         let mut left = written;
         let mut completed = 0;
@@ -112,8 +112,7 @@ impl FrameQueue {
         completed
     }
 
-    /// Drops everything: the connection is gone, and a frame that was partly written can never be completed. Returns how
-    /// many frames that were.
+    /// Drops all frames after a disconnect, including a partly written one. Returns their number.
     pub(super) fn clear(&mut self) -> usize {
         let dropped = self.frames.len();
         self.frames.clear();
@@ -128,7 +127,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A frame of `length` bytes, but at least nine, every second one in two parts. It ends in its tag.
+    /// Returns a frame of `length` bytes (at least 9) that ends in `tag`. Frames with an odd tag have two buffers.
     fn frame(tag: u8, length: usize) -> Frame {
         let rest = length.max(9) - 8;
         if tag.is_multiple_of(2) {
@@ -162,7 +161,7 @@ mod tests {
         assert_eq!(queue.push_newest(frame(2, 10)), 1);
         assert_eq!(tags(&queue), [0, 2]);
         assert_eq!(queue.frames[0].len(), 6);
-        // Even one that fills the queue alone.
+        // The partly written frame is kept even if the new frame alone exceeds the limit.
         assert_eq!(queue.push_newest(frame(3, 1000)), 1);
         assert_eq!(tags(&queue), [0, 3]);
     }

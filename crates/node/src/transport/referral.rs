@@ -1,7 +1,8 @@
-//! Asks a connected peer for the IP address of a node whose host name does not lead to it.
+//! Asks a connected peer for the IP address of a node that is unreachable under its host name.
 //!
-//! Two nodes that restart within one DNS TTL, as in a rolling upgrade, both resolve each other to old addresses, so
-//! neither gets a source address from the other. A third node is connected to both, and its description lists them.
+//! Two nodes that restart within one DNS TTL, as in a rolling upgrade, resolve each other to old addresses. Neither can
+//! connect, so neither learns the other's source address. A third node that is connected to both lists their current
+//! addresses in its cluster description.
 
 use super::Inner;
 use rand::seq::IteratorRandom as _;
@@ -10,10 +11,10 @@ use scatter_wire::{ClientBody, Connection, ConnectionOptions, ReplyBody};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The time limit for one question, including the connection.
+/// The timeout for one referral request, including connecting.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Records a random peer's address for `node` as the hint for the next connection attempt.
+/// Asks a random peer for the address of `node`, and records it as the hint for the next connection attempt.
 pub(super) async fn find(inner: &Inner, node: NodeId) {
     let address = inner.addresses.borrow().get(&node).cloned();
     let Some(name) = address.filter(|address| address.parse::<SocketAddr>().is_err()) else { return };

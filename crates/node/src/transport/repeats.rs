@@ -1,21 +1,21 @@
-//! Keeps the log from saying the same again and again: whoever is refused comes back several times a second.
+//! Suppresses repeated log messages. A rejected peer reconnects several times per second.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// How long something that was said is not said again.
+/// How long a message is suppressed after it was logged.
 const QUIET: Duration = Duration::from_secs(60);
-/// The most different things said within that time.
+/// The maximum number of distinct messages per suppression period.
 const MOST: usize = 64;
 
-/// What was said lately.
+/// The recently logged messages.
 #[derive(Debug, Default)]
 pub(super) struct Repeats {
     said: HashMap<String, Instant>,
 }
 
 impl Repeats {
-    /// Whether this is to be said now.
+    /// Returns true if the message should be logged now, and records it.
     pub(super) fn is_news(&mut self, what: String, now: Instant) -> bool {
         self.said.retain(|_, at| now.saturating_duration_since(*at) < QUIET);
         let is_news = self.said.len() < MOST && !self.said.contains_key(&what);

@@ -1,7 +1,7 @@
-//! The open requests and unsent replies of one client connection, shared with the threads that answer.
+//! The in-flight requests and unsent replies of one client connection, shared with the threads that reply.
 //!
-//! A gateway carries all its users on one connection. Large values therefore pass through a window: a read waits,
-//! without its value, until earlier ones have been written. Small replies bypass the window.
+//! A gateway multiplexes all its users over one connection. Large values therefore pass through a flow control window:
+//! a read waits, without holding its value, until earlier values have been written. Small replies bypass the window.
 
 use super::{Asked, TransportConfig, TransportMetrics};
 use parking_lot::Mutex;
@@ -18,21 +18,21 @@ const SMALL_VALUE_BYTES: usize = 4 << 10;
 /// Values up to this size have a window of their own, so that they do not queue behind the largest ones.
 const MEDIUM_VALUE_BYTES: usize = 64 << 10;
 
-/// The most bytes of values that wait in one window to be written.
+/// The maximum size of the unsent values in one window.
 const WINDOW_BYTES: usize = 2 << 20;
 
-/// Past this many bytes of unread replies a client is not read from. Full windows alone do not pause it.
+/// Reading from a client pauses above this many bytes of unsent replies. Full windows alone stay below this limit.
 const REPLY_BYTES_PAUSE: usize = 2 * WINDOW_BYTES + (1 << 20);
 
-/// The weight of a request beside its key or command.
+/// The bytes charged per request in addition to its key or command.
 const REQUEST_WEIGHT: usize = 64;
 
 /// A request and its responder.
 #[derive(Debug)]
 pub struct Incoming {
-    /// The request. Its id means something to its client alone.
+    /// The authorized request. Its ID is meaningful only to its client.
     pub request: Allowed<Asked>,
-    /// Takes the reply.
+    /// The handle for sending the reply.
     pub responder: Responder,
 }
 
@@ -44,18 +44,18 @@ pub struct Responder {
     weight: usize,
     /// When the client stops waiting.
     deadline: Instant,
-    /// Room in a window, or a place in a quota. It is held until the reply is written.
+    /// A reservation in a window or a per-connection quota. It is held until the reply is written.
     reserved: Option<OwnedSemaphorePermit>,
 }
 
 impl Responder {
-    /// Whether the request's deadline has passed or its connection has closed.
+    /// Returns true if the request's deadline has passed or its connection has closed.
     #[must_use]
     pub fn is_expired(&self) -> bool {
         self.deadline <= Instant::now() || self.client.as_ref().is_none_or(|client| client.is_closed())
     }
 
-    /// Reserves room for a value of `bytes` if that needs no waiting. Returns whether the value may be sent.
+    /// Tries to reserve window space for a value of `bytes` without waiting. Returns true if the value may be sent.
     pub fn try_reserve(&mut self, bytes: usize) -> bool {
         let Some(client) = self.client.as_ref().filter(|_| bytes > SMALL_VALUE_BYTES) else { return true };
         let bytes = bytes.min(WINDOW_BYTES);
@@ -65,26 +65,26 @@ impl Responder {
         self.reserved.is_some()
     }
 
-    /// Waits for the room that [`Self::try_reserve`] refused. Returns false if too many reads wait already, or if the
-    /// request expires.
+    /// Waits for window space after [`Self::try_reserve`] has failed. Returns false if too many reads are already
+    /// waiting or the request expires.
     pub async fn reserve(&mut self, bytes: usize) -> bool {
         let Some(client) = &self.client else { return false };
         let Ok(_waiting) = client.large_waiters.try_acquire_many(u32::from(bytes > MEDIUM_VALUE_BYTES)) else {
             client.metrics.client_values_withheld.add(1);
             return false;
         };
-        // The rounding lets a value grow meanwhile, without sending its read to the end of the queue each time.
+        // Round up, so that a value that grows during the wait does not requeue its read every time.
         let room = client.window(bytes).acquire_many_owned(bytes.next_power_of_two().min(WINDOW_BYTES) as u32);
         self.reserved = tokio::time::timeout_at(self.deadline.into(), room).await.ok().and_then(Result::ok);
         self.reserved.is_some()
     }
 
-    /// Releases the reserved room, if any.
+    /// Releases the reservation, if any.
     pub fn release(&mut self) {
         self.reserved = None;
     }
 
-    /// Answers. Wakes the connection's task if need be; never blocks for long.
+    /// Queues the reply and wakes the connection's task if necessary. Does not wait for I/O.
     pub fn send(mut self, body: ReplyBody) {
         self.respond(body);
     }
@@ -102,16 +102,16 @@ impl Drop for Responder {
     }
 }
 
-/// One connection, as its responders see it.
+/// The connection state shared with its responders.
 #[derive(Debug)]
 pub(super) struct Client {
     state: Mutex<State>,
     pub(super) wake: Notify,
     /// The windows of medium and of large values, with one permit for each free byte. They close with the connection.
     windows: [Arc<Semaphore>; 2],
-    /// Reads that wait with a large value may take only half of the connection's open requests.
+    /// Limits the reads waiting for the large window to half of the connection's in-flight requests.
     large_waiters: Semaphore,
-    /// One connection may take only half of the node's places for pages, and for requests that wait for a key.
+    /// Limit one connection to half of the node's capacity for scan pages and for long polls.
     pages: Arc<Semaphore>,
     waits: Arc<Semaphore>,
     /// The wire version of the connection.
@@ -123,16 +123,16 @@ pub(super) struct Client {
 #[derive(Debug)]
 struct State {
     replies: Replies,
-    /// Replies in `replies`.
+    /// The number of replies in `replies`.
     count: usize,
-    /// Bytes the task took and has not written yet.
+    /// The bytes that the connection's task has taken but not yet written.
     writing: usize,
-    /// The reservations of `replies`, and of the bytes that the task took.
+    /// The reservations of the queued replies, and of the replies being written.
     reserved: Vec<OwnedSemaphorePermit>,
     reserved_writing: Vec<OwnedSemaphorePermit>,
     requests: usize,
     request_bytes: usize,
-    /// The task is awake or about to be.
+    /// True if the connection's task is running or has been notified.
     awake: bool,
 }
 
@@ -172,7 +172,7 @@ impl Client {
         let body = self.withhold(&state, body);
         if let Err(error) = state.replies.push(ClientReply { id, body }) {
             let text = format!("the reply cannot be sent: {error}");
-            // A refusal is small: it cannot fail in turn.
+            // A rejection is small, so this push cannot fail.
             drop(state.replies.push(ClientReply { id, body: ReplyBody::refused(Refusal::Unavailable { text }) }));
         }
         state.count += 1;
@@ -181,14 +181,14 @@ impl Client {
         }
     }
 
-    /// Replaces data by a refusal if the client does not read its replies. The outcome of a write is always sent.
+    /// Replaces a large reply by a rejection if the client is not reading its replies. Write outcomes are always sent.
     fn withhold(&self, state: &State, body: ReplyBody) -> ReplyBody {
         if state.replies.bytes() + state.writing < self.max_reply_bytes {
             return body;
         }
         match body {
             ReplyBody::Timed { reply } => self.withhold(state, reply.body),
-            // The limit on open requests bounds these.
+            // The limit on in-flight requests already bounds small replies.
             ReplyBody::Value { ref found, .. } if found.iter().all(|it| it.value.len() <= SMALL_VALUE_BYTES) => body,
             ReplyBody::Page { ref page, .. } if page.rows.bytes() <= SMALL_VALUE_BYTES => body,
             ReplyBody::Value { .. }
@@ -206,7 +206,7 @@ impl Client {
         }
     }
 
-    /// Returns the next bytes to write, once all earlier ones are written. Without any, the next reply wakes the task.
+    /// Takes the next bytes to write; all earlier bytes must be written. After `None`, the next reply wakes the task.
     pub(super) fn take(&self) -> Option<Unsent> {
         let mut state = self.state.lock();
         self.metrics.client_replies.add(std::mem::take(&mut state.count));
@@ -217,7 +217,7 @@ impl Client {
         state.awake.then_some(unsent)
     }
 
-    /// Whether the client may ask more, given that `left` bytes of the last write still wait.
+    /// Returns true if more requests may be read. `left` is the number of unsent bytes in the current write.
     pub(super) fn may_ask(&self, left: usize, config: &TransportConfig) -> bool {
         let mut state = self.state.lock();
         state.writing = left;
@@ -226,7 +226,8 @@ impl Client {
             && state.replies.bytes() + left < REPLY_BYTES_PAUSE
     }
 
-    /// Counts requests as open and gives each its way back. Those that the caller may not make are answered at once.
+    /// Counts requests as in flight and creates their responders. Unauthorized and over-quota requests are rejected
+    /// immediately.
     pub(super) fn admit(
         self: &Arc<Self>,
         requests: Vec<ClientRequest>,
@@ -238,12 +239,12 @@ impl Client {
             state.requests += usize::from(weight > 0);
             state.request_bytes += weight;
         }
-        // Replies given at once need no waking: the task writes them right after.
+        // Immediate replies need no wake-up, because the task writes right after dispatching.
         state.awake = true;
         drop(state);
         let mut batch = Vec::with_capacity(requests.len());
         for request in requests {
-            // Clients round their budget down.
+            // Add 1 ms, because clients round their remaining time down.
             let deadline = arrived + Duration::from_millis(u64::from(request.budget_ms) + 1);
             let (client, weight) = (Some(Arc::clone(self)), weight(&request));
             let mut responder = Responder { client, id: request.id, weight, deadline, reserved: None };
@@ -274,7 +275,7 @@ impl Client {
         self.windows[usize::from(value_bytes > MEDIUM_VALUE_BYTES)].clone()
     }
 
-    /// Takes a place from the connection's quota, if the request needs one.
+    /// Acquires a permit from the connection's quota if the request is a scan or a long poll.
     fn take_place(&self, body: &ClientBody) -> Result<Option<OwnedSemaphorePermit>, TryAcquireError> {
         match body {
             ClientBody::Traced { request } => self.take_place(&request.body),
@@ -285,7 +286,8 @@ impl Client {
     }
 }
 
-/// Zero for a request that waits for a key, which must not block the client's other requests. The service bounds those.
+/// Returns the bytes that a request counts towards the connection's limit. Long polls count as zero, so that they
+/// cannot block other requests; the service limits them separately.
 fn weight(request: &ClientRequest) -> usize {
     let body = match &request.body {
         ClientBody::Traced { request } => &request.body,

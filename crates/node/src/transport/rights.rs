@@ -1,4 +1,5 @@
-//! The rights that requests at the peer port take. The certificate is judged: nodes do not know a gateway's users.
+//! The permissions that requests on the peer port require. They are checked against the connection's certificate,
+//! because nodes do not know a gateway's users.
 
 use scatter_auth::{Need, Needs, Order};
 use scatter_core::codec::Decode as _;
@@ -6,7 +7,7 @@ use scatter_core::command::Command;
 use scatter_core::wait::{Ask, Until};
 use scatter_wire::{AdminRequest, ClientBody, ClientRequest, Traced};
 
-/// A request, for the judge.
+/// A peer port request, wrapped for authorization.
 #[derive(Debug)]
 pub struct Asked(pub ClientRequest);
 
@@ -22,10 +23,11 @@ fn needs<E>(body: &ClientBody, need: &mut impl FnMut(Need<'_>) -> Result<(), E>)
         ClientBody::Read { key, consistency: _ } | ClientBody::MemberRead { key } => need(Need::Read(key.bytes())),
         ClientBody::Write { command } => match Command::from_all(command.clone()) {
             Ok(Command { lane: _, idempotency: _, operation }) => scatter_api::needs_of(&operation, need),
-            // The service reads the same bytes, and refuses them.
+            // The service decodes the same bytes and rejects them as malformed.
             Err(_) => need(Need::Name),
         },
-        // The way to the data, boundaries included, is told to every certificate that has a role. A waiter's number is drawn at random.
+        // Any certificate with a role may see routing data, including range boundaries. It may also cancel a long poll,
+        // because their IDs are random.
         ClientBody::Describe | ClientBody::Locate { position: _ } | ClientBody::Leave { waiter: _ } => need(Need::Name),
         ClientBody::Administer { request } => need(of_operator(request)),
         ClientBody::Traced { request } => {

@@ -8,7 +8,7 @@ use scatter_core::types::NodeId;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 
-/// The most peers with a hint. Hints of departed peers are never tried, so the table is cleared when it is full.
+/// The maximum number of hints. Hints of departed peers are never tried or discarded, so a full table is cleared.
 const MAX_SOURCES: usize = 4096;
 
 /// Each peer's advertised address, and its source IP address with the advertised port.
@@ -30,7 +30,7 @@ impl Sources {
         before != Some(socket)
     }
 
-    /// Returns the hint for the node `to`, or without one for the node that advertises `address`.
+    /// Returns the hint for the node `to`, or for the node that advertises `address` if `to` is `None`.
     pub(super) fn hint(&self, to: Option<NodeId>, address: &str) -> Option<(NodeId, SocketAddr)> {
         let (node, (_, socket)) = match to {
             Some(node) => self.0.get_key_value(&node)?,

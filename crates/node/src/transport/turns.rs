@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// Far below the heartbeat interval, and long enough for a batch of about a thousand small requests.
+/// The slice length. It is far below the heartbeat interval, but fits about a thousand small requests.
 const SLICE: Duration = Duration::from_millis(2);
 
 /// The time slice of all client connections.
@@ -38,7 +38,7 @@ impl Turns {
 }
 
 impl Turn<'_> {
-    /// Whether the connection must stop and ask for another turn.
+    /// Returns true if the connection must stop and wait for another turn.
     pub(super) fn is_over(&self) -> bool {
         self.begun.elapsed() >= SLICE
     }

@@ -1,4 +1,4 @@
-//! Nodes that consist of a transport and a few lines, and peers made by hand.
+//! Test fixtures: nodes that consist of a transport and mock callbacks, and raw TCP peers.
 
 use bytes::Bytes;
 use scatter_core::codec::Decode;
@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::LocalOptions;
 use tokio::sync::Notify;
 
-/// Runs a test on one thread, as the driver runs the transport. Fails rather than hangs.
+/// Runs a test on a single-threaded runtime like the driver's, with a timeout of 60 s.
 pub(crate) fn local(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -33,14 +33,14 @@ pub(crate) fn local(test: impl Future<Output = ()>) {
     runtime.block_on(limited).expect("the test ends");
 }
 
-/// Waits for something that no event tells.
+/// Polls until `condition` is true.
 pub(crate) async fn until(condition: impl Fn() -> bool) {
     while !condition() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
-/// Times so long that no test is decided by them.
+/// Returns a configuration whose timeouts never expire during a test.
 pub(crate) fn config() -> TransportConfig {
     TransportConfig {
         listen: vec![SocketAddr::from(([127, 0, 0, 1], 0))],
@@ -77,20 +77,20 @@ pub(crate) fn identity(node: NodeId) -> Identity {
     }
 }
 
-/// A frame that tells its number.
+/// Returns a frame that starts with `number`.
 pub(crate) fn payload(number: u32, length: usize) -> Frame {
     let mut bytes = number.to_le_bytes().to_vec();
     bytes.resize(length.max(bytes.len()), 0xaa);
     Frame::build(|out| out.extend_from_slice(&bytes))
 }
 
-/// A request that is answered with as many bytes as it has.
+/// Returns a write of `length` bytes, which the mock service echoes.
 pub(crate) fn bytes(id: u64, length: usize) -> ClientRequest {
     let command = Bytes::from(vec![b'y'; length]);
     ClientRequest { id: RequestId(id), budget_ms: 1000, hops: 0, body: ClientBody::Write { command } }
 }
 
-/// Repeats what a write says.
+/// Replies to a write with its own command bytes.
 pub(crate) fn echo(incoming: Incoming) {
     let ClientBody::Write { command } = incoming.request.into_inner().0.body else { panic!("tests only write") };
     let json = String::from_utf8(command.to_vec()).expect("text");
@@ -128,7 +128,7 @@ impl Node {
         Ok(Self { id, transport, gatekeeper, sink, service })
     }
 
-    /// Starts where another node has just stopped.
+    /// Starts a node, retrying while its port is still in use.
     pub(crate) async fn start_when_free(identity: Identity, config: TransportConfig) -> Self {
         loop {
             match Self::try_start(identity.clone(), config.clone()) {
@@ -147,7 +147,7 @@ impl Node {
         self.transport.set_address(other.id, other.address());
     }
 
-    /// Whatever was done to the node, a new client is served.
+    /// Asserts that the node serves a new client.
     pub(crate) async fn still_serves(&self) {
         let connection = Connection::connect(&self.address(), client_options()).await.expect("connected");
         let body = ClientBody::Write { command: Bytes::from_static(b"well?") };
@@ -156,7 +156,7 @@ impl Node {
     }
 }
 
-/// Lets in who belongs here, and remembers boots in memory.
+/// Admits nodes of the same cluster and keeps their boot counters in memory.
 pub(crate) struct Guard {
     identity: RefCell<Identity>,
     boots: RefCell<HashMap<NodeId, (u64, u64)>>,
@@ -169,7 +169,7 @@ impl Guard {
         self.identity.borrow().clone()
     }
 
-    /// The first refusal this node heard.
+    /// Waits for the first rejection from a peer and returns it.
     pub(crate) async fn heard_refusal(&self) -> Refused {
         loop {
             if let Some(refused) = self.refusals.borrow().first() {
@@ -216,7 +216,7 @@ impl Gatekeeper for Guard {
     }
 }
 
-/// Keeps the number of every frame.
+/// Records the number of every received frame.
 #[derive(Default)]
 pub(crate) struct Sink {
     frames: RefCell<Vec<(NodeId, Channel, u32)>>,
@@ -229,7 +229,7 @@ impl Sink {
         frames.iter().filter(|frame| (frame.0, frame.1) == (from, channel)).map(|frame| frame.2).collect()
     }
 
-    /// Waits until `count` frames have come on `channel`.
+    /// Waits until `count` frames have arrived on `channel`.
     pub(crate) async fn count(&self, channel: Channel, count: usize) {
         while self.frames.borrow().iter().filter(|frame| frame.1 == channel).count() < count {
             self.changed.notified().await;
@@ -250,7 +250,7 @@ impl PeerSink for Sink {
     }
 }
 
-/// Echoes requests, at once or when told.
+/// Echoes requests immediately, or holds them until the test releases them.
 #[derive(Default)]
 pub(crate) struct Service {
     holding: Cell<bool>,
@@ -285,7 +285,7 @@ impl ClientService for Service {
     }
 }
 
-/// A peer made by hand: connected to `node` and welcome.
+/// Opens a raw TCP connection to `node` and completes a peer handshake.
 pub(crate) async fn raw_peer(node: &Node, from: NodeId, channel: Channel) -> TcpStream {
     let mut stream = TcpStream::connect(node.address()).await.expect("connected");
     let hello = PeerHello { from: identity(from), to: Some(node.id), channel };
@@ -293,7 +293,7 @@ pub(crate) async fn raw_peer(node: &Node, from: NodeId, channel: Channel) -> Tcp
     stream
 }
 
-/// Reads the numbers of `count` frames.
+/// Reads `count` frames and returns their numbers.
 pub(crate) async fn read_frames(stream: &mut TcpStream, count: usize) -> Vec<u32> {
     let mut buffer = FrameBuffer::new(32 << 20);
     let mut numbers = Vec::new();

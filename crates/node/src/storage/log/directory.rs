@@ -1,4 +1,4 @@
-//! The log's directory: its lock, its files, and the mark.
+//! The files in the log directory: the lock, the segments and the durable mark.
 
 use super::format::{MARK_BYTES, Mark};
 use super::{LogError, LogSettings};
@@ -16,39 +16,39 @@ const LOCK_NAME: &str = "LOCK";
 const MARK_NAME: &str = "mark";
 const SEGMENT_SUFFIX: &str = ".segment";
 const UNFINISHED_SUFFIX: &str = ".unfinished";
-/// The mark's two copies lie in different blocks, so that one write cannot hurt both.
+/// The distance between the mark's two copies. They are in different blocks, so one torn write cannot corrupt both.
 const MARK_SPACING: u64 = 4096;
-/// What the page cache keeps as one piece is as large as the write that made it, and every later sync of a byte in it
-/// goes over the whole piece: so a file is filled page by page.
+/// New files are zero-filled one page at a time. A larger write would create a large page cache folio, and every later
+/// fsync of one byte would process the whole folio.
 pub(super) const PAGE_BYTES: usize = 4096;
-/// How much of a new file is filled between syncs, so that the log's own never queue behind a whole file of zeroes.
+/// The bytes zero-filled between fsyncs of a new file, so that log fsyncs never queue behind a whole file.
 pub(super) const FILL_STEP_BYTES: u64 = 1 << 20;
 
-/// Descriptors kept back for segments, so that the log finds some when connections have taken all others.
+/// The number of file descriptors reserved for segments, in case connections exhaust the limit.
 const KEPT_DESCRIPTORS: usize = 16;
 
-/// One preallocated file. What it holds is said by its header alone, so a recycled file keeps its name.
+/// A preallocated segment file. Only its header identifies the segment, so a recycled file keeps its name.
 #[derive(Debug)]
 pub(super) struct SegmentFile {
     pub(super) file: File,
     pub(super) path: PathBuf,
     pub(super) capacity: u64,
-    /// The file system copies what is changed in it, as it does not have to: better replaced than used again.
+    /// True if the file uses copy-on-write although a new file would not. Such a file is replaced instead of recycled.
     pub(super) is_copied: bool,
 }
 
 impl SegmentFile {
-    /// Writes at `offset`, all or an error.
+    /// Writes all of `bytes` at `offset`.
     pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), LogError> {
         self.file.write_all_at(bytes, offset).map_err(|error| LogError::from_io("write", &self.path, &error))
     }
 
-    /// Waits until what was written is on disk.
+    /// Calls `fdatasync`. This system call makes promises and accepted entries durable.
     pub(super) fn sync(&self) -> Result<(), LogError> {
         self.file.sync_data().map_err(|error| LogError::from_io("sync", &self.path, &error))
     }
 
-    /// Reads exactly `length` bytes. That they are not there is damage; that they cannot be read may be over tomorrow.
+    /// Reads exactly `length` bytes. A file that is too short is corrupt; any other read error is transient.
     pub(super) fn read_at(&self, offset: u64, length: usize) -> Result<Vec<u8>, LogError> {
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, offset).map_err(|error| unreadable(&self.path, &error))?;
@@ -61,7 +61,7 @@ fn unreadable(path: &Path, error: &std::io::Error) -> LogError {
     if error.kind() == ErrorKind::UnexpectedEof { LogError::Damaged(text) } else { LogError::Passing(text) }
 }
 
-/// The directory, locked for this process.
+/// The log directory, exclusively locked by this process.
 #[derive(Debug)]
 pub(super) struct Directory {
     pub(super) path: PathBuf,
@@ -69,16 +69,16 @@ pub(super) struct Directory {
     /// Dropping the file releases the lock.
     _lock: File,
     pub(super) kept: Kept,
-    /// Files that were made before the folder was told otherwise may be copied on each change.
+    /// True on Btrfs, where files created before the directory got its `NOCOW` flag still use copy-on-write.
     may_copy: bool,
     most_bytes: u64,
-    /// Bytes of all segment files, also of those under construction.
+    /// The total size of all segment files, including those being preallocated.
     taken_bytes: AtomicU64,
     next_number: AtomicU64,
 }
 
 impl Directory {
-    /// Creates the directory if need be and locks it.
+    /// Creates the directory if necessary and locks it.
     pub(super) fn open(path: &Path, settings: &LogSettings) -> Result<Arc<Self>, LogError> {
         folders::create(path).map_err(|error| LogError::from_io("create", path, &error))?;
         let lock_path = path.join(LOCK_NAME);
@@ -108,7 +108,7 @@ impl Directory {
         }))
     }
 
-    /// Opens every segment file there is and removes those that were never finished.
+    /// Opens all segment files and deletes incompletely preallocated ones.
     pub(super) fn segment_files(&self) -> Result<Vec<SegmentFile>, LogError> {
         let failed = |error: std::io::Error| LogError::from_io("list", &self.path, &error);
         let mut files = Vec::new();
@@ -131,13 +131,13 @@ impl Directory {
         Ok(files)
     }
 
-    /// Makes a new file of `capacity` bytes, every block of it written once: a later append then changes no metadata, so
-    /// that syncing it writes the data and nothing else. Takes long for a large file.
+    /// Creates a zero-filled file of `capacity` bytes, which is slow for a large file. Later appends change no
+    /// metadata, so their fsync writes only data.
     pub(super) fn create_segment(&self, capacity: u64) -> Result<SegmentFile, LogError> {
         self.create_segment_pausing(capacity, &|| {})
     }
 
-    /// The same; `pause` is called after each step.
+    /// Like [`Self::create_segment`], but calls `pause` after every [`FILL_STEP_BYTES`].
     pub(super) fn create_segment_pausing(&self, capacity: u64, pause: &dyn Fn()) -> Result<SegmentFile, LogError> {
         let within = |taken: u64| taken.checked_add(capacity).filter(|taken| *taken <= self.most_bytes);
         if self.taken_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
@@ -148,7 +148,7 @@ impl Directory {
         let path = self.path.join(format!("{number:08}{SEGMENT_SUFFIX}"));
         self.fill_segment(&unfinished, path.clone(), capacity, pause).inspect_err(|_| {
             self.taken_bytes.fetch_sub(capacity, Ordering::Relaxed);
-            // Best effort: what stays behind is removed at the next start, or used.
+            // Best effort: a leftover file is deleted or reused at the next startup.
             let _ = std::fs::remove_file(&unfinished).or_else(|_| std::fs::remove_file(&path));
         })
     }
@@ -181,17 +181,18 @@ impl Directory {
         Ok(SegmentFile { file, path, capacity, is_copied: false })
     }
 
-    /// Gives a file's space back.
+    /// Deletes a segment file.
     pub(super) fn remove_segment(&self, segment: &SegmentFile) {
-        // A file that cannot be removed stays counted, and is found and recycled after the next start.
+        // A file that cannot be deleted stays in the total, and is recycled after the next startup.
         if std::fs::remove_file(&segment.path).is_ok() {
             self.taken_bytes.fetch_sub(segment.capacity, Ordering::Relaxed);
-            // The id of a torn segment is given out again, so its file must not come back. A disk that fails here fails the next write too.
+            // A torn segment's ID is reused, so its file must not reappear after a crash. An error can be ignored here,
+            // because the next log write would fail too.
             let _ = self.sync();
         }
     }
 
-    /// Bytes of all segment files.
+    /// Returns the total size of all segment files.
     pub(super) fn taken_bytes(&self) -> u64 {
         self.taken_bytes.load(Ordering::Relaxed)
     }
@@ -201,7 +202,7 @@ impl Directory {
     }
 }
 
-/// Has files in the folder keep the space that they were once filled with, and warns if they will not.
+/// Disables copy-on-write where possible. Warns and returns false if preallocation cannot reserve disk space.
 fn holds_space(path: &Path, folder: &File) -> bool {
     let name = match Special::of(path) {
         None | Some(Special::Nfs) => return true,
@@ -216,7 +217,7 @@ fn holds_space(path: &Path, folder: &File) -> bool {
     false
 }
 
-/// The mark's file: two copies, written in turn and synced each time.
+/// The file that stores the durable mark. Updates alternate between two copies, and each update is fsynced.
 #[derive(Debug)]
 pub(super) struct MarkFile {
     file: File,
@@ -225,7 +226,7 @@ pub(super) struct MarkFile {
 }
 
 impl MarkFile {
-    /// Opens the mark; `None` if there is none. A mark of which neither copy reads back is damage.
+    /// Opens the mark file, or returns `None` if it does not exist. Fails if neither copy is valid.
     pub(super) fn open(directory: &Directory) -> Result<Option<Self>, LogError> {
         let path = directory.path.join(MARK_NAME);
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
@@ -252,7 +253,7 @@ impl MarkFile {
         newest.map(|mark| Some(Self { file, path, mark })).ok_or(why)
     }
 
-    /// Makes the mark of a new log.
+    /// Creates the mark file of a new log.
     pub(super) fn create(directory: &Directory, log: u64) -> Result<Self, LogError> {
         let path = directory.path.join(MARK_NAME);
         let unfinished = directory.path.join(format!("{MARK_NAME}{UNFINISHED_SUFFIX}"));
@@ -269,7 +270,7 @@ impl MarkFile {
         Ok(Self { file, path, mark })
     }
 
-    /// Remembers, durably, that everything up to `durable` is on disk. Spares the disk if it is known already.
+    /// Durably records that all records through `durable` are on disk. Does nothing if the mark is already that high.
     pub(super) fn raise(&mut self, durable: u64) -> Result<(), LogError> {
         if durable <= self.mark.durable {
             return Ok(());

@@ -1,46 +1,44 @@
-//! Bytes of the log's files: segment headers, records, the frames inside a record, and the mark.
+//! The log's on-disk format: segment headers, records, frames and the durable mark.
 //!
 //! ```text
-//! segment  = header (64 bytes)  record*  whatever stood there before
-//! record   = length u32 | crc u32 | previous crc u32 | tag u32 | sequence u64 | mark u64 | payload | padding to 8 bytes
+//! segment  = header (64 bytes) | record* | stale bytes
+//! record   = length u32 | crc u32 | previous crc u32 | tag u32 | sequence u64 | mark u64 | payload | padding
 //! payload  = kind u8 | frame* (writes)  or  checkpoint  or  nonce (opening)
 //! frame    = length u32 | crc u32 | one encoded `Write`
 //! ```
 //!
-//! A record's checksum covers its header and payload. It names its predecessor's checksum (the chain), its segment's tag
-//! (so that bytes of the file's former life are not taken for live ones) and the mark: the highest sequence that was
-//! known to be synced when the record was made. All integers are little-endian.
+//! All integers are little-endian, and records are padded to 8 bytes. A record's checksum covers its header and
+//! payload. The previous record's checksum links the records into a chain. The segment's tag distinguishes live records
+//! from stale ones in a recycled file. The mark is the highest sequence number known to be fsynced when the record was
+//! created.
 
 use super::LogError;
 use bytes::{BufMut, BytesMut};
 
-/// The version of everything in this file. A reader refuses a higher one.
+/// The log format version. Files with any other version are rejected.
 pub(super) const FORMAT_VERSION: u32 = 2;
-/// Bytes of a segment's header.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 64;
-/// Bytes of a record's header.
 pub(super) const RECORD_HEADER_BYTES: usize = 32;
-/// Bytes before the encoded write in a frame.
 pub(super) const FRAME_HEADER_BYTES: usize = 8;
-/// Records start at multiples of this.
+/// Records start at multiples of this many bytes.
 pub(super) const ALIGNMENT: usize = 8;
-/// The most bytes of one record: a batch over this is refused.
+/// The maximum size of a record. Larger batches are rejected.
 pub(super) const MAX_RECORD_BYTES: usize = 1 << 30;
-/// Bytes of one of the two copies of the mark.
+/// The size of one copy of the durable mark.
 pub(super) const MARK_BYTES: usize = 48;
 
 const SEGMENT_MAGIC: u64 = u64::from_le_bytes(*b"ScatterL");
 const MARK_MAGIC: u64 = u64::from_le_bytes(*b"ScatterM");
 
-/// What a record holds.
+/// The type of a record's payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RecordKind {
     /// A batch of writes, each in its frame.
     Writes,
-    /// Everything but the entries; the first record of each segment.
+    /// All log state except the entries. Every segment starts with a checkpoint.
     Checkpoint,
-    /// A process opened the log here. Holds a random number, so that the chain from here on differs from any other that
-    /// might have been begun at the same place.
+    /// Written whenever the log is opened. Its random nonce changes the checksum chain, so that leftover records from
+    /// before a crash cannot continue the chain.
     Opening,
 }
 
@@ -63,16 +61,16 @@ impl RecordKind {
     }
 }
 
-/// The head of a segment file.
+/// The header of a segment file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentHeader {
-    /// The random number of the log that the segment belongs to.
+    /// The random ID of the log to which the segment belongs.
     pub(super) log: u64,
-    /// Rises with every segment begun; a recycled file gets a new one.
+    /// The segment ID, which increases with each new segment. A recycled file gets a new ID.
     pub(super) id: u32,
-    /// The sequence of the first record.
+    /// The sequence number of the first record.
     pub(super) first_sequence: u64,
-    /// The checksum of the record before that.
+    /// The checksum of the previous segment's last record.
     pub(super) chain: u32,
 }
 
@@ -89,7 +87,7 @@ impl SegmentHeader {
         seal(out)
     }
 
-    /// `None` if these bytes are no header: a fresh file, or a torn or damaged one.
+    /// Decodes a header. Returns `None` for an unused, torn or corrupt file.
     pub(super) fn decode(bytes: &[u8]) -> Result<Option<Self>, LogError> {
         let Some(bytes) = unseal::<SEGMENT_HEADER_BYTES>(bytes, SEGMENT_MAGIC)? else { return Ok(None) };
         Ok(Some(Self {
@@ -100,7 +98,7 @@ impl SegmentHeader {
         }))
     }
 
-    /// What every record of the segment carries.
+    /// Returns the tag that every record in this segment carries.
     pub(super) fn tag(&self) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&self.log.to_le_bytes());
@@ -109,14 +107,14 @@ impl SegmentHeader {
     }
 }
 
-/// One copy of the mark: how far the log is known to be on disk.
+/// One copy of the durable mark, which records how much of the log is known to be fsynced.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Mark {
-    /// The random number of the log.
+    /// The log's random ID.
     pub(super) log: u64,
-    /// Rises with every writing of the mark; the copy with the higher one counts.
+    /// Incremented on every update. The copy with the higher generation is current.
     pub(super) generation: u64,
-    /// Every record up to this sequence was synced before the mark was written.
+    /// All records through this sequence number were fsynced before the mark was written.
     pub(super) durable: u64,
 }
 
@@ -147,7 +145,7 @@ fn seal<const SIZE: usize>(out: BytesMut) -> [u8; SIZE] {
     bytes
 }
 
-/// The first `SIZE` bytes if they carry the magic and their checksum.
+/// Returns the first `SIZE` bytes if their magic number and checksum are valid.
 fn unseal<const SIZE: usize>(bytes: &[u8], magic: u64) -> Result<Option<&[u8]>, LogError> {
     let Some(bytes) = bytes.get(..SIZE) else { return Ok(None) };
     let mut blank = [0; SIZE];
@@ -162,18 +160,18 @@ fn unseal<const SIZE: usize>(bytes: &[u8], magic: u64) -> Result<Option<&[u8]>, 
     }
 }
 
-/// The head of a record.
+/// The header of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct RecordHeader {
-    /// Bytes of the payload.
+    /// The payload size in bytes.
     pub(super) length: u32,
-    /// The checksum of the record before.
+    /// The checksum of the previous record.
     pub(super) chain: u32,
     /// The segment's tag.
     pub(super) tag: u32,
-    /// Rises by one with every record of the log.
+    /// The sequence number, which increases by one with each record.
     pub(super) sequence: u64,
-    /// The highest sequence known to be synced when this record was made.
+    /// The highest sequence number known to be fsynced when this record was created.
     pub(super) mark: u64,
 }
 
@@ -191,14 +189,14 @@ impl RecordHeader {
     }
 }
 
-/// A record found whole in a segment.
+/// A valid record in a segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FoundRecord<'a> {
     pub(super) header: RecordHeader,
     pub(super) kind: RecordKind,
-    /// The checksum, which the next record names.
+    /// The record's checksum, which the next record stores as its `chain`.
     pub(super) crc: u32,
-    /// The payload behind its kind.
+    /// The payload without the kind byte.
     pub(super) body: &'a [u8],
     /// Where `body` starts in the segment.
     pub(super) body_offset: usize,
@@ -206,7 +204,7 @@ pub(super) struct FoundRecord<'a> {
     pub(super) end: usize,
 }
 
-/// The record at `offset` if its checksum holds and it is of this segment.
+/// Returns the record at `offset` if its tag and checksum are valid.
 pub(super) fn record_at(segment: &[u8], offset: usize, tag: u32) -> Option<FoundRecord<'_>> {
     let record = segment.get(offset..)?;
     if record.len() < RECORD_HEADER_BYTES || u32_at(record, 12) != tag {
@@ -235,17 +233,17 @@ pub(super) fn record_at(segment: &[u8], offset: usize, tag: u32) -> Option<Found
     })
 }
 
-/// Whether it is worth to check for a record at `offset`.
+/// Returns true if the bytes at `offset` carry the segment's tag. This is a cheap filter for [`record_at`].
 pub(super) fn looks_like_record(segment: &[u8], offset: usize, tag: u32) -> bool {
     segment.get(offset + 12..offset + 16).is_some_and(|bytes| u32_at(bytes, 0) == tag)
 }
 
-/// The checksum of a frame's bytes.
+/// Returns the checksum of a frame body.
 pub(super) fn frame_crc(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes)
 }
 
-/// The encoded write inside a frame, if its checksum holds.
+/// Returns the encoded write in a frame if its checksum is valid.
 pub(super) fn frame_body(frame: &[u8]) -> Option<&[u8]> {
     if frame.len() < FRAME_HEADER_BYTES {
         return None;
@@ -254,7 +252,7 @@ pub(super) fn frame_body(frame: &[u8]) -> Option<&[u8]> {
     (frame_crc(body) == u32_at(frame, 4)).then_some(body)
 }
 
-/// The next multiple of [`ALIGNMENT`].
+/// Rounds `offset` up to a multiple of [`ALIGNMENT`].
 pub(super) const fn aligned(offset: usize) -> usize {
     offset.next_multiple_of(ALIGNMENT)
 }

@@ -1,23 +1,25 @@
-//! The consensus log: what [`Write`]s were handed out, on disk, synced before anybody hears of them.
+//! The consensus log: a write-ahead log (WAL) of the core's [`Write`]s, shared by all groups on the node.
 //!
-//! [`Log`] is what the node needs of an engine. [`SegmentLog`] is the engine: preallocated files written front to back,
-//! recycled when nothing in them is live. `docs/internals/log-engine.md` has the figures behind the choice.
+//! [`SegmentLog`] implements the [`Log`] trait with preallocated, append-only segment files. The thread in
+//! [`super::fsync`] drives it. `docs/internals/log-engine.md` explains the choice of engine.
 //!
-//! # Life of a segment
+//! # Segment lifecycle
 //!
-//! A file is filled with zeroes once and then lives on under changing segment ids. A segment opens with a *checkpoint*:
-//! every small record there is, and the list of older segments that still hold live entries. Once that is synced, the
-//! segments not on the list are free again. So each segment can go as soon as nothing in it is live, whatever came before
-//! or after it, and the few live entries of an old one are written anew at the end so that an idle group pins nothing.
+//! A file is zero-filled once and then recycled under new segment IDs. Each segment starts with a *checkpoint*, which
+//! holds all state except entries and lists the older segments that have live entries. Once the checkpoint is fsynced,
+//! all unlisted segments are free. Segments can therefore be freed in any order. The few live entries of an old segment
+//! are rewritten at the end of the log, so an idle group does not pin it.
 //!
-//! # What a restart may find
+//! # Crash recovery
 //!
-//! A *torn tail*, records that were never reported as synced, is cut. Damage to anything that was reported is
-//! [`LogError::Damaged`], and the node must then give up its identity: a log that silently lost its end has forgotten
-//! promises. The two are told apart by the *mark*: how far the log was known to be synced. Every record carries it, so that
-//! each proves its predecessors; a small file repeats it whenever a segment is begun and whenever the log comes to rest.
-//! The limit of this proof: damage that hits just the last synced batch, after a power failure that came before the log
-//! came to rest and before another batch followed, looks like a torn tail.
+//! Recovery discards a *torn tail*: records that were never reported as durable. Corruption of a reported record is
+//! [`LogError::Corrupt`]. The node must then abandon its ID, because it may have forgotten promises.
+//!
+//! The *durable mark* distinguishes the two cases. It is the highest sequence number known to be fsynced, and every
+//! record carries it. A small separate file stores the mark whenever a segment starts or the log becomes idle.
+//!
+//! One case is undetectable. If power fails after a batch's fsync, but before the next batch or mark is written,
+//! corruption of only that batch looks like a torn tail.
 
 mod directory;
 mod format;
@@ -39,16 +41,16 @@ use scatter_core::types::GroupId;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Why the log could not do what it was asked.
+/// An error from a log operation.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// There is no room for the batch. Nothing of it was accepted; the log is usable as before.
+    /// There is no space for the batch. Nothing was appended, and the log remains usable.
     #[error("the log has no space left")]
     NoSpace,
-    /// A file cannot be opened or read at the moment. Nothing has changed; the log is usable as before.
+    /// A file temporarily cannot be opened or read. Nothing has changed, and the log remains usable.
     #[error("the log has to wait: {0}")]
     Passing(String),
-    /// Another process has the directory.
+    /// Another process has locked the log directory.
     #[error("{path} is in use by another process")]
     Locked {
         /// The log's directory.
@@ -57,14 +59,14 @@ pub enum LogError {
     /// The directory cannot be written.
     #[error("cannot {action} {path}: {reason}")]
     Unwritable {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error message.
         reason: String,
     },
-    /// Something that was synced does not read back. The node must take a new identity.
+    /// Fsynced data is missing or corrupt. The node must take a new ID.
     #[error("the log is damaged: {0}")]
     Damaged(String),
     /// The files were written by a later release.
@@ -72,28 +74,28 @@ pub enum LogError {
     Version {
         /// The format found.
         found: u32,
-        /// The newest one known.
+        /// The newest format that this release supports.
         known: u32,
     },
-    /// What is whole by its checksum cannot be read: a later release has written it.
+    /// A record has a valid checksum but cannot be decoded, so a newer release must have written it.
     #[error("the log was written by a later release, which alone can read it: {0}")]
     Unknown(String),
-    /// The batch speaks of a replica that the log does not hold: an error of the caller's. Nothing was accepted.
+    /// The batch refers to a replica that is not in the log, which is a bug in the caller. Nothing was appended.
     #[error("the log holds no replica of group {group}")]
     NoReplica {
         /// The group.
         group: GroupId,
     },
-    /// The batch is larger than a record may be. Nothing was accepted.
+    /// The batch exceeds the maximum record size. Nothing was appended.
     #[error("a batch of {0} bytes is too large for the log")]
     TooLarge(usize),
-    /// The disk failed. Nobody knows what it holds: the process must end.
+    /// An I/O error left the disk contents unknown. The process must exit.
     #[error("the log failed: {0}")]
     Failed(String),
 }
 
 impl LogError {
-    /// Whether the log goes on as if nothing had been asked.
+    /// Returns true if the operation had no effect and the log remains usable.
     #[must_use]
     pub const fn is_refusal(&self) -> bool {
         match self {
@@ -122,35 +124,35 @@ impl LogError {
     }
 }
 
-/// How much room there is for appending, the least first.
+/// The log's free space level, ordered from least to most space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Space {
-    /// Only what may use the reserve is accepted.
+    /// Only writes that may use the reserve are accepted.
     Full,
-    /// The disk refuses further files. What is in use takes appends for a while: refuse clients' writes.
+    /// No new segment can be allocated. The active segment still has space, but client writes should be rejected.
     Low,
-    /// The next segment is ready or can be made.
+    /// The next segment is ready or can be allocated.
     Enough,
 }
 
 /// Sizes and limits of a [`SegmentLog`].
 #[derive(Clone, Debug)]
 pub struct LogSettings {
-    /// Bytes of a segment file, once the log has grown to it.
+    /// The full size of a segment file in bytes.
     pub segment_bytes: u64,
-    /// Bytes of the first one; each further file doubles.
+    /// The size of the first segment file. Each new file is twice as large, up to `segment_bytes`.
     pub first_segment_bytes: u64,
-    /// Bytes of each of the two files kept back for a full disk.
+    /// The size of each of the two files reserved for a full disk.
     pub reserve_bytes: u64,
-    /// The most bytes that all files together may take.
+    /// The maximum total size of all segment files.
     pub most_bytes: u64,
-    /// Free files kept for the next segments; more are removed.
+    /// The number of free files kept for reuse. Additional free files are deleted.
     pub spare_files: usize,
-    /// A segment is emptied by writing its live entries anew once they take at most this share of `segment_bytes` ...
+    /// A segment's live entries are rewritten once they occupy at most this percentage of `segment_bytes`.
     pub rewrite_percent: u64,
-    /// ... and this many segments were closed after it.
+    /// The number of newer segments that must be closed before a segment is rewritten.
     pub rewrite_after: u32,
-    /// The most bytes written anew between two syncs.
+    /// The maximum number of bytes rewritten between two fsyncs.
     pub rewrite_step_bytes: u64,
 }
 
@@ -169,30 +171,33 @@ impl Default for LogSettings {
     }
 }
 
-/// What the node needs of a log engine.
+/// The interface between the log thread and the log engine.
 pub trait Log: Send + 'static {
-    /// Takes one batch, atomically: after a crash all of it is there or nothing. Durable only after [`Log::sync`].
-    /// A refusal ([`LogError::is_refusal`]) leaves the log as it was, or without what refused truncations drop; any other error is the process's end.
+    /// Appends one batch atomically. The batch is durable only after [`Log::sync`].
+    ///
+    /// A rejection ([`LogError::is_rejection`]) leaves the log unchanged, except that rejected truncations may already
+    /// have taken effect. Any other error is fatal.
     fn append(&mut self, writes: &[Write]) -> Result<(), LogError>;
 
-    /// Like [`Log::append`], but may use the space kept back: for structural entries, truncations and tombstones, without
-    /// which a full disk would never empty.
+    /// Like [`Log::append`], but may use the reserved space. This is for configuration entries, truncations and
+    /// tombstones, which are needed to free a full disk.
     fn append_reserved(&mut self, writes: &[Write]) -> Result<(), LogError>;
 
-    /// Puts everything appended so far on disk. After an error nobody knows what the disk holds: the process must end.
+    /// Fsyncs everything appended so far. After an error other than a rejection, the disk contents are unknown and the
+    /// process must exit.
     fn sync(&mut self) -> Result<(), LogError>;
 
-    /// Does a bounded piece of work that nobody waits for. Called after a sync was reported.
+    /// Performs a bounded amount of background maintenance. Called after an fsync has been reported.
     fn tidy(&mut self) -> Result<(), LogError> {
         Ok(())
     }
 
-    /// Told when nothing was appended for a while.
+    /// Called when nothing has been appended for a while.
     fn settle(&mut self) -> Result<(), LogError> {
         Ok(())
     }
 
-    /// How much room there is.
+    /// Returns the free space level.
     fn space(&self) -> Space {
         Space::Enough
     }

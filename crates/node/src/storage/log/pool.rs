@@ -1,4 +1,4 @@
-//! Files ready for use: the next segment, prepared ahead on a thread of its own, and the reserves.
+//! The pool of free segment files, including the reserves for a full disk.
 
 use super::directory::{Directory, SegmentFile};
 use super::preparing::Preparing;
@@ -7,21 +7,21 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How long to wait before asking a full disk again.
+/// The delay before allocation is retried on a full disk.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Files kept back: one for writes that must go through on a full disk, and one for the checkpoint that frees what these have
-/// emptied.
+/// The number of reserved files. One is for essential writes on a full disk. The other is for the checkpoint that frees
+/// the segments which those writes have emptied.
 const RESERVES: usize = 2;
 
-/// What a segment that is to begin may take if there is no other file.
+/// The reserves that a new segment may use if no other file is available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Claim {
-    /// Nothing that is kept back.
+    /// No reserves.
     Usual,
     /// All reserves but the last.
     Reserve,
-    /// The last one, too: by beginning, the segment frees others.
+    /// All reserves, because starting this segment frees other segments.
     Last,
 }
 
@@ -31,20 +31,20 @@ pub(super) struct Pool {
     directory: Arc<Directory>,
     settings: LogSettings,
     free: Vec<Arc<SegmentFile>>,
-    /// No longer needed, but some reader still holds them.
+    /// Free files that a reader still holds.
     pinned: Vec<Arc<SegmentFile>>,
-    /// Used only on a full disk.
+    /// Files that are used only on a full disk.
     reserves: Vec<Arc<SegmentFile>>,
-    /// What each of them has to measure: a checkpoint must fit, and then some.
+    /// The required size of each reserve. It is at least twice the size of a checkpoint.
     reserve_bytes: u64,
     preparing: Option<Preparing>,
-    /// Files being unlinked, which takes milliseconds.
+    /// The threads that are deleting files. A deletion takes milliseconds.
     removing: Vec<JoinHandle<()>>,
-    /// When the disk last refused a file, and how large it would have had to be.
+    /// The time of the last failed allocation, and the size that was needed.
     refused: Option<(Instant, u64)>,
-    /// What the next fresh file will measure: doubles up to the setting, so that a quiet node stays small.
+    /// The size of the next new file. It doubles up to `segment_bytes`, so an idle node uses little disk space.
     next_bytes: u64,
-    /// When a file was last asked for, and how long the one before had lasted then.
+    /// The time of the last request for a file, and how long the previous file lasted.
     taken: Option<(Instant, Duration)>,
 }
 
@@ -70,7 +70,7 @@ impl Pool {
         pool
     }
 
-    /// Takes a free file back; the reserves are filled first.
+    /// Returns a free file to the pool. Missing reserves are refilled first.
     pub(super) fn give_back(&mut self, file: Arc<SegmentFile>) {
         if Arc::strong_count(&file) > 1 {
             self.pinned.push(file);
@@ -78,7 +78,7 @@ impl Pool {
             self.remove(file);
         } else if self.lacks_reserve() && file.capacity >= self.reserve_bytes {
             self.reserves.push(file);
-            // One that has become too small is better than none until there is another.
+            // An undersized reserve is kept until its replacement arrives.
             if self.reserves.len() > RESERVES {
                 let small = self.smallest_reserve(0).map(|smallest| self.reserves.swap_remove(smallest));
                 small.into_iter().for_each(|small| self.give_back(small));
@@ -90,7 +90,7 @@ impl Pool {
         }
     }
 
-    /// Has each reserve hold a checkpoint of so many bytes, and as much again.
+    /// Sets the required reserve size to at least twice `checkpoint_bytes`.
     pub(super) fn fit_reserve(&mut self, checkpoint_bytes: usize) {
         self.reserve_bytes = self.settings.reserve_bytes.max(2 * checkpoint_bytes as u64);
     }
@@ -99,13 +99,13 @@ impl Pool {
         self.reserves.iter().filter(|reserve| reserve.capacity >= self.reserve_bytes).count() < RESERVES
     }
 
-    /// Where the smallest reserve of at least `bytes` is.
+    /// Returns the index of the smallest reserve with at least `bytes`.
     fn smallest_reserve(&self, bytes: u64) -> Option<usize> {
         let fitting = self.reserves.iter().enumerate().filter(|(_, reserve)| reserve.capacity >= bytes);
         fitting.min_by_key(|(_, reserve)| reserve.capacity).map(|(index, _)| index)
     }
 
-    /// Keeps the larger files.
+    /// Deletes the smallest of `file` and the free files.
     fn remove_smallest(&mut self, mut file: Arc<SegmentFile>) {
         if let Some(smallest) = self.free.iter_mut().min_by_key(|free| free.capacity)
             && smallest.capacity < file.capacity
@@ -118,12 +118,12 @@ impl Pool {
     fn remove(&mut self, file: Arc<SegmentFile>) {
         self.removing.retain(|removing| !removing.is_finished());
         let directory = self.directory.clone();
-        // Without a thread the file stays, and is found and recycled after the next start.
+        // If the thread cannot be spawned, the file remains and is recycled after the next startup.
         let work = move || directory.remove_segment(&file);
         self.removing.extend(std::thread::Builder::new().name("log-remove".to_owned()).spawn(work));
     }
 
-    /// A file of at least `bytes`.
+    /// Returns a file of at least `bytes`, allocating one if necessary.
     pub(super) fn take(&mut self, bytes: u64, claim: Claim) -> Result<Arc<SegmentFile>, LogError> {
         self.taken = Some((Instant::now(), self.taken.map_or(Duration::ZERO, |(at, _)| at.elapsed())));
         self.collect();
@@ -135,7 +135,7 @@ impl Pool {
             return Ok(self.free.swap_remove(index));
         }
         if self.may_ask() {
-            // A nearly full disk may still have room for a small one.
+            // A nearly full disk may still have space for a small file.
             for capacity in [self.next_bytes.max(bytes), self.settings.first_segment_bytes.max(bytes)] {
                 match self.directory.create_segment(capacity) {
                     Ok(file) => {
@@ -157,7 +157,7 @@ impl Pool {
         {
             return Ok(self.reserves.swap_remove(reserve));
         }
-        // What is emptied by it is worth more than a segment of the usual size.
+        // Even a minimal file is useful here, because its checkpoint frees other segments.
         if claim == Claim::Last {
             match self.directory.create_segment(bytes) {
                 Ok(file) => return Ok(Arc::new(file)),
@@ -165,12 +165,12 @@ impl Pool {
                 Err(error) => return Err(error),
             }
         }
-        // What is free, if anything, is too small: the room is less than it seems.
+        // Any free files are too small. Record the needed size, so that `space` reports the shortage.
         self.refused = self.refused.map(|(at, _)| (at, bytes));
         Err(LogError::NoSpace)
     }
 
-    /// Notes that there is no further file of so many bytes for now.
+    /// Records that a file of `bytes` could not be allocated.
     fn refuse(&mut self, error: &LogError, bytes: u64) {
         if self.refused.is_none() {
             tracing::warn!(%error, "the log gets no further file; trying again until it does");
@@ -178,7 +178,7 @@ impl Pool {
         self.refused = Some((Instant::now(), bytes));
     }
 
-    /// Starts to prepare what is missing, and takes in what has become ready. Cheap when there is nothing to do.
+    /// Collects preallocated files and starts preallocating a missing one. This is cheap if there is nothing to do.
     pub(super) fn refill(&mut self) {
         self.collect();
         self.directory.kept.refill();
@@ -191,7 +191,7 @@ impl Pool {
             let fitting = self.free.swap_remove(fitting);
             self.give_back(fitting);
         }
-        // After a large record was refused, usual ones may have room.
+        // After a large record was rejected, there may still be space for normal records.
         let lacking = self.lacks_reserve() || self.free.is_empty() || self.space() < Space::Enough;
         if !lacking || self.preparing.is_some() || !self.may_ask() {
             return;
@@ -201,19 +201,20 @@ impl Pool {
             Some((_, bytes)) if !self.free.is_empty() => bytes,
             _ => self.next_bytes,
         };
-        // The segment in use will last about as long as the one before. Where room is short, somebody waits to hear of more.
+        // Spread the work over a third of the previous segment's lifetime. Do not pause if space is low, because writes
+        // are waiting.
         let is_short = self.lacks_reserve() || self.refused.is_some();
         let leisure = self.taken.filter(|_| !is_short).map_or(Duration::ZERO, |(_, lasted)| lasted / 3);
-        // Without a thread the file is made when it is needed.
+        // If the thread cannot be spawned, the file is created on demand.
         self.preparing = Preparing::begin(self.directory.clone(), bytes, leisure);
     }
 
-    /// The next file will soon be wanted.
+    /// Speeds up preallocation, because the next file is needed soon.
     pub(super) fn hurry(&mut self) {
         self.preparing.iter_mut().for_each(Preparing::hurry);
     }
 
-    /// Makes sure, waiting for it, that the reserves are there.
+    /// Allocates any missing reserves synchronously, as far as disk space allows.
     pub(super) fn fill_reserves(&mut self) -> Result<(), LogError> {
         while self.lacks_reserve() && self.may_ask() {
             match self.directory.create_segment(self.reserve_bytes) {
@@ -225,7 +226,7 @@ impl Pool {
         Ok(())
     }
 
-    /// How much room is left beyond the segment in use.
+    /// Returns the free space level, not counting the active segment.
     pub(super) fn space(&self) -> Space {
         match self.refused {
             _ if !self.has_reserves() => Space::Full,
@@ -234,7 +235,7 @@ impl Pool {
         }
     }
 
-    /// Whether all that is to be kept back is in hand.
+    /// Returns true if all reserves are available.
     pub(super) const fn has_reserves(&self) -> bool {
         self.reserves.len() >= RESERVES
     }
@@ -250,7 +251,7 @@ impl Pool {
                 self.grew(&file);
                 self.give_back(Arc::new(file));
             }
-            // Whatever the reason, the file is not there; the next attempt says more if it is needed.
+            // Treat any error as a failed allocation. If it is fatal, `take` reports it when a file is needed.
             Some(Err(error)) => self.refuse(&error, 0),
             None => self.refused = Some((Instant::now(), 0)),
         }
@@ -274,7 +275,7 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        // The lock on the directory must not be released while a file is still being made or removed in it.
+        // The directory must stay locked until no file is being created or deleted.
         drop(self.preparing.take().map(Preparing::finish));
         for removing in self.removing.drain(..) {
             let _ = removing.join();

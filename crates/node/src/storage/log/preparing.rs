@@ -1,6 +1,7 @@
-//! A file that is filled ahead of need, on a thread of its own.
+//! Preallocates the next segment file on a background thread.
 //!
-//! Filled as fast as the disk allows, it takes the disk from the log's syncs for a good part of a second. So it takes its time, until it is soon wanted.
+//! Zero-filling at full speed would delay log fsyncs for a large part of a second. The thread therefore pauses between
+//! steps until the file is needed soon.
 
 use super::LogError;
 use super::directory::{Directory, FILL_STEP_BYTES, SegmentFile};
@@ -9,19 +10,20 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// The longest pause after a step: then the disk does not feel it any more.
+/// The maximum pause after a step. At this rate the load on the disk is negligible.
 const MOST_PAUSE: Duration = Duration::from_millis(40);
 
-/// A file under construction.
+/// A preallocation in progress.
 #[derive(Debug)]
 pub(super) struct Preparing {
     thread: JoinHandle<Result<SegmentFile, LogError>>,
-    /// Pauses last as long as this is there. Nothing is sent.
+    /// Dropping this sender ends the pauses. Nothing is ever sent on it.
     leisure: Option<Sender<()>>,
 }
 
 impl Preparing {
-    /// Begins a file of `bytes`, with pauses that come to at most `leisure`. `None` if there is no thread to be had.
+    /// Starts preallocating `bytes`, pausing for at most `throttle` in total. Returns `None` if the thread cannot be
+    /// spawned.
     pub(super) fn begin(directory: Arc<Directory>, bytes: u64, leisure: Duration) -> Option<Self> {
         let steps = u32::try_from(bytes / FILL_STEP_BYTES).unwrap_or(u32::MAX);
         Self::pausing(directory, bytes, (leisure / steps.max(1)).min(MOST_PAUSE))
@@ -42,12 +44,12 @@ impl Preparing {
         self.thread.is_finished()
     }
 
-    /// Has the rest filled without a pause.
+    /// Fills the rest of the file without pausing.
     pub(super) fn hurry(&mut self) {
         self.leisure = None;
     }
 
-    /// The same, and waits for it. `None` if its thread has panicked.
+    /// Ends the pauses and waits for the file. Returns `None` if the thread panicked.
     pub(super) fn finish(mut self) -> Option<Result<SegmentFile, LogError>> {
         self.hurry();
         self.thread.join().ok()

@@ -1,4 +1,4 @@
-//! Entries read back from the segment files, for peers that have fallen behind what is kept in memory.
+//! Reads entries from the segment files, for recovery and for lagging peers that need entries no longer in memory.
 
 use super::LogError;
 use super::directory::SegmentFile;
@@ -12,19 +12,20 @@ use scatter_core::entry::Entry;
 use scatter_core::types::{Ballot, GroupId, Slot};
 use std::sync::Arc;
 
-/// The most runs one read looks at.
+/// The maximum number of runs in one read.
 const MAX_RUNS: usize = 4096;
 
-/// Reads a log's entries from any thread, beside the one that appends.
+/// Reads log entries from any thread, concurrently with appends.
 #[derive(Clone, Debug)]
 pub struct LogReader {
     pub(super) state: Arc<Mutex<State>>,
 }
 
 impl LogReader {
-    /// Consecutive entries of `group` from `first` on, each with the ballot it was last accepted in, up to about
-    /// `max_bytes` of bodies, and at least one. Empty if the log does not hold `first`; ends early at a gap. Touches the
-    /// disk: not for a thread that must not wait.
+    /// Reads consecutive entries of `group` from slot `first`, each with the ballot in which it was last accepted.
+    ///
+    /// Stops at a gap or at about `max_bytes`, but returns at least one entry if the log contains `first`. Blocks on
+    /// disk I/O.
     pub fn read(&self, group: GroupId, first: Slot, max_bytes: usize) -> Result<Vec<(Slot, Ballot, Entry)>, LogError> {
         let mut found = Vec::new();
         let mut bytes = 0;
@@ -43,8 +44,8 @@ impl LogReader {
         Ok(found)
     }
 
-    /// The entries of `group` that a start needs whose machine has applied everything up to `applied`, as
-    /// [`scatter_core::durable::RecoveredReplica::entries`] says.
+    /// Reads the entries that `group` needs at startup if its state machine has applied through `applied`. See
+    /// [`scatter_core::durable::RecoveredReplica::entries`].
     pub fn unapplied(&self, group: GroupId, applied: Slot) -> Result<Vec<(Slot, Ballot, Entry)>, LogError> {
         let runs: Vec<(Run, Arc<SegmentFile>)> = {
             let state = self.state.lock();
@@ -59,13 +60,13 @@ impl LogReader {
         Ok(found)
     }
 
-    /// The last slot of `group` before the newest `bytes` that the log holds of it, if there are more.
+    /// Returns the slot through which `group` must be truncated to keep at most `bytes`, or `None` if it already fits.
     #[must_use]
     pub fn beyond(&self, group: GroupId, bytes: u64) -> Option<Slot> {
         self.state.lock().replicas.get(&group)?.beyond(bytes)
     }
 
-    /// The runs to read, with their files, which are not recycled while they are held here.
+    /// Returns the runs to read and their files. Holding a file prevents it from being recycled.
     fn runs(&self, group: GroupId, first: Slot, max_bytes: usize) -> Vec<(Run, Arc<SegmentFile>)> {
         let state = self.state.lock();
         let mut found = Vec::new();
@@ -75,7 +76,7 @@ impl LogReader {
             if !state.is_written(&run) || bytes > max_bytes || found.len() == MAX_RUNS {
                 break;
             }
-            // Of the first one, who knows how much lies before the slot asked for.
+            // The first run is not counted, because an unknown part of it precedes the requested slot.
             bytes += if found.is_empty() { 0 } else { run.length as usize };
             next = run.end();
             found.push((run, segment.file.clone()));
@@ -84,7 +85,7 @@ impl LogReader {
     }
 }
 
-/// The entries of one run.
+/// Reads the entries of one run.
 pub(super) fn read_run(run: &Run, file: &SegmentFile) -> Result<Vec<(Slot, Ballot, Entry)>, LogError> {
     let damaged =
         || LogError::Damaged(format!("{} at {}: an entry does not read back", file.path.display(), run.offset));

@@ -1,4 +1,5 @@
-//! What a restart finds: which segments count, where the log ends, and whether it ends where it should.
+//! Crash recovery of the log: finds the live segments and the end of the log, and distinguishes a torn tail from
+//! corruption.
 
 use super::directory::{Directory, MarkFile, SegmentFile};
 use super::format::{
@@ -17,13 +18,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A segment file whose header reads back.
+/// A segment file with a valid header.
 struct Candidate {
     header: SegmentHeader,
     file: SegmentFile,
 }
 
-/// The newest segment, read whole.
+/// The newest valid segment, loaded into memory.
 struct Head {
     header: SegmentHeader,
     file: SegmentFile,
@@ -38,7 +39,7 @@ struct End {
     chain: u32,
 }
 
-/// Hears how many of how many files are read.
+/// A callback that receives the number of files read so far and the total.
 type Tell<'a> = &'a dyn Fn(usize, usize);
 
 pub(super) fn recover(path: &Path, settings: LogSettings, tell: Tell<'_>) -> Result<(SegmentLog, Recovered), LogError> {
@@ -63,7 +64,7 @@ pub(super) fn recover(path: &Path, settings: LogSettings, tell: Tell<'_>) -> Res
     reopen(settings, directory, mark, head, candidates, free, proven, last_id, tell)
 }
 
-/// Parts the files with a header, by segment id, from the rest.
+/// Separates the files with a valid header, keyed by segment ID, from the free files.
 fn sort_files(
     files: Vec<SegmentFile>,
     mark: Option<&MarkFile>,
@@ -86,8 +87,10 @@ fn sort_files(
     Ok((candidates, free))
 }
 
-/// Takes out the newest segment whose checkpoint reads back. Segments above it were begun and never synced, which proves
-/// that everything before them was; the first sequence of the oldest such is returned. Their files are free.
+/// Removes and returns the newest segment with a valid checkpoint.
+///
+/// Newer segments were started but never fsynced, and their files are added to `free`. Their existence proves that all
+/// earlier records were fsynced, so the first sequence number of the oldest one is also returned.
 fn find_head(
     candidates: &mut BTreeMap<u32, Candidate>,
     free: &mut Vec<SegmentFile>,
@@ -112,7 +115,7 @@ fn find_head(
     Ok((None, begun_later))
 }
 
-/// Begins a new log.
+/// Creates an empty log.
 fn found(
     settings: LogSettings,
     directory: Arc<Directory>,
@@ -128,7 +131,7 @@ fn found(
     Ok((log, recovered))
 }
 
-/// Goes on with a log that has a head.
+/// Replays an existing log and opens its head segment for appending.
 #[expect(clippy::too_many_arguments, reason = "called once; a struct would only repeat the names")]
 fn reopen(
     settings: LogSettings,
@@ -172,8 +175,8 @@ fn reopen(
     })?;
     check_end(&head.bytes, &head.header, &end, proven)?;
     if let Some(from) = unproven {
-        // After a failed sync these bytes may be in the cache only, and marked as clean: write them again. They may say that
-        // older segments are free, which must not go before that is on disk.
+        // After a failed fsync, these bytes may exist only in the page cache and be marked clean, so rewrite them. They
+        // may declare older segments free, and must be durable before those segments are reused.
         file.write_at(&head.bytes[from..end.offset], from as u64)?;
         file.sync()?;
     }
@@ -192,14 +195,16 @@ fn reopen(
     Ok((log, recovered))
 }
 
-/// A segment behind the head loses its header. The log goes on in the head, and a later torn write to this file could make the old
-/// checkpoint whole, which would hide all that came since.
+/// Erases the header of a torn segment that is newer than the head.
+///
+/// Appending continues in the head. A later torn write to this file could otherwise complete its old checkpoint, which
+/// would hide all newer records.
 fn disown_if_torn(file: &SegmentFile, head: u32) -> Result<(), LogError> {
     if read_header(file)?.is_none_or(|header| header.id <= head) {
         return Ok(());
     }
     match file.write_at(&[0; SEGMENT_HEADER_BYTES], 0) {
-        // A full file system that copies on each write takes no record either.
+        // This is safe to skip: a full copy-on-write file system cannot append records either.
         Err(LogError::NoSpace) => Ok(()),
         written => written.and_then(|()| file.sync()),
     }
@@ -210,10 +215,11 @@ fn read_header(file: &SegmentFile) -> Result<Option<SegmentHeader>, LogError> {
     SegmentHeader::decode(&file.read_at(0, length)?)
 }
 
-/// Marks the opening in the log and syncs everything found.
+/// Appends an opening record and fsyncs the recovered log.
 fn open_for_appending(log: &mut SegmentLog) -> Result<Recovered, LogError> {
     match log.append_plain(RecordKind::Opening, &rand::rng().next_u64().to_le_bytes()) {
-        // No record is smaller: where it does not fit, nothing will be written over what a former life may have left there.
+        // The opening record is the smallest record. If it does not fit, no other record can overwrite the stale tail
+        // either.
         Ok(()) | Err(LogError::NoSpace) => {}
         Err(error) => return Err(error),
     }
@@ -224,7 +230,7 @@ fn open_for_appending(log: &mut SegmentLog) -> Result<Recovered, LogError> {
     Ok(collect(&log.state.lock()))
 }
 
-/// Reads an older segment, all of which was synced before a later one was begun.
+/// Replays a closed segment. It was fully fsynced before its successor started, so every record must be valid.
 fn take_closed(state: &mut State, extent: Extent, header: SegmentHeader, file: SegmentFile) -> Result<(), LogError> {
     let damaged = |what: &str| LogError::Damaged(format!("{}: {what}", file.path.display()));
     if u64::from(extent.end) > file.capacity || header.first_sequence != extent.first_sequence {
@@ -245,7 +251,7 @@ fn take_closed(state: &mut State, extent: Extent, header: SegmentHeader, file: S
     Ok(())
 }
 
-/// Visits the records of a segment as long as they follow one another.
+/// Visits a segment's records until the sequence numbers or the checksum chain break.
 fn replay(
     bytes: &[u8],
     header: &SegmentHeader,
@@ -264,7 +270,7 @@ fn replay(
     Ok(end)
 }
 
-/// Takes in the writes of one record.
+/// Applies the writes of one record to `state`.
 fn take_record(
     state: &mut State,
     segment: &Bytes,
@@ -292,7 +298,7 @@ fn take_record(
     Ok(())
 }
 
-/// Refuses a log that ends before something that was synced.
+/// Fails if the log ends before a record that is known to have been fsynced.
 fn check_end(bytes: &[u8], header: &SegmentHeader, end: &End, proven: u64) -> Result<(), LogError> {
     let damaged = |synced: u64| {
         Err(LogError::Damaged(format!(
@@ -303,8 +309,8 @@ fn check_end(bytes: &[u8], header: &SegmentHeader, end: &End, proven: u64) -> Re
     if end.sequence < proven {
         return damaged(proven);
     }
-    // A later record may have reached the disk before an earlier one of the same sync; it proves something only if it was
-    // made after that sync.
+    // Records of one fsync may reach the disk out of order. So a later valid record proves corruption only if its mark
+    // covers the missing record.
     let tag = header.tag();
     for offset in (end.offset..bytes.len()).step_by(ALIGNMENT) {
         if looks_like_record(bytes, offset, tag)
@@ -318,7 +324,7 @@ fn check_end(bytes: &[u8], header: &SegmentHeader, end: &End, proven: u64) -> Re
     Ok(())
 }
 
-/// The state as the core takes it, without entries.
+/// Converts the log state to the core's recovery input, without entries.
 fn collect(state: &State) -> Recovered {
     let replica = |replica: &Replica| RecoveredReplica {
         inviter: replica.inviter,

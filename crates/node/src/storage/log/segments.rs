@@ -1,4 +1,4 @@
-//! The log engine: preallocated segments written front to back.
+//! The log's write path: appends records to the active segment, fsyncs it and rotates segments.
 
 use super::directory::{Directory, MarkFile, PAGE_BYTES, SegmentFile};
 use super::format::{
@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A buffer that a large batch made bigger than this is not kept.
+/// The write buffer is freed after use if it has grown beyond this size.
 const KEEP_BUFFER_BYTES: usize = 1 << 20;
 
 /// The segment being appended to.
@@ -26,11 +26,11 @@ const KEEP_BUFFER_BYTES: usize = 1 << 20;
 pub(super) struct Active {
     pub(super) file: Arc<SegmentFile>,
     pub(super) header: SegmentHeader,
-    /// Bytes of the file that hold what was appended; the rest of it is in the pending buffer.
+    /// The number of bytes written to the file. Later records are still in the pending buffer.
     pub(super) written: usize,
 }
 
-/// A run to be written anew at the end of the log.
+/// A run to be rewritten at the end of the log.
 #[derive(Clone, Copy, Debug)]
 struct Rewrite {
     group: GroupId,
@@ -38,44 +38,44 @@ struct Rewrite {
     segment: u32,
 }
 
-/// The consensus log over preallocated segments. See the module's page.
+/// The consensus log, stored in preallocated segments. See the [module documentation](super).
 #[derive(Debug)]
 pub struct SegmentLog {
     pub(super) settings: LogSettings,
-    /// Shared with readers.
+    /// The in-memory index, shared with readers.
     pub(super) state: Arc<Mutex<State>>,
     pub(super) pool: Pool,
     pub(super) mark: MarkFile,
-    /// `None` only until the first segment is begun.
+    /// The active segment. It is `None` only until the first segment starts.
     pub(super) active: Option<Active>,
     /// The highest segment id ever seen.
     pub(super) last_id: u32,
-    /// The last record's sequence and checksum.
+    /// The last record's sequence number and checksum.
     pub(super) sequence: u64,
     pub(super) chain: u32,
-    /// Every record up to here is on disk.
+    /// All records through this sequence number are fsynced.
     pub(super) durable: u64,
     /// Records that are not in the file yet.
     pub(super) pending: BytesMut,
     /// Offset and length of each frame of the record under construction.
     frames: Vec<(usize, usize)>,
-    /// Segments that nothing needs once the newest checkpoint is synced.
+    /// The segments that become free once the newest checkpoint is fsynced.
     freeing: Vec<Arc<SegmentFile>>,
     rewrites: VecDeque<Rewrite>,
-    /// After an error of the disk nothing more is promised.
+    /// True after a fatal I/O error. All later appends and fsyncs fail.
     failed: bool,
-    /// Last, so that the lock is released when all else is closed.
+    /// Declared last, so that the directory lock is released after all other fields are dropped.
     pub(super) directory: Arc<Directory>,
 }
 
 impl SegmentLog {
-    /// Opens the log in `path`, creating it if there is none, and tells what it remembers. All of that is on disk. Entries are to
-    /// be read by whoever knows which are needed ([`LogReader::unapplied`]).
+    /// Opens or creates the log in `path`, and returns its recovered state, all of which is durable. The state has no
+    /// entries; read those with [`LogReader::unapplied`].
     pub fn recover(path: &Path, settings: LogSettings) -> Result<(Self, Recovered), LogError> {
         Self::recover_telling(path, settings, |_, _| {})
     }
 
-    /// The same; `tell` hears how many of how many files are read, as that may take long.
+    /// Like [`Self::recover`], but passes the number of files read and their total to `progress`.
     pub fn recover_telling(
         path: &Path,
         settings: LogSettings,
@@ -110,13 +110,13 @@ impl SegmentLog {
         }
     }
 
-    /// Reads entries back, from any thread.
+    /// Returns a reader that can be used from any thread.
     #[must_use]
     pub fn reader(&self) -> LogReader {
         LogReader { state: self.state.clone() }
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of all segment files.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
         self.directory.taken_bytes()
@@ -126,7 +126,7 @@ impl SegmentLog {
         if self.failed {
             return Err(LogError::Failed("an earlier error of the disk".to_owned()));
         }
-        // Ordinary batches leave what is left of the room to those that free some.
+        // While a reserve is in use, the remaining space is kept for batches that free space.
         if !may_use_reserve && !self.pool.has_reserves() && self.freeing.is_empty() {
             self.pool.refill();
             self.restore_reserves()?;
@@ -164,8 +164,10 @@ impl SegmentLog {
         self.place(start, may_use_reserve)
     }
 
-    /// Has truncations that found no room count all the same, so that the next checkpoint tells of them and may take the last
-    /// reserve. Nobody asks for what they drop, and after a crash it is there again. Returns whether a segment is empty now.
+    /// Applies a batch of truncations in memory after it found no space. Returns true if a segment is now empty.
+    ///
+    /// The next checkpoint then records the truncations and may use the last reserve. The dropped entries are no longer
+    /// needed, and it is harmless if a crash restores them.
     fn truncate_early(&mut self, writes: &[Write]) -> bool {
         let mut state = self.state.lock();
         let truncations: Option<Vec<_>> = writes
@@ -203,8 +205,8 @@ impl SegmentLog {
         }
     }
 
-    /// Gives the record encoded at `start` of the pending buffer its place in the log, beginning a segment if it does not
-    /// fit, and completes it. Returns where in its segment it starts.
+    /// Assigns a position to the record at `start` of the pending buffer and writes its header. Starts a new segment if
+    /// the record does not fit. Returns the record's offset in its segment.
     fn place(&mut self, start: usize, may_use_reserve: bool) -> Result<usize, LogError> {
         let payload = self.pending.len() - start - RECORD_HEADER_BYTES;
         let length = aligned(RECORD_HEADER_BYTES + payload);
@@ -243,8 +245,8 @@ impl SegmentLog {
         self.chain = header.write(&mut self.pending[start..]);
     }
 
-    /// Frees segments that nothing needs. They are in use until another has begun, and that may be a smaller one than is wanted.
-    /// False if there are none.
+    /// Frees the segments without live entries, and returns false if there are none. Freeing needs a new checkpoint, so
+    /// this may start a segment that is smaller than the caller needs.
     fn recycle(&mut self) -> Result<bool, LogError> {
         if self.freeing.is_empty() {
             if self.state.lock().segments.values().all(|segment| segment.live_bytes > 0) {
@@ -256,11 +258,11 @@ impl SegmentLog {
         Ok(true)
     }
 
-    /// Begins a segment if that frees older ones for the reserves that were used, or for want of room: else a log that nobody may write to would
-    /// wait for the next write to do so.
+    /// Starts a new segment if space is low and that frees older segments. Otherwise a full log, which receives no
+    /// writes, would never rotate and recover.
     fn restore_reserves(&mut self) -> Result<(), LogError> {
         let dead = || self.state.lock().segments.range(..self.last_id).filter(|(_, old)| old.live_bytes == 0).count();
-        // The new segment takes the place of one.
+        // The new segment uses one file, so a net gain needs two empty segments.
         let gains = match self.pool.space() {
             Space::Full => !self.freeing.is_empty() || dead() > 0,
             Space::Low => dead() > 1,
@@ -272,8 +274,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Closes the active segment, synced, and begins another with room for `length` bytes after its checkpoint. Refuses
-    /// before it changes anything.
+    /// Fsyncs and closes the active segment, and starts a new one with space for `length` bytes after its checkpoint. A
+    /// rejection leaves the log unchanged.
     pub(super) fn begin_segment(&mut self, length: usize, may_use_reserve: bool) -> Result<(), LogError> {
         let (mut record, some_are_dead) = {
             let state = self.state.lock();
@@ -289,7 +291,7 @@ impl SegmentLog {
             return Err(LogError::TooLarge(length));
         }
         let claim = match may_use_reserve {
-            // What becomes free by this will take the reserve's place.
+            // The segments freed by this checkpoint will replace the reserve.
             _ if some_are_dead => Claim::Last,
             true => Claim::Reserve,
             false => Claim::Usual,
@@ -299,7 +301,7 @@ impl SegmentLog {
             self.pool.give_back(file);
             return Err(error);
         }
-        // The checkpoint again: closing has settled where the closed segment ends.
+        // Encode the checkpoint again, now that the closed segment's extent is final.
         record.truncate(RECORD_HEADER_BYTES + 1);
         let mut state = self.state.lock();
         record.put_slice(&state.checkpoint());
@@ -331,7 +333,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Writes and syncs what the active segment still lacks and notes its extent.
+    /// Writes and fsyncs the active segment's pending records, and records its extent.
     fn close_active(&mut self) -> Result<(), LogError> {
         self.write_pending()?;
         let Some(active) = &self.active else { return Ok(()) };
@@ -348,15 +350,15 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Moves the pending bytes into the file. They stay pending if there is no room, as file systems say that write
-    /// every change to another place.
+    /// Writes the pending buffer to the file. The bytes stay pending on `NoSpace`, which a copy-on-write file system
+    /// can return even for a preallocated file.
     fn write_pending(&mut self) -> Result<(), LogError> {
         let Some(active) = &mut self.active else { return Ok(()) };
         if self.pending.is_empty() {
             return Ok(());
         }
         let end = active.written + self.pending.len();
-        // Up to the end of the page: a page that is written whole need not be read first, should the cache have lost it.
+        // Pad to the page boundary. The kernel need not read an uncached page that is overwritten completely.
         let capacity = usize::try_from(active.file.capacity).unwrap_or(usize::MAX);
         self.pending.resize(end.next_multiple_of(PAGE_BYTES).min(capacity) - active.written, 0);
         match active.file.write_at(&self.pending, active.written as u64) {
@@ -376,7 +378,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Picks the segments that are nearly empty and old enough to be emptied.
+    /// Queues the live runs of old, nearly empty segments for rewriting.
     fn choose_rewrites(&mut self) {
         if !self.rewrites.is_empty() {
             return;
@@ -393,7 +395,7 @@ impl SegmentLog {
         }
     }
 
-    /// Appends one run anew. Returns its bytes, zero if it is not live where it was.
+    /// Rewrites one run at the end of the log. Returns its size, or zero if it is no longer live in its old segment.
     fn rewrite(&mut self, rewrite: Rewrite) -> Result<u64, LogError> {
         let found = {
             let state = self.state.lock();
@@ -429,7 +431,7 @@ impl Log for SegmentLog {
             active.file.sync().map_err(|error| fatal(&mut self.failed, error))?;
             self.durable = self.sequence;
         }
-        // From the first sync of a segment on, the mark proves that the segment was begun.
+        // Update the mark file on a segment's first fsync, so that recovery can detect the loss of that segment.
         if self.mark.mark.durable < active.header.first_sequence {
             raise(&mut self.mark, self.durable, &mut self.failed)?;
         }
@@ -460,7 +462,7 @@ impl Log for SegmentLog {
                 Err(error) => return Err(error),
             }
         }
-        // Not synced, but readable.
+        // Make the rewritten entries readable. They need no fsync yet.
         unless_refused(self.write_pending())
     }
 
@@ -473,17 +475,17 @@ impl Log for SegmentLog {
     }
 }
 
-/// Raises the mark. That there is no room for it harms nothing but whoever has to wait for it.
+/// Advances the durable mark. A rejection, such as a full disk, is not fatal.
 fn raise(mark: &mut MarkFile, durable: u64, failed: &mut bool) -> Result<(), LogError> {
     mark.raise(durable).map_err(|error| if error.is_refusal() { error } else { fatal(failed, error) })
 }
 
-/// For what can be done another time.
+/// Ignores a rejection of an operation that can be retried later.
 fn unless_refused(result: Result<(), LogError>) -> Result<(), LogError> {
     result.or_else(|error| if error.is_refusal() { Ok(()) } else { Err(error) })
 }
 
-/// Notes that the disk failed in the middle of something: then even "no space" is no mere refusal.
+/// Marks the log as failed. In the middle of a write or fsync, even `NoSpace` and transient errors are fatal.
 fn fatal(failed: &mut bool, error: LogError) -> LogError {
     *failed = true;
     match error {
@@ -499,7 +501,7 @@ fn encode_plain(buffer: &mut BytesMut, kind: RecordKind, body: &[u8]) {
     buffer.put_slice(body);
 }
 
-/// For offsets and lengths inside one segment, which is under 4 GiB.
+/// Converts an offset or length within a segment. Segments are smaller than 4 GiB.
 fn to_u32(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -1,4 +1,4 @@
-//! What the log holds, in memory: the small records themselves, and of each accepted run of entries where it lies.
+//! The log's in-memory state: the metadata of the node and its replicas, and an index of the entries' file locations.
 
 use super::LogError;
 use super::directory::SegmentFile;
@@ -10,28 +10,28 @@ use scatter_core::types::{GroupId, Incarnation, NodeId, ReplicaName, Slot};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Consecutive slots accepted by one write: 24 bytes for each.
+/// The location of consecutive entries from one write. Each run uses 24 bytes of memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Run {
-    /// The first slot that counts here; the write itself may begin lower.
+    /// The first live slot. The write itself may start at a lower slot.
     pub(super) first: u64,
-    /// How many slots count.
+    /// The number of live slots.
     pub(super) count: u32,
-    /// The segment with the write's frame.
+    /// The segment that contains the write's frame.
     pub(super) segment: u32,
-    /// Where the frame starts in it.
+    /// The frame's offset in the segment.
     pub(super) offset: u32,
-    /// Bytes of the frame.
+    /// The frame's size in bytes.
     pub(super) length: u32,
 }
 
 impl Run {
-    /// The slot after the last.
+    /// Returns the first slot after the run.
     pub(super) const fn end(&self) -> u64 {
         self.first.saturating_add(self.count as u64)
     }
 
-    /// The part of the run in `from..to`, if any.
+    /// Returns the part of the run in `from..to`, if any.
     fn part(&self, from: u64, to: u64) -> Option<Self> {
         let (first, end) = (self.first.max(from), self.end().min(to));
         let count = u32::try_from(end.checked_sub(first)?).ok().filter(|count| *count > 0)?;
@@ -46,14 +46,15 @@ pub(super) struct Replica {
     pub(super) inviter: Option<ReplicaName>,
     pub(super) hard: HardState,
     pub(super) truncated: Slot,
-    /// Which record created it, and where in the file: entries accepted before that are a former self's.
+    /// The sequence number and file offset of the write that created the replica. Earlier entries belong to a previous
+    /// incarnation.
     pub(super) born: (u64, u32),
-    /// Rising, without overlap.
+    /// The live runs in slot order, without overlaps.
     pub(super) runs: VecDeque<Run>,
 }
 
 impl Replica {
-    /// The runs with everything above `applied`, and with that slot, too, if the log holds all up to it.
+    /// Returns the runs above `applied`. The slot `applied` is included if the log has no gap up to it.
     pub(super) fn unapplied(&self, applied: Slot) -> impl Iterator<Item = Run> {
         let mut next = self.truncated.0.saturating_add(1);
         for run in self.runs.iter().take_while(|run| run.first <= applied.0) {
@@ -63,7 +64,7 @@ impl Replica {
         self.runs.iter().filter_map(move |run| run.part(from, u64::MAX))
     }
 
-    /// The last slot before the newest runs of so many `bytes`, if there are more.
+    /// Returns the slot through which to truncate to keep at most `bytes`, or `None` if all runs fit.
     pub(super) fn beyond(&self, bytes: u64) -> Option<Slot> {
         let mut left = bytes;
         for run in self.runs.iter().rev() {
@@ -81,11 +82,11 @@ impl Replica {
 pub(super) struct Segment {
     pub(super) file: Arc<SegmentFile>,
     pub(super) extent: Extent,
-    /// Bytes of the frames that some run points to.
+    /// The total size of the frames that live runs refer to.
     pub(super) live_bytes: u64,
 }
 
-/// What a segment must hold, as the checkpoint of a later segment says.
+/// The expected contents of a closed segment, as recorded in later checkpoints.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Extent {
     pub(super) id: u32,
@@ -111,7 +112,7 @@ pub(super) struct CheckpointReplica {
 
 codec_struct!(CheckpointReplica { name, inviter, hard, truncated, born });
 
-/// A list of any length. Those of a checkpoint are what this node wrote, and it must read them back.
+/// A list that is exempt from the codec's length limit. A node must be able to decode any checkpoint that it wrote.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Long<T>(Vec<T>);
 
@@ -128,7 +129,7 @@ impl<T: Decode> Decode for Long<T> {
     }
 }
 
-/// Everything but the entries, as the first record of each segment holds it.
+/// All log state except the entries. It is the first record of each segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Checkpoint {
     node: Option<NodeRecord>,
@@ -149,11 +150,11 @@ pub(super) struct State {
     pub(super) replicas: BTreeMap<GroupId, Replica>,
     pub(super) tombstones: Tombstones,
     pub(super) segments: BTreeMap<u32, Segment>,
-    /// Up to where the newest segment's file holds what was appended: readers stop here.
+    /// The segment ID and offset up to which appended records are in the file. Readers stop there.
     pub(super) written: (u32, u32),
 }
 
-/// Where the frame of a write lies.
+/// The location of a write's frame.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub(super) sequence: u64,
@@ -163,7 +164,7 @@ pub(super) struct Place {
 }
 
 impl State {
-    /// The state that a checkpoint tells of, without segments and entries.
+    /// Restores the state from a checkpoint, without segments or entries.
     pub(super) fn from_checkpoint(checkpoint: Checkpoint) -> Self {
         let replica = |from: CheckpointReplica| Replica {
             name: from.name,
@@ -183,7 +184,7 @@ impl State {
         }
     }
 
-    /// The checkpoint for a segment begun at this moment, which keeps those older segments that hold live entries.
+    /// Encodes a checkpoint of the current state. It lists the segments that have live entries.
     pub(super) fn checkpoint(&self) -> Bytes {
         let checkpoint = Checkpoint {
             node: self.node.clone(),
@@ -207,9 +208,9 @@ impl State {
         out.freeze()
     }
 
-    /// Refuses a batch that speaks of a replica which is not there: to answer for such a write would be a lie.
+    /// Rejects a batch that refers to a missing replica. Such a write would be acknowledged but never recovered.
     pub(super) fn check(&self, writes: &[Write]) -> Result<(), LogError> {
-        // What this batch itself has changed so far: the group's live incarnation, or that there is none.
+        // The replicas created (`Some`) or removed (`None`) earlier in this batch.
         let mut changed: Vec<(GroupId, Option<Incarnation>)> = Vec::new();
         let live = |changed: &[(GroupId, Option<Incarnation>)], group: &GroupId| match changed
             .iter()
@@ -238,7 +239,7 @@ impl State {
         Ok(())
     }
 
-    /// Takes one write in, whose frame lies at `place`.
+    /// Applies a write whose frame is at `place`.
     pub(super) fn apply(&mut self, write: &Write, place: Place) {
         match write {
             Write::Node { record } => self.node = Some(record.clone()),
@@ -274,7 +275,7 @@ impl State {
         }
     }
 
-    /// Takes in the entries of a write in an older segment, of which the checkpoint has told all the rest.
+    /// Indexes the entries of a write in a closed segment. The checkpoint already covers all other kinds of write.
     pub(super) fn apply_old(&mut self, write: &Write, place: Place) {
         if let Write::Accept { group, first, entries, .. } = write
             && self.replicas.get(group).is_some_and(|replica| replica.born < (place.sequence, place.offset))
@@ -293,12 +294,12 @@ impl State {
             length: place.length,
         };
         let Some(run) = whole.part(replica.truncated.0.saturating_add(1), u64::MAX) else { return };
-        // Nearly always the run follows all others; a search would look at memory that nobody has touched for long.
+        // Fast path: the run almost always goes at the end, and a binary search would touch cold memory.
         let follows = replica.runs.back().is_none_or(|last| last.end() <= run.first);
         let after =
             if follows { replica.runs.len() } else { replica.runs.partition_point(|old| old.end() <= run.first) };
         if let Some(old) = replica.runs.get_mut(after).filter(|old| (old.first, old.count) == (run.first, run.count)) {
-            // Written anew at the end of the log: everything around it stays as it is.
+            // The same slots were rewritten, so the neighbouring runs are unaffected.
             discharge(&mut self.segments, old);
             charge(&mut self.segments, &run);
             *old = run;
@@ -350,18 +351,18 @@ impl State {
         }
     }
 
-    /// The live run that holds `slot`.
+    /// Returns the live run that contains `slot`.
     pub(super) fn run_at(&self, group: GroupId, slot: u64) -> Option<Run> {
         self.run_from(group, slot).filter(|run| run.first <= slot)
     }
 
-    /// The first live run that holds or follows `slot`.
+    /// Returns the first live run that contains or follows `slot`.
     pub(super) fn run_from(&self, group: GroupId, slot: u64) -> Option<Run> {
         let runs = &self.replicas.get(&group)?.runs;
         runs.get(runs.partition_point(|run| run.end() <= slot)).copied()
     }
 
-    /// The live runs in a segment: their groups and first slots.
+    /// Returns the group and first slot of each live run in `segment`.
     pub(super) fn runs_in(&self, segment: u32) -> Vec<(GroupId, u64)> {
         let of = |(group, replica): (&GroupId, &Replica)| {
             let group = *group;
@@ -371,7 +372,7 @@ impl State {
         self.replicas.iter().flat_map(of).collect()
     }
 
-    /// Whether a run's bytes are in the file already.
+    /// Returns true if the run has been written to its file.
     pub(super) fn is_written(&self, run: &Run) -> bool {
         run.segment < self.written.0 || (run.segment == self.written.0 && run.offset < self.written.1)
     }
@@ -389,7 +390,6 @@ fn discharge(segments: &mut BTreeMap<u32, Segment>, run: &Run) {
     }
 }
 
-/// Reads a checkpoint back.
 pub(super) fn decode_checkpoint(body: &[u8]) -> Option<Checkpoint> {
     Checkpoint::from_all(Bytes::copy_from_slice(body)).ok()
 }

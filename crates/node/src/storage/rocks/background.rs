@@ -1,29 +1,33 @@
-//! RocksDB's own threads: what they tell, and which of their errors are kept from stopping the store.
+//! Listens to RocksDB's background threads, and keeps transient errors from stopping the store.
 //!
-//! RocksDB takes nearly every error of its own threads for final: from then on it refuses writes until the store is
-//! opened again, however soon the cause has gone (11.8, `db/error_handler.cc`):
+//! RocksDB treats nearly every background error as fatal. It then rejects writes until the store is reopened, even if
+//! the cause is gone (version 11.8, `db/error_handler.cc`):
 //!
-//! | error | of a flush, or of the manifest | of a compaction |
+//! | error | in a flush or manifest write | in a compaction |
 //! | --- | --- | --- |
-//! | no space on the disk | writes stop until RocksDB has flushed by itself | tried again |
-//! | a quota, descriptors or memory used up, bytes that cannot be read or written | **final** | **final** |
-//! | corruption, a missing file | final | final |
+//! | disk full | writes stop until RocksDB's own flush succeeds | retried |
+//! | quota, descriptors or memory exhausted; I/O error | **fatal** | **fatal** |
+//! | corruption, missing file | fatal | fatal |
 //!
-//! It can go on after more errors, but only on file systems that call an error passing, which the usual one never does.
+//! RocksDB can recover from errors that the file system layer marks as retryable, but the default layer never does
+//! that.
 //!
-//! So errors of the first two rows are taken back when they are told, all but the one that stops nothing. That loses
-//! nothing: a flush that failed leaves its memtables where they are, and a compaction its input. Compactions are repeated by
-//! RocksDB, flushes by those who want them ([`super::RocksStore`]). After what stays final the process has to end:
-//! opening the store tells what it is worth, or what was noted of it ([`super::damage`]).
+//! The listener therefore clears the errors in the first two rows, except a full disk during a compaction. No data is
+//! lost: a failed flush keeps its memtables, and a failed compaction keeps its input files. RocksDB retries
+//! compactions, and [`super::RocksStore`] retries flushes. After a fatal error the process must exit. The next startup
+//! checks the store and its [corruption marker](super::corruption).
 //!
 //! # The manifest
 //!
-//! It names the files that count, and a restart goes by it alone. After a sync of it that failed nobody knows whether it tells
-//! of the last files, and RocksDB may remove them in the belief that it does not. So such an error is final, and from then on
-//! no file is removed: whatever a restart finds in the manifest is there. Only a file that was being loaded RocksDB removes
-//! before anybody can say so; another name of it is left, by which it is put back when the store is opened
-//! ([`super::opening`]). A manifest write that fails for lack of space or descriptors is not final. Its first records
-//! may be complete all the same, so a loaded table keeps its other name until a later manifest write has succeeded.
+//! The manifest lists the live SST files, and recovery relies only on it. After a failed manifest fsync, it may or may
+//! not list the newest files. RocksDB assumes that it does not, and may delete those files. The error is therefore
+//! fatal and disables file deletion, so that every listed file still exists after a restart.
+//!
+//! A file being ingested is the exception, because RocksDB deletes it before the listener runs. A hard link to it
+//! remains, from which [`super::opening`] restores it.
+//!
+//! A manifest write that fails for lack of space or descriptors is not fatal. Its first records may still be complete,
+//! so the hard link is kept until a later manifest write succeeds.
 
 use super::{damage, store_error};
 use librocksdb_sys as ffi;
@@ -37,62 +41,62 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
 use std::time::Duration;
 
-/// What failed, in RocksDB's numbers (`BackgroundErrorReason`).
+/// Values of RocksDB's `BackgroundErrorReason`.
 const FLUSH: u32 = 0;
 const COMPACTION: u32 = 1;
 const MANIFEST: u32 = 4;
 const FLUSH_WITHOUT_LOG: u32 = 5;
 const MANIFEST_WITHOUT_LOG: u32 = 6;
 
-/// What RocksDB says of a failed sync, of a file or of a folder.
+/// The texts with which RocksDB reports a failed fsync of a file or directory.
 const SYNCS: [&str; 2] = ["While fdatasync", "While fsync"];
-/// What there may be too little of for a while.
+/// The error texts of temporary resource shortages.
 const WANTS: [&str; 4] =
     ["No space left on device", "Disk quota exceeded", "Too many open files", "Cannot allocate memory"];
 
-/// What the threads have told so far.
+/// The state accumulated from RocksDB's background events.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Told {
-    /// Rises with everything that is told.
+    /// Incremented on every update.
     turn: u64,
-    /// A flush has made this change durable, and with it all before it.
+    /// The highest sequence number that a flush has made durable.
     pub(super) flushed: u64,
-    /// Flushes that failed, and writes of the manifest.
+    /// The number of failed flushes and manifest writes.
     pub(super) failed_flushes: u64,
-    /// The last of them is to be repeated.
+    /// True if a failed flush must be retried.
     pub(super) is_flush_due: bool,
-    /// No flush has written the manifest since.
+    /// True if no flush has written the manifest since the last failure.
     pub(super) is_manifest_in_doubt: bool,
-    /// How many had failed when the last flush began.
+    /// The value of `failed_flushes` when the last flush began.
     failed_before_flush: u64,
-    /// Compactions that failed.
+    /// The number of failed compactions.
     pub(super) failed_compactions: u64,
-    /// The last error of any of them.
+    /// The most recent background error.
     pub(super) last_error: Option<StoreError>,
-    /// The one after which the store takes no more writes.
+    /// The fatal error, after which the store rejects all writes.
     pub(super) final_error: Option<StoreError>,
 }
 
-/// Hears what RocksDB's own threads tell.
+/// A RocksDB event listener.
 #[derive(Debug, Default)]
 pub(super) struct Background {
-    /// Where the store is.
+    /// The store's directory.
     path: PathBuf,
     told: Mutex<Told>,
     changed: Condvar,
-    /// [`Told::is_flush_due`], for those who ask often.
+    /// A lock-free copy of [`BackgroundStatus::is_flush_due`] for the write path.
     owes_flush: AtomicBool,
     /// The database, once it is open.
     db: AtomicPtr<ffi::rocksdb_t>,
 }
 
 impl Background {
-    /// Hears the threads of the store that is opened with `options` in `path`.
+    /// Installs a listener in `options` for the store in `path`.
     pub(super) fn listen(options: &mut Options, path: &Path) -> Arc<Self> {
         let background = Arc::new(Self { path: path.to_owned(), ..Self::default() });
         let state = Arc::into_raw(background.clone()).cast_mut().cast::<c_void>();
-        // SAFETY: `state` is a counted reference, given back by `forget` when the last copy of the listener goes, which
-        // the options take over. RocksDB calls every function without asking whether it is there, so each is.
+        // SAFETY: `state` is an `Arc` reference, which `forget` releases when the listener is destroyed. The options
+        // take ownership of the listener. All callbacks are set, because RocksDB calls them without a null check.
         unsafe {
             let listener = ffi::rocksdb_eventlistener_create(
                 state,
@@ -109,29 +113,29 @@ impl Background {
                 Some(ignore_part),
             );
             ffi::rocksdb_options_add_eventlistener(options.as_raw_ptr(), listener);
-            // It would wait until one succeeds.
+            // RocksDB would otherwise block at shutdown until a flush succeeds.
             ffi::rocksdb_options_set_avoid_flush_during_shutdown(options.as_raw_ptr(), 1);
         }
         background
     }
 
-    /// The store is open.
+    /// Stores the pointer to the opened database for the callbacks.
     pub(super) fn opened(&self, db: &DB) {
-        // SAFETY: whoever uses the pointer is called by the database itself, while it is open.
+        // SAFETY: the pointer is only used while the database is open, in code that the database calls.
         self.db.store(unsafe { db.as_raw_ptr() }, Ordering::Release);
     }
 
-    /// Whether a flush that failed is to be repeated.
+    /// Returns true if a failed flush must be retried.
     pub(super) fn owes_flush(&self) -> bool {
         self.owes_flush.load(Ordering::Relaxed)
     }
 
-    /// What was told so far.
+    /// Returns a copy of the current status.
     pub(super) fn told(&self) -> Told {
         self.told.lock().clone()
     }
 
-    /// Waits until more was told than `told`, but not for long.
+    /// Waits until the status is newer than `status`, or until `timeout` expires.
     pub(super) fn wait(&self, told: &Told, patience: Duration) {
         let mut now = self.told.lock();
         if now.turn == told.turn {
@@ -139,7 +143,7 @@ impl Background {
         }
     }
 
-    /// Everything up to this change is durable, as of what was `told`.
+    /// Records that all writes through `sequence` are durable. Failures newer than `status` still need a retry.
     pub(super) fn flushed(&self, told: &Told, sequence: u64) {
         let failed_flushes = told.failed_flushes;
         self.tell(|told| {
@@ -148,7 +152,7 @@ impl Background {
         });
     }
 
-    /// Somebody has met this. If it is damage it stays, so that the process has to end.
+    /// Records an error if it indicates corruption. Corruption is persisted in the marker file and is fatal.
     pub(super) fn met(&self, error: &StoreError) {
         if let StoreError::Damaged(what) = error {
             damage::note(&self.path, what);
@@ -158,7 +162,7 @@ impl Background {
         }
     }
 
-    /// From here on nothing is done any more.
+    /// Records that the background threads have stopped, so that later flushes fail immediately.
     pub(super) fn end(&self) {
         self.tell(|told| {
             told.final_error.get_or_insert_with(|| StoreError::Failed("its threads have ended".to_owned()));
@@ -173,12 +177,12 @@ impl Background {
         self.changed.notify_all();
     }
 
-    /// A table could not be taken in, which RocksDB may have told by itself.
+    /// Records a failed ingestion as a manifest error. RocksDB may have reported the same error already.
     pub(super) fn load_failed(&self, text: String) {
         self.failed(MANIFEST, text);
     }
 
-    /// Returns whether the store shall go on as if nothing had been.
+    /// Records a background error. Returns true if the error should be cleared in RocksDB.
     fn failed(&self, reason: u32, text: String) -> bool {
         let fate = Fate::of(reason, &text);
         if fate == Fate::Final {
@@ -201,27 +205,27 @@ impl Background {
         fate == Fate::TakenBack
     }
 
-    /// From here on no file is removed.
+    /// Disables file deletion until the store is reopened.
     fn keep_files(&self) {
         let db = self.db.load(Ordering::Acquire);
         if !db.is_null() {
             let mut error = null_mut();
-            // SAFETY: only threads of the database call this, which end before it does. None of them holds its lock here.
+            // SAFETY: the calling threads finish before the database closes, and none holds the DB mutex here.
             unsafe { ffi::rocksdb_disable_file_deletions(db, &raw mut error) };
-            // It has none to tell.
+            // The call cannot fail, but any message must be freed.
             drop(take_text(error));
         }
     }
 }
 
-/// What becomes of the store after an error.
+/// How a background error is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fate {
-    /// It goes on, and the work is done again.
+    /// The error is cleared and the work is retried.
     TakenBack,
-    /// RocksDB handles it well by itself.
+    /// RocksDB recovers without help.
     LeftAlone,
-    /// It takes no more writes.
+    /// The store rejects all further writes.
     Final,
 }
 
@@ -232,7 +236,7 @@ impl Fate {
         if !is_known || !text.starts_with("IO error") || is_missing || unsettles_manifest(text) {
             Self::Final
         } else if reason == COMPACTION && text.contains("No space left on device") {
-            // It then looks for room before it begins another.
+            // After this error, RocksDB checks for free space before each compaction.
             Self::LeftAlone
         } else {
             Self::TakenBack
@@ -240,22 +244,22 @@ impl Fate {
     }
 }
 
-/// Whether the manifest may tell of something that the store takes for undone.
+/// Returns true if the manifest on disk may contain a change that RocksDB considers failed.
 fn unsettles_manifest(text: &str) -> bool {
     let says = |signs: &[&str]| signs.iter().any(|sign| text.contains(sign));
-    // RocksDB's reasons do not tell them apart; what is said of no table is said of the manifest, or of its folder.
+    // RocksDB's reason codes are ambiguous. An error that names no SST file concerns the manifest or its directory.
     let is_of_manifest = !says(&[".sst"]);
     is_of_manifest && (says(&SYNCS) || !says(&WANTS))
 }
 
-/// Has everything written so far flushed, without waiting for it.
+/// Starts a flush of all previous writes without waiting for it.
 pub(super) fn request_flush(db: &DB) -> Result<(), StoreError> {
     let mut error = null_mut();
-    // SAFETY: the database is open as long as it is borrowed, and the options live until they are destroyed here.
+    // SAFETY: the database stays open while it is borrowed, and the options are destroyed after their last use.
     unsafe {
         let how = ffi::rocksdb_flushoptions_create();
         ffi::rocksdb_flushoptions_set_wait(how, 0);
-        // It would wait for compactions, which may fail for ever.
+        // The flush would otherwise wait for compactions, which may keep failing.
         ffi::rocksdb_flushoptions_set_allow_write_stall(how, 1);
         ffi::rocksdb_flush(db.as_raw_ptr(), how, &raw mut error);
         ffi::rocksdb_flushoptions_destroy(how);
@@ -263,12 +267,12 @@ pub(super) fn request_flush(db: &DB) -> Result<(), StoreError> {
     take_text(error).map_or(Ok(()), |text| Err(store_error(text)))
 }
 
-/// The text that RocksDB gave away, if it did.
+/// Copies and frees a string allocated by RocksDB. Returns `None` for a null pointer.
 pub(super) fn take_text(text: *mut c_char) -> Option<String> {
     if text.is_null() {
         return None;
     }
-    // SAFETY: RocksDB hands over a terminated text of its own allocation, which nobody else has.
+    // SAFETY: RocksDB passes ownership of a NUL-terminated string that it allocated.
     unsafe {
         let copy = CStr::from_ptr(text).to_string_lossy().into_owned();
         ffi::rocksdb_free(text.cast());
@@ -276,40 +280,40 @@ pub(super) fn take_text(text: *mut c_char) -> Option<String> {
     }
 }
 
-/// The listener's state.
+/// Returns the listener behind a callback's `state` pointer.
 ///
 /// # Safety
-/// `state` is what [`Background::listen`] made, and not forgotten.
+/// `state` must come from [`Background::listen`] and must not have been released.
 unsafe fn background<'a>(state: *mut c_void) -> &'a Background {
-    // SAFETY: as the caller promises.
+    // SAFETY: guaranteed by the caller.
     unsafe { &*state.cast::<Background>() }
 }
 
 unsafe extern "C" fn forget(state: *mut c_void) {
-    // SAFETY: called once, when no other function can be called any more.
+    // SAFETY: RocksDB calls this once, after all other callbacks.
     drop(unsafe { Arc::from_raw(state.cast::<Background>()) });
 }
 
 unsafe extern "C" fn on_flushing(state: *mut c_void, _: *mut ffi::rocksdb_t, _: *const ffi::rocksdb_flushjobinfo_t) {
-    // SAFETY: the pointer is good for the time of the call.
+    // SAFETY: the pointer is valid for the duration of the callback.
     unsafe { background(state) }.tell(|told| told.failed_before_flush = told.failed_flushes);
 }
 
 unsafe extern "C" fn on_flushed(state: *mut c_void, _: *mut ffi::rocksdb_t, info: *const ffi::rocksdb_flushjobinfo_t) {
-    // SAFETY: both pointers are good for the time of the call.
+    // SAFETY: both pointers are valid for the duration of the callback.
     let (background, flushed) = unsafe { (background(state), ffi::rocksdb_flushjobinfo_largest_seqno(info)) };
     background.flushed(&background.told(), flushed);
     background.tell(|told| told.is_manifest_in_doubt = told.failed_flushes > told.failed_before_flush);
 }
 
-/// Called on the thread that is about to compact. Requests go first: it has as long as the first level takes to fill.
+/// Lowers the priority of a thread that is about to compact. A compaction only has to finish before level 0 fills up.
 unsafe extern "C" fn on_compacting(_: *mut c_void, _: *mut ffi::rocksdb_t, _: *const ffi::rocksdb_compactionjobinfo_t) {
     crate::priority::give_way();
 }
 
 unsafe extern "C" fn on_error(state: *mut c_void, reason: u32, status: *mut ffi::rocksdb_status_ptr_t) {
     let mut text = null_mut();
-    // SAFETY: both pointers are good for the time of the call.
+    // SAFETY: both pointers are valid for the duration of the callback.
     let background = unsafe {
         ffi::rocksdb_status_ptr_get_error(status, &raw mut text);
         background(state)
@@ -317,7 +321,7 @@ unsafe extern "C" fn on_error(state: *mut c_void, reason: u32, status: *mut ffi:
     if let Some(text) = take_text(text)
         && background.failed(reason, text)
     {
-        // SAFETY: as above.
+        // SAFETY: `status` is valid for the duration of the callback.
         unsafe { ffi::rocksdb_reset_status(status) };
     }
 }
@@ -338,7 +342,7 @@ mod tests {
             for reason in [FLUSH, COMPACTION, MANIFEST, FLUSH_WITHOUT_LOG, MANIFEST_WITHOUT_LOG] {
                 assert_eq!(Fate::of(reason, &text), Fate::TakenBack, "{reason}: {text}");
             }
-            // A batch that is half in memory must not be built upon.
+            // Reason 3 is a memtable error. It is fatal, because a batch may be only partly inserted.
             assert_eq!(Fate::of(3, &text), Fate::Final);
         }
         let full = "IO error: No space left on device: While appending to file: 12.sst";

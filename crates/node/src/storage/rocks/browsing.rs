@@ -1,27 +1,27 @@
-//! Pages of scans, and which of them the block cache takes.
+//! Iterates over scan pages, and decides which pages may fill the block cache.
 
 use super::{RocksView, range};
 use parking_lot::Mutex;
 use scatter_core::store::{Browse, StoreError, Visit};
 use std::collections::VecDeque;
 
-/// Of how many pages it is remembered where they lay.
+/// The number of recent pages whose key ranges are remembered.
 const REMEMBERED: usize = 64;
 
-/// Where the last pages lay. A page fills the cache only if it begins within one of them: a range that is listed again and again comes to
-/// lie there, and an export leaves nothing.
+/// The key ranges of recent pages. A page fills the block cache only if it starts inside one of them. Repeatedly listed
+/// ranges are therefore cached, while a one-off export is not.
 #[derive(Default)]
 pub(super) struct RecentPages(Mutex<VecDeque<(Vec<u8>, Vec<u8>)>>);
 
 impl RecentPages {
-    /// The page that goes on where another has ended does not begin within that.
+    /// Returns true if a page starting at `edge` begins inside a recent page. A page's direct continuation does not.
     fn has(&self, edge: &[u8], reverse: bool) -> bool {
         let holds =
             |low: &[u8], high: &[u8]| if reverse { low < edge && edge <= high } else { low <= edge && edge < high };
         self.0.lock().iter().any(|(low, high)| holds(low, high))
     }
 
-    /// A page began at `edge`, and the next one would begin at `last`.
+    /// Records a page that started at `edge` and whose successor would start at `last`.
     fn note(&self, edge: &[u8], last: Vec<u8>, reverse: bool) {
         let span = if reverse { (last, edge.to_vec()) } else { (edge.to_vec(), last) };
         let mut spans = self.0.lock();

@@ -1,5 +1,7 @@
-//! Damage that is met while the store is in use. Opening a store looks at no table's inside, so it would find nothing, and whoever
-//! writes the same entry again would meet the same damage. What was met is noted, and the next opening goes by that.
+//! Persists a marker file when corruption is detected at run time.
+//!
+//! Opening the store does not read data blocks, so it would miss the corruption, and replaying the log would hit it
+//! again. The marker makes the next startup reject the store.
 
 use super::format::is_unknown;
 use crate::storage::folders;
@@ -7,12 +9,12 @@ use scatter_core::store::StoreError;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// The file that tells of it.
+/// The name of the marker file.
 const NAME: &str = "DAMAGED";
 
-/// Notes for good that the store in `path` is damaged.
+/// Durably marks the store in `path` as corrupt.
 pub(super) fn note(path: &Path, what: &str) {
-    // What a newer release wrote is whole.
+    // Data written by a newer release is not corrupt.
     if is_unknown(what) || path.join(NAME).exists() {
         return;
     }
@@ -22,7 +24,7 @@ pub(super) fn note(path: &Path, what: &str) {
     }
 }
 
-/// Refuses a store in which damage was met.
+/// Fails if the store in `path` is marked as corrupt.
 pub(super) fn refuse(path: &Path) -> Result<(), StoreError> {
     let note = path.join(NAME);
     match std::fs::read(&note) {

@@ -1,17 +1,17 @@
-//! Giving back the space of what was dropped for good ([`Batch::drop_range`]), at a bounded rate.
+//! Reclaims the disk space of permanently dropped ranges ([`Batch::drop_range`]) at a limited rate.
 //!
 //! ```text
-//! write(batch that drops)  -> hidden from every later read; the range waits here
-//! give_back()              -> flush: a crash cannot bring back a range with holes in it
-//!                             files wholly inside go, a slice at a time, with a pause after each
+//! write(batch with a drop) -> a range tombstone hides the keys; the range is queued here
+//! reclaim()                -> flush, so that a crash cannot restore a partly deleted range
+//!                             delete the files inside the range in slices, with a pause after each
 //! ```
 //!
-//! What lies in other files, at the edges of the range or on the first level, goes when RocksDB compacts them. What waits is
-//! not recorded: after a restart it is found by what nobody refers to ([`scatter_core::group::unused_spans`]). That it may
-//! happen at any time rests on one thing: nobody ever writes in the range again.
+//! Keys in level 0, or in files that straddle the range's ends, are left to compactions. The queue is not persisted:
+//! after a restart, [`scatter_core::group::unused_spans`] finds the ranges again. Files can be deleted at any time only
+//! because a dropped range is never written again.
 //!
-//! The deepest level goes first. So no slice takes more than what it names and the little that lies above it, and the
-//! record of the removal goes last of all. Files at the edges were covered by it: it is written once more.
+//! The deepest level is deleted first. A slice therefore removes little beyond its own files, and the range tombstone
+//! is removed last. The tombstone is then rewritten, because it must still cover the straddling files.
 
 use super::{RocksBatch, RocksStore, store_error};
 use parking_lot::Mutex;
@@ -23,26 +23,27 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Ranges that wait. One that finds no room is left to compactions, and to the next start.
+/// The maximum number of queued ranges. Further ranges are left to compactions and the next startup.
 const MOST_WAITING: usize = 1 << 14;
-/// How often a range is looked at again while files in it stay because a compaction reads them; then it is that compaction's.
+/// The maximum number of passes over a range whose files a compaction is reading. The files are then left to that
+/// compaction.
 const MOST_LOOKS: u32 = 8;
-/// How often it is looked whether something waits.
+/// The interval between checks of the queue.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Slices in a second. Fewer would be felt, more would each cost a write of RocksDB's own records.
+/// Fewer, larger slices would cause latency spikes. More slices would each cost a manifest write.
 const SLICES_PER_SECOND: u64 = 4;
 
 /// A range that was dropped.
 #[derive(Debug)]
 struct Dropped {
     span: StoreSpan,
-    /// Views of before this still read it.
+    /// The sequence number of the drop. Older views can still read the range.
     sequence: u64,
-    /// How often files were found in it.
+    /// The number of passes that found files in the range.
     looks: u32,
 }
 
-/// All that was dropped and may still take space.
+/// The dropped ranges whose disk space has not been reclaimed yet.
 #[derive(Default)]
 pub(super) struct Waiting {
     ranges: Mutex<Vec<Dropped>>,
@@ -71,18 +72,18 @@ impl Waiting {
     }
 }
 
-/// Files of one level, side by side, that go together.
+/// Adjacent files of one level that are deleted together.
 #[derive(Debug)]
 struct Slice {
     level: i32,
     first: Vec<u8>,
     last: Vec<u8>,
     bytes: u64,
-    /// The range they lie in, by its place among those looked at.
+    /// The index of the dropped range that contains the files.
     range: usize,
 }
 
-/// Starts the thread that gives back at most so many bytes a second.
+/// Starts the thread that deletes at most `bytes_per_second` of dropped files.
 pub fn start(store: RocksStore, bytes_per_second: u64) -> std::io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name("drop".to_owned()).spawn(move || {
         let slice_bytes = bytes_per_second / SLICES_PER_SECOND;
@@ -96,13 +97,13 @@ pub fn start(store: RocksStore, bytes_per_second: u64) -> std::io::Result<JoinHa
     })
 }
 
-/// How long so many bytes are to take.
+/// Returns the time that `bytes` take at the given rate.
 fn time_for(bytes: u64, bytes_per_second: u64) -> Duration {
     Duration::from_secs_f64(bytes as f64 / bytes_per_second.max(1) as f64)
 }
 
 impl RocksStore {
-    /// Has the space of ranges given back whose removal was written. **Nothing may ever be written in them again.**
+    /// Queues ranges for reclamation after their tombstones were written. **The ranges must never be written again.**
     pub fn give_back_later(&self, dropped: Vec<StoreSpan>) {
         if dropped.is_empty() {
             return;
@@ -112,10 +113,10 @@ impl RocksStore {
         self.inner.waiting.add(dropped.map(|span| Dropped { span, sequence, looks: 0 }));
     }
 
-    /// Looks once at all that was dropped: files that lie wholly inside go, in slices of about `slice_bytes`. `pause` is told
-    /// how many bytes went after each.
+    /// Makes one pass over the queued ranges and deletes the files inside them, in slices of about `slice_bytes`. Calls
+    /// `pause` with the size of each deleted slice.
     pub fn give_back(&self, slice_bytes: u64, pause: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
-        // In this order: a view that was pinned before a range was dropped is seen.
+        // Take the ranges first, so that the query below sees every view pinned before their drop.
         let all = std::mem::take(&mut *self.inner.waiting.ranges.lock());
         let oldest_view = self.integer("rocksdb.oldest-snapshot-sequence");
         let is_read = |dropped: &Dropped| oldest_view != 0 && oldest_view < dropped.sequence;
@@ -128,7 +129,7 @@ impl RocksStore {
         result
     }
 
-    /// Leaves in `ready` what is to be looked at again.
+    /// Deletes the files inside the `ready` ranges. The ranges that need another pass remain in `ready`.
     fn give_back_files(
         &self,
         ready: &mut Vec<Dropped>,
@@ -164,7 +165,8 @@ impl RocksStore {
         Ok(())
     }
 
-    /// Hides what is left at the edges, though the record that hid it has gone with the files.
+    /// Rewrites the range tombstones, which may have been deleted with the files but must still hide the remaining
+    /// keys.
     fn remove_again(&self, ranges: &[Dropped]) -> Result<(), StoreError> {
         let mut batch = RocksBatch::default();
         ranges.iter().for_each(|Dropped { span: (start, end), .. }| batch.delete_range(start, end));
@@ -172,7 +174,7 @@ impl RocksStore {
     }
 }
 
-/// The same ranges in order, with those that meet made one.
+/// Sorts the ranges and merges those that overlap or touch.
 fn merged(mut ranges: Vec<Dropped>) -> Vec<Dropped> {
     ranges.sort_by(|a, b| a.span.cmp(&b.span));
     let mut merged: Vec<Dropped> = Vec::with_capacity(ranges.len());
@@ -189,7 +191,7 @@ fn merged(mut ranges: Vec<Dropped>) -> Vec<Dropped> {
     merged
 }
 
-/// The files that lie wholly inside the ranges, the deepest level first.
+/// Groups the files that are entirely inside the ranges into slices, deepest level first.
 fn slices(files: Vec<LiveFile>, ranges: &[Dropped], slice_bytes: u64) -> Vec<Slice> {
     let mut alone: Vec<Slice> = files.into_iter().filter_map(|file| inside(file, ranges)).collect();
     alone.sort_by(|a, b| (Reverse(a.level), &a.first).cmp(&(Reverse(b.level), &b.first)));
@@ -210,11 +212,12 @@ fn slices(files: Vec<LiveFile>, ranges: &[Dropped], slice_bytes: u64) -> Vec<Sli
     slices
 }
 
-/// A file, if it lies wholly inside one of the ranges and is not on the first level, where files are not dropped.
+/// Returns `file` as a slice if it is entirely inside one range. Level 0 is excluded, because RocksDB does not delete
+/// its files by range.
 fn inside(file: LiveFile, ranges: &[Dropped]) -> Option<Slice> {
     let (first, last) = (file.start_key?, file.end_key?);
     let range = ranges.partition_point(|range| range.span.0 <= first).checked_sub(1)?;
-    // The end belongs to somebody else, and the last key to the file.
+    // The range's end is exclusive, while the file's last key is inclusive.
     let whole = file.level > 0 && last < ranges[range].span.1;
     whole.then_some(Slice { level: file.level, first, last, bytes: file.size as u64, range })
 }
@@ -256,7 +259,7 @@ mod tests {
             file(6, "d", "dd"),
             file(6, "c", "cc"),
             file(6, "e", "ee"),
-            // Across a start, across an end, and one with a key that is not dropped.
+            // These files straddle a range's start, straddle its end, and end exactly at its exclusive end.
             file(6, "a", "bb"),
             file(6, "o", "q"),
             file(6, "eee", "f"),

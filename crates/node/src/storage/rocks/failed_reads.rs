@@ -1,23 +1,25 @@
-//! Parts of the disk that cannot be read. A disk that fails for a moment is tried again; one that has lost a sector fails for ever at
-//! the same place, and the node stands still with it or keeps users from what other nodes still have.
+//! Distinguishes transient read errors from a failing disk.
+//!
+//! A transient error can be retried, but a bad sector fails permanently. The node would then stall, or fail reads that
+//! other nodes could serve.
 
 use parking_lot::Mutex;
 use scatter_core::store::StoreError;
 use std::time::{Duration, Instant};
 
-/// How long reads must have failed, time and again, for the disk to count as worn.
+/// How long read errors must recur before the disk is considered to be failing.
 const WORN_AFTER: Duration = Duration::from_secs(120);
-/// How long after the last of them it is still remembered.
+/// How long after the last read error the history is cleared.
 const REMEMBERED: Duration = Duration::from_secs(600);
-/// RocksDB's word for what a disk says that cannot read.
+/// The text of `EIO` in RocksDB's error messages.
 const UNREADABLE: &str = "Input/output error";
 
-/// Since when reads fail, and when one did last.
+/// The times of the first and the last read error in the current series.
 #[derive(Default)]
 pub(super) struct FailedReads(Mutex<Option<(Instant, Instant)>>);
 
 impl FailedReads {
-    /// A read ended with this.
+    /// Records a failed read if it was caused by an I/O error.
     pub(super) fn note(&self, error: &StoreError, now: Instant) {
         if !matches!(error, StoreError::Failed(text) if text.contains(UNREADABLE)) {
             return;
@@ -27,12 +29,12 @@ impl FailedReads {
         *failed = Some((first, now));
     }
 
-    /// Whether one has failed in the time before `now`.
+    /// Returns true if a read has failed within `time` before `now`.
     pub(super) fn within(&self, time: Duration, now: Instant) -> bool {
         self.0.lock().is_some_and(|(_, last)| now.duration_since(last) < time)
     }
 
-    /// Whether the disk is worn.
+    /// Returns true if read errors have recurred for long enough to indicate a failing disk.
     pub(super) fn are_lasting(&self, now: Instant) -> bool {
         self.0.lock().is_some_and(|(first, last)| {
             last.duration_since(first) >= WORN_AFTER && now.duration_since(last) < REMEMBERED
@@ -60,7 +62,7 @@ mod tests {
         note(unreadable, 121);
         assert!(failed.are_lasting(after(121)) && failed.are_lasting(after(720)));
         assert!(!failed.are_lasting(after(721)));
-        // It begins anew.
+        // A new series of errors starts.
         note(unreadable, 800);
         assert!(!failed.are_lasting(after(800)));
     }

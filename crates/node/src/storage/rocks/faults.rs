@@ -1,10 +1,10 @@
-//! Calls of the store that fail in tests, as those of a disk do that is full for a moment.
+//! Fault injection for tests: selected store calls fail as if the disk were briefly full.
 
 use scatter_core::store::StoreError;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts calls, and fails some.
+/// Counts store calls and fails those in a planned range.
 #[derive(Default)]
 pub(crate) struct Faults {
     calls: AtomicU64,
@@ -13,14 +13,14 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// Begins to count anew, and has the calls with these numbers fail.
+    /// Resets the call counter and sets the call numbers that will fail.
     pub(crate) fn plan(&self, fails: &Range<u64>) {
         self.first.store(fails.start, Ordering::Relaxed);
         self.end.store(fails.end, Ordering::Relaxed);
         self.calls.store(0, Ordering::Relaxed);
     }
 
-    /// Calls since then.
+    /// Returns the number of calls since the last [`Self::plan`].
     pub(crate) fn calls(&self) -> u64 {
         self.calls.load(Ordering::Relaxed)
     }

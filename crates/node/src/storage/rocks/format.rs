@@ -1,23 +1,25 @@
-//! Which release wrote a store. To RocksDB whatever a newer one wrote is corrupt, and a corrupt store is given up: so
-//! it is looked at before RocksDB is.
+//! The store's format version, which protects the data during a downgrade.
+//!
+//! RocksDB reports files from a newer version as corrupt, and a corrupt store is set aside. The version is therefore
+//! checked before RocksDB opens the store.
 
 use crate::storage::folders;
 use scatter_core::store::StoreError;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// The format of a store: of RocksDB's files, and of the records in them. **To be raised** by whatever makes a release
-/// write what the one before cannot read, a newer RocksDB first of all.
+/// The format version of RocksDB's files and the records in them. **Increment it** whenever a release writes data that
+/// the previous release cannot read, especially after a RocksDB upgrade.
 const FORMAT: u32 = 1;
-/// The file that tells it.
+/// The name of the file that stores the format version.
 const NAME: &str = "FORMAT";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Refuses the store of a newer release. Returns the format of any other, if it is told.
+/// Fails if a newer release wrote the store. Otherwise returns the recorded format version, if any.
 pub fn refuse_newer(path: &Path) -> Result<Option<u32>, StoreError> {
     let found = match std::fs::read(path.join(NAME)) {
         Ok(found) => String::from_utf8_lossy(&found).trim().to_owned(),
-        // As the first releases left it, or none yet.
+        // The store is new, or predates the format file.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed("read", path, &error)),
     };
@@ -27,7 +29,7 @@ pub fn refuse_newer(path: &Path) -> Result<Option<u32>, StoreError> {
     }
 }
 
-/// Notes in a store, before anything else is written there, that this release has had it.
+/// Records this release's format version. This must precede any other write to the store.
 pub(super) fn claim(path: &Path) -> Result<(), StoreError> {
     if refuse_newer(path)? == Some(FORMAT) {
         return Ok(());
@@ -43,13 +45,13 @@ fn failed(what: &str, path: &Path, error: &std::io::Error) -> StoreError {
     }
 }
 
-/// Whether RocksDB says that it does not know what it found. It calls that corrupt, too.
+/// Returns true if a RocksDB corruption message actually describes an unsupported format.
 pub fn is_unknown(text: &str) -> bool {
     let text = text.to_lowercase();
     ["unsupported", "unknown tag", "unknown footer version", "not of a version"].iter().any(|sign| text.contains(sign))
 }
 
-/// What to say of a store that a newer release wrote.
+/// Returns the error for a store written by a newer release.
 pub fn too_new(path: &Path, why: &str) -> StoreError {
     StoreError::Failed(format!(
         "{} was written by a newer release: {why}; this one is scatter-node {VERSION} and reads up to format {FORMAT}. \
@@ -66,7 +68,7 @@ mod tests {
     use super::*;
     use scatter_core::store::{Batch, Read, Store};
 
-    /// The version of RocksDB that [`FORMAT`] was last considered for.
+    /// The RocksDB version for which [`FORMAT`] was last reviewed.
     const CONSIDERED_FOR: &str = "11.8.1";
 
     fn open(path: &Path) -> Result<RocksStore, StoreError> {
@@ -89,7 +91,7 @@ mod tests {
         batch.put(b"key", b"value");
         store.write(batch).unwrap();
         drop(store);
-        // As the first releases left it.
+        // The first releases wrote no format file.
         std::fs::remove_file(&note).unwrap();
         assert_eq!(open(directory.path()).unwrap().get(b"key").unwrap().unwrap(), "value");
         let own = std::fs::read_to_string(&note).unwrap();

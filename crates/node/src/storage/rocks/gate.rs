@@ -1,33 +1,35 @@
-//! Why writes are held back here and not by RocksDB.
+//! Throttles writes while flushes or compactions lag, in place of RocksDB's write stalls.
 //!
-//! RocksDB stops a writer inside its write queue when flushes or compactions lag too far. If they lag because a flush
-//! failed, the next one has to go through that same queue, behind the stopped writer, and neither ever moves again. So
-//! its own stops are set out of reach, and [`RocksStore`] holds writes back at lower limits before they enter the queue.
+//! RocksDB stalls a writer inside its write queue. If a failed flush caused the stall, the retried flush queues behind
+//! that writer and both deadlock. RocksDB's stall thresholds are therefore set out of reach, and [`RocksStore`] holds
+//! writes back before they enter the queue.
 //!
-//! Compactions give way to requests, so a writer that never pauses starves them. RocksDB would then cut it to a fixed rate from one moment to the next.
-//! Instead the writer rests for a part of the time that it works, which grows with the first level, until compactions get what they need.
+//! Compactions run at low priority, so a writer that never pauses starves them. RocksDB would then abruptly limit
+//! writes to a fixed rate. Instead, the writer pauses for a fraction of its working time, and that fraction grows with
+//! the number of level 0 files.
 
 use super::{Inner, MOST_MEMTABLES, RocksStore};
 use scatter_core::store::StoreError;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Memtables that wait to be flushed beyond which writes are held back, however small they are: each flush that fails may leave one.
+/// The number of unflushed memtables at which writes are held back, regardless of size. Each failed flush may add one.
 const MOST_UNFLUSHED: u64 = if cfg!(test) { 5 } else { 100 };
-/// Files of the first level beyond which writes are held back.
+/// The number of level 0 files at which writes are held back.
 const MOST_FIRST_LEVEL_FILES: u64 = 36;
-/// The same while nothing compacts them.
+/// The number of level 0 files at which writes are rejected while no compaction is running.
 const MOST_FILES_UNCOMPACTED: u64 = 500;
-/// Files of the first level beyond which the writer rests: with so many more, as long as it works.
+/// The number of level 0 files above which the writer pauses, and the excess at which it pauses for as long as it
+/// works.
 const RESTING_FILES: (u64, u64) = (18, 8);
-/// Work after which the writer looks whether it is to rest, and the most that counts: more is waiting.
+/// The working time between two checks for a pause, and the maximum that is counted. Longer times are mostly waiting.
 const LEAST_WORK: Duration = Duration::from_millis(2);
 const MOST_WORK: Duration = Duration::from_millis(50);
-/// After this long without a compaction there will be none.
+/// If no compaction runs for this long, RocksDB is assumed to have skipped it.
 const COMPACTION_PATIENCE: Duration = Duration::from_secs(1);
-/// How often a writer that is held back looks again.
+/// The polling interval of a writer that is held back.
 const HOLD_INTERVAL: Duration = Duration::from_millis(2);
-/// Figures of RocksDB's.
+/// RocksDB property names.
 pub(super) const UNFLUSHED: &str = "rocksdb.num-immutable-mem-table";
 const COMPACTING: &str = "rocksdb.num-running-compactions";
 const FIRST_LEVEL_FILES: &str = "rocksdb.num-files-at-level0";
@@ -35,15 +37,15 @@ const FIRST_LEVEL_FILES: &str = "rocksdb.num-files-at-level0";
 /// Holds writes back while flushes and compactions lag.
 #[derive(Default)]
 pub(super) struct Gate {
-    /// Bytes written since the last look at RocksDB's figures.
+    /// The bytes written since RocksDB's properties were last checked.
     unseen_bytes: usize,
-    /// Failed compactions that writers know of.
+    /// The number of failed compactions that the writer has already seen.
     failed_compactions: u64,
-    /// Work since the writer last looked whether it is to rest.
+    /// The working time since the last check for a pause.
     worked: Duration,
 }
 
-/// What writes wait for.
+/// The background work that writes are waiting for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Lag {
     Flushes,
@@ -51,13 +53,13 @@ enum Lag {
 }
 
 impl RocksStore {
-    /// The time for which writes have waited for flushes and compactions since the store was opened.
+    /// Returns the total time for which writes have waited for flushes and compactions.
     #[must_use]
     pub fn throttled(&self) -> Duration {
         Duration::from_micros(self.inner.held_micros.load(Ordering::Relaxed))
     }
 
-    /// Waits until there is room for `bytes` more, or says why there will be none.
+    /// Blocks until `bytes` may be written, or returns the error that prevents it.
     pub(super) fn pass_gate(&self, bytes: usize) -> Result<(), StoreError> {
         let inner = &self.inner;
         let mut gate = inner.gate.lock();
@@ -72,14 +74,14 @@ impl RocksStore {
             if inner.integer(COMPACTING) > 0 {
                 compacted_at = Instant::now();
             }
-            // Those that the disk has no room for are left out, and nobody is told. What removes must go on all the same.
+            // RocksDB silently skips compactions that do not fit on the disk. Deletes must still be accepted.
             let is_left_out = lag == Some(Lag::Compactions) && compacted_at.elapsed() >= COMPACTION_PATIENCE;
             if lag.is_none() || is_left_out {
                 (gate.unseen_bytes, gate.failed_compactions) = (0, told.failed_compactions);
                 let has_room = inner.integer(FIRST_LEVEL_FILES) < MOST_FILES_UNCOMPACTED;
                 return if has_room { Ok(()) } else { Err(StoreError::NoSpace) };
             }
-            // One that failed beside another that did not may have been forgotten.
+            // A concurrent successful flush may have cleared the retry flag of a failed one.
             let none_flushes = lag == Some(Lag::Flushes) && inner.integer("rocksdb.num-running-flushes") == 0;
             if told.is_flush_due || none_flushes {
                 inner.flush()?;
@@ -88,7 +90,7 @@ impl RocksStore {
             if told.failed_compactions > gate.failed_compactions
                 && let Some(error) = told.last_error
             {
-                // They are repeated by themselves, and whoever writes is to know why it waits.
+                // RocksDB retries the compaction. Return the error, so that the writer can report why it is blocked.
                 gate.failed_compactions = told.failed_compactions;
                 return Err(error);
             }
@@ -96,7 +98,7 @@ impl RocksStore {
         }
     }
 
-    /// Leaves processor and disk to compactions that lag, after the writer has worked for so long.
+    /// Adds `work` to the writer's working time, and pauses if lagging compactions need the CPU and disk.
     pub fn rest_after(&self, work: Duration) {
         let inner = &self.inner;
         let worked = {
@@ -114,7 +116,7 @@ impl RocksStore {
     }
 }
 
-/// How long the writer rests after so much work, with so many files in the first level.
+/// Returns the pause after working for `worked` with `files` files in level 0.
 fn rest(worked: Duration, files: u64) -> Duration {
     let (from, even) = RESTING_FILES;
     let over = files.min(MOST_FIRST_LEVEL_FILES).saturating_sub(from);
@@ -128,13 +130,13 @@ impl Inner {
         self.held_micros.fetch_add(u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// What is so far behind that writes have to wait.
+    /// Returns the background work that lags enough to block writes, if any.
     fn lag(&self) -> Option<Lag> {
-        // Without those that are flushed and still read.
+        // This property excludes flushed memtables that readers still pin.
         let is_full =
             self.integer("rocksdb.cur-size-all-mem-tables") >= MOST_MEMTABLES as u64 * self.shape().memtable_bytes;
         let unflushed = self.integer(UNFLUSHED);
-        // If the memtable in use is all there is, the next write has it flushed, and nothing else would.
+        // Do not block if only the active memtable is full, because only the next write triggers its flush.
         if is_full && unflushed > 0 || unflushed >= MOST_UNFLUSHED {
             Some(Lag::Flushes)
         } else {

@@ -1,35 +1,36 @@
-//! The length and the first bytes of values that this process wrote: all that a write needs to know of the value that it replaces.
+//! An in-memory index of the length and first bytes of the values written by this process. It lets a write replace a
+//! value without reading it from RocksDB.
 //!
-//! An entry is there only while it tells of what the store holds: each batch brings it up to date, and one that fails takes its keys out.
-//! Loaded tables replace no value. Of a key that is not here nothing is known, and the store is asked.
+//! Every entry matches the store: a successful batch updates its keys, and a failed batch removes them. Ingested files
+//! never replace a value. A key that is not in the index must be read from the store.
 //!
-//! Keys are known by 104 bits of a hash whose secret is drawn at the start. With a billion entries, a billion writes a day take one key for
-//! another once in ten billion years.
+//! Keys are identified by 104 bits of a hash with a random per-process secret. With a billion entries and a billion
+//! writes per day, a collision occurs once in ten billion years.
 //!
-//! A range that is removed would take a search through all entries. So the hashes of keys that begin alike, as those of one tablet do, are
-//! mixed with a random salt. The salts of a range are forgotten with it, and its entries are found no more.
+//! A range deletion must not search all entries. Each key prefix, such as a tablet's, therefore has a random salt that
+//! is mixed into its hashes. Deleting a range discards its salts, which makes its entries unreachable.
 
 use scatter_core::store::{SUMMARY_BYTES, Summary};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState};
 use std::sync::LazyLock;
 
-/// Entries are dealt to so many tables, of which one grows or is thinned at a time.
+/// The number of hash tables. Only one of them grows or evicts at a time.
 const SHARDS: usize = 256;
-/// Bytes of a key that choose its salt: a letter and the number of a tablet or group.
+/// The length of the key prefix that selects the salt: a type letter and a tablet or group number.
 const PREFIX_BYTES: usize = 9;
-/// The most salts; then all is forgotten.
+/// The maximum number of salts. Reaching it invalidates the whole index.
 const MOST_SALTS: usize = 1 << 17;
-/// Bytes of a hash inside a table.
+/// The number of hash bytes stored per entry.
 const NAME_BYTES: usize = 12;
-/// Bytes of a value's length. Longer values are not kept.
+/// The size of the stored value length. Values whose length does not fit are not indexed.
 const LENGTH_BYTES: usize = 3;
-/// What a place in a table takes, used or not.
+/// The memory used by one hash table bucket, occupied or not.
 const PLACE_BYTES: usize = NAME_BYTES + SUMMARY_BYTES + LENGTH_BYTES + 1;
 
 static SECRETS: LazyLock<[RandomState; 2]> = LazyLock::new(Default::default);
 
-/// Filled up with zeroes, which keeps the order of keys.
+/// A key prefix. Short keys are padded with zeroes, which preserves their order.
 type Prefix = [u8; PREFIX_BYTES];
 type Packed = ([u8; SUMMARY_BYTES], [u8; LENGTH_BYTES]);
 
@@ -43,9 +44,9 @@ fn hash(key: &[u8]) -> u128 {
 
 /// One change of a batch.
 pub(super) enum Change {
-    /// A key has this value; `None` if it has none, or one that is not kept.
+    /// A key's new summary, or `None` if the key was deleted or its value is not indexed.
     Key(Prefix, u128, Option<Packed>),
-    /// Keys from the first prefix through the second may be gone.
+    /// Keys with a prefix in this inclusive range may have been deleted.
     Range(Prefix, Prefix),
 }
 
@@ -60,10 +61,10 @@ impl Change {
         Self::Key(prefix(key), hash(key), None)
     }
 
-    /// `start` lies before `end`.
+    /// Returns the change for a range deletion. `start` must be less than `end`.
     pub(super) fn delete_range(start: &[u8], end: &[u8]) -> Self {
         let mut last = prefix(end);
-        // A tablet ends where the next begins, of which no key is in the range.
+        // A tablet's exclusive end is the next tablet's prefix, whose keys are not affected.
         if end.len() == PREFIX_BYTES && end[PREFIX_BYTES - 1] > 0 {
             last[PREFIX_BYTES - 1] -= 1;
         }
@@ -80,7 +81,7 @@ impl Hash for Name {
     }
 }
 
-/// A name is a hash already.
+/// A pass-through hasher, because a fingerprint is already a hash.
 #[derive(Default)]
 struct AsItIs(u64);
 
@@ -96,27 +97,27 @@ impl Hasher for AsItIs {
 
 type Shard = HashMap<Name, Packed, BuildHasherDefault<AsItIs>>;
 
-/// The index. Its memory is taken as it fills.
+/// The key index. It allocates memory as it fills.
 pub(super) struct KeyIndex {
     shards: Box<[Shard]>,
     salts: BTreeMap<Prefix, u128>,
-    /// The most entries of a shard.
+    /// The maximum number of entries per shard.
     most: usize,
 }
 
 impl KeyIndex {
-    /// One that takes at most so many bytes, or those of the smallest tables there are.
+    /// Creates an index limited to `bytes`, but with at least 8 buckets per shard.
     pub(super) fn new(bytes: usize) -> Self {
         let places = 1 << (bytes / SHARDS / PLACE_BYTES).max(8).ilog2();
         Self { shards: (0..SHARDS).map(|_| Shard::default()).collect(), salts: BTreeMap::new(), most: places / 8 * 7 }
     }
 
-    /// About the bytes that it has taken.
+    /// Returns the approximate memory use in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.shards.iter().map(|shard| (shard.capacity() * PLACE_BYTES * 8 / 7) as u64).sum()
     }
 
-    /// What is known of the value of `key`.
+    /// Returns the summary of the value of `key`, if it is indexed.
     pub(super) fn get(&self, key: &[u8]) -> Option<Summary> {
         let (shard, name) = place(hash(key) ^ self.salts.get(&prefix(key))?);
         let (head, length) = self.shards[shard].get(&name)?;
@@ -124,7 +125,7 @@ impl KeyIndex {
         Some(Summary { head: *head, length })
     }
 
-    /// Takes in a batch that `is_written`, or of which that is not known.
+    /// Applies a batch's changes. If `is_written` is false, the outcome is unknown and the keys are removed.
     pub(super) fn note(&mut self, changes: Vec<Change>, is_written: bool) {
         for change in changes {
             match change {
@@ -150,7 +151,7 @@ impl KeyIndex {
             *known = packed;
             return;
         }
-        // A table grows by itself once it has no place that was never used, unless it is half empty.
+        // A `HashMap` that runs out of unused buckets grows unless it is half empty. Rebuild it to keep the limit.
         if shard.len() == shard.capacity() && shard.len() >= self.most / 2 {
             let is_roomy = shard.len() < self.most * 3 / 4;
             let mut largest = Shard::with_capacity_and_hasher(self.most, BuildHasherDefault::default());
@@ -179,7 +180,7 @@ mod tests {
         [b"T", &tablet.to_be_bytes()[..], rest].concat()
     }
 
-    /// Few keys, around the length of a prefix.
+    /// Generates keys from a small set, with lengths around the prefix length.
     fn keys() -> impl Strategy<Value = Vec<u8>> {
         prop::collection::vec(0..3u8, 0..4).prop_map(|rest| [&[7; PREFIX_BYTES - 2], &rest[..]].concat())
     }
@@ -242,7 +243,7 @@ mod tests {
         let mut index = KeyIndex::new(bytes);
         let key = |number: u64| in_tablet(1, &number.to_be_bytes());
         for number in 0..300_000 {
-            // Removed entries leave their places unusable, which makes a table grow too.
+            // Removed entries leave tombstones in the hash table, which can also make it grow.
             index.note(
                 vec![Change::put(&key(number), &[1; 20]), Change::delete(&key(number.wrapping_sub(50_000)))],
                 true,

@@ -1,4 +1,4 @@
-//! The store as far as it is in memory, for threads that wait for no disk.
+//! Cache-only reads, for threads that must not block on disk I/O.
 
 use super::{RocksStore, store_error};
 use bytes::Bytes;
@@ -6,13 +6,13 @@ use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 use scatter_core::store::{Read, StoreError, Visit};
 use std::cell::Cell;
 
-/// Looks keys up in memory alone. Who finds nothing asks whether that is all there is.
+/// Looks up keys in memory only. After a `None` result, check [`Self::has_missed`].
 pub struct InMemory<'a> {
     store: &'a RocksStore,
     missed: Cell<bool>,
 }
 
-/// How its look-ups go about.
+/// Returns the read options that forbid disk I/O.
 pub(super) fn options() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_read_tier(ReadTier::BlockCache);
@@ -20,13 +20,13 @@ pub(super) fn options() -> ReadOptions {
 }
 
 impl<'a> InMemory<'a> {
-    /// What of `store` is in memory.
+    /// Creates a cache-only reader for `store`.
     #[must_use]
     pub fn of(store: &'a RocksStore) -> Self {
         Self { store, missed: Cell::new(false) }
     }
 
-    /// Whether a key was not found although it may be on the disk.
+    /// Returns true if a lookup missed the caches, so the key may still exist on disk.
     #[must_use]
     pub fn has_missed(&self) -> bool {
         self.missed.get()
@@ -51,7 +51,7 @@ impl Read for InMemory<'_> {
         }
     }
 
-    /// Goes to the disk for what it needs: nobody scans who must not wait.
+    /// Scans may read from disk. Threads that must not block never scan.
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
         self.store.scan(start, end, visit)
     }

@@ -1,4 +1,4 @@
-//! From a directory to an open database: its tuning, and what is wrong with a directory that is none.
+//! Opens RocksDB: its tuning options, and the integrity checks at startup.
 
 use super::shape::Shape;
 use super::{LOAD_FOLDER, LOADED, RocksSettings, damage, format, store_error};
@@ -9,14 +9,14 @@ use scatter_core::store::StoreError;
 use std::path::{Path, PathBuf};
 
 pub(super) const LEVELS: usize = 7;
-/// The size of a memtable's filter beside its own: 16 bits for a record of 200 bytes.
+/// The size of a memtable's Bloom filter relative to the memtable: 16 bits per 200-byte record.
 const MEMTABLE_FILTER_SHARE: f64 = 0.01;
-/// Out of reach of the limits at which writes are held back before they reach RocksDB.
+/// A stall threshold that RocksDB never reaches, because the write throttle acts earlier.
 const NEVER: i32 = 1000;
 /// The lowest limit on open files that RocksDB accepts.
 pub(super) const MIN_OPEN_FILES: i32 = 20;
 
-/// Opens the database in `path`, or begins one there.
+/// Opens or creates the database in `path`.
 pub(super) fn open(options: &Options, path: &Path) -> Result<DB, StoreError> {
     folders::create(path).map_err(|error| StoreError::Failed(format!("cannot create {}: {error}", path.display())))?;
     format::claim(path)?;
@@ -24,7 +24,7 @@ pub(super) fn open(options: &Options, path: &Path) -> Result<DB, StoreError> {
     refuse_headless(path)?;
     let attempt = || check_tables(path).and_then(|()| Ok(DB::open(options, path)?));
     let opened = attempt().or_else(|error| match put_back(path, &error) {
-        // The file may be another table. Its size is checked now, and its unique id when RocksDB first reads it.
+        // The restored file may be a different table. Its size is checked now, and its unique ID on the first read.
         Some(table) => attempt().inspect_err(|_| drop(std::fs::remove_file(table))),
         None => Err(error),
     });
@@ -34,8 +34,8 @@ pub(super) fn open(options: &Options, path: &Path) -> Result<DB, StoreError> {
 /// Checks that every table in the manifest can be opened and has its recorded size. RocksDB checks at most 16 tables.
 /// Errors are worded like RocksDB's, so that both are classified alike.
 ///
-/// The manifest is opened read-only, because a compaction would race with the check and with [`put_back`]. That takes
-/// no lock: the node already holds the lock of its log.
+/// The database is opened read-only, because a compaction would race with this check and with [`restore_table`].
+/// Read-only mode takes no lock, but the node already holds the lock of its log.
 fn check_tables(path: &Path) -> Result<(), String> {
     if !path.join("CURRENT").exists() {
         return Ok(());
@@ -55,8 +55,9 @@ fn check_tables(path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Puts a table back that was being loaded when the manifest could not be synced: RocksDB has removed it, and the manifest may
-/// tell of it all the same. `error` says what is missing. Returns where it is.
+/// Restores the missing table named in `error` from the ingestion's hard link, and returns its path.
+///
+/// If the manifest fsync fails during an ingestion, RocksDB deletes the table although the manifest may list it.
 fn put_back(path: &Path, error: &str) -> Option<PathBuf> {
     let names = error.match_indices(".sst").filter_map(|(end, _)| error[..end].rsplit('/').next());
     let mut numbers = names.filter(|name| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit()));
@@ -67,14 +68,14 @@ fn put_back(path: &Path, error: &str) -> Option<PathBuf> {
     Some(missing)
 }
 
-/// The tuning: for two cores shared with everything else, one writer, point reads, small values, bounded memory.
+/// Returns options tuned for two shared cores, one writer, point reads, small values and bounded memory.
 pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_block_size(8 << 10);
     table.set_bloom_filter(10.0, false);
     table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
-    // In the cache, so that the setting bounds them too.
+    // Keep indexes and filters in the block cache, so that the cache size bounds them too.
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_format_version(6);
@@ -83,7 +84,7 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
     shape.set(&mut options);
-    // A read of a key that is not in a memtable does not search it.
+    // A Bloom filter lets reads skip memtables that do not contain the key.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
     options.set_max_write_buffer_number(NEVER);
@@ -91,10 +92,11 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options.set_level_zero_stop_writes_trigger(NEVER);
     options.set_soft_pending_compaction_bytes_limit(0);
     options.set_hard_pending_compaction_bytes_limit(0);
-    // One thread applies: the lock-free insert would cost it and help nobody.
+    // Only the apply thread writes, so concurrent memtable inserts would be pure overhead.
     options.set_allow_concurrent_memtable_write(false);
     options.set_enable_write_thread_adaptive_yield(false);
-    // One flush at a time: once the error of one is taken back, RocksDB would remove the table of another beside it, and count it as stored.
+    // Allow only one flush at a time. After one flush's error is cleared, RocksDB would delete a concurrent flush's
+    // file but still count its data as stored.
     #[expect(deprecated, reason = "nothing else bounds flushes alone")]
     {
         options.set_max_background_flushes(1);
@@ -102,11 +104,11 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     }
     options.set_max_open_files(settings.most_open_files);
     options.set_level_compaction_dynamic_level_bytes(true);
-    // What is young is read and rewritten soon; what is deep stays.
+    // Level 0 is not compressed, because its files are soon read and rewritten.
     let levels: [DBCompressionType; LEVELS] =
         std::array::from_fn(|level| if level == 0 { DBCompressionType::None } else { DBCompressionType::Lz4 });
     options.set_compression_per_level(&levels);
-    // Table files are handed to the disk as they grow, so that no sync of the log queues behind a whole one.
+    // Write SST files back incrementally, so that log fsyncs never queue behind a whole file.
     options.set_bytes_per_sync(1 << 20);
     options.set_log_level(LogLevel::Warn);
     options.set_keep_log_file_num(2);
@@ -118,8 +120,8 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options
 }
 
-/// RocksDB takes a directory without `CURRENT` for an empty one and would begin anew beside the files of the old store. Without
-/// tables nothing was ever stored there: it was not begun to the end.
+/// Fails if the directory has SST files but no `CURRENT` file, because RocksDB would create an empty database there.
+/// Without SST files, the store's creation was merely interrupted.
 fn refuse_headless(path: &Path) -> Result<(), StoreError> {
     let failed = |error: std::io::Error| StoreError::Failed(format!("cannot list {}: {error}", path.display()));
     if path.join("CURRENT").exists() {
@@ -136,7 +138,7 @@ fn refuse_headless(path: &Path) -> Result<(), StoreError> {
 }
 
 fn open_error(path: &Path, text: String) -> StoreError {
-    // Files that the store's own records name and that are not there.
+    // A file that the store's metadata refers to is missing.
     let is_missing = text.contains("No such file or directory");
     match store_error(text) {
         StoreError::Failed(text) if text.contains("lock") && text.contains("LOCK") => {

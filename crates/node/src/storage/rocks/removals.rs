@@ -1,7 +1,7 @@
-//! Compactions for the sake of what was removed: users who remove want their room back, and scans step over every record of a removal.
+//! Triggers compactions when many keys were deleted. Tombstones delay the release of disk space and slow down scans.
 //!
-//! RocksDB can judge file by file. But each flush holds the removals of old records of lanes, and to compact one file of the first level
-//! is to write the whole level below it again. So removals are held against all that is stored.
+//! RocksDB's own trigger works per file. But every flush contains tombstones of old lane records, and compacting one
+//! level 0 file rewrites the whole next level. Tombstones are therefore compared with the size of the whole store.
 
 use super::RocksStore;
 use super::background::take_text;
@@ -10,11 +10,13 @@ use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, LiveFile};
 use std::ptr::{null, null_mut};
 
-/// Levels are compacted once one record in so many is a removal.
+/// A compaction is triggered once more than one record in this many is a tombstone.
 const REMOVED_SHARE: f64 = 8.0;
 
-/// RocksDB counts the records of at most twenty files at a time, the upper levels first. Those stand for the others: of their level, or else of
-/// the deepest level that is known.
+/// Returns true if the estimated share of tombstones calls for a compaction.
+///
+/// RocksDB loads the record counts of at most 20 files at a time, upper levels first. The other files are extrapolated
+/// from their level, or else from the deepest level with counts.
 fn is_much_removed(files: &[LiveFile]) -> bool {
     let (mut records, mut removed, mut records_per_byte) = (0.0, 0.0, 0.0);
     for level in 0..LEVELS as i32 {
@@ -34,15 +36,15 @@ fn is_much_removed(files: &[LiveFile]) -> bool {
 }
 
 impl RocksStore {
-    /// Has each level compacted into the next if much was removed. To be called now and then; it does not wait.
+    /// Schedules a compaction of all levels if there are many tombstones. Call this periodically; it does not block.
     pub fn heed_removals(&self) {
         if !self.inner.db.live_files().is_ok_and(|files| is_much_removed(&files)) {
             return;
         }
         let mut error = null_mut();
-        // SAFETY: the database is open as long as it is borrowed. Without keys the range is everything.
+        // SAFETY: the database stays open while it is borrowed. Null keys select the whole key space.
         unsafe { ffi::rocksdb_suggest_compact_range(self.inner.db.as_raw_ptr(), null(), 0, null(), 0, &raw mut error) };
-        // It has none to tell.
+        // The call cannot fail, but any message must be freed.
         drop(take_text(error));
     }
 }

@@ -1,20 +1,21 @@
-//! Values that were read lately, whole: found at once, where the tables cost a search in each.
+//! A cache of recently read values. A hit needs one hash lookup instead of a search through RocksDB's levels.
 //!
-//! What is kept is what the store holds, at every moment. A reader keeps what it found only if no write of that key began or ended
-//! since before it looked:
+//! The cache always matches the store. A reader inserts a value only if no write to the key's stripe overlapped its
+//! read:
 //!
 //! ```text
-//! reader                                writer
-//!  | notes the stripe's changes: 7       |
-//!  | reads the store                     | begins: forgets the key, and nobody keeps it
-//!  |                                     | writes
-//!  |                                     | ends: 8 changes
-//!  | may keep it only if still 7         |
+//! reader                                  writer
+//!  | reads the stripe's change count: 7    |
+//!  | reads the store                       | begins: evicts the key and blocks inserts
+//!  |                                       | writes the store
+//!  |                                       | ends: the change count is 8
+//!  | inserts only if the count is still 7  |
 //! ```
 //!
-//! Keys share stripes and are known by their hash. That two have the same costs a search, never a wrong value: an entry holds its key.
+//! Entries are looked up by key hash. Each entry stores its full key, so a collision causes a miss and never a wrong
+//! value.
 //!
-//! A large value is not cached, but concurrent readers share it: its stripe refers to it while any reader holds it.
+//! Large values are not cached, but concurrent readers share one copy through a weak reference in the stripe.
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -23,31 +24,30 @@ use quick_cache::{DefaultHashBuilder, Weighter};
 use std::hash::BuildHasher;
 use std::sync::{Arc, LazyLock, Weak};
 
-/// Keys are dealt to so many stripes.
+/// The number of lock stripes.
 const STRIPES: u64 = 1 << 12;
-/// The largest value that is kept: of larger ones the search is the lesser part.
+/// The maximum size of a cached value. For larger values, the lookup is a small part of the read's cost.
 const MOST_VALUE_BYTES: usize = 4 << 10;
-/// What an entry takes beside key and value.
+/// The memory overhead per entry.
 const ENTRY_BYTES: usize = 96;
-/// The size of an entry that room is made for at the start.
+/// The expected entry size, used to estimate the cache's capacity.
 const USUAL_ENTRY_BYTES: usize = 512;
 
-/// By this keys are known in this process.
 static HASHER: LazyLock<DefaultHashBuilder> = LazyLock::new(DefaultHashBuilder::default);
 
-/// The hash that a key is known by.
+/// Returns the hash that identifies `key` in this process.
 pub(super) fn hash(key: &[u8]) -> u64 {
     HASHER.hash_one(key)
 }
 
-/// A key with its value behind it. The count of references lies beside the key: finding an entry takes few trips to memory.
+/// A key followed by its value. They share one allocation with the reference count, which minimises CPU cache misses.
 #[derive(Clone)]
 struct Entry {
     bytes: Arc<[u8]>,
     key_bytes: usize,
 }
 
-/// Its value.
+/// Exposes the entry's value.
 impl AsRef<[u8]> for Entry {
     fn as_ref(&self) -> &[u8] {
         &self.bytes[self.key_bytes..]
@@ -76,9 +76,9 @@ impl Weighter<u64, Entry> for ByBytes {
 
 #[derive(Default)]
 struct Stripe {
-    /// Writes under way.
+    /// The number of writes in progress.
     writing: u32,
-    /// Writes that have ended.
+    /// The number of finished writes.
     changes: u64,
     /// The large value that was read last, unless a write has begun since.
     large: Weak<Large>,
@@ -91,29 +91,28 @@ impl Stripe {
     }
 }
 
-/// The cache.
 pub(super) struct RowCache {
     entries: Cache<u64, Entry, ByBytes>,
     stripes: Box<[Mutex<Stripe>]>,
 }
 
-/// Lets a reader keep what it finds in the store from now on.
+/// Issued on a cache miss. It allows the reader to insert the value that it then reads from the store.
 pub(super) struct Ticket {
     hash: u64,
-    /// The stripe's changes; `None` while it is written.
+    /// The stripe's change count, or `None` if a write was in progress.
     changes: Option<u64>,
 }
 
-/// What a batch writes.
+/// The keys that a batch modifies.
 #[derive(Default)]
 pub(super) struct Written {
     /// The hashes of single keys.
     pub(super) keys: Vec<u64>,
-    /// Ranges too: any key may be among them.
+    /// True if the batch modifies ranges, which invalidates all keys.
     pub(super) ranges: bool,
 }
 
-/// A write under way; it ends with this.
+/// Marks a write as in progress until it is dropped.
 pub(super) struct Writing<'a> {
     cache: &'a RowCache,
     written: Written,
@@ -125,22 +124,20 @@ impl RowCache {
         Self { entries, stripes: (0..STRIPES).map(|_| Mutex::default()).collect() }
     }
 
-    /// Bytes of what is kept.
+    /// Returns the memory used by cached entries in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.entries.weight()
     }
 
-    /// How often something was found.
     pub(super) fn hits(&self) -> u64 {
         self.entries.hits()
     }
 
-    /// How often it was not.
     pub(super) fn misses(&self) -> u64 {
         self.entries.misses()
     }
 
-    /// What the store holds of `key`, or leave to keep it once it is found there.
+    /// Returns the cached value of `key`, or on a miss a ticket for inserting it.
     pub(super) fn get(&self, key: &[u8]) -> Result<Bytes, Ticket> {
         let hash = hash(key);
         if let Some(entry) = self.entries.get(&hash)
@@ -155,7 +152,7 @@ impl RowCache {
         Err(Ticket { hash, changes: (stripe.writing == 0).then_some(stripe.changes) })
     }
 
-    /// Makes a value that was found in the store one's own, and keeps it for others.
+    /// Returns a copy of a value read from the store, and caches it if the ticket is still valid.
     pub(super) fn keep(&self, ticket: &Ticket, key: &[u8], value: &[u8]) -> Bytes {
         if ticket.changes.is_none() {
             return Bytes::copy_from_slice(value);
@@ -169,14 +166,14 @@ impl RowCache {
         }
         let entry = Entry { bytes: [key, value].concat().into(), key_bytes: key.len() };
         let value = Bytes::from_owner(entry.clone());
-        // Held until it is in: a write that begins now has to find it.
+        // Hold the stripe's lock during the insert, so that a starting write finds and evicts the entry.
         if let Some(_stripe) = self.unchanged_stripe(ticket) {
             self.entries.insert(ticket.hash, entry);
         }
         value
     }
 
-    /// To be called before a write, and held until it has ended, well or not.
+    /// Invalidates the keys of a write. Call this before the write, and hold the guard until it succeeds or fails.
     pub(super) fn begin(&self, written: Written) -> Writing<'_> {
         for hash in &written.keys {
             let mut stripe = self.stripe(*hash).lock();
@@ -227,7 +224,7 @@ mod tests {
         Written { keys: vec![hash(key)], ranges: false }
     }
 
-    /// Reads as the store does that holds `value`.
+    /// Reads through the cache as if the store contained `value`.
     fn read(cache: &RowCache, key: &[u8], value: &[u8]) -> Bytes {
         cache.get(key).unwrap_or_else(|ticket| cache.keep(&ticket, key, value))
     }

@@ -1,49 +1,49 @@
-//! Sizes of memtables, files and levels, which grow with what is stored.
+//! Adapts the sizes of memtables, SST files and levels to the amount of stored data.
 //!
-//! A small store is fastest with memtables that fit the processor's cache. A large one would write everything a dozen times over with them: the
-//! fewer levels lie between a memtable and the last one, the less is written. Larger memtables take more room on the disk while they are
-//! compacted, so they shrink again when that gets scarce.
+//! A small store is fastest with memtables that fit in the CPU cache. In a large store, such memtables would need many
+//! levels and cause a write amplification of about twelve. Larger memtables need more free disk space for compactions,
+//! so they shrink again when space is low.
 
 use super::{MOST_MEMTABLES, RocksStore};
 use rocksdb::Options;
 use std::path::Path;
 
-/// The size that memtables begin with.
+/// The initial and minimum size of an adaptive memtable.
 pub(crate) const LEAST_MEMTABLE_BYTES: usize = 8 << 20;
-/// A memtable is at most this part of what is stored.
+/// A memtable is at most the stored size divided by this value.
 const STORED_SHARE: u64 = 16;
-/// And of what is free on the disk.
+/// A memtable is at most the free disk space divided by this value.
 const FREE_SHARE: u64 = 64;
-/// A file is this part of what is stored, so that few have to be open.
+/// An SST file is the stored size divided by this value, which bounds the number of open files.
 const FILE_SHARE: u64 = 256;
 const MOST_FILE_BYTES: u64 = 64 << 20;
-/// Room on the disk beside what memtables and compactions need.
+/// The free disk space required in addition to that for memtables and compactions.
 const SPARE_BYTES: u64 = 4 << 20;
 
-/// How large memtables are.
+/// How memtables are sized.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Memtables {
-    /// Always so many bytes.
+    /// A fixed size in bytes.
     Fixed(usize),
-    /// By what is stored, up to so many bytes.
+    /// A size that grows with the stored data, up to this many bytes.
     UpTo(usize),
 }
 
-/// The sizes in force.
+/// The size parameters of the LSM tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Shape {
     pub(super) memtable_bytes: u64,
     file_bytes: u64,
-    /// How many memtables the first level takes, and the one below it.
+    /// The capacity of level 0 and of the base level, in memtables.
     first_level: u64,
-    /// How many files the first level takes, if they are smaller: the store is flushed by the clock too.
+    /// The number of level 0 files that triggers a compaction. Periodic flushes can make files smaller than a memtable.
     first_files: u64,
-    /// How much larger each further level is.
+    /// The size ratio between consecutive levels.
     fan_out: u64,
 }
 
 impl Memtables {
-    /// The shape for a store of so many bytes. Sizes are powers of two, so that it seldom changes.
+    /// Returns the shape for a store of `stored` bytes. Sizes are powers of two, so the shape rarely changes.
     pub(super) fn shape(self, stored: u64, free: Option<u64>) -> Shape {
         let small =
             |bytes| Shape { memtable_bytes: bytes, file_bytes: bytes, first_level: 4, first_files: 4, fan_out: 10 };
@@ -63,13 +63,13 @@ impl Memtables {
 }
 
 impl Shape {
-    /// Free bytes that let all memtables be flushed, and one compaction write what it has read: of the first level and the one below, or
-    /// of as many files.
+    /// Returns the free space needed to flush all memtables and to compact level 0 into the base level, or as much
+    /// other data.
     fn needed_bytes(&self) -> u64 {
         MOST_MEMTABLES as u64 * self.memtable_bytes + 2 * self.compaction_bytes() + SPARE_BYTES
     }
 
-    /// For a store that is about to be opened.
+    /// Applies the shape to the options of a store that is about to be opened.
     pub(super) fn set(&self, options: &mut Options) {
         options.set_write_buffer_size(self.memtable_bytes as usize);
         options.set_target_file_size_base(self.file_bytes);
@@ -79,7 +79,7 @@ impl Shape {
         options.set_max_compaction_bytes(self.compaction_bytes());
     }
 
-    /// The same for one that is open.
+    /// Returns the shape as dynamic options for an open store.
     fn options(&self) -> [(&'static str, String); 6] {
         [
             ("write_buffer_size", self.memtable_bytes),
@@ -92,19 +92,19 @@ impl Shape {
         .map(|(name, value)| (name, value.to_string()))
     }
 
-    /// The most that a compaction reads by choice, so that a full disk has room for it.
+    /// Returns the soft limit on a compaction's input, which lets compactions fit on a nearly full disk.
     fn compaction_bytes(&self) -> u64 {
         self.first_level * self.memtable_bytes.max(self.file_bytes)
     }
 }
 
-/// A store's shape as time goes by.
+/// The store's current shape and the state needed to adapt it.
 pub(super) struct Sizing {
     memtables: Memtables,
     pub(super) shape: Shape,
-    /// RocksDB has said that it took the shape. It may have, where it said otherwise.
+    /// True if RocksDB confirmed the shape. After an error, the shape may or may not be in effect.
     is_taken: bool,
-    /// At the last look. The first level is compacted whole, and may have been written in a larger shape.
+    /// The size of level 0 at the last check. Level 0 is compacted as a whole, and may date from a larger shape.
     first_level_bytes: u64,
 }
 
@@ -117,7 +117,7 @@ impl Sizing {
         self.shape.needed_bytes().max(self.needed_on_the_way_to(&self.shape))
     }
 
-    /// Room for the memtables and the first level as they are, and for what lies below in that shape.
+    /// Returns the free space needed for the current memtables and level 0, plus a base level in `shape`.
     fn needed_on_the_way_to(&self, shape: &Shape) -> u64 {
         MOST_MEMTABLES as u64 * self.shape.memtable_bytes
             + self.first_level_bytes
@@ -125,7 +125,8 @@ impl Sizing {
             + SPARE_BYTES
     }
 
-    /// The shape to tell RocksDB of, if any. One that nearly fits stays, and so does any on a disk without room for the change.
+    /// Returns the shape to switch to. Returns `None` if the current shape is close enough, or if the disk has no space
+    /// for the change.
     fn next(&self, stored: u64, free: u64) -> Option<Shape> {
         let least = self.memtables.shape(stored, Some(free / 2));
         let most = self.memtables.shape(stored + stored / 2, Some(free));
@@ -136,7 +137,8 @@ impl Sizing {
 }
 
 impl RocksStore {
-    /// Fits the sizes of memtables, files and levels, and the pace of the trash, to what is stored and free now. For one thread to call now and then.
+    /// Adapts the LSM shape and the file deletion rate to the stored size and the free space. Call this periodically
+    /// from one thread.
     pub fn fit_shape(&self) {
         self.weigh_first_level();
         let (stored, free) = (self.integer("rocksdb.live-sst-files-size"), self.free_bytes().unwrap_or(0));
@@ -145,7 +147,7 @@ impl RocksStore {
     }
 
     pub(super) fn fit_shape_to(&self, stored: u64, free: u64) {
-        // A change of options makes RocksDB forget which tables a manifest that it failed to write may name, and remove them.
+        // Changing options makes RocksDB forget, and then delete, the files that a failed manifest write may list.
         let told = self.inner.background.told();
         let is_well = !told.is_manifest_in_doubt && told.final_error.is_none();
         let Some(shape) = self.inner.sizing.lock().next(stored, free).filter(|_| is_well) else { return };
@@ -170,7 +172,7 @@ impl RocksStore {
     }
 }
 
-/// Bytes of the tables in a store's folder, which need not be open.
+/// Returns the total size of the SST files in `path`. The store need not be open.
 pub(super) fn stored_bytes(path: &Path) -> u64 {
     let files = std::fs::read_dir(path).into_iter().flatten().flatten();
     let tables = files.filter(|file| file.file_name().to_string_lossy().ends_with(".sst"));

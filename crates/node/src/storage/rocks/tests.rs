@@ -32,7 +32,7 @@ fn keys(from: &impl Read, start: &str, end: &str) -> Vec<String> {
     found
 }
 
-/// Values that do not compress, so that files have the size one expects.
+/// Returns incompressible bytes, so that file sizes are predictable.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
     use rand::{RngCore, SeedableRng, rngs::SmallRng};
     let mut bytes = vec![0; length];
@@ -100,7 +100,7 @@ fn a_view_stays_as_it_was_and_outlives_the_store() {
     })
     .join()
     .unwrap();
-    // The view is the last to hold the directory.
+    // The view still holds the directory lock.
     assert!(RocksStore::open(directory.path(), &small()).is_err());
     drop(view);
     open(directory.path());
@@ -118,7 +118,7 @@ fn a_crash_keeps_what_was_flushed_and_otherwise_a_prefix() {
     for number in 10..20 {
         put(&store, &[(&format!("data{number}"), "x"), ("applied", &number.to_string())]);
     }
-    // As a crash leaves it: only what is in files. No compaction may take files away while they are copied.
+    // Simulate a crash by copying the files. No compaction may delete files during the copy.
     store.inner.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
     let crashed = tempfile::tempdir().unwrap();
     copy_files(directory.path(), crashed.path());
@@ -128,16 +128,16 @@ fn a_crash_keeps_what_was_flushed_and_otherwise_a_prefix() {
     assert_eq!(keys(&store, "data", "datb").len() as u64, applied + 1, "data and applied mark agree");
 }
 
-/// Copies the files of a store that goes on changing: table files and the manifest that names them.
+/// Copies the manifest and SST files of an open store.
 fn copy_files(from: &Path, to: &Path) {
-    // CURRENT and the manifest first: the table files that they name are only ever added.
+    // Copy CURRENT and the manifest first. SST files are only added meanwhile, so all listed ones get copied.
     let mut paths: Vec<_> = std::fs::read_dir(from).unwrap().map(|file| file.unwrap().path()).collect();
     paths.sort_by_key(|path| path.extension().is_some_and(|extension| extension == "sst"));
     for path in paths {
         let name = path.file_name().unwrap();
         if name != "LOCK" {
             match std::fs::copy(&path, to.join(name)) {
-                // RocksDB clears away files that nothing names any more; one that is named is missed when the copy is opened.
+                // RocksDB deletes obsolete files. If a live file is missing, opening the copy fails.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 copied => drop(copied.unwrap()),
             }
@@ -147,16 +147,16 @@ fn copy_files(from: &Path, to: &Path) {
 
 fn compacted(store: &RocksStore) {
     store.flush().unwrap();
-    // Files are dropped from below the first level only.
+    // Move all files out of level 0, where they cannot be deleted by range.
     store.inner.db.compact_range(None::<&[u8]>, None::<&[u8]>);
 }
 
-/// A file that a compaction is reading is not dropped.
+/// Waits for running compactions, whose input files cannot be deleted.
 fn quiet(store: &RocksStore) {
     store.inner.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
 }
 
-/// From now on no compaction begins by itself, which would keep the files it reads until it ends.
+/// Disables automatic compactions, which would pin their input files.
 fn without_compactions(store: &RocksStore) {
     store.inner.db.set_options(&[("disable_auto_compactions", "true")]).unwrap();
     quiet(store);
@@ -168,7 +168,7 @@ fn drop_all(store: &RocksStore, start: &str, end: &str) {
     store.write(batch).unwrap();
 }
 
-/// Writes a memtable's worth inside of so many scans, each of which keeps the memtable it began with.
+/// Fills one memtable inside each of `depth` nested scans. Each scan pins the memtable that it started with.
 fn write_inside_of_scans(store: &RocksStore, depth: u64) {
     fill(store, &format!("depth{depth}/"), 300);
     store.flush().unwrap();
@@ -246,10 +246,10 @@ fn a_crash_in_the_middle_leaves_the_rest_to_the_next_start() {
     put(&store, &[("t10", "kept"), ("t0", "kept")]);
     compacted(&store);
     let before = store.statistics().file_bytes;
-    // A compaction would take files away while they are copied, that the manifest just copied names.
+    // A compaction could delete files that the copied manifest lists.
     without_compactions(&store);
     drop_all(&store, "t1/", "t10");
-    // What a crash leaves after the first slice.
+    // Simulate a crash after the first slice.
     let crashed = tempfile::tempdir().unwrap();
     let mut slices = 0;
     store
@@ -364,14 +364,14 @@ fn loaded_tables_are_read_outlive_a_crash_and_are_not_compacted() {
     assert_eq!(statistics.files_per_level, [0, 0, 0, 0, 0, 0, 4]);
     drop(view);
 
-    // What a crash would leave: the files as they are. All are on the last level, so none of them is about to go.
+    // Simulate a crash by copying the files. They are all on the last level, so no compaction deletes them.
     let copy = tempfile::tempdir().unwrap();
     for file in files(directory.path(), "") {
         if file.is_file() {
             std::fs::copy(&file, copy.path().join(file.file_name().unwrap())).unwrap();
         }
     }
-    // The same again, as after a crash, changes nothing.
+    // Ingesting the same keys again, as happens after a crash, changes nothing.
     store.load(&pairs(250..750)).unwrap();
     assert_eq!(keys(&store, "t", "u").len(), 2000);
     drop(store);
@@ -412,7 +412,7 @@ fn a_second_name_that_a_crash_left_of_a_loaded_table_does_not_harm_it() {
     assert_eq!(store.get(b"t000123").unwrap().unwrap(), noise(123, 1000));
 }
 
-/// Takes the names of the next tables, so that none can be made until the folders are gone.
+/// Creates directories with the names of the next SST files, so that flushes fail until they are removed.
 fn without_tables(path: &Path, numbers: std::ops::Range<u32>) -> Vec<std::path::PathBuf> {
     let names = numbers.map(|number| path.join(format!("{number:06}.sst"))).filter(|table| !table.exists());
     names.inspect(|table| std::fs::create_dir(table).unwrap()).collect()
@@ -428,7 +428,7 @@ fn small_writes_are_refused_before_failed_flushes_stop_the_store_for_good() {
         batch.put(format!("k{number:04}").as_bytes(), b"1");
         store.write(batch)
     };
-    // Without the pause that others make after a failure.
+    // Bypass the retry delay after a failed flush.
     let flush = || store.inner.flush_once();
     let taken = (0..400).take_while(|number| write(*number).is_ok() && flush().is_err()).count();
     assert!((3..10).contains(&taken), "{taken} writes were taken");
@@ -444,7 +444,7 @@ fn small_writes_are_refused_before_failed_flushes_stop_the_store_for_good() {
 fn writes_go_on_where_compactions_are_left_out() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
-    // As where the disk has no room for them.
+    // Simulate a disk that has no space for compactions.
     without_compactions(&store);
     for number in 0..40 {
         put(&store, &[("k", &number.to_string())]);
@@ -461,7 +461,7 @@ fn writes_go_on_where_compactions_are_left_out() {
 #[test]
 fn a_store_that_was_not_begun_to_the_end_is_none() {
     let directory = tempfile::tempdir().unwrap();
-    // Where the name of the first manifest was to be written.
+    // Block the temporary file from which RocksDB creates CURRENT.
     let in_the_way = directory.path().join("000001.dbtmp");
     std::fs::create_dir(&in_the_way).unwrap();
     RocksStore::open(directory.path(), &small()).map(drop).unwrap_err();
@@ -507,11 +507,11 @@ fn readers_in_memory_never_see_a_value_go_back_while_it_is_written() {
     let seen = AtomicU64::new(0);
     let read = || {
         loop {
-            // What somebody has seen, or was told is written, everybody sees from then on.
+            // Once a value has been read or acknowledged, no reader may see an older one.
             let least = seen.load(Ordering::SeqCst).max(written.load(Ordering::SeqCst));
             let memory = InMemory::of(&store);
             let Some(found) = memory.get(b"key").unwrap() else {
-                // Just after a flush it is in a table alone.
+                // Right after a flush, the value is only on disk.
                 assert!(memory.has_missed(), "it is there");
                 store.get(b"key").unwrap().expect("it is there");
                 continue;
@@ -570,7 +570,7 @@ fn memtables_grow_while_the_store_is_open_but_not_after_a_failed_manifest() {
         store.fit_shape_to(1 << 30, 1 << 40);
         std::thread::yield_now();
     }
-    // The memtable in use keeps its size.
+    // The new size applies only from the next memtable on.
     put(&store, &[("a", "2")]);
     store.flush().unwrap();
     let flushed = store.statistics().flushed_bytes;
@@ -582,7 +582,7 @@ fn memtables_grow_while_the_store_is_open_but_not_after_a_failed_manifest() {
 #[test]
 fn a_few_removals_have_nothing_written_again_and_many_give_their_room_back() {
     let directory = tempfile::tempdir().unwrap();
-    // So large that RocksDB sees no reason of its own to compact.
+    // The memtable is large enough that RocksDB does not compact by itself.
     let settings = RocksSettings { memtables: Memtables::Fixed(16 << 20), ..small() };
     let store = RocksStore::open(directory.path(), &settings).unwrap();
     fill(&store, "k", 8000);
@@ -631,7 +631,7 @@ fn replaced_tables_wait_in_the_trash_which_the_next_opening_empties() {
     compacted(&store);
     quiet(&store);
     assert_eq!(trashed(), 0);
-    // After the first file it rests for days.
+    // At 1 byte per second, deletion pauses for days after the first file.
     store.inner.trash.tell(1);
     fill(&store, "k", 8000);
     compacted(&store);

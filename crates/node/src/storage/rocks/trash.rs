@@ -1,8 +1,8 @@
-//! The pace at which tables go that compactions have replaced.
+//! Limits the rate at which obsolete SST files are deleted.
 //!
-//! A compaction of a large store ends with a gigabyte of files to remove. A disk that is told of freed blocks is busy with them for a second, and syncs of the log
-//! queue behind that. So RocksDB renames them to `*.trash` and removes one after the other; those that a crash leaves, or that could not be removed, go at the next start.
-//! Where room may be wanted they go at once.
+//! A compaction in a large store can leave a gigabyte of files to delete. Discarding (TRIM) that many blocks occupies
+//! the disk for a second and delays log fsyncs. RocksDB therefore renames the files to `*.trash` and deletes them
+//! gradually. Leftover files are deleted at the next startup. There is no limit when disk space may run low.
 
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;
@@ -11,42 +11,43 @@ use std::path::Path;
 use std::ptr::NonNull;
 use std::time::{Duration, Instant};
 
-/// About what one compaction reads in a second while it gives way to requests.
+/// The deletion rate, which roughly matches the read rate of one low-priority compaction.
 const BYTES_PER_SECOND: i64 = 64 << 20;
-/// With more trash than this share of all tables, its own included, further ones go at once.
+/// Files are deleted immediately once the trash exceeds this share of all SST files, trash included.
 const MOST_SHARE: f64 = 1.0 / 3.0;
-/// A smaller store replaces too little at a time to be felt.
+/// The store size from which deletions are limited. A smaller store deletes too little at once to affect latency.
 const LEAST_STORED_BYTES: u64 = 256 << 20;
-/// How long the end of a process waits for the trash to go, and how often it looks.
+/// How long shutdown waits for the trash to be deleted, and the polling interval.
 const EMPTYING: Duration = Duration::from_millis(500);
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Removes what an earlier process has left in the store's folder. RocksDB would, but only once it has found room to open the store.
+/// Deletes the trash files of an earlier process. RocksDB would do so only after opening the store, which needs free
+/// space.
 pub fn clear_trash(store: &Path) {
     let files = std::fs::read_dir(store).into_iter().flatten().flatten();
     for file in files.filter(|file| file.file_name().to_string_lossy().ends_with(".sst.trash")) {
-        // RocksDB tries again.
+        // RocksDB retries a failed deletion.
         let _ = std::fs::remove_file(file.path());
     }
 }
 
-/// RocksDB's manager of table files. It begins without a pace.
+/// A handle to RocksDB's `SstFileManager`. Initially there is no rate limit.
 pub(super) struct Trash {
     manager: NonNull<ffi::rocksdb_sst_file_manager_t>,
-    /// The pace, zero for none. Held while RocksDB is told of another.
+    /// The rate limit in bytes per second, or zero for none. The lock is held while RocksDB's rate is changed.
     rate: Mutex<i64>,
 }
 
-// SAFETY: the manager is made to be called by all of RocksDB's threads.
+// SAFETY: `SstFileManager` is thread-safe.
 unsafe impl Send for Trash {}
-// SAFETY: as above.
+// SAFETY: `SstFileManager` is thread-safe.
 unsafe impl Sync for Trash {}
 
 impl Trash {
-    /// That of the store which is opened with `options`.
+    /// Creates a manager and installs it in `options`.
     pub(super) fn of(options: &mut Options) -> Self {
-        // SAFETY: the default environment lives as long as the process, whatever becomes of this handle to it. The options take a share of
-        // the manager, and so does the database.
+        // SAFETY: the default environment lives as long as the process, even after this handle is destroyed. The
+        // options and the database each hold their own reference to the manager.
         let manager = unsafe {
             let environment = ffi::rocksdb_create_default_env();
             let manager = ffi::rocksdb_sst_file_manager_create(environment);
@@ -56,20 +57,20 @@ impl Trash {
             manager
         };
         let trash = Self { manager: NonNull::new(manager).expect("RocksDB allocates or throws"), rate: Mutex::new(0) };
-        // The first pace starts a thread, and the process ends if there is none to be had: better now than in service.
+        // The first non-zero rate spawns a thread, and RocksDB aborts if that fails. Trigger this at startup.
         trash.tell(BYTES_PER_SECOND);
         trash.tell(0);
         trash
     }
 
-    /// Sets the pace for a store of so many bytes, with so many free beyond what it needs.
+    /// Sets the rate limit for a store of `stored` bytes that has `spare` bytes of surplus disk space.
     pub(super) fn fit(&self, stored: u64, spare: u64) {
         let mut rate = self.rate.lock();
         *rate = if stored >= LEAST_STORED_BYTES && spare / 2 >= stored { BYTES_PER_SECOND } else { 0 };
         self.tell(*rate);
     }
 
-    /// Has files go at once while `remove` runs: for those who keep a pace of their own.
+    /// Lifts the rate limit while `remove` runs. This is for callers with their own rate limit.
     pub(super) fn bypass<T>(&self, remove: impl FnOnce() -> T) -> T {
         let rate = self.rate.lock();
         self.tell(0);
@@ -78,7 +79,7 @@ impl Trash {
         result
     }
 
-    /// Has all of it go, and waits for that, but not for long. RocksDB's C interface tells nobody when it is done.
+    /// Deletes all trash, waiting at most [`EMPTY_TIMEOUT`]. Polls, because the C API does not signal completion.
     pub(super) fn empty(&self) {
         let begun = Instant::now();
         self.bypass(|| {
@@ -88,22 +89,22 @@ impl Trash {
         });
     }
 
-    /// Bytes that wait to go.
+    /// Returns the size of the files awaiting deletion.
     pub(super) fn bytes(&self) -> u64 {
-        // SAFETY: the manager lives until this is dropped.
+        // SAFETY: the manager lives until `self` is dropped.
         unsafe { ffi::rocksdb_sst_file_manager_get_total_trash_size(self.manager.as_ptr()) }
     }
 
-    /// The pace in force.
+    /// Returns RocksDB's current rate limit.
     #[cfg(test)]
     pub(super) fn told(&self) -> i64 {
-        // SAFETY: as above.
+        // SAFETY: the manager lives until `self` is dropped.
         unsafe { ffi::rocksdb_sst_file_manager_get_delete_rate_bytes_per_second(self.manager.as_ptr()) }
     }
 
-    /// Zero stands for no pace.
+    /// Sets RocksDB's rate limit. Zero means no limit.
     pub(super) fn tell(&self, bytes_per_second: i64) {
-        // SAFETY: as above.
+        // SAFETY: the manager lives until `self` is dropped.
         unsafe {
             ffi::rocksdb_sst_file_manager_set_delete_rate_bytes_per_second(self.manager.as_ptr(), bytes_per_second)
         };
@@ -112,7 +113,7 @@ impl Trash {
 
 impl Drop for Trash {
     fn drop(&mut self) {
-        // SAFETY: this gives up one share, which nobody else uses.
+        // SAFETY: this releases only the reference owned by `self`.
         unsafe { ffi::rocksdb_sst_file_manager_destroy(self.manager.as_ptr()) };
     }
 }

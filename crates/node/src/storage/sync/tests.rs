@@ -5,7 +5,7 @@ use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::types::{Ballot, Incarnation, NodeId, ReplicaName};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// What the thread did to the log.
+/// A call that the thread made to the log.
 #[derive(Debug, PartialEq, Eq)]
 enum Call {
     Append(u64),
@@ -14,7 +14,7 @@ enum Call {
     Settle,
 }
 
-/// A log that tells each call and whose syncs wait for an answer.
+/// A mock log that reports each call. Each fsync blocks until the test supplies its result.
 struct Scripted {
     calls: Sender<Call>,
     syncs: Receiver<Result<(), LogError>>,
@@ -47,7 +47,7 @@ impl Log for Scripted {
 }
 
 struct Scene {
-    /// Dropped first: a sync that still waits then succeeds, and the handle can join the thread.
+    /// Dropped first, so that a blocked fsync succeeds and the handle can join the thread.
     sync: Sender<Result<(), LogError>>,
     handle: LogHandle,
     calls: Receiver<Call>,
@@ -65,7 +65,7 @@ fn scene(settings: LogThreadSettings) -> Scene {
     Scene { sync, handle, calls, events, has_room }
 }
 
-/// Long enough that no test meets it.
+/// Returns settings whose idle timeout never expires during a test.
 fn patient() -> LogThreadSettings {
     LogThreadSettings { settle_after: Duration::from_secs(3600), ..LogThreadSettings::default() }
 }
@@ -132,7 +132,7 @@ fn a_full_queue_gives_the_batch_back_and_takes_it_later() {
     scene.submit(4, false).unwrap();
 }
 
-/// A log that was full when it was closed, and still is.
+/// A mock log that is already full when it is opened.
 struct Brimful;
 
 impl Log for Brimful {
@@ -153,7 +153,7 @@ impl Log for Brimful {
     }
 }
 
-/// Whoever does not know hands over what then waits, and all else behind it.
+/// Otherwise the driver would submit client writes, which would block all later batches.
 #[test]
 fn a_log_that_is_full_from_the_start_says_so_before_anything_is_written() {
     let (events_in, events) = channel();
@@ -179,7 +179,7 @@ fn a_batch_without_room_waits_in_order_until_there_is_some() {
     scene.submit(1, false).unwrap();
     assert!(matches!(scene.events.recv(), Ok(LogEvent::Space(Space::Full))));
     assert_eq!(scene.handle.space(), Space::Full);
-    // One with a right to the reserve takes what stands before it along.
+    // A batch that may use the reserve lets the earlier batch use it too.
     scene.submit(2, true).unwrap();
     scene.expect(&[Call::Reserved(1), Call::Reserved(2), Call::Sync]);
     scene.sync.send(Ok(())).unwrap();
@@ -210,7 +210,7 @@ fn what_the_disk_has_no_room_for_is_synced_when_there_is_some() {
     assert!(scene.events.iter().any(|event| matches!(event, LogEvent::Synced(WriteId(2)))));
 }
 
-/// Has no room but for what may use the reserve, and counts how often it is asked.
+/// A mock log that accepts only reserved appends and counts the rejected attempts.
 struct Full(Arc<std::sync::atomic::AtomicU64>);
 
 impl Log for Full {
@@ -230,7 +230,7 @@ impl Log for Full {
 fn a_full_log_is_not_asked_without_a_pause_however_much_waits() {
     let asked = Arc::new(std::sync::atomic::AtomicU64::new(0));
     let (tell, events) = channel();
-    // Each batch is as much as one sync carries, and the log is asked again only after an hour.
+    // Each batch fills a whole fsync, and the retry interval is one hour.
     let settings = LogThreadSettings { sync_bytes: 1, retry_after: Duration::from_secs(3600), ..patient() };
     let handle = LogHandle::start(Full(asked.clone()), settings, (), move |event| drop(tell.send(event))).unwrap();
     for number in 1..=5 {
@@ -277,7 +277,7 @@ fn truncations_overtake_no_other_replica_s_birth_or_end() {
     assert_eq!(truncations(writes.iter()), [(GROUP, Slot(5)), (other, Slot(2))].into());
 }
 
-/// Submits batches until the log has no room for one. Tells how many it took.
+/// Submits batches until the log is full. Returns the number of accepted batches.
 fn fill(handle: &LogHandle, events: &Receiver<LogEvent>, bytes: usize) -> u64 {
     for slot in 1.. {
         handle.submit(WriteId(slot), accept(slot, bytes), false).unwrap();
@@ -315,7 +315,7 @@ fn a_truncation_empties_a_full_log_however_much_waits_before_it() {
         let mut left = std::iter::from_fn(|| events.recv_timeout(deadline - Instant::now()).ok());
         let synced = left.any(is_synced);
         if !synced {
-            // It could never be joined.
+            // Joining the stuck thread would hang the test.
             std::mem::forget(handle);
             panic!("full after {last} MiB; {more} MiB more wait before the truncation of all of it");
         }

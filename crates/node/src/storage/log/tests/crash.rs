@@ -1,15 +1,17 @@
-//! Torn tails and damage: what was synced is there, or the log says that it is damaged. Nothing is invented.
+//! Tests of torn tails and corruption. Recovery must return all fsynced data or report corruption, and must never
+//! invent data.
 
 use super::super::directory::MarkFile;
 use super::super::format::{FORMAT_VERSION, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::*;
 
-/// A log in one segment: `synced` batches under the mark, then `loose` ones written and never synced.
+/// A single-segment log with `synced` batches below the durable mark, followed by batches that were written but not
+/// fsynced.
 struct Torn {
     directory: tempfile::TempDir,
-    /// The model after each batch, from none on.
+    /// The model after each batch, starting with the empty model.
     models: Vec<Model>,
-    /// Where each batch's record ends; the first number is where the records of the opening end.
+    /// The end offset of each batch's record, starting with the end of the opening record.
     ends: Vec<usize>,
     synced: usize,
 }
@@ -54,7 +56,7 @@ fn segment_path(directory: &Path, id: u32) -> PathBuf {
     files(directory).find(of).expect("the segment is there").0
 }
 
-/// Opens a copy of `from` after `hurt` had its way with the bytes of the segment.
+/// Recovers a copy of the log in `from` after `corrupt` has modified its first segment.
 fn reopen(from: &Path, hurt: impl FnOnce(&mut Vec<u8>)) -> Result<Recovered, LogError> {
     let copied = scratch();
     copy(from, copied.path());
@@ -63,7 +65,7 @@ fn reopen(from: &Path, hurt: impl FnOnce(&mut Vec<u8>)) -> Result<Recovered, Log
     hurt(&mut bytes);
     std::fs::write(&path, bytes).unwrap();
     let (mut log, recovered) = recover(copied.path(), small())?;
-    // What was found stays found, and the log goes on.
+    // The recovered state must survive further appends and another restart.
     let (mut after, more) = (Model::default(), [create(9, 1, 0), accept(9, 1, 1, 1, 30)]);
     after.apply(&more);
     log.append(&more).unwrap();
@@ -82,7 +84,7 @@ fn a_tail_cut_anywhere_keeps_what_is_whole_before_it() {
     let last = *torn.ends.last().unwrap();
     for cut in torn.ends[torn.synced]..=last {
         let whole = torn.ends.iter().filter(|end| **end <= cut).count() - 1;
-        // The padding after a record does not count.
+        // A cut in a record's padding leaves the record valid.
         let expected = |batches: usize| torn.models[batches].recovered();
         let fill: fn(&mut Vec<u8>, usize) = |bytes, cut| bytes[cut..].fill(0xEE);
         for hurt in [fill, Vec::truncate] {
@@ -113,7 +115,7 @@ fn any_byte_changed_below_the_mark_is_damage() {
     for at in 0..torn.ends[torn.synced] {
         match reopen(torn.directory.path(), |bytes| bytes[at] ^= 0x41) {
             Err(LogError::Damaged(_)) => damaged += 1,
-            // Unused bytes of the header are covered; only the padding between records is not.
+            // Checksums cover every byte except the padding between records.
             Ok(recovered) => assert_eq!(recovered, torn.models.last().unwrap().recovered(), "byte {at}"),
             Err(error) => panic!("byte {at}: {error}"),
         }
@@ -124,7 +126,7 @@ fn any_byte_changed_below_the_mark_is_damage() {
 #[test]
 fn anything_cut_below_the_mark_is_damage() {
     let torn = torn(3, 0);
-    // The last record's end is padded; a cut in the padding cuts nothing.
+    // Skip the last record's padding, where a cut loses nothing.
     for cut in 0..torn.ends[torn.synced] - 8 {
         let result = reopen(torn.directory.path(), |bytes| bytes.truncate(cut));
         assert!(matches!(result, Err(LogError::Damaged(_))), "cut at {cut}: {result:?}");
@@ -163,7 +165,7 @@ fn a_lost_or_damaged_mark_is_damage() {
     let bytes = std::fs::read(&mark).unwrap();
     std::fs::remove_file(&mark).unwrap();
     assert!(matches!(recover(torn.directory.path(), small()), Err(LogError::Damaged(_))));
-    // One bad copy is borne; two are not.
+    // One corrupt copy is tolerated, but not two.
     let mut hurt = bytes.clone();
     hurt[20] ^= 1;
     std::fs::write(&mark, &hurt).unwrap();
@@ -238,7 +240,7 @@ fn a_segment_begun_and_never_synced_is_forgotten() {
             assert!(written - cut < 8, "cut {cut} of {written} in the padding");
         }
         assert_eq!(recovered, again.recovered(), "cut {cut} of {written}");
-        // Life goes on over the remains, through several segments.
+        // The log must keep working across several segments that overwrite the torn one.
         for slot in 200..230 {
             both(&mut log, &mut again, &[accept(1, 2, slot, 1, 100)]);
         }

@@ -1,4 +1,4 @@
-//! Segments over a long life: recycling, emptying, full disks, readers, and who may open the log.
+//! Tests of segment recycling, rewriting, full disks, concurrent readers and directory locking.
 
 use super::super::Space;
 use super::super::directory::SegmentFile;
@@ -46,11 +46,11 @@ fn a_start_reads_what_is_not_applied_and_the_rest_stays_readable() {
         let found = reader.unapplied(GroupId(1), Slot(applied)).unwrap();
         found.iter().map(|(slot, _, _)| slot.0).collect()
     };
-    // The last one applied tells that those before it are there.
+    // The last applied entry is included to show that the log has no gap before it.
     assert_eq!(slots(395), (395..=399).collect::<Vec<_>>());
     assert_eq!(slots(399), [399]);
     assert_eq!(slots(3), (4..=399).collect::<Vec<_>>());
-    // The store has more than the log.
+    // The store is ahead of the log.
     assert_eq!(slots(400), [0; 0]);
     assert_eq!(reader.unapplied(GroupId(2), Slot(7)).unwrap(), []);
     let all = &model.recovered().replicas[0].entries;
@@ -148,7 +148,7 @@ fn a_replica_that_comes_back_does_not_find_its_former_entries() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
-    // Group 2 keeps the first segment alive; what group 1 once wrote there stays readable in it.
+    // Group 2 keeps the first segment live, so group 1's old entries remain in that file.
     both(&mut log, &mut model, &[create(1, 1, 0), create(2, 1, 0), accept(2, 1, 1, 1, 900), accept(1, 1, 1, 5, 10)]);
     for slot in 1..400_u64 {
         both(&mut log, &mut model, &[accept(2, 1, slot + 1, 1, 200), truncate(1, 0)]);
@@ -195,11 +195,11 @@ fn a_full_disk_refuses_cleanly_and_recovers_by_truncation() {
     assert!(matches!(refused, LogError::NoSpace), "{refused}");
     assert!(slot > 30, "refused at {slot}");
     assert!(log.space() < Space::Enough);
-    // Nothing of the refused batch is there, also after a restart on the full disk.
+    // The rejected batch must be absent after a restart on the full disk.
     drop(log);
     let (mut log, recovered) = recover(directory.path(), settings.clone()).unwrap();
     assert_eq!(recovered, model.recovered());
-    // What frees space goes through, and then everything does.
+    // A truncation is accepted, and afterwards normal writes are accepted again.
     let writes = [truncate(1, slot - 3), hard(1, 5, 5)];
     log.append_reserved(&writes).unwrap();
     model.apply(&writes);
@@ -213,7 +213,7 @@ fn a_full_disk_refuses_cleanly_and_recovers_by_truncation() {
     assert_eq!(recover(directory.path(), settings).unwrap().1, model.recovered());
 }
 
-/// Fills a log of one group until ordinary writes are refused. Returns the first slot that found no room.
+/// Appends entries of one group until the log rejects them. Returns the first rejected slot.
 fn fill(log: &mut SegmentLog) -> u64 {
     log.append(&[create(1, 1, 0)]).unwrap();
     let mut slot = 1;
@@ -226,7 +226,7 @@ fn fill(log: &mut SegmentLog) -> u64 {
     slot
 }
 
-/// Writes through a full log until another segment has begun.
+/// Appends reserved writes to a full log until a new segment starts.
 fn press(log: &mut SegmentLog, write: impl Fn(u64) -> Write) {
     let last = log.last_id;
     for round in 1.. {
@@ -289,7 +289,8 @@ fn a_truncation_goes_through_when_live_entries_fill_the_reserve() {
     }
 }
 
-/// A full log with one file kept back, as former releases left it, and room for hardly more than a checkpoint.
+/// Creates a full log with only one reserve, as older releases did. The returned settings leave space for little more
+/// than a checkpoint.
 fn former(directory: &Path, uses_reserve: bool) -> (LogSettings, u64) {
     let (mut log, _) = recover(directory, full()).unwrap();
     let slot = fill(&mut log);
@@ -366,7 +367,7 @@ fn the_reserve_holds_however_many_replicas_are_gone() {
         slot += 1;
         assert!(slot < 1000, "never full");
     }
-    // More than the segment in use has room for.
+    // Write more than fits in the active segment.
     for round in 0..8 {
         log.append_reserved(&[hard(1, round, 0)]).unwrap();
     }
@@ -385,7 +386,7 @@ fn a_batch_for_a_replica_that_is_not_there_changes_nothing() {
     }
     let gone = [tombstone(1, 1), hard(1, 1, 1)];
     assert!(matches!(log.append(&gone), Err(LogError::NoReplica { group: GroupId(1) })));
-    // A tombstone of a former self does not touch the replica that is there.
+    // A tombstone of an earlier incarnation does not affect the current replica.
     both(&mut log, &mut model, &[create(1, 5, 7), tombstone(1, 3), hard(1, 1, 1)]);
     drop(log);
     assert_eq!(open(directory.path()).1, model.recovered());
@@ -463,7 +464,7 @@ fn a_reader_beside_the_writer_never_sees_recycled_bytes() {
     });
 }
 
-/// Has writes to the segment in use go to another file.
+/// Redirects writes to the active segment into `file`.
 fn redirect(log: &mut SegmentLog, file: std::fs::File) {
     let active = log.active.as_mut().unwrap();
     let SegmentFile { path, capacity, is_copied, .. } = &*active.file;
@@ -476,7 +477,7 @@ fn a_prepared_file_that_cannot_be_written_is_a_full_disk() {
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
     both(&mut log, &mut model, &[create(1, 1, 0), accept(1, 1, 1, 1, 100)]);
-    // As on file systems that write every change to another place.
+    // Simulate a full copy-on-write file system.
     let path = log.active.as_ref().unwrap().file.path.clone();
     let writable = |path: &Path| std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     redirect(&mut log, writable(Path::new("/dev/full")));
@@ -487,7 +488,7 @@ fn a_prepared_file_that_cannot_be_written_is_a_full_disk() {
         assert!(matches!(log.sync(), Err(LogError::NoSpace)));
         log.tidy().unwrap();
     }
-    // What needs another segment is refused as a whole.
+    // A batch that needs a new segment is rejected entirely.
     assert!(matches!(log.append(&[accept(1, 1, 3, 1, 10_000)]), Err(LogError::NoSpace)));
     redirect(&mut log, writable(&path));
     log.sync().unwrap();
@@ -516,7 +517,7 @@ fn a_record_that_is_whole_and_unknown_is_a_later_release_s() {
 #[test]
 fn a_file_that_cannot_be_read_is_not_taken_for_damaged() {
     let directory = scratch();
-    // Reading a folder fails as such, reading behind the end of a file tells that bytes are gone.
+    // Reading a directory is an ordinary I/O error. Reading past the end of a file means that data was lost.
     let segment = |path: &Path| SegmentFile {
         file: std::fs::File::open(path).unwrap(),
         path: path.to_owned(),

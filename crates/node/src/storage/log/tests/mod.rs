@@ -1,4 +1,4 @@
-//! The log against a model, through crashes, damage, full disks and recycling.
+//! Shared helpers for the log tests, which compare the log with an in-memory model.
 
 mod crash;
 mod life;
@@ -12,7 +12,7 @@ use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::types::{Ballot, GroupId, Incarnation, NodeId, ReplicaName, Slot, Version};
 use std::path::{Path, PathBuf};
 
-/// Files so small that every test sees many of them.
+/// Returns settings with tiny segments, so that every test rotates through many files.
 fn small() -> LogSettings {
     LogSettings {
         segment_bytes: 8 << 10,
@@ -23,7 +23,8 @@ fn small() -> LogSettings {
     }
 }
 
-/// A directory in memory where there is one: crashes are played by copying files, so no real disk is needed.
+/// Creates a temporary directory, on tmpfs if available. Crashes are simulated by copying files, so no real disk is
+/// needed.
 fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
@@ -32,7 +33,7 @@ fn open(path: &Path) -> (SegmentLog, Recovered) {
     recover(path, small()).expect("the log opens")
 }
 
-/// Opens a log and reads all that is in it.
+/// Opens a log and reads all its entries.
 fn recover(path: &Path, settings: LogSettings) -> Result<(SegmentLog, Recovered), LogError> {
     let (log, mut recovered) = SegmentLog::recover(path, settings)?;
     for replica in &mut recovered.replicas {
@@ -54,7 +55,7 @@ fn ballot(round: u64) -> Ballot {
     Ballot { round, node: NodeId(1), incarnation: Incarnation(1) }
 }
 
-/// An entry whose body tells its slot and round, so that a mix-up shows.
+/// Returns an entry whose body encodes its slot and round, so that tests detect mixed-up entries.
 fn entry(slot: u64, round: u64, length: usize) -> Entry {
     let body: Vec<u8> = format!("{slot}/{round} ").into_bytes().into_iter().cycle().take(length).collect();
     let clock = EntryClock { stamp: Version(slot), advance_micros: round };
@@ -76,7 +77,7 @@ fn truncate(group: u64, through: u64) -> Write {
 }
 
 fn tombstone(group: u64, incarnation: u64) -> Write {
-    // Those of every other incarnation were merged away.
+    // Even incarnations are tombstoned by a merge.
     let merged = incarnation.is_multiple_of(2).then_some(Merger { into: GroupId(9), at: Slot(incarnation) });
     let removed_by = Incarnation(incarnation + 1);
     Write::Tombstone { replica: name(group, incarnation), removed_by, merged, configuration: None }
@@ -99,7 +100,7 @@ fn peer(id: u64, boot: u64) -> Write {
     Write::Peer { record: PeerRecord { node: NodeId(id), boot, nonce: boot * 7, condemned: boot.is_multiple_of(2) } }
 }
 
-/// Appends to both, and syncs.
+/// Appends `writes` to the log and the model, and fsyncs the log.
 fn both(log: &mut SegmentLog, model: &mut Model, writes: &[Write]) {
     log.append(writes).expect("appended");
     model.apply(writes);
@@ -107,8 +108,8 @@ fn both(log: &mut SegmentLog, model: &mut Model, writes: &[Write]) {
     log.tidy().expect("tidied");
 }
 
-/// The files of a log with their bytes. One that is open renames and removes free files on threads of its own: those that go
-/// meanwhile are left out, as by a crash before they were made or after they were removed.
+/// Returns the log's files and their contents. An open log renames and deletes free files in the background. Files that
+/// vanish are skipped, which matches a state that a crash could leave.
 fn files(directory: &Path) -> impl Iterator<Item = (PathBuf, Vec<u8>)> {
     std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).filter_map(|path| {
         match std::fs::read(&path) {

@@ -1,11 +1,11 @@
-//! What the records mean, in the plainest words, and the log held against it over random writes.
+//! A reference model of the log, and a property test that compares the log with it.
 
 use super::*;
 use proptest::prelude::*;
 use scatter_core::durable::{RecoveredReplica, Tombstone};
 use std::collections::BTreeMap;
 
-/// Every record applied to maps.
+/// The expected log state, kept in plain maps.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Model {
     node: Option<NodeRecord>,
@@ -89,7 +89,7 @@ impl Model {
     }
 }
 
-/// One step of a random life.
+/// One step of a random test run.
 #[derive(Clone, Debug)]
 enum Step {
     Write(Kind),
@@ -99,7 +99,7 @@ enum Step {
     Reopen,
 }
 
-/// A write, made to fit the model when its turn comes.
+/// A template for a write. It is adapted to the model's state when it is executed.
 #[derive(Clone, Debug)]
 enum Kind {
     Node(u64),
@@ -136,7 +136,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..250)
 }
 
-/// The writes of one step: a replica that is not there is created first.
+/// Returns the writes for one step, preceded by a `Create` if the replica does not exist.
 fn writes_of(kind: Kind, model: &Model, incarnation: &mut u64) -> Vec<Write> {
     let mut next = || {
         *incarnation += 1;

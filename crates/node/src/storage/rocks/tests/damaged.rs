@@ -1,4 +1,5 @@
-//! Damaged files, each in a tiny store and in one with more tables than the 16 that RocksDB checks when it opens.
+//! Tests with corrupt files. Each runs on a tiny store, and on one with more than the 16 tables that RocksDB checks
+//! when it opens.
 
 use super::*;
 use std::fs::File;
@@ -8,7 +9,7 @@ use tempfile::TempDir;
 
 const KEYS_PER_TABLE: u64 = 20;
 
-/// A closed store with loaded tables in the last level, and two flushed tables in the first that span all of them.
+/// A closed store with ingested tables in the last level, and two level 0 tables that overlap all of them.
 struct Sample {
     directory: TempDir,
     keys: u64,
@@ -105,7 +106,7 @@ fn a_lost_manifest_is_found_at_the_start() {
 fn a_table_that_was_being_loaded_is_put_back() {
     for sample in samples() {
         sample.for_each_table(|store, table| {
-            // After a failed sync the manifest names the table, and only the other name is left.
+            // After a failed fsync, the manifest lists the table but only its hard link remains.
             let other_name = store.join(LOAD_FOLDER).join(LOADED);
             std::fs::rename(table, &other_name).unwrap();
             assert_eq!(keys(&open(store), "t", "u").len() as u64, sample.keys);
