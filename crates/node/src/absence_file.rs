@@ -34,7 +34,7 @@ impl AbsenceFile {
     pub(crate) fn open(directory: &Path) -> Self {
         let path = directory.join(NAME);
         let stored = read(&path).unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "the absences of members are counted from zero");
+            tracing::warn!(path = %path.display(), %error, "cannot load member absences; starting from zero");
             AbsenceRecords::new()
         });
         Self { path, stored, write_at: Instant::default(), writer: None }
@@ -47,7 +47,7 @@ impl AbsenceFile {
     /// Starts a write if the records have changed and a write is due. Never blocks.
     pub(crate) fn update(&mut self, now: Instant, records: AbsenceRecords) {
         if let Err(error) = self.try_update(now, records) {
-            tracing::warn!(path = %self.path.display(), %error, "cannot save the absences of members");
+            tracing::warn!(path = %self.path.display(), %error, "cannot save member absences");
             self.write_at = now.after(RETRY_INTERVAL);
         }
     }
@@ -70,7 +70,7 @@ fn read(path: &Path) -> io::Result<AbsenceRecords> {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         text => text?,
     };
-    text.lines().map(|line| parse(line).ok_or_else(|| io::Error::other("the file is damaged"))).collect()
+    text.lines().map(|line| parse(line).ok_or_else(|| io::Error::other("the file is corrupt"))).collect()
 }
 
 fn parse(line: &str) -> Option<(NodeId, Absence)> {

@@ -28,7 +28,7 @@ mod tests {
 
     #[test]
     fn the_option_is_where_it_was() {
-        assert_eq!(mi_option_get(PURGE_DELAY), USUAL_DELAY, "another mimalloc numbers its options otherwise");
+        assert_eq!(mi_option_get(PURGE_DELAY), USUAL_DELAY, "mimalloc's option numbers have changed");
         keep_freed_for(32);
         assert_eq!(mi_option_get(PURGE_DELAY), 32);
     }

@@ -378,7 +378,7 @@ impl Worker {
                     || refusals >= PIECE_ATTEMPTS && !matches!(error, StoreError::Damaged(_));
                 let given_up = if lasting { stage.give_up_piece(group, snapshot) } else { None };
                 if given_up.is_some() {
-                    tracing::warn!(%error, %group, "gave up a copy of a group: the data store does not take it");
+                    tracing::warn!(%error, %group, "abandoned an incoming snapshot: the data store rejected it");
                 }
                 given_up.ok_or(error)
             })
@@ -410,7 +410,7 @@ impl Worker {
         };
         if room != self.told_room {
             self.told_room = room;
-            tracing::warn!(?room, needed, "room for the data store on its disk");
+            tracing::warn!(?room, needed, "the data store's disk space level changed");
             self.inbox.push(Event::StoreRoom(room));
         }
         if room < Room::Enough {
@@ -431,7 +431,7 @@ impl Worker {
         let compacts = move || {
             crate::priority::give_way();
             if let Err(error) = store.compact_removed() {
-                tracing::warn!(%error, "what was removed is not compacted away");
+                tracing::warn!(%error, "cannot compact deleted keys");
             }
         };
         let thread = std::thread::Builder::new().name("compact".to_owned()).spawn(compacts);
@@ -447,7 +447,7 @@ impl Worker {
                 Ok(done) => {
                     let recovered = std::mem::take(&mut self.failing);
                     if recovered {
-                        tracing::info!("the data store takes writes again");
+                        tracing::info!("the data store accepts writes again");
                     }
                     if recovered || self.space_at <= Instant::now() {
                         self.tell_space();
@@ -456,7 +456,7 @@ impl Worker {
                 }
                 Err(StoreError::Damaged(what)) => {
                     self.store.note_damage(&what);
-                    self.inbox.push(Event::Fatal(format!("the data store is damaged: {what}")));
+                    self.inbox.push(Event::Fatal(format!("the data store is corrupt: {what}")));
                     // Stop applying: later results could not be trusted.
                     loop {
                         std::thread::park();
@@ -471,7 +471,7 @@ impl Worker {
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut self.failing, true) {
-                        tracing::error!(%error, "the data store does not take writes; trying again until it does");
+                        tracing::error!(%error, "cannot write to the data store; retrying");
                     }
                     self.tell_space();
                     std::thread::park_timeout(STORE_PAUSE);
@@ -628,7 +628,7 @@ impl Worker {
         waiter.answer(match (outcome, state) {
             (Outcome::NotOwner, _) if is_sealed => refused(Refusal::Sealed),
             (Outcome::NotOwner, _) => self.not_owner(self.serving.hints_of(group)),
-            (Outcome::Malformed, _) => refused(Refusal::Malformed { text: "the command does not decode".to_owned() }),
+            (Outcome::Malformed, _) => refused(Refusal::Malformed { text: "cannot decode the command".to_owned() }),
             (outcome, Some(state)) => {
                 let epoch =
                     scatter_wire::Epoch { configuration: state.configuration.version, range: state.range_version };
@@ -720,7 +720,7 @@ fn reported(input: &Input) -> Option<(GroupId, &MachineReport)> {
 
 /// Returns the exit message for a fatal store error.
 fn no_more_writes(error: &StoreError) -> String {
-    format!("the data store takes no more writes until it is opened again: {error}")
+    format!("the data store cannot accept writes until it is reopened: {error}")
 }
 
 fn refused(refusal: Refusal) -> ReplyBody {
@@ -755,7 +755,7 @@ pub fn start_flusher(
                     inbox.extend(inputs.map(Event::Input));
                     last = marks;
                 }
-                Err(error) => tracing::warn!(%error, "the data store could not be flushed; trying again"),
+                Err(error) => tracing::warn!(%error, "cannot flush the data store; retrying"),
             }
         }
     })

@@ -34,7 +34,7 @@ pub enum BootError {
     #[error(transparent)]
     Log(#[from] LogError),
     /// The data store cannot be used.
-    #[error("{0}; the log beside it is whole")]
+    #[error("{0}; the consensus log is intact")]
     Store(#[from] StoreError),
     /// The recovered state is inconsistent or unusable.
     #[error(transparent)]
@@ -103,17 +103,17 @@ pub fn boot_telling(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Boo
         set_aside(directory)?;
     }
     for (_, aside) in what_was_set_aside(directory).unwrap_or_default() {
-        tracing::warn!(aside = %aside.display(), "data of a former node takes up space; delete it when nobody needs it");
+        tracing::warn!(aside = %aside.display(), "data of a previous node uses disk space; delete it if unneeded");
     }
     match open(settings, waits) {
         // RocksDB reports files from a newer version as corrupt.
         Err(BootError::Store(StoreError::Damaged(what))) if rocks::is_unknown(&what) => {
-            let why = format!("{what} (if there never was one, this file is damaged)");
+            let why = format!("{what} (if no newer release was ever run, this file is corrupt)");
             Err(BootError::Store(rocks::too_new(&directory.join("store"), &why)))
         }
         Err(error) if loses_identity(&error) => {
             let aside = set_aside(directory)?;
-            tracing::error!(%error, aside = %aside.display(), "this node starts anew under another id");
+            tracing::error!(%error, aside = %aside.display(), "starting as an empty node with a new ID");
             open(settings, waits)
         }
         result => result,
@@ -141,9 +141,9 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
     rocks::clear_trash(&directory.join("store"));
     file_system::warn(directory);
     let log_settings = log_settings(settings.storage.segment_bytes);
-    let tell = |read, all| waits(&format!("the node reads its log back: {read} of {all} files are read"));
+    let tell = |read, all| waits(&format!("replaying the log: {read} of {all} files read"));
     let (mut log, mut recovered) = SegmentLog::recover_telling(&directory.join("log"), log_settings, tell)?;
-    waits("the node opens its data store");
+    waits("opening the data store");
     let shares = Shares::of(settings);
     let rocks = RocksSettings {
         cache_bytes: shares.cache,
@@ -158,7 +158,7 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
     let own = recovered.node.as_ref().map(|record| record.node);
     if let Some(name) = Machine::list(&store)?.into_iter().find(|name| Some(name.node) != own) {
         return Err(
-            LogError::Damaged(format!("it is not that of node {}, whose data lies beside it", name.node)).into()
+            LogError::Damaged(format!("it does not belong to node {}, which owns the data store", name.node)).into()
         );
     }
     let nonce = rand::random();
@@ -217,7 +217,7 @@ fn shorten(
         }
         match log.append_reserved(&[Write::Truncate { group, through }]) {
             Ok(()) => replica.truncated = through,
-            Err(error) if error.is_refusal() => tracing::warn!(%error, %group, "the log keeps old entries"),
+            Err(error) if error.is_refusal() => tracing::warn!(%error, %group, "cannot truncate old log entries"),
             Err(error) => return Err(error),
         }
     }
@@ -280,8 +280,8 @@ fn set_aside(directory: &Path) -> Result<PathBuf, BootError> {
     sync(directory)?;
     for (_, older) in earlier {
         match std::fs::remove_dir_all(&older) {
-            Ok(()) => tracing::warn!(removed = %older.display(), "data set aside earlier gave way to the newest"),
-            Err(error) => tracing::warn!(path = %older.display(), %error, "data set aside earlier cannot be removed"),
+            Ok(()) => tracing::warn!(removed = %older.display(), "deleted older set-aside data"),
+            Err(error) => tracing::warn!(path = %older.display(), %error, "cannot delete older set-aside data"),
         }
     }
     Ok(aside)
@@ -419,7 +419,7 @@ mod tests {
         let store = scratch.path().join("store");
         std::fs::create_dir(&store).unwrap();
         std::fs::write(store.join("000007.sst.trash"), "rows").unwrap();
-        std::fs::write(scratch.path().join("log"), "no folder").unwrap();
+        std::fs::write(scratch.path().join("log"), "not a directory").unwrap();
         assert!(matches!(open(&settings, &|_| {}), Err(BootError::Log(_))));
         assert!(names(&store).is_empty());
     }

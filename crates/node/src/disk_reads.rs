@@ -178,7 +178,7 @@ mod tests {
                 while begun.elapsed() < busy_for {
                     std::hint::spin_loop();
                 }
-                tell.send(thread_id()).expect("the test listens");
+                tell.send(thread_id()).expect("the receiver exists");
             });
         }
         let mut threads = std::collections::BTreeSet::new();
@@ -197,10 +197,10 @@ mod tests {
             let all = Arc::new(Barrier::new(5));
             for _ in 0..5 {
                 let (all, tell) = (all.clone(), tell.clone());
-                reads.read(move || tell.send(all.wait()).expect("somebody listens"));
+                reads.read(move || tell.send(all.wait()).expect("the receiver exists"));
             }
             for _ in 0..5 {
-                tokio::time::timeout(Duration::from_secs(60), done.recv()).await.expect("all are read at once");
+                tokio::time::timeout(Duration::from_secs(60), done.recv()).await.expect("reads run concurrently");
             }
         }
     }

@@ -112,7 +112,7 @@ pub enum Ended {
     Fatal(String),
 }
 
-const NO_HEIR: &str = "nobody else could lead the group";
+const NO_HEIR: &str = "no other member can lead the group";
 
 /// A batch of writes that has not been submitted to the log thread yet.
 struct Batch {
@@ -322,7 +322,7 @@ impl Driver {
                     self.catching_up.hear(group, decided, crate::clock::instant());
                 }
             }
-            Err(error) => tracing::warn!(%from, %error, "a peer's message does not decode"),
+            Err(error) => tracing::warn!(%from, %error, "cannot decode a peer message"),
         }
     }
 
@@ -397,7 +397,7 @@ impl Driver {
         }
         let effects = std::mem::take(&mut self.effects);
         if let Some((group, level)) = effects.too_new {
-            let why = format!("group {group} has come to feature level {level}: run a newer version of this program");
+            let why = format!("group {group} requires feature level {level}: run a newer version of this program");
             self.ended = Some(Ended::Fatal(why));
         }
         if let Some(write) = effects.write {
@@ -666,7 +666,7 @@ impl Driver {
                     .map(|((_, _, entry), _)| entry)
                     .collect(),
                 Err(error) => {
-                    tracing::warn!(%error, "old entries could not be read back");
+                    tracing::warn!(%error, "cannot read old log entries");
                     Vec::new()
                 }
             };
@@ -710,17 +710,17 @@ impl Driver {
                 waiter.answer(crate::service::planned(plan));
             }
             Event::Reshape { group, order, range_version, loser, waiter } => {
-                tracing::info!(%group, ?order, "ordered");
+                tracing::info!(%group, ?order, "group operation requested");
                 let request = self.request(Pending::Order(waiter, group));
                 self.step(Input::Reshape { request, group, order, range_version, loser });
             }
             Event::Recover { group, order, waiter } => {
-                tracing::warn!(%group, ?order, "ordered to go on with the survivors of a group alone");
+                tracing::warn!(%group, ?order, "unsafe recovery requested");
                 let request = self.request(Pending::Order(waiter, group));
                 self.step(Input::Recover { request, group, order });
             }
             Event::Condemn { nodes, waiter } => {
-                tracing::warn!(?nodes, "ordered to listen to these nodes no more");
+                tracing::warn!(?nodes, "fencing of nodes requested");
                 let request = self.request(Pending::Order(waiter, GroupId(0)));
                 self.step(Input::Condemn { request, nodes });
             }
@@ -729,7 +729,7 @@ impl Driver {
                 self.organiser.ended(crate::clock::instant(), group, outcome, text, &self.serving);
             }
             Event::SetDraining { on, waiter } => {
-                tracing::info!(on, "this node is to be emptied");
+                tracing::info!(on, "draining state changed");
                 self.emptying = on;
                 // Publish before replying, so that no later admin operation places a replica on this node.
                 self.publish_view();
@@ -762,7 +762,7 @@ impl Driver {
                 }
                 self.step(Input::Synced { write });
                 if self.last_write.is_some_and(|last| last <= write) {
-                    let why = "this node's disk was rolled back or cloned, or a group was recovered without it: it gave up its id";
+                    let why = "this node gave up its ID: its disk was rolled back or cloned, or a group was recovered without it";
                     self.ended = Some(Ended::Fatal(why.to_owned()));
                 }
             }
@@ -773,7 +773,7 @@ impl Driver {
                     Space::Enough => Room::Enough,
                 };
                 if room != self.log_room {
-                    tracing::warn!(?room, "the log's disk");
+                    tracing::warn!(?room, "the log's disk space level changed");
                 }
                 self.log_room = room;
                 self.tell_room();
@@ -801,13 +801,13 @@ impl Driver {
     fn heed_lag(&mut self) {
         let lags = self.apply.lags(2 * self.queue_bytes, self.store_lags) || self.backlog_bytes > self.queue_bytes;
         if lags != self.store_lags {
-            tracing::warn!(lags, backlog = self.backlog_bytes, "the disk is far behind what is decided");
+            tracing::warn!(lags, backlog = self.backlog_bytes, "the disk backlog crossed its limit");
             self.store_lags = lags;
             self.step(Input::Room { room: self.room() });
         }
         let congested = self.apply.is_congested(2 * self.queue_bytes, self.congested);
         if congested != self.congested {
-            tracing::warn!(congested, "much is decided that waits for data of a neighbouring group");
+            tracing::warn!(congested, "the backlog waiting for a neighbouring group's data crossed its limit");
             self.congested = congested;
             self.step(Input::Congested { congested });
         }

@@ -358,7 +358,7 @@ mod tests {
         assert!(readers.iter_mut().all(|reader| reader.try_recv().is_ok()));
         let (senders, mut readers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel::<Leave>()).unzip();
         Leave::give(senders);
-        assert!(readers[0].try_recv().is_err(), "the last is told first, and tells the others when it wakes");
+        assert!(readers[0].try_recv().is_err(), "the last reader is woken first and wakes the others");
         // The first reader is dropped before it runs.
         readers.truncate(2);
         assert!(readers.iter_mut().all(|reader| reader.try_recv().is_ok()));
@@ -378,13 +378,13 @@ mod tests {
         assert!(woken(&inbox));
         assert_eq!(inbox.take(Vec::new()).len(), 2);
         inbox.extend_quietly([Event::Drain]);
-        assert!(!inbox.set_eager(false) && inbox.set_eager(true), "it is in already");
+        assert!(!inbox.set_eager(false) && inbox.set_eager(true), "an event is already queued");
         assert_eq!(inbox.take(Vec::new()).len(), 1);
         assert!(!inbox.set_eager(true));
         inbox.extend_quietly([Event::Drain]);
         assert!(woken(&inbox));
         inbox.extend([]);
         inbox.push(Event::Drain);
-        assert!(!woken(&inbox), "told once is enough until it looks");
+        assert!(!woken(&inbox), "only one notification is sent until the events are taken");
     }
 }

@@ -96,7 +96,7 @@ impl Hearsay {
     /// Handles a datagram from a peer.
     pub fn take(&mut self, now: Instant, from: NodeId, datagram: Bytes) {
         if let Err(error) = self.gossip.handle(now, from, datagram) {
-            tracing::debug!(%from, %error, "gossip was not taken");
+            tracing::debug!(%from, %error, "rejected a gossip datagram");
         }
     }
 
@@ -139,7 +139,7 @@ impl Hearsay {
             }
         }
         if is_news && let Err(error) = self.gossip.set_profile(now, self.profile.clone()) {
-            tracing::warn!(%error, "the node's profile is not told");
+            tracing::warn!(%error, "cannot publish the node's gossip profile");
         }
         let tables = (serving.groups.load_full(), serving.leadership.load_full());
         let is_told = self

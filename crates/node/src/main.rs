@@ -36,14 +36,14 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 const PROGRAM: Program = Program {
     name: "scatter-node",
-    about: "Stores a part of Scatter's ring and serves the REST data API",
+    about: "Scatter storage node: hosts replicas and serves the HTTP data API",
     version: env!("CARGO_PKG_VERSION"),
     flags: &[
-        Flag { name: "data-dir", key: "node.data_dir", help: "Folder for everything the node keeps" },
+        Flag { name: "data-dir", key: "node.data_dir", help: "Data directory" },
         Flag { name: "peer", key: "peer.listen", help: "Host and port for nodes, gateways and clients" },
         Flag { name: "listen", key: "http.listen", help: "Host and port for HTTP" },
-        Flag { name: "founders", key: "cluster.founders", help: "Peer addresses of the first nodes, with commas" },
-        Flag { name: "seeds", key: "cluster.seeds", help: "Peer addresses of some nodes, with commas" },
+        Flag { name: "founders", key: "cluster.founders", help: "Comma-separated peer addresses of the initial members" },
+        Flag { name: "seeds", key: "cluster.seeds", help: "Comma-separated peer addresses for finding the cluster" },
     ],
 };
 
@@ -71,7 +71,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
             process.shutdown.clone(),
         )
     };
-    let waits = Waits::new("the node reads its log back");
+    let waits = Waits::new("replaying the log");
     let front = Arc::new(Front::new(site(waits.readiness()), waits.clone()));
     let http = tokio::spawn({
         let (settings, metrics) = (settings.http.clone(), ServerMetrics::register(&registry)?);
@@ -98,7 +98,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
             return Ok(());
         }
     };
-    waits.tell("the node is about to begin");
+    waits.tell("finishing startup");
     booted.node.is_reached_at(settings.peer_address());
     let identity = identity(&settings, &booted);
     tracing::info!(node = %identity.node, boot = identity.boot, "started");
@@ -161,9 +161,9 @@ async fn place(
     waits: &Waits,
 ) -> Result<Vec<SocketAddr>, Failure> {
     let listen = &settings.peer.listen;
-    waits.tell(&format!("the node looks up {listen}, on which it is to listen (`peer.listen`)"));
+    waits.tell(&format!("resolving the listen address {listen} (`peer.listen`)"));
     let sockets =
-        listen.resolve().await.map_err(|error| format!("cannot find {listen} (the setting `peer.listen`): {error}"))?;
+        listen.resolve().await.map_err(|error| format!("cannot resolve {listen} (the setting `peer.listen`): {error}"))?;
     let known = Known { sockets: &sockets, http_port, has_cluster };
     reach::settle(settings, known, dialler, |what| waits.tell(what)).await?;
     Ok(sockets)
@@ -187,14 +187,14 @@ async fn finish(
         () = step_back => {}
         early = &mut ended => {
             shutdown.request();
-            return Err(early.map_or_else(|_| "the consensus thread ended".into(), |ended| ended.to_string().into()));
+            return Err(early.map_or_else(|_| "the consensus thread exited".into(), |ended| ended.to_string().into()));
         }
     }
     inbox.push(Event::Drain);
     match ended.await {
         Ok(Ended::Drained) => Ok(()),
         Ok(fatal @ Ended::Fatal(_)) => Err(fatal.to_string().into()),
-        Err(_) => Err("the consensus thread ended".into()),
+        Err(_) => Err("the consensus thread exited".into()),
     }
 }
 

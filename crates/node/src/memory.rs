@@ -75,23 +75,23 @@ impl Shares {
             memtable_bytes,
             queue_bytes = self.commands,
             maximum_buffered_bytes = self.bodies,
-            "shares of the memory (`node.memory_bytes`)"
+            "memory budget (`node.memory_bytes`)"
         );
         let bounds = [
             ("storage.cache_bytes", self.cache),
             ("storage.index_bytes", self.index),
-            ("storage.memtable_bytes (three of them)", memtable_bytes.saturating_mul(MOST_MEMTABLES)),
+            ("storage.memtable_bytes (three memtables)", memtable_bytes.saturating_mul(MOST_MEMTABLES)),
             ("consensus.queue_bytes", self.commands),
             ("consensus.log_memory_bytes", settings.consensus.log_memory_bytes),
-            ("api.maximum_buffered_bytes (for bodies and for replies)", self.bodies.saturating_mul(2)),
-            ("entries on their way to the disk", 4 * self.entries),
+            ("api.maximum_buffered_bytes (requests and responses)", self.bodies.saturating_mul(2)),
+            ("log and apply queues", 4 * self.entries),
         ];
         let all = bounds.iter().fold(0, |all: u64, (_, bytes)| all.saturating_add(*bytes as u64));
         let memory = machine::memory_bytes().unwrap_or(u64::MAX).min(self.memory as u64);
         if all > memory {
             let bounds = bounds.map(|(setting, bytes)| format!("{setting} {bytes}")).join(", ");
             tracing::warn!(
-                "what may be in memory ({all} bytes) is more than there is ({memory} bytes): {bounds}; lower these, or raise the limit"
+                "the configured limits ({all} bytes) exceed the available memory ({memory} bytes): {bounds}; lower these settings or raise the memory limit"
             );
         }
     }

@@ -36,7 +36,7 @@ pub fn ready(
         return Err(refused);
     }
     if let Some(held) = &served.held {
-        return Err(conflict(format!("another operation holds the group: {}", held.info())));
+        return Err(conflict(format!("the group has another operation pending: {}", held.info())));
     }
     Ok(served)
 }
@@ -89,7 +89,7 @@ pub fn conflict(text: impl Into<String>) -> ReplyBody {
 /// Validates a split at `at` and returns its plan.
 pub fn plan_split(served: &Served, at: &Position) -> Result<Value, ReplyBody> {
     if *at == served.range.start || !served.range.contains(at) {
-        return Err(conflict("the boundary lies outside the group's range or on its end"));
+        return Err(conflict("the boundary is outside the group's range or at its end"));
     }
     let lower = KeyRange { start: served.range.start.clone(), end: at.clone() };
     let upper = KeyRange { start: at.clone(), end: served.range.end.clone() };
@@ -108,11 +108,11 @@ pub fn plan_takeover(served: &Served, from: Side, boundary: Option<&Position>) -
     let theirs = &loser.range;
     if boundary.is_some_and(|at| served.range.contains(at)) {
         return Err(conflict(
-            "the boundary lies inside the group's own range: order it of the neighbour that is to gain",
+            "the boundary is inside the group's own range: send the request to the neighbour that is to grow",
         ));
     }
     if boundary.is_some_and(|at| !theirs.contains(at) || *at == theirs.start) {
-        return Err(conflict("the boundary lies outside the neighbour's range or on its end"));
+        return Err(conflict("the boundary is outside the neighbour's range or at its end"));
     }
     let own = &served.range;
     let (moving, after) = match from {

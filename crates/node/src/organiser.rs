@@ -234,7 +234,7 @@ pub async fn carry_out(serving: &Arc<Serving>, inbox: &Inbox, ordered: Ordered) 
         // A rejected membership change may succeed with another node. Other commands would just fail again.
         Ok(Ok(ReplyBody::Refused { refusal, .. })) if is_change => (Outcome::Refused, words(refusal)),
         Ok(Ok(ReplyBody::Refused { refusal, .. })) => (Outcome::Failed, words(refusal)),
-        Ok(Ok(_)) | Ok(Err(_)) | Err(_) => (Outcome::Failed, "nobody answered".to_owned()),
+        Ok(Ok(_)) | Ok(Err(_)) | Err(_) => (Outcome::Failed, "no reply".to_owned()),
     }
 }
 
@@ -258,7 +258,7 @@ async fn event(serving: &Arc<Serving>, Ordered { group, command }: Ordered, wait
             let at = match boundary {
                 Boundary::At(at) => at,
                 Boundary::Middle(of) => {
-                    middle(serving, serving.group(of).ok_or("the group has no replica here")?).await?
+                    middle(serving, serving.group(of).ok_or("this node has no replica of the group")?).await?
                 }
             };
             (Command::cut(from, at), Some(range_version))
@@ -272,7 +272,7 @@ async fn middle(serving: &Arc<Serving>, served: Arc<Served>) -> Result<Position,
     let serving = serving.clone();
     let look = tokio::task::spawn_blocking(move || crate::orders::middle(&serving, &served));
     let found = look.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    found.ok_or_else(|| "there are not two keys to part".to_owned())
+    found.ok_or_else(|| "the group has fewer than two keys".to_owned())
 }
 
 /// Returns the name of an action, as used in metrics and the status page.

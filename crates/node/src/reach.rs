@@ -32,8 +32,7 @@ const ASK_FOR: Duration = Duration::from_secs(2);
 pub enum Misplaced {
     /// No usable address was found.
     #[error(
-        "others cannot be told where this node is: it listens on all addresses ({listen}), no founder in `cluster.founders` is \
-         this machine, and there is no way to a seed ({why}); set `peer.advertise`"
+        "cannot determine the address to advertise: the node listens on a wildcard address ({listen}), is not in `cluster.founders`, and has no route to a seed ({why}); set `peer.advertise`"
     )]
     Nowhere {
         /// The listen address.
@@ -43,8 +42,7 @@ pub enum Misplaced {
     },
     /// An initial member's name resolves both to this host and to another host.
     #[error(
-        "`cluster.founders` has {founder}, which is this machine and also {other}: each would found a cluster of its own; give \
-         every founder a name or address that no other node has"
+        "{founder} in `cluster.founders` resolves to both this host and {other}, so each would bootstrap its own cluster; give every initial member a unique name or address"
     )]
     Shared {
         /// The entry in `cluster.founders`.
@@ -54,8 +52,7 @@ pub enum Misplaced {
     },
     /// Two entries in `cluster.founders` resolve to this node.
     #[error(
-        "`cluster.founders` has both {first} and {second}, and both are this node: give every founder a name of its own, and see \
-         whether this machine's hosts file gives it the name of another"
+        "both {first} and {second} in `cluster.founders` resolve to this node; give every initial member a unique name, and check this host's /etc/hosts"
     )]
     Twice {
         /// The first entry.
@@ -110,12 +107,12 @@ pub async fn settle(
     if !is_told {
         let found = find(settings, known, dialler, waits).await?;
         if found != settings.peer.listen {
-            tracing::info!(address = %found, "others are told to reach this node here; `peer.advertise` says otherwise");
+            tracing::info!(address = %found, "detected the address to advertise; set `peer.advertise` to override it");
             settings.peer.advertise = Some(found);
         }
     }
     if told(settings).is_everywhere() {
-        tracing::warn!("by the address that others are told each machine reaches itself: set `peer.advertise`");
+        tracing::warn!("peers cannot use the advertised wildcard address: set `peer.advertise`");
     }
     if settings.http.advertise.is_none() {
         let (listen, peer) = (&settings.http.listen, told(settings));
@@ -154,7 +151,7 @@ async fn find(
     }
     let may_found = !known.has_cluster && !founders.is_empty();
     let all = founders.iter().map(ToString::to_string).chain(settings.seeds()).collect::<Vec<_>>().join(", ");
-    waits(&format!("the node looks for itself, or a way to others, among founders and seeds: {all}"));
+    waits(&format!("detecting the node's address from the initial members and seeds: {all}"));
     let begun = Instant::now();
     let mut way: Option<IpAddr> = None;
     let mut told = false;
@@ -179,7 +176,7 @@ async fn find(
                 Ok(Some(Err(error))) => unfit.push(error.to_string()),
                 Ok(None) => break limit,
                 Err(_) => {
-                    missing.push("a name is still being looked up".to_owned());
+                    missing.push("a DNS lookup is still pending".to_owned());
                     break limit;
                 }
             }
@@ -207,9 +204,9 @@ async fn find(
             }
         }
         let why = missing.join("; ");
-        waits(&format!("the node looks for itself, or a way to others, among founders and seeds: {why}"));
+        waits(&format!("detecting the node's address from the initial members and seeds: {why}"));
         if !std::mem::replace(&mut told, true) {
-            tracing::warn!(%why, "waiting for founders or seeds to tell where this node is");
+            tracing::warn!(%why, "cannot detect the node's address yet; waiting for initial members or seeds");
         }
         tokio::time::sleep(LOOK_AGAIN).await;
     }
@@ -270,7 +267,7 @@ fn tell(address: &str, founder: Option<Address>, found: &[SocketAddr], sockets: 
             None => Tells::Own(founder),
         };
     }
-    let mut tells = Tells::Nothing(format!("{address}: no way from where this node listens"));
+    let mut tells = Tells::Nothing(format!("{address}: no route from the listen address"));
     for socket in found {
         match way_to(*socket) {
             Ok(ip) if sockets.iter().any(|socket| hears(*socket, ip)) => return Tells::From(ip),
@@ -347,7 +344,7 @@ async fn warn_if_hidden(settings: NodeSettings, sockets: Vec<SocketAddr>, dialle
     for other in founders.chain(settings.seeds()) {
         let found = dialler.sockets(&other).await.unwrap_or_default();
         if !found.is_empty() && !found.iter().any(|socket| is_here(*socket)) {
-            tracing::warn!(setting, %address, elsewhere = other, "others cannot reach this node: its address means only this machine");
+            tracing::warn!(setting, %address, elsewhere = other, "others cannot reach this node: its address is local to this host");
             return;
         }
     }
@@ -501,7 +498,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn where_nothing_tells_the_setting_is_named() {
         for seed in ["nobody:7001", "[::1]:7001"] {
-            let error = settled(settings("0.0.0.0:7009", &[], &[seed])).await.expect_err("nothing fits").to_string();
+            let error = settled(settings("0.0.0.0:7009", &[], &[seed])).await.expect_err("no usable address").to_string();
             assert!(error.contains("peer.advertise") && error.contains(seed), "{error}");
         }
     }

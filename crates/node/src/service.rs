@@ -201,7 +201,7 @@ impl NodeService {
                 waiter.answer(ReplyBody::refused(Refusal::Sealed));
             }
             Some(served) if spans_groups(&served, &keys) => {
-                let text = "the keys of a batch belong to one group".to_owned();
+                let text = "the keys of a batch must belong to one group".to_owned();
                 waiter.answer(ReplyBody::refused(Refusal::Malformed { text }));
             }
             Some(_) => self.inbox.push(Event::Propose { group, command: bytes, waiter }),
@@ -286,7 +286,7 @@ impl NodeService {
             drop(look);
             match middle {
                 Ok(Some(at)) => service.split_at(&served, at, order.dry_run, waiter),
-                Ok(None) => waiter.answer(orders::conflict("there are not two keys to part")),
+                Ok(None) => waiter.answer(orders::conflict("the group has fewer than two keys")),
                 Err(error) => waiter.answer(failed(&error)),
             }
         });

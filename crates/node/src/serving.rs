@@ -51,10 +51,10 @@ pub enum Depth {
 pub enum Unread {
     /// The replica may not serve the read, its data is moving, or the key is sealed or out of range. The caller must
     /// take the slow path.
-    #[error("it may not be read here and now")]
+    #[error("the replica cannot serve the read directly")]
     Barred,
     /// The read needs disk I/O, which the caller did not allow.
-    #[error("it is not in memory")]
+    #[error("the value is not in memory")]
     NotInMemory,
     /// The store failed.
     #[error(transparent)]

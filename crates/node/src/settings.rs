@@ -239,10 +239,10 @@ impl Settings for NodeSettings {
             return Err(Unacceptable { key: "policy", problem: error.to_string() });
         }
         if self.cluster.name.is_empty() || self.cluster.name.len() > 64 {
-            return Err(Unacceptable { key: "cluster.name", problem: "allowed is 1 to 64 bytes".to_owned() });
+            return Err(Unacceptable { key: "cluster.name", problem: "must be 1 to 64 bytes long".to_owned() });
         }
         if self.cluster.founders.is_empty() && self.cluster.seeds.is_empty() {
-            let problem = "a node needs founders, to found a cluster, or seeds, to find one".to_owned();
+            let problem = "set founders to bootstrap a cluster, or seeds to join one".to_owned();
             return Err(Unacceptable { key: "cluster.seeds", problem });
         }
         Ok(())
@@ -395,7 +395,7 @@ pub(crate) mod tests {
 
     #[test]
     fn the_sample_is_complete_and_good() {
-        scatter_service::configuration::check_sample::<NodeSettings>().expect("a good sample");
+        scatter_service::configuration::check_sample::<NodeSettings>().expect("a valid sample");
     }
 
     #[test]
@@ -433,7 +433,7 @@ pub(crate) mod tests {
         let refused = |change: fn(&mut PolicySection)| {
             let mut settings = sample();
             change(&mut settings.policy);
-            settings.check().expect_err("does not fit").key
+            settings.check().expect_err("invalid settings").key
         };
         assert_eq!(sample().check().map_err(|wrong| wrong.key), Ok(()));
         assert_eq!(refused(|policy| policy.min_size = 9), "policy.min_size");

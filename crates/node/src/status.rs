@@ -25,7 +25,7 @@ const HOT_SPOT_FROM_PERMILLE: u64 = 100;
 pub fn ready(serving: &Serving) -> Result<(), String> {
     let view = serving.view.load();
     if view.cluster.is_none() {
-        return Err(view.problem.clone().unwrap_or_else(|| "the node belongs to no cluster yet".to_owned()));
+        return Err(view.problem.clone().unwrap_or_else(|| "the node has not joined a cluster yet".to_owned()));
     }
     view.unready.clone().map_or(Ok(()), Err)
 }
@@ -37,33 +37,33 @@ pub fn paths() -> Value {
         "type": "object",
         "required": ["cluster", "node", "draining", "replicas", "min_size", "policy", "disk_full", "problem"],
         "properties": {
-            "cluster": { "type": "object", "description": "Name and, once there is one, id of the cluster." },
-            "node": { "type": "object", "description": "The node's id, addresses, zone and boot counter." },
-            "draining": { "type": "boolean", "description": "The node is to be emptied." },
-            "replicas": { "type": "array", "items": { "type": "object" }, "description": "How each replica here stands." },
-            "load": { "type": "object", "description": "The use of CPU and disk, and why load does not move away." },
-            "min_size": { "type": "integer", "description": "The fewest voters that an order leaves a group." },
-            "policy": { "type": "array", "items": { "type": "object" }, "description": "What policies decided last." },
-            "disk_full": { "type": "boolean", "description": "Writes are refused for lack of space." },
-            "disk": { "type": ["object", "null"], "description": "Bytes of the disk that holds the data, and how many are free." },
+            "cluster": { "type": "object", "description": "The cluster's name and, after bootstrap, its ID." },
+            "node": { "type": "object", "description": "The node's ID, addresses, zone and boot counter." },
+            "draining": { "type": "boolean", "description": "True if the node is draining." },
+            "replicas": { "type": "array", "items": { "type": "object" }, "description": "The status of each local replica." },
+            "load": { "type": "object", "description": "CPU and disk use, and any obstacle to shedding load." },
+            "min_size": { "type": "integer", "description": "The minimum number of voters per group." },
+            "policy": { "type": "array", "items": { "type": "object" }, "description": "Recent policy decisions." },
+            "disk_full": { "type": "boolean", "description": "True if writes are rejected for lack of disk space." },
+            "disk": { "type": ["object", "null"], "description": "The total and available bytes of the data disk." },
             "version": { "type": "string", "description": "The node's release." },
-            "at_ms": { "type": "integer", "description": "The node's clock, in milliseconds since 1970." },
+            "at_ms": { "type": "integer", "description": "The node's clock, in milliseconds since the Unix epoch." },
             "up_ms": { "type": "integer", "description": "Milliseconds since the process began to serve." },
-            "security": { "type": "array", "items": { "type": "object" }, "description": "Problems of its security: kind and text." },
+            "security": { "type": "array", "items": { "type": "object" }, "description": "Security problems, each with a kind and a text." },
             "unready": { "type": ["string", "null"], "description": "The reason why the node is not ready." },
             "departed": {
                 "type": "array",
                 "items": { "type": "string" },
-                "description": "The ids of nodes that were draining when they stopped.",
+                "description": "The IDs of nodes that were draining when they stopped.",
             },
             "problem": {
                 "type": ["string", "null"],
-                "description": "Why the node belongs to no cluster yet, finds nobody of it, or has groups that nobody leads.",
+                "description": "Set if the node has no cluster, cannot reach it, or has leaderless groups.",
             },
         },
     });
     json!({ "/v1/status": { "get": {
-        "summary": "What this node knows of itself and its replicas.",
+        "summary": "Returns the status of this node and its replicas.",
         "responses": { "200": {
             "description": "The status.",
             "content": { "application/json": { "schema": schema } },
@@ -268,12 +268,12 @@ pub fn plan_members(served: &Served, add: &[NewMember], remove: &[NodeId]) -> Re
     let configuration = &served.configuration;
     for member in add {
         if configuration.member(member.node).is_some_and(|known| known.role == Role::Voter) {
-            return Err(format!("node {} is a voter already", member.node));
+            return Err(format!("node {} is already a voter", member.node));
         }
     }
     for node in remove {
         if configuration.member(*node).is_none() {
-            return Err(format!("node {node} is no member"));
+            return Err(format!("node {node} is not a member"));
         }
     }
     let mut voters: Vec<NodeId> = configuration.voters().map(|member| member.node).collect();
@@ -282,7 +282,7 @@ pub fn plan_members(served: &Served, add: &[NewMember], remove: &[NodeId]) -> Re
     voters.sort_unstable();
     voters.dedup();
     if voters.is_empty() {
-        return Err("the order leaves no voter".to_owned());
+        return Err("the change leaves no voter".to_owned());
     }
     let named: Vec<String> = voters.iter().map(ToString::to_string).collect();
     Ok(json!({ "dry_run": true, "group": served.group.to_string(), "voters": named, "majority": voters.len() / 2 + 1 }))
@@ -290,11 +290,11 @@ pub fn plan_members(served: &Served, add: &[NewMember], remove: &[NodeId]) -> Re
 
 /// Validates a leadership transfer and returns its plan.
 pub fn plan_transfer(serving: &Serving, group: GroupId, to: Option<NodeId>) -> Result<Value, String> {
-    let served = serving.group(group).ok_or("no replica of the group is here")?;
+    let served = serving.group(group).ok_or("this node has no replica of the group")?;
     if let Some(node) = to
         && !served.configuration.voters().any(|member| member.node == node)
     {
-        return Err(format!("node {node} is no voter of the group"));
+        return Err(format!("node {node} is not a voter of the group"));
     }
     let leader = serving.descriptor(&served).leader.map(|node| node.to_string());
     Ok(json!({ "dry_run": true, "group": group.to_string(), "leader": leader, "to": to.map(|node| node.to_string()) }))

@@ -94,7 +94,7 @@ fn survives_a_kill(path: &Path) -> bool {
     let store = copy.path().join("store");
     assert!(Command::new("cp").arg("-a").args([path, &store]).status().unwrap().success());
     let spared = SPARED.swap(i64::MAX, Ordering::SeqCst);
-    let found = RocksStore::open(&store, &RocksSettings::default()).expect("it opens").get(b"a").unwrap();
+    let found = RocksStore::open(&store, &RocksSettings::default()).expect("the store opens").get(b"a").unwrap();
     SPARED.store(spared, Ordering::SeqCst);
     found.is_some()
 }
@@ -117,11 +117,11 @@ fn a_store_opens_after_its_manifest_could_not_be_synced() {
         assert!(survives_a_kill(directory.path()));
         // The disk works again, but the manifest's durable contents are unknown.
         SPARED.store(i64::MAX, Ordering::SeqCst);
-        assert!(store.final_error().is_some(), "the process is to end after {failed:?}");
+        assert!(store.final_error().is_some(), "the error must be fatal: {failed:?}");
         assert!(store.flush().is_err() && store.load(&pairs).is_err());
         assert!(survives_a_kill(directory.path()));
         drop(store);
-        let store = RocksStore::open(directory.path(), &RocksSettings::default()).expect("it opens");
+        let store = RocksStore::open(directory.path(), &RocksSettings::default()).expect("the store opens");
         assert!(store.get(b"a").unwrap().is_some());
         put(&store, "c");
         store.flush().unwrap();
@@ -140,7 +140,7 @@ fn a_loaded_table_is_kept_while_a_manifest_that_ran_out_of_space_names_it() {
         FILLS_UP.set(false);
         assert!(survives_a_kill(directory.path()));
         if loads_again { store.load(&pairs) } else { store.flush() }.unwrap();
-        assert!(!directory.path().join("loading/table").exists(), "its space is freed");
+        assert!(!directory.path().join("loading/table").exists(), "the leftover file is deleted");
         drop(store);
         assert!(survives_a_kill(directory.path()));
     }
@@ -206,12 +206,12 @@ fn a_start_that_cannot_sync_removes_nothing_that_the_disk_needs() {
     let left = directory.path().join("left");
     assert!(Command::new("cp").arg("-a").args([&path, &left]).status().unwrap().success());
     SEGMENTS_FAIL.store(true, Ordering::SeqCst);
-    SegmentLog::recover(&left, small()).expect_err("it must not go on");
+    SegmentLog::recover(&left, small()).expect_err("recovery must fail");
     SEGMENTS_FAIL.store(false, Ordering::SeqCst);
     // Simulate a power failure: the newest segment never reached the disk.
     let (_, lost) = newest_segment(&left);
     let length = std::fs::metadata(&lost).unwrap().len();
     std::fs::write(&lost, vec![0; usize::try_from(length).unwrap()]).unwrap();
-    let (_, recovered) = SegmentLog::recover(&left, small()).expect("all that was synced is there");
+    let (_, recovered) = SegmentLog::recover(&left, small()).expect("all fsynced records survive");
     assert_eq!(recovered.replicas[0].truncated, last);
 }

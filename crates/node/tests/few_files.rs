@@ -67,7 +67,7 @@ fn the_store_refuses_and_goes_on_when_there_are_files_again() {
             Ok(()) => written += 1,
             Err(error) => break error,
         }
-        assert!(written < 100_000, "it never needs a file");
+        assert!(written < 100_000, "no write ever needed a new file");
     };
     assert!(matches!(&refused, StoreError::Failed(why) if why.contains("Too many open files")), "{refused}");
     assert_eq!(store.final_error(), None);
@@ -75,7 +75,7 @@ fn the_store_refuses_and_goes_on_when_there_are_files_again() {
     drop(held);
     let started = Instant::now();
     while let Err(error) = write(written).and_then(|()| store.flush()) {
-        assert!(started.elapsed() < PATIENCE, "does not go on: {error}");
+        assert!(started.elapsed() < PATIENCE, "did not recover: {error}");
         std::thread::sleep(Duration::from_millis(50));
     }
     drop(store);
@@ -117,15 +117,15 @@ fn the_log_waits_for_a_file_and_goes_on() {
         }
         log.sync().unwrap();
         log.tidy().unwrap();
-        assert!(slot < 1000, "it never needs a file");
+        assert!(slot < 1000, "no write ever needed a new file");
     };
     assert!(matches!(refused, LogError::NoSpace), "{refused}");
-    assert!(slot > 10, "some descriptors are kept for it, and it came to entry {slot}");
+    assert!(slot > 10, "the reserved descriptors lasted only until slot {slot}");
     drop(held);
     let started = Instant::now();
     while let Err(error) = log.append(&accept(slot)) {
         assert!(error.is_refusal(), "{error}");
-        assert!(started.elapsed() < PATIENCE, "does not go on: {error}");
+        assert!(started.elapsed() < PATIENCE, "did not recover: {error}");
         std::thread::sleep(Duration::from_millis(50));
         log.tidy().unwrap();
     }

@@ -59,7 +59,7 @@ fn on_a_disk(test: &str, namespaces: &[&str], mount: &str) -> Result<Option<Path
     match status {
         Ok(status) if status.success() => Ok(None),
         Ok(status) if status.code() != Some(CANNOT) && status.code() != Some(1) => panic!("{test}: {status}"),
-        Ok(_) | Err(_) => Err("this system does not let a test mount such a disk".to_owned()),
+        Ok(_) | Err(_) => Err("this host does not allow the test to mount the disk".to_owned()),
     }
 }
 
@@ -124,14 +124,14 @@ fn the_store_refuses_reads_on_and_recovers() {
             assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{}", file.display());
         }
     }
-    let found = RocksStore::open(killed.path(), &settings).expect("it opens");
+    let found = RocksStore::open(killed.path(), &settings).expect("the store opens");
     assert!(found.get(b"key00000000").unwrap().is_some());
     drop(found);
     std::fs::remove_file(ballast).unwrap();
     let started = Instant::now();
     while let Err(error) = write(written).and_then(|()| store.flush()) {
         assert_eq!(error, StoreError::NoSpace);
-        assert!(started.elapsed() < PATIENCE, "does not recover");
+        assert!(started.elapsed() < PATIENCE, "did not recover");
         std::thread::sleep(Duration::from_millis(50));
     }
     drop(store);
@@ -166,12 +166,12 @@ fn the_log_keeps_its_reserve_on_btrfs() {
     };
     let mut slot = 1;
     while log.append(&accept(slot)).is_ok() {
-        log.sync().expect("a file that was prepared can be written");
+        log.sync().expect("a preallocated file is writable");
         log.tidy().unwrap();
         slot += 1;
         assert!(slot < 1000, "never full");
     }
-    assert!(slot > 10, "refused at {slot}");
+    assert!(slot > 10, "rejected at {slot}");
     log.append_reserved(&[Write::Truncate { group, through: Slot(slot - 2) }]).expect("the reserve");
     log.sync().expect("the reserve can be written");
     std::fs::remove_file(rest).unwrap();
@@ -214,7 +214,7 @@ fn the_log_refuses_cleanly_and_recovers() {
     let started = Instant::now();
     while let Err(error) = log.append(&accept(slot)) {
         assert!(matches!(error, LogError::NoSpace), "{error}");
-        assert!(started.elapsed() < PATIENCE, "does not recover");
+        assert!(started.elapsed() < PATIENCE, "did not recover");
         std::thread::sleep(Duration::from_millis(50));
         log.tidy().unwrap();
     }

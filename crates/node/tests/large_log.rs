@@ -115,7 +115,7 @@ impl Host {
             self.now.instant = self.now.instant.after(Duration::from_millis(10));
             self.step(Input::Tick);
         }
-        panic!("it never leads");
+        panic!("the node never became leader");
     }
 
     /// Writes and applies `count` values of 1 MiB.
@@ -184,7 +184,7 @@ fn a_start_takes_into_memory_what_is_not_applied() {
     assert!(most < 24 * MEBIBYTE, "{} MiB were in memory", most / MEBIBYTE);
     let group = host.lead();
     let old = host.log.reader().read(group, Slot(applied.0 - 50), 10 * MEBIBYTE).unwrap();
-    assert!(old.len() > 5, "what others may lack is still to be had");
+    assert!(old.len() > 5, "old entries remain readable for lagging members");
     host.write(3);
     assert!(host.applied() > applied);
 }
@@ -212,8 +212,8 @@ fn the_log_keeps_so_many_bytes_for_others_however_few_slots_they_are() {
     }
     let last = host.applied().0;
     let held = |slot: u64| !host.log.reader().read(group, Slot(slot), 0).unwrap().is_empty();
-    assert!(held(last - 7), "the newest are there for members that lag");
-    assert!(!held(last - 16), "and no more of them than is set");
+    assert!(held(last - 7), "the newest entries are retained for lagging members");
+    assert!(!held(last - 16), "entries beyond the limit are truncated");
     // The bound allows for the active segment, two spare files and segments not yet rewritten.
     assert!(host.log.disk_bytes() < 60 * MEBIBYTE as u64, "{} MiB", host.log.disk_bytes() >> 20);
 }

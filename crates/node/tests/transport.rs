@@ -194,7 +194,7 @@ fn a_rolled_back_or_cloned_disk_hears_that_it_is_one() {
         let mut bob = identity(BOB);
         (bob.boot, bob.nonce) = (5, 1);
         drop(raw_peer_as(&alice, bob.clone()).await.expect("welcome"));
-        drop(raw_peer_as(&alice, bob.clone()).await.expect("a reconnect repeats both"));
+        drop(raw_peer_as(&alice, bob.clone()).await.expect("a reconnect with the same boot is accepted"));
         for (boot, nonce, reason) in [(4, 9, RefusedReason::OldBoot), (5, 2, RefusedReason::ClonedDisk)] {
             (bob.boot, bob.nonce) = (boot, nonce);
             let error = raw_peer_as(&alice, bob.clone()).await.expect_err("refused");
@@ -371,7 +371,7 @@ fn who_asks_for_others_is_not_told_of_itself() {
     local(async {
         let (alice, bob) = (Node::start(ALICE, config()), Node::start(BOB, config()));
         assert_eq!(alice.transport.probe(&bob.address()).await.expect("bob").node, BOB);
-        let error = alice.transport.probe(&alice.address()).await.expect_err("nobody else").to_string();
+        let error = alice.transport.probe(&alice.address()).await.expect_err("a self-probe fails").to_string();
         assert!(error.contains("itself"), "{error}");
     });
 }
@@ -560,7 +560,7 @@ fn a_probe_tells_who_is_there_and_disturbs_nothing() {
         alice.knows(&bob);
         alice.transport.send(BOB, Channel::Control, payload(1, 10));
         bob.sink.count(Channel::Control, 1).await;
-        let there = alice.transport.probe(&bob.address()).await.expect("somebody is there");
+        let there = alice.transport.probe(&bob.address()).await.expect("Bob replies");
         assert_eq!(there, bob.gatekeeper.identity());
         alice.transport.send(BOB, Channel::Control, payload(2, 10));
         bob.sink.count(Channel::Control, 2).await;
@@ -755,7 +755,7 @@ fn a_client_that_reads_nothing_is_given_up() {
         // The node may hang up before it has read everything.
         drop(stream.write_all(&batch.take()).await);
         until(|| metrics.clients_connected.get() == 0).await;
-        assert!(metrics.client_pauses.get() > 0, "the node read on");
+        assert!(metrics.client_pauses.get() > 0, "the node never paused reading");
         node.still_serves().await;
     });
 }

@@ -71,10 +71,10 @@ fn run(work: &Receiver<Reading<RocksView>>, serving: &Weak<Serving>, inbox: &Inb
             Ok(()) => {}
             Err(StoreError::Damaged(what)) => {
                 serving.store.note_damage(&what);
-                inbox.push(Event::Fatal(format!("the data store is damaged: {what}")));
+                inbox.push(Event::Fatal(format!("the data store is corrupt: {what}")));
             }
             // The receiver will request the chunk again.
-            Err(error) => tracing::error!(%error, "a piece of a snapshot could not be read"),
+            Err(error) => tracing::error!(%error, "cannot read a snapshot chunk"),
         }
     }
 }

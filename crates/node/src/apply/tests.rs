@@ -107,7 +107,7 @@ impl Scene {
 
     /// Returns the target group's entry that commits the merge. The source group must be sealed.
     fn commit(&self) -> Entry {
-        let Some(Pending::Loses { surrender, .. }) = self.state(LOSER).pending.clone() else { panic!("no seal") };
+        let Some(Pending::Loses { surrender, .. }) = self.state(LOSER).pending.clone() else { panic!("not sealed") };
         entry(EntryKind::Decide, Decide { operation: self.pending().0, commit: Some(surrender) }.to_bytes())
     }
 
@@ -169,7 +169,7 @@ fn who_waits_for_a_group_that_is_merged_away_hears_that_the_outcome_is_unknown()
     let (gains, gainer, written) = waited(GAINER, scene.state(GAINER).applied.next(), vec![commit], 1);
     let (loses, loser, unknown) = waited(LOSER, behind, Vec::new(), 2);
     scene.worker.apply_all(&[gains, loses], vec![gainer, loser], Instant::now());
-    assert!(scene.worker.stage.machine(LOSER).is_none(), "it was merged away");
+    assert!(scene.worker.stage.machine(LOSER).is_none(), "the source group was merged away");
     assert!(matches!(answered(unknown), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
     let written = answered(written);
     assert!(
@@ -194,7 +194,7 @@ fn who_waits_behind_a_merger_is_answered_when_it_comes_about_or_when_the_replica
         ahead.apply(LOSER, sealed);
         let (gains, waiter, mut answer) = waited(GAINER, scene.state(GAINER).applied.next(), vec![ahead.commit()], 1);
         scene.worker.apply_all(&[gains], vec![waiter], Instant::now());
-        assert!(answer.try_recv().is_err(), "it stands still");
+        assert!(answer.try_recv().is_err(), "the state machine is stalled");
         if comes_about {
             let sealed = scene.seal();
             scene.apply(LOSER, sealed);
@@ -217,14 +217,14 @@ fn a_write_that_was_applied_is_not_refused_because_its_group_ended_right_after()
     let mut scene = Scene::new();
     let commit = ahead.commit();
     scene.apply(GAINER, commit);
-    assert!(scene.worker.stage.machine(LOSER).is_some(), "the merger stands still");
+    assert!(scene.worker.stage.machine(LOSER).is_some(), "the merge is stalled");
     // On this node, the source group's state machine lags and a client is waiting for the write.
     let (slot, request) = (scene.state(LOSER).applied.next(), RequestId(7));
     let entries = vec![(slot, write(LOSER)), (slot.next(), scene.seal())];
     let (reply, answer) = oneshot::channel();
     let apply = Apply { group: LOSER, entries, waiting: vec![(slot, vec![request])] };
     scene.worker.apply_all(&[apply], vec![(request, LOSER, Waiter::Task(reply))], Instant::now());
-    assert!(scene.worker.stage.machine(LOSER).is_none(), "it was merged away");
+    assert!(scene.worker.stage.machine(LOSER).is_none(), "the source group was merged away");
     assert!(matches!(answered(answer), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
 }
 
@@ -288,9 +288,9 @@ fn a_store_lags_when_it_is_far_behind_what_others_decide_and_until_it_has_caught
     hand_over(100, vec![(Slot(1), vec![RequestId(1)])]);
     assert!(!handle.lags(128 << 20, true));
     hand_over(100, Vec::new());
-    assert!(!handle.lags(128 << 20, false) && handle.lags(128 << 20, true), "it has yet to catch up, if it lagged");
+    assert!(!handle.lags(128 << 20, false) && handle.lags(128 << 20, true), "the threshold has hysteresis");
     hand_over(120, vec![(Slot(1), vec![RequestId(1)])]);
-    assert!(handle.lags(128 << 20, false), "they have given up and come again");
+    assert!(handle.lags(128 << 20, false), "client retries add to the backlog");
     let unapplied = handle.unapplied.clone();
     drop(handle);
     worker.run(&work);
@@ -315,8 +315,8 @@ fn a_machine_that_stands_still_congests_until_it_is_gone() {
     let behind = large(200).into_iter().map(|(_, entry)| entry);
     let entries = (first.0..).map(Slot).zip(std::iter::once(ahead.commit()).chain(behind)).collect();
     done(Job::Apply(vec![Apply { group: GAINER, entries, waiting: Vec::new() }], Vec::new()));
-    assert!(handle.is_congested(128 << 20, false), "what waits for the other group counts");
-    assert!(!handle.lags(128 << 20, true), "the other group has to go on");
+    assert!(handle.is_congested(128 << 20, false), "stalled entries count as congestion");
+    assert!(!handle.lags(128 << 20, true), "the source group must not be throttled");
     done(Job::Order(MachineOrder::Destroy { replica: name(GAINER) }));
     assert!(!handle.is_congested(128 << 20, true));
     drop(handle);
@@ -340,7 +340,7 @@ fn what_waited_goes_to_the_store_in_runs() {
     }
     assert_eq!((entries, waiting), (apply.entries.clone(), apply.waiting.clone()));
     let one = Apply { entries: vec![(Slot(1), entry(EntryKind::Noop, Bytes::from(vec![0; 9 << 20])))], ..apply };
-    assert_eq!(super::runs(&one).len(), 1, "an entry is not parted");
+    assert_eq!(super::runs(&one).len(), 1, "an entry is never split");
 }
 
 /// A log that was retained for a snapshot is truncated only after another flush report.
@@ -351,7 +351,7 @@ fn marks_are_told_again_though_nothing_was_applied() {
     let inbox = Inbox::new();
     let flusher = start_flusher(worker.store.clone(), handle, inbox.clone(), Duration::ZERO).unwrap();
     for (_, job) in work.iter().take(2) {
-        let Job::Marks(answer) = job else { panic!("another job") };
+        let Job::Marks(answer) = job else { panic!("unexpected job") };
         answer.send(worker.stage.marks()).unwrap();
     }
     // The flusher exits when its request is dropped.

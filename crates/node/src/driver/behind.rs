@@ -139,7 +139,7 @@ mod tests {
                 now = now.after(Duration::from_millis(*millis));
                 let kind = if *is_commands { EntryKind::Commands } else { EntryKind::Split };
                 order.extend(slots(&behind.pass(vec![apply(*group, slot, kind, 1)], |_| *follows, now)).concat());
-                prop_assert!(*is_commands && *follows || order.contains(&slot), "somebody may wait for it");
+                prop_assert!(*is_commands && *follows || order.contains(&slot), "the entry must not be deferred");
             }
             order.extend(slots(&behind.pass(Vec::new(), |_| true, now.after(INTERVAL))).concat());
             prop_assert_eq!(order.len(), steps.len());

@@ -60,7 +60,7 @@ impl Driver {
             self.handed_over.clear();
             self.hand_over();
             if !self.handed_over.is_empty() {
-                tracing::info!("this node has no room for writes, or cannot read its disk: it lets others lead");
+                tracing::info!("transferring leaderships: disk space is low or disk reads are failing");
                 self.unfit_hand_over_at = Some(now.after(UNFIT_HAND_OVER_EVERY));
             }
         }

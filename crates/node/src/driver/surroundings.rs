@@ -45,7 +45,7 @@ impl Driver {
                     self.known.values().for_each(|known| hearsay.met(now, known.node, &known.peer_address));
                     self.hearsay = Some(hearsay);
                 }
-                Err(error) => self.ended = Some(Ended::Fatal(format!("gossip does not start: {error}"))),
+                Err(error) => self.ended = Some(Ended::Fatal(format!("cannot start gossip: {error}"))),
             }
         }
         if let Some(hearsay) = &mut self.hearsay
@@ -76,9 +76,9 @@ impl Driver {
         let is_worn = self.serving.store.is_disk_worn();
         match (std::mem::replace(&mut self.is_disk_worn, is_worn), is_worn) {
             (false, true) => {
-                tracing::error!("parts of the disk cannot be read: others are to take this node's replicas")
+                tracing::error!("disk reads keep failing; draining this node")
             }
-            (true, false) => tracing::info!("no read of the disk has failed for long: this node keeps its replicas"),
+            (true, false) => tracing::info!("disk reads have stopped failing; this node keeps its replicas"),
             (true, true) | (false, false) => {}
         }
         let usage = self.usage(crate::clock::instant());
@@ -217,9 +217,9 @@ impl Driver {
 /// Describes which addresses a bootstrapping or joining node is waiting for.
 fn awaited(founders: &[String], seeds: &[String]) -> Option<String> {
     let (waits, addresses) = if founders.is_empty() {
-        ("the node finds its cluster by its seeds, of which one must answer; nobody has yet at", seeds)
+        ("the node is waiting for one of its seeds to join the cluster; no reply yet at", seeds)
     } else {
-        ("the cluster is born once all that are to found it, and all seeds, answer; nobody does at", founders)
+        ("cluster bootstrap is waiting for all initial members and seeds; no reply yet at", founders)
     };
     (!addresses.is_empty()).then(|| format!("{waits} {}", addresses.join(", ")))
 }
@@ -228,7 +228,7 @@ fn awaited(founders: &[String], seeds: &[String]) -> Option<String> {
 fn left_out(own: &str, awaited: Option<&str>) -> String {
     let rest = awaited.map_or_else(String::new, |awaited| format!("; {awaited}"));
     format!(
-        "`cluster.founders` does not name this node, which is {own} to others: it founds no cluster, and joins one{rest}"
+        "`cluster.founders` does not list this node ({own}), so it will only join an existing cluster{rest}"
     )
 }
 
@@ -264,7 +264,7 @@ mod tests {
         let (none, some) = ([], ["a:1".to_owned(), "b:2".to_owned()]);
         assert_eq!(awaited(&none, &none), None);
         assert!(awaited(&none, &some).is_some_and(|text| text.contains("seeds") && text.ends_with("at a:1, b:2")));
-        assert!(awaited(&some, &some).is_some_and(|text| text.contains("is born")));
+        assert!(awaited(&some, &some).is_some_and(|text| text.contains("bootstrap")));
         let text = left_out("c:3", awaited(&none, &some).as_deref());
         assert!(text.contains("`cluster.founders`") && text.contains("c:3") && text.ends_with("a:1, b:2"), "{text}");
     }
@@ -276,7 +276,7 @@ mod tests {
         let mut logged = |wrong, seconds| complaint.is_due(wrong, begun.after(Duration::from_secs(seconds)));
         let said: Vec<u64> = (0..100).filter(|second| logged(true, *second)).collect();
         assert_eq!(said, [3, 33, 63, 93]);
-        assert!(!logged(false, 100) && !logged(true, 101), "it begins anew");
+        assert!(!logged(false, 100) && !logged(true, 101), "the delay restarts");
         assert!(logged(true, 104));
     }
 }

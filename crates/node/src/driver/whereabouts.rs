@@ -67,7 +67,7 @@ impl Driver {
             dials.borrow_mut().remove(&address);
             let identity = match answer {
                 Ok(identity) => identity,
-                Err(error) => return tracing::debug!(%error, "no node is found there"),
+                Err(error) => return tracing::debug!(%error, "address probe failed"),
             };
             if !transport.is_connected(identity.node, Channel::Control) {
                 transport.set_address(identity.node, address.clone());

@@ -106,83 +106,83 @@ impl NodeCounts {
         };
         let duration = |name, help| Durations::new(name, help, &[], &[vec![]]);
         Ok(Self {
-            decided: plain("scatter_proposals_decided_total", "Commands proposed here that were decided.")?,
+            decided: plain("scatter_proposals_decided_total", "Commands proposed by this node that were decided.")?,
             failed: labelled(
                 "scatter_proposals_failed_total",
-                "Commands proposed here that were refused, or whose outcome is unknown since leadership was lost, by reason.",
+                "Commands proposed by this node that were rejected or lost in a leader change, by reason.",
                 "reason",
                 &Failed::NAMES,
             )?,
-            ballots: plain("scatter_ballots_total", "Higher ballots that replicas here came to promise.")?,
+            ballots: plain("scatter_ballots_total", "Times a local replica promised a higher ballot.")?,
             reads: labelled(
                 "scatter_replica_reads_total",
-                "Reads answered from replicas here, whoever asked, by the way they were answered.",
+                "Reads served by local replicas, by read path.",
                 "path",
                 &ServedRead::NAMES,
             )?,
             pages: labelled(
                 "scatter_scan_pages_total",
-                "Pages of scans read from replicas here, by the way they were allowed.",
+                "Scan pages served by local replicas, by read path.",
                 "path",
                 &ServedRead::NAMES,
             )?,
-            rows: plain("scatter_scan_rows_total", "Keys listed in those pages.")?,
+            rows: plain("scatter_scan_rows_total", "Rows in the scan pages served by local replicas.")?,
             expired: plain(
                 "scatter_reads_expired_total",
                 "Queued reads and scan pages that were dropped because their client had stopped waiting.",
             )?,
             longest_turn: Gauge::new(
                 "scatter_consensus_longest_turn_seconds",
-                "The longest turn of the consensus thread in the last minute, including the time by which it was late.",
+                "Longest event loop iteration of the consensus thread in the last minute, including any late start.",
             )?,
             waiters: AtomicU64::new(0),
             snapshots: [
-                plain("scatter_snapshots_sent_total", "Snapshots begun for other replicas.")?,
-                plain("scatter_snapshots_sent_bytes_total", "Bytes of snapshots handed out to other replicas.")?,
-                plain("scatter_snapshots_installed_total", "Snapshots received whole and switched in.")?,
+                plain("scatter_snapshots_sent_total", "Outgoing snapshots started.")?,
+                plain("scatter_snapshots_sent_bytes_total", "Bytes of snapshots sent.")?,
+                plain("scatter_snapshots_installed_total", "Incoming snapshots installed.")?,
                 plain("scatter_snapshots_received_bytes_total", "Bytes of snapshots received.")?,
             ],
             operations: [
                 labelled(
                     "scatter_group_operations_started_total",
-                    "Group operations begun by groups that are led from here, by kind.",
+                    "Group operations started by groups that this node leads, by kind.",
                     "operation",
                     &OPERATIONS,
                 )?,
                 labelled(
                     "scatter_group_operations_committed_total",
-                    "Group operations carried out by groups that are led from here, by kind.",
+                    "Group operations committed by groups that this node leads, by kind.",
                     "operation",
                     &OPERATIONS,
                 )?,
                 labelled(
                     "scatter_group_operations_aborted_total",
-                    "Group operations given up by groups that are led from here, by kind.",
+                    "Group operations aborted by groups that this node leads, by kind.",
                     "operation",
                     &OPERATIONS,
                 )?,
             ],
             operation_seconds: duration(
                 "scatter_group_operation_seconds",
-                "Time from when a takeover of positions began until it was decided, where the group that gains is led.",
+                "Duration of a merge or repartition until its decision, measured at the target group's leader.",
             )?,
             policies: {
                 let pairs = ACTIONS.iter().flat_map(|action| ENDINGS.map(|ending| vec![*action, ending]));
                 Counters::new(
                     "scatter_policy_decisions_total",
-                    "Decisions of the policies on groups led here, by action and how it ended; what waits is due and cannot be done.",
+                    "Policy decisions by action and outcome; waiting means that an action is due but blocked.",
                     &["action", "outcome"],
                     &pairs.chain([vec!["nothing", "waiting"]]).collect::<Vec<_>>(),
                 )?
             },
             entry_commands: Sizes::new(
                 "scatter_entry_commands",
-                "Commands in an entry proposed here, once it is decided.",
+                "Commands per decided entry proposed by this node.",
             )?,
             apply_entries: Sizes::new("scatter_apply_entries", "Entries applied in one write to the data store.")?,
             apply_wait: duration(
                 "scatter_apply_wait_seconds",
-                "Time from when entries were known decided until the apply thread took them up.",
+                "Time that decided entries spent in the apply thread's queue.",
             )?,
             apply: duration("scatter_apply_seconds", "Time to apply entries in one write to the data store.")?,
             jobs: AtomicU64::new(0),

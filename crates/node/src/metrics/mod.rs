@@ -109,74 +109,74 @@ fn consensus() -> Vec<Reading<Look>> {
     vec![
         Reading::gauge(
             "scatter_has_leader",
-            "1 while each group with a replica here has a leader that is known.",
+            "1 if every local replica knows its leader.",
             |look: &Look| f64::from(u8::from(look.with_leader == look.groups.iter().len())),
         ),
         Reading::gauge(
             "scatter_groups_with_leader",
-            "Groups with a replica here whose leader is known.",
+            "Local replicas that know their leader.",
             |look: &Look| look.with_leader as f64,
         ),
         Reading::gauge("scatter_groups_led", "Groups led by this node.", |look: &Look| look.led().count() as f64),
         Reading::counter(
             "scatter_leader_changes_total",
-            "Times another leader of a group with a replica here became known.",
+            "Leader changes seen by local replicas.",
             |look: &Look| look.view.leader_changes as f64,
         ),
         Reading::counter(
             "scatter_log_held_seconds_total",
-            "Time for which clients' commands were held back before the log, for the data store to keep up.",
+            "Time for which backpressure from the data store delayed log writes.",
             |look: &Look| look.view.log_held.as_secs_f64(),
         ),
         Reading::gauge(
             "scatter_far_links",
-            "Links to groups ahead on the ring that leaders here hold, those to ring successors included.",
+            "Routing links that local leaders hold to groups further along the ring, including successors.",
             |look: &Look| look.view.far_links as f64,
         ),
         Reading::counter(
             "scatter_looks_total",
-            "Questions of leaders here to other groups' leaders about their load and the way on.",
+            "Probes sent by local leaders to other groups for their load and routing links.",
             |look: &Look| look.view.looked.asked as f64,
         ),
         Reading::counter(
             "scatter_looks_unanswered_total",
-            "Questions of leaders here to other groups' leaders that nobody had answered by the next turn.",
+            "Probes to other groups that got no reply before the next probe was due.",
             |look: &Look| look.view.looked.unanswered as f64,
         ),
-        Reading::gauge("scatter_ballot_round", "Highest round of the ballots promised here.", |look: &Look| {
+        Reading::gauge("scatter_ballot_round", "Highest ballot round promised by a local replica.", |look: &Look| {
             most(look.replicas(|status| status.ballot.round))
         }),
         Reading::gauge(
             "scatter_lease_margin_seconds",
-            "Least time left on a lease held here; 0 if there is none.",
+            "Shortest remaining lease time among local leaders; 0 if there is no lease.",
             |look: &Look| look.led().map(|status| status.lease).min().unwrap_or_default().as_secs_f64(),
         ),
         Reading::gauge(
             "scatter_proposals_pending",
-            "Commands proposed here that are neither decided nor failed.",
+            "Commands proposed by this node that have no outcome yet.",
             |look: &Look| look.view.proposals as f64,
         ),
-        Reading::gauge("scatter_entries_pending", "Entries proposed here and not yet decided.", |look: &Look| {
+        Reading::gauge("scatter_entries_pending", "Undecided entries proposed by this node.", |look: &Look| {
             sum(look.replicas(|status| status.pending))
         }),
         Reading::gauge(
             "scatter_requests_waiting",
-            "Commands, reads and orders that wait for the protocol.",
+            "Commands, reads and admin operations waiting for consensus.",
             |look: &Look| look.view.waiting as f64,
         ),
         Reading::gauge(
             "scatter_key_waiters",
-            "Requests that wait here for a key to change, or for their turn to write it.",
+            "Long polls waiting for a key to change or for their turn to write it.",
             |look: &Look| look.waiters as f64,
         ),
         Reading::gauge(
             "scatter_apply_lag_slots",
-            "Slots decided and not yet applied, over all replicas here.",
+            "Slots decided but not yet applied, summed over local replicas.",
             |look: &Look| sum(look.replicas(|status| status.decided.0.saturating_sub(status.applied.0))),
         ),
         Reading::gauge(
             "scatter_flush_lag_slots",
-            "Slots applied and not yet durable in the data store, over all replicas here: the log keeps them.",
+            "Slots applied but not yet flushed, summed over local replicas. The log must retain them.",
             |look: &Look| sum(look.replicas(|status| status.applied.0.saturating_sub(status.flushed.0))),
         ),
     ]
@@ -218,35 +218,35 @@ fn replicas() -> Vec<Reading<Look>> {
     vec![
         Reading::gauge(
             "scatter_replicas",
-            "Replicas on this node, which is groups with a replica here.",
+            "Replicas on this node.",
             |look: &Look| look.groups.iter().len() as f64,
         ),
-        Reading::gauge("scatter_keys", "Keys in the replicas here.", |look: &Look| sum(look.figures(|of| &of.keys))),
-        Reading::gauge("scatter_data_bytes", "Bytes of keys and values in the replicas here.", |look: &Look| {
+        Reading::gauge("scatter_keys", "Keys in local replicas.", |look: &Look| sum(look.figures(|of| &of.keys))),
+        Reading::gauge("scatter_data_bytes", "Bytes of keys and values in local replicas.", |look: &Look| {
             sum(look.figures(|of| &of.bytes))
         }),
-        Reading::gauge("scatter_largest_group_keys", "Keys of the group here that has most.", |look: &Look| {
+        Reading::gauge("scatter_largest_group_keys", "Highest key count of any local replica.", |look: &Look| {
             most(look.figures(|of| &of.keys))
         }),
         Reading::gauge(
             "scatter_largest_group_bytes",
-            "Bytes of keys and values of the group here that has most.",
+            "Bytes of keys and values in the largest local replica.",
             |look: &Look| most(look.figures(|of| &of.bytes)),
         ),
-        Reading::gauge("scatter_most_group_voters", "Voters of the group here that has most.", |look: &Look| {
+        Reading::gauge("scatter_most_group_voters", "Highest voter count of any local group.", |look: &Look| {
             most(look.voters())
         }),
-        Reading::gauge("scatter_fewest_group_voters", "Voters of the group here that has fewest.", |look: &Look| {
+        Reading::gauge("scatter_fewest_group_voters", "Lowest voter count of any local group.", |look: &Look| {
             least(look.voters())
         }),
         Reading::gauge(
             "scatter_lanes",
-            "Lanes of clients' sessions that the replicas here remember, for writes to be safe to repeat.",
+            "Client lanes (deduplication slots) stored by local replicas to make write retries safe.",
             |look: &Look| sum(look.figures(|of| &of.lanes)),
         ),
         Reading::gauge(
             "scatter_group_operation_oldest_pending_seconds",
-            "How long a replica here has known of the group operation that has held its group longest; 0 if none does.",
+            "Age of the oldest pending group operation on this node; 0 if there is none.",
             |look: &Look| {
                 let held = look.groups.iter().filter_map(|served| served.held.as_ref());
                 held.map(|held| held.since.elapsed()).max().unwrap_or_default().as_secs_f64()
@@ -254,30 +254,30 @@ fn replicas() -> Vec<Reading<Look>> {
         ),
         Reading::gauge(
             "scatter_ring_gaps",
-            "Ends of ranges here at which no neighbour is known to begin or end: the ring is torn, or a neighbour has not told yet.",
+            "Local range boundaries with no known adjacent group: a gap in the ring, or an outdated link.",
             |look: &Look| look.groups.iter().map(|served| served.gaps()).sum::<usize>() as f64,
         ),
-        Reading::gauge("scatter_peers_known", "Other nodes this one has spoken to.", |look: &Look| {
+        Reading::gauge("scatter_peers_known", "Peers with which this node has completed a handshake.", |look: &Look| {
             look.view.spoken_to as f64
         }),
         Reading::gauges(
             "scatter_peer_round_trip_seconds",
-            "The kernel's smoothed round-trip time to each peer that a connection to stands.",
+            "The kernel's smoothed round-trip time to each connected peer.",
             "peer",
             |look: &Look| {
                 let trips = look.view.round_trips.iter();
                 trips.map(|(node, trip)| (node.to_string(), trip.as_secs_f64())).collect()
             },
         ),
-        Reading::gauge("scatter_disk_bytes", "Bytes of the disk that holds the data.", |look: &Look| {
+        Reading::gauge("scatter_disk_bytes", "Size of the data disk in bytes.", |look: &Look| {
             look.disk.0 as f64
         }),
         Reading::gauge(
             "scatter_disk_available_bytes",
-            "Bytes of that disk that the node may still use.",
+            "Free bytes on the data disk that are available to the node.",
             |look: &Look| look.disk.1 as f64,
         ),
-        Reading::gauge("scatter_disk_full", "1 while writes are refused for lack of space.", |look: &Look| {
+        Reading::gauge("scatter_disk_full", "1 while writes are rejected for lack of disk space.", |look: &Look| {
             f64::from(u8::from(look.view.disk_full))
         }),
     ]
@@ -290,32 +290,32 @@ fn gossip() -> Vec<Reading<Look>> {
     vec![
         Reading::gauges(
             "scatter_gossip_members",
-            "Nodes that gossip knows, this one included, by what they are taken for.",
+            "Nodes known through gossip, including this node, by state.",
             "state",
             |look: &Look| {
                 let count = |state| look.view.nodes.iter().filter(|node| node.state == state).count() as f64;
                 STATES.map(|(state, name)| (name.to_owned(), count(state))).into()
             },
         ),
-        counter("scatter_gossip_datagrams_sent_total", "Datagrams of gossip sent.", |of| of.sent),
-        counter("scatter_gossip_sent_bytes_total", "Bytes of gossip sent.", |of| of.sent_bytes),
-        counter("scatter_gossip_datagrams_received_total", "Datagrams of gossip received.", |of| of.received),
-        counter("scatter_gossip_received_bytes_total", "Bytes of gossip received.", |of| of.received_bytes),
-        counter("scatter_gossip_rejected_total", "Datagrams of gossip that were not taken.", |of| of.rejected),
+        counter("scatter_gossip_datagrams_sent_total", "Gossip datagrams sent.", |of| of.sent),
+        counter("scatter_gossip_sent_bytes_total", "Gossip bytes sent.", |of| of.sent_bytes),
+        counter("scatter_gossip_datagrams_received_total", "Gossip datagrams received.", |of| of.received),
+        counter("scatter_gossip_received_bytes_total", "Gossip bytes received.", |of| of.received_bytes),
+        counter("scatter_gossip_rejected_total", "Gossip datagrams rejected.", |of| of.rejected),
         counter(
             "scatter_gossip_refused_nodes_total",
-            "News of nodes that there was no room for: the cluster has more nodes than a node can know.",
+            "Node updates dropped because the gossip membership table was full.",
             |of| of.refused_nodes,
         ),
         Reading::gauge(
             "scatter_gossip_oversized_groups",
-            "Groups whose descriptors fit no datagram, and are not told to others.",
+            "Groups that are not gossiped because their descriptor does not fit in a datagram.",
             |look: &Look| look.view.gossiped.oversized as f64,
         ),
-        counter("scatter_gossip_rejoined_total", "Times this node was taken for dead by others and came back.", |of| {
+        counter("scatter_gossip_rejoined_total", "Times this node rejoined after being declared dead.", |of| {
             of.rejoined
         }),
-        counter("scatter_gossip_stalls_total", "Times this process was found to have been stopped.", |of| of.stalled),
+        counter("scatter_gossip_stalls_total", "Process pauses detected by gossip.", |of| of.stalled),
     ]
 }
 
@@ -323,7 +323,7 @@ fn queues() -> Vec<Reading<Look>> {
     vec![
         Reading::gauges(
             "scatter_queue_length",
-            "What waits: events for the driver, batches for the log, pieces of work for the apply thread, frames for peers.",
+            "Queued items: driver events, log batches, apply jobs and frames for peers.",
             "queue",
             |look: &Look| {
                 let queues = &look.view.queues;
@@ -336,7 +336,7 @@ fn queues() -> Vec<Reading<Look>> {
                 lengths.into_iter().map(|(queue, length)| (queue.to_owned(), length as f64)).collect()
             },
         ),
-        Reading::gauges("scatter_queue_bytes", "Bytes that wait for the log and for peers.", "queue", |look: &Look| {
+        Reading::gauges("scatter_queue_bytes", "Bytes queued for the log and for peers.", "queue", |look: &Look| {
             let queues = &look.view.queues;
             let sizes = [("log", queues.log_bytes), ("peers", queues.peer_bytes)];
             sizes.into_iter().map(|(queue, bytes)| (queue.to_owned(), bytes as f64)).collect()
@@ -356,20 +356,20 @@ fn store() -> Vec<Reading<Look>> {
         Reading::counter(name, help, move |look: &Look| read(&look.store) as f64 / 1e6)
     };
     vec![
-        Reading::gauges("scatter_rocksdb_level_files", "Table files of RocksDB, by level.", "level", |look: &Look| {
+        Reading::gauges("scatter_rocksdb_level_files", "RocksDB SST files, by level.", "level", |look: &Look| {
             let levels = look.store.files_per_level.iter().enumerate();
             levels.map(|(level, files)| (level.to_string(), *files as f64)).collect()
         }),
-        gauge("scatter_rocksdb_file_bytes", "Bytes of RocksDB's table files.", |of| of.file_bytes),
+        gauge("scatter_rocksdb_file_bytes", "Bytes in RocksDB's SST files.", |of| of.file_bytes),
         gauge(
             "scatter_rocksdb_drop_waiting_bytes",
-            "Bytes of table files that no replica refers to any more and that wait to go, as of the last look.",
+            "Bytes of SST files in dropped ranges that await deletion, as of the last check.",
             |of| of.waiting_bytes,
         ),
-        counter("scatter_rocksdb_dropped_bytes_total", "Bytes of table files that went whole.", |of| {
+        counter("scatter_rocksdb_dropped_bytes_total", "Bytes of SST files deleted from dropped ranges.", |of| {
             of.given_back_bytes
         }),
-        gauge("scatter_rocksdb_live_data_bytes", "RocksDB's estimate of the bytes that are not garbage.", |of| {
+        gauge("scatter_rocksdb_live_data_bytes", "RocksDB's estimate of the live data size in bytes.", |of| {
             of.live_data_bytes
         }),
         gauge("scatter_rocksdb_memtable_bytes", "Bytes in RocksDB's memtables.", |of| of.memtable_bytes),
@@ -382,25 +382,25 @@ fn store() -> Vec<Reading<Look>> {
         }),
         counter("scatter_rocksdb_cache_hits_total", "Block cache hits.", |of| of.cache_hits),
         counter("scatter_rocksdb_cache_misses_total", "Block cache misses.", |of| of.cache_misses),
-        gauge("scatter_row_cache_bytes", "Bytes of values that are kept whole because they are read often.", |of| {
+        gauge("scatter_row_cache_bytes", "Bytes in the row cache.", |of| {
             of.row_cache_bytes
         }),
-        counter("scatter_row_cache_hits_total", "Reads that a value kept whole answered.", |of| of.row_cache_hits),
-        counter("scatter_row_cache_misses_total", "Reads that had to look into RocksDB.", |of| of.row_cache_misses),
-        gauge("scatter_key_index_bytes", "Bytes for versions and sizes of keys written since the start.", |of| {
+        counter("scatter_row_cache_hits_total", "Row cache hits.", |of| of.row_cache_hits),
+        counter("scatter_row_cache_misses_total", "Row cache misses.", |of| of.row_cache_misses),
+        gauge("scatter_key_index_bytes", "Bytes used by the in-memory index of key versions and sizes.", |of| {
             of.index_bytes
         }),
         counter("scatter_key_index_hits_total", "Writes that found their key in the index.", |of| of.index_hits),
         counter(
             "scatter_key_index_misses_total",
-            "Writes that had to look into RocksDB, as those of new keys do.",
+            "Writes that missed the key index and read RocksDB, including all writes of new keys.",
             |of| of.index_misses,
         ),
-        counter("scatter_rocksdb_bloom_useful_total", "Reads of a table file that its Bloom filter saved.", |of| {
+        counter("scatter_rocksdb_bloom_useful_total", "SST file reads avoided by Bloom filters.", |of| {
             of.bloom_useful
         }),
-        counter("scatter_rocksdb_memtable_hits_total", "Reads that a memtable answered.", |of| of.memtable_hits),
-        counter("scatter_rocksdb_memtable_misses_total", "Reads that went past the memtables.", |of| {
+        counter("scatter_rocksdb_memtable_hits_total", "Memtable hits.", |of| of.memtable_hits),
+        counter("scatter_rocksdb_memtable_misses_total", "Memtable misses.", |of| {
             of.memtable_misses
         }),
         counter("scatter_rocksdb_flush_bytes_total", "Bytes written by flushes.", |of| of.flushed_bytes),
@@ -415,23 +415,23 @@ fn store() -> Vec<Reading<Look>> {
             "RocksDB's estimate of the bytes it has yet to compact.",
             |of| of.pending_compaction_bytes,
         ),
-        gauge("scatter_rocksdb_running_compactions", "Compactions that run.", |of| of.running_compactions),
-        gauge("scatter_rocksdb_running_flushes", "Flushes that run.", |of| of.running_flushes),
-        gauge("scatter_rocksdb_views", "Views of the store that snapshots and reads hold on to.", |of| of.views),
+        gauge("scatter_rocksdb_running_compactions", "Running compactions.", |of| of.running_compactions),
+        gauge("scatter_rocksdb_running_flushes", "Running flushes.", |of| of.running_flushes),
+        gauge("scatter_rocksdb_views", "RocksDB snapshots pinned by reads and outgoing snapshots.", |of| of.views),
         seconds("scatter_rocksdb_stall_seconds_total", "Time for which RocksDB itself stalled writes.", |of| {
             of.stall_micros
         }),
         seconds(
             "scatter_rocksdb_held_seconds_total",
-            "Time for which writes were held back before RocksDB, for flushes or compactions to keep up.",
+            "Time for which the node throttled writes so that flushes or compactions could keep up.",
             |of| of.held_micros,
         ),
         gauge(
             "scatter_rocksdb_delayed_write_bytes_per_second",
-            "Rate to which RocksDB slows writes; 0 if it does not.",
+            "RocksDB's delayed write rate; 0 if writes are not delayed.",
             |of| of.delayed_write_rate,
         ),
-        gauge("scatter_rocksdb_write_stopped", "1 while RocksDB takes no writes.", |of| u64::from(of.is_write_stopped)),
+        gauge("scatter_rocksdb_write_stopped", "1 while RocksDB has stopped writes.", |of| u64::from(of.is_write_stopped)),
         counter("scatter_rocksdb_background_errors_total", "Flushes and compactions that failed.", |of| {
             of.background_errors
         }),
@@ -451,9 +451,9 @@ impl LogTimes {
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         let duration = |name, help| Durations::new(name, help, &[], &[vec![]]);
         let times = Self {
-            append: duration("scatter_log_append_seconds", "Time to append what one sync carries to the log.")?,
-            sync: duration("scatter_log_sync_seconds", "Time to sync the log.")?,
-            batches: Sizes::new("scatter_log_sync_batches", "Batches of writes that one sync of the log carries.")?,
+            append: duration("scatter_log_append_seconds", "Time to append the batches of one fsync to the log.")?,
+            sync: duration("scatter_log_sync_seconds", "Duration of log fsyncs.")?,
+            batches: Sizes::new("scatter_log_sync_batches", "Write batches per log fsync.")?,
         };
         registry.register(Box::new(times.append.clone()))?;
         registry.register(Box::new(times.sync.clone()))?;

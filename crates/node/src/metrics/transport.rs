@@ -28,36 +28,36 @@ fn peers() -> Vec<Reading<Look>> {
     vec![
         counter("scatter_peer_sent_frames_total", "Frames written to peers.", |of| &of.frames_sent),
         counter("scatter_peer_sent_bytes_total", "Bytes written to peers.", |of| &of.bytes_sent),
-        counter("scatter_peer_writes_total", "Writes to peers; frames over writes is the mean batch.", |of| &of.writes),
+        counter("scatter_peer_writes_total", "Socket writes to peers; each carries a batch of frames.", |of| &of.writes),
         counter("scatter_peer_received_frames_total", "Frames read from peers.", |of| &of.frames_received),
         counter("scatter_peer_received_bytes_total", "Bytes read from peers.", |of| &of.bytes_received),
         counter(
             "scatter_peer_dropped_overflow_total",
-            "Frames dropped, or refused on the bulk channel, because a queue was full.",
+            "Frames dropped because a send queue was full.",
             |of| &of.dropped_overflow,
         ),
         counter(
             "scatter_peer_dropped_disconnected_total",
-            "Frames dropped because a connection broke or did not come to be.",
+            "Frames dropped because a connection broke or could not be established.",
             |of| &of.dropped_disconnected,
         ),
         counter(
             "scatter_peer_dropped_unaddressed_total",
-            "Frames dropped because nobody knows where their node lives.",
+            "Frames dropped because the peer's address was unknown.",
             |of| &of.dropped_unaddressed,
         ),
         counter(
             "scatter_peer_dropped_oversized_total",
-            "Frames dropped because they are over the frame limit.",
+            "Frames dropped because they exceeded the frame size limit.",
             |of| &of.dropped_oversized,
         ),
-        gauge("scatter_peer_connections", "Connections to peers that stand.", |of| &of.peers_connected),
-        counter("scatter_peer_connections_opened_total", "Connections to peers that stood.", |of| &of.connected),
-        counter("scatter_peer_connections_broken_total", "Connections to peers that broke.", |of| &of.disconnected),
-        counter("scatter_peer_connect_failures_total", "Attempts to connect to a peer that failed.", |of| {
+        gauge("scatter_peer_connections", "Open outgoing peer connections.", |of| &of.peers_connected),
+        counter("scatter_peer_connections_opened_total", "Outgoing peer connections established.", |of| &of.connected),
+        counter("scatter_peer_connections_broken_total", "Outgoing peer connections that broke.", |of| &of.disconnected),
+        counter("scatter_peer_connect_failures_total", "Failed attempts to connect to a peer.", |of| {
             &of.connect_failures
         }),
-        counter("scatter_peer_refusals_heard_total", "Refusals this node heard from peers.", |of| &of.refused_by_peers),
+        counter("scatter_peer_refusals_heard_total", "Outgoing handshakes rejected by peers.", |of| &of.refused_by_peers),
     ]
 }
 
@@ -66,23 +66,23 @@ fn accepted() -> Vec<Reading<Look>> {
     vec![
         gauge(
             "scatter_connections_accepted_open",
-            "Connections of peers and clients that stand, those still in the handshake included.",
+            "Open incoming connections on the peer port, including those in the handshake.",
             |of| &of.accepted_open,
         ),
-        counter("scatter_connections_accepted_total", "Connections of peers and clients that were accepted.", |of| {
+        counter("scatter_connections_accepted_total", "Connections accepted on the peer port.", |of| {
             &of.accepted
         }),
         counter(
             "scatter_accept_overflow_total",
-            "Connections closed because too many were open: the oldest that has not said who it is, else the new one.",
+            "Connections closed at the connection limit: the oldest unfinished handshake, or else the new one.",
             |of| &of.accept_overflow,
         ),
         counter(
             "scatter_handshake_failures_total",
-            "Connections that never became any: garbage, timeouts, other versions.",
+            "Incoming handshakes that failed because of invalid data, a timeout or a version mismatch.",
             |of| &of.handshake_failures,
         ),
-        counter("scatter_refusals_total", "Peers and clients this node refused.", |of| &of.refused_here),
+        counter("scatter_refusals_total", "Peers and clients rejected by this node.", |of| &of.refused_here),
         counter(
             "scatter_protocol_errors_total",
             "Connections that ended with a protocol error after the handshake.",
@@ -94,7 +94,7 @@ fn accepted() -> Vec<Reading<Look>> {
 /// Returns the metrics for clients on the peer port: gateways, other nodes' embedded clients and `scatterctl`.
 fn clients() -> Vec<Reading<Look>> {
     vec![
-        gauge("scatter_native_connections", "Client connections on the peer port that stand.", |of| {
+        gauge("scatter_native_connections", "Open client connections on the peer port.", |of| {
             &of.clients_connected
         }),
         counter("scatter_native_requests_total", "Requests read from clients on the peer port.", |of| {
@@ -105,7 +105,7 @@ fn clients() -> Vec<Reading<Look>> {
         }),
         counter(
             "scatter_native_writes_total",
-            "Writes to clients on the peer port; replies over writes is the mean batch.",
+            "Socket writes to clients on the peer port; each carries a batch of replies.",
             |of| &of.client_writes,
         ),
         counter("scatter_native_received_bytes_total", "Bytes read from clients on the peer port.", |of| {
@@ -116,7 +116,7 @@ fn clients() -> Vec<Reading<Look>> {
         }),
         counter(
             "scatter_native_pauses_total",
-            "Times a client was not read from because too much of it was waiting.",
+            "Times reading from a client was paused because of too many in-flight requests or unsent replies.",
             |of| &of.client_pauses,
         ),
         counter(

@@ -31,7 +31,7 @@ impl DrainMark {
         let changed = change().map_err(|error| Refusal::Unavailable { text: error.to_string() });
         then(changed.and_then(|(folder, file)| {
             file.iter().chain([&folder]).try_for_each(File::sync_all).map_err(|error| {
-                tracing::warn!(%error, "whether this node is emptied after its next start is unknown");
+                tracing::warn!(%error, "cannot fsync the drain marker; the draining state after a restart is unknown");
                 Refusal::Unknown
             })
         }));
@@ -45,12 +45,12 @@ mod tests {
     fn set(mark: &DrainMark, marked: bool) -> Result<(), Refusal> {
         let mut told = None;
         mark.set(marked, |result| told = Some(result));
-        told.expect("it is told")
+        told.expect("the callback ran")
     }
 
     #[test]
     fn orders_may_be_repeated_and_a_refused_one_leaves_the_mark() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("draining");
         let mark = DrainMark::new(path.clone());
         for marked in [false, true, true, false] {

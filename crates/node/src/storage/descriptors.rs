@@ -14,7 +14,7 @@ pub fn table_files(wanted: i32) -> i32 {
     let Ok((_, allowed)) = rlimit::Resource::NOFILE.get() else { return wanted };
     let most = i32::try_from(allowed / TABLE_FILES_SHARE).unwrap_or(i32::MAX);
     if wanted > most {
-        tracing::warn!(wanted, most, allowed, "the process may open few files, so fewer table files stay open");
+        tracing::warn!(wanted, most, allowed, "the file descriptor limit is low; keeping fewer SST files open");
     }
     wanted.min(most)
 }

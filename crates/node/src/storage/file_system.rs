@@ -59,7 +59,7 @@ pub fn warn(path: &Path) {
     if Special::of(path) == Some(Special::Nfs) {
         tracing::warn!(
             path = %path.display(),
-            "the data directory is on NFS: its lock keeps other machines out only if the mount passes locks on to the server"
+            "the data directory is on NFS: its lock excludes other hosts only if the mount uses server-side locks"
         );
     }
 }

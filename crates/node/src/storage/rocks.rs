@@ -419,7 +419,7 @@ impl Drop for Inner {
 
 /// Store statistics for metrics. Counters start at zero when the store is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[expect(missing_docs, reason = "each name says it, unit included")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct RocksStatistics {
     pub files_per_level: [u64; LEVELS],
     pub file_bytes: u64,
@@ -534,7 +534,7 @@ impl Store for RocksStore {
         };
         match std::thread::Builder::new().name("load".to_owned()).spawn(loads) {
             Ok(thread) => Loading::begun(has_ended, move || {
-                let panicked = |_| Err(StoreError::Failed("a thread that loads a table panicked".to_owned()));
+                let panicked = |_| Err(StoreError::Failed("the SST ingestion thread panicked".to_owned()));
                 thread.join().unwrap_or_else(panicked)
             }),
             Err(_) => Loading::due(self.clone(), pairs),

@@ -79,11 +79,11 @@ async fn connection(
         Ok(Ok(None)) => {}
         Ok(Err(error)) => {
             inner.metrics.handshake_failures.add(1);
-            tracing::debug!(%from, %error, "no handshake");
+            tracing::debug!(%from, %error, "handshake failed");
         }
         Err(_) => {
             inner.metrics.handshake_failures.add(1);
-            tracing::debug!(%from, "no handshake in time");
+            tracing::debug!(%from, "handshake timed out");
         }
     }
     inner.metrics.accepted_open.subtract(1);
@@ -118,7 +118,7 @@ async fn greet(
             inner.metrics.refused_here.add(1);
             let what = format!("{:?} {:?}", introduced.hello, refused.reason);
             if inner.refusals.borrow_mut().is_news(what, std::time::Instant::now()) {
-                tracing::info!(hello = ?introduced.hello, reason = ?refused.reason, %refused, "refused a connection");
+                tracing::info!(hello = ?introduced.hello, reason = ?refused.reason, %refused, "rejected a connection");
             }
             handshake::refuse(&mut stream, refused).await?;
             Ok(None)
@@ -129,7 +129,7 @@ async fn greet(
 /// If the connection starts with an HTTP GET, sends an explanatory 400 response and returns an error.
 async fn send_browsers_away(stream: &mut Stream) -> io::Result<()> {
     const ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n\r\n\
-        This is the peer port of a Scatter node (`peer.listen`). HTTP is served on another (`http.listen`).\n";
+        This is the peer port of a Scatter node (`peer.listen`). Send HTTP requests to `http.listen`.\n";
     let mut first = [0; 4];
     if stream.is_tls() || stream.socket().peek(&mut first).await? == 0 || first != *b"GET " {
         return Ok(());
@@ -138,7 +138,7 @@ async fn send_browsers_away(stream: &mut Stream) -> io::Result<()> {
     stream.shutdown().await?;
     // Closing with unread data would reset the connection and discard the response.
     tokio::io::copy(&mut stream.take(HEARD_OUT_BYTES), &mut tokio::io::sink()).await?;
-    Err(io::Error::other("it speaks HTTP"))
+    Err(io::Error::other("received an HTTP request on the peer port"))
 }
 
 /// Rejects plaintext if TLS is required, a peer without a node certificate, and a client without any role.
@@ -149,7 +149,7 @@ fn check_certificate(inner: &Inner, stream: &Stream, hello: &Hello, from: Socket
     let refused = |text: &str| Refused::new(RefusedReason::Malformed, text);
     let why = match (stream.peer(), hello) {
         (None, _) if guard.tls().mode(Port::Peer) == Mode::Require => {
-            "this node takes no plain connection (`tls.peers`)"
+            "this node requires TLS and accepts no plain connections (`tls.peers`)"
         }
         (None, _) => return Ok(()),
         (Some(peer), Hello::Peer { .. }) if peer.program == Some(Program::Node) => return Ok(()),
@@ -193,7 +193,7 @@ async fn established(inner: &Rc<Inner>, readers: &Readers, stream: Stream, intro
     if let Err(error) = result {
         if error.kind() == io::ErrorKind::InvalidData {
             inner.metrics.protocol_errors.add(1);
-            tracing::warn!(%from, %error, "closed a connection that does not speak the protocol");
+            tracing::warn!(%from, %error, "closed a connection after a protocol error");
         } else {
             tracing::debug!(%from, %error, "a connection ended");
         }

@@ -306,7 +306,7 @@ impl Link {
                 Writer::Socket(stream) => {
                     match tokio::time::timeout(self.inner.config.stall_timeout, stream.socket().writable()).await {
                         Ok(ready) => ready?,
-                        Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer takes no more bytes")),
+                        Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "writing to the peer timed out")),
                     }
                 }
                 // No timeout is needed, because the bulk thread disconnects a stalled peer.
@@ -351,14 +351,14 @@ impl OtherEnd {
 }
 
 fn ended() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "the thread for what is large ended the connection")
+    io::Error::new(io::ErrorKind::BrokenPipe, "the bulk thread closed the connection")
 }
 
 /// Waits until the connection closes. Any received data is an error, because peer connections are one-way.
 pub(super) async fn silence(stream: &Stream) -> io::Error {
     match stream.receive(&mut bytes::BytesMut::with_capacity(16)).await {
         Ok(0) => io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the connection"),
-        Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer spoke where it should listen"),
+        Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer sent data on a one-way connection"),
         Err(error) => error,
     }
 }

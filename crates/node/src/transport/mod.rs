@@ -389,7 +389,7 @@ impl Inner {
             if let HandshakeError::Refused(refused) = &error {
                 self.metrics.refused_by_peers.add(1);
                 if self.refusals.borrow_mut().is_news(format!("{address} {refused}"), std::time::Instant::now()) {
-                    tracing::warn!(address, reason = %refused, "a node refused this one");
+                    tracing::warn!(address, reason = %refused, "a peer rejected this node's handshake");
                 }
                 self.gatekeeper.refused(address, refused);
             }
@@ -397,7 +397,7 @@ impl Inner {
         })?;
         // A host name may resolve to all nodes, often with this node first.
         if to.is_none() && welcomed.identity.node == own {
-            let refused = Refused::new(RefusedReason::OtherNode, "this node itself answers there");
+            let refused = Refused::new(RefusedReason::OtherNode, "the address leads to this node itself");
             return Err(refuse(HandshakeError::Refused(refused)));
         }
         self.gatekeeper.check_answer(to, &welcomed.identity).map_err(|refused| {

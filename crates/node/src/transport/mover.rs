@@ -76,7 +76,7 @@ impl Mover {
     }
 
     fn give(&self, task: Task) -> io::Result<()> {
-        self.tasks.send(task).map_err(|_| io::Error::other("the thread for what is large is gone"))
+        self.tasks.send(task).map_err(|_| io::Error::other("the bulk thread has exited"))
     }
 }
 
@@ -91,7 +91,7 @@ async fn run(mut tasks: mpsc::UnboundedReceiver<Task>, metrics: &Arc<TransportMe
                 tokio::spawn(async move {
                     tokio::select! {
                         ended = write(stream, &mut frames, &metrics, stall) => if let Err(error) = ended {
-                            tracing::debug!(%error, "a connection for what is large ended");
+                            tracing::debug!(%error, "a bulk connection ended");
                         },
                         _ = gone => {}
                     }
@@ -171,7 +171,7 @@ async fn write_frame(stream: &Stream, mut frame: Frame, metrics: &TransportMetri
         let parts = frame.parts().map(|part| IoSlice::new(part));
         let written = match stream.try_write_vectored(&parts) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer takes no more bytes");
+                let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "writing to the peer timed out");
                 tokio::time::timeout(stall, stream.socket().writable()).await.map_err(stalled)??;
                 continue;
             }

@@ -240,7 +240,7 @@ impl Sink {
 impl PeerSink for Sink {
     fn frame(&self, from: NodeId, channel: Channel, mut frame: Bytes) {
         let number = u32::decode(&mut frame).expect("a number");
-        assert!(frame.iter().all(|byte| *byte == 0xaa), "a damaged frame");
+        assert!(frame.iter().all(|byte| *byte == 0xaa), "a corrupt frame");
         self.frames.borrow_mut().push((from, channel, number));
     }
 
@@ -301,7 +301,7 @@ pub(crate) async fn read_frames(stream: &mut TcpStream, count: usize) -> Vec<u32
         assert_ne!(stream.read_buf(buffer.space()).await.expect("read"), 0, "closed after {numbers:?}");
         while let Some(mut frame) = buffer.next_frame().expect("a frame") {
             numbers.push(u32::decode(&mut frame).expect("a number"));
-            assert!(frame.iter().all(|byte| *byte == 0xaa), "a damaged frame");
+            assert!(frame.iter().all(|byte| *byte == 0xaa), "a corrupt frame");
         }
     }
     numbers

@@ -212,7 +212,7 @@ fn holds_space(path: &Path, folder: &File) -> bool {
     };
     tracing::warn!(
         path = %path.display(),
-        "{name} copies what is changed, so nothing can be kept back for a full disk: the log then stands still until there is room"
+        "{name} uses copy-on-write, so the log cannot reserve space and will stall while the disk is full"
     );
     false
 }
@@ -235,7 +235,7 @@ impl MarkFile {
             Err(error) => return Err(LogError::from_io("open", &path, &error)),
         };
         let mut newest: Option<Mark> = None;
-        let mut why = LogError::Damaged(format!("neither copy in {} reads back", path.display()));
+        let mut why = LogError::Damaged(format!("both copies in {} are invalid", path.display()));
         for copy in 0..2 {
             let mut bytes = [0; MARK_BYTES];
             if let Err(error) = file.read_exact_at(&mut bytes, copy * MARK_SPACING) {

@@ -48,7 +48,7 @@ pub enum LogError {
     #[error("the log has no space left")]
     NoSpace,
     /// A file temporarily cannot be opened or read. Nothing has changed, and the log remains usable.
-    #[error("the log has to wait: {0}")]
+    #[error("transient log error: {0}")]
     Passing(String),
     /// Another process has locked the log directory.
     #[error("{path} is in use by another process")]
@@ -67,7 +67,7 @@ pub enum LogError {
         reason: String,
     },
     /// Fsynced data is missing or corrupt. The node must take a new ID.
-    #[error("the log is damaged: {0}")]
+    #[error("the log is corrupt: {0}")]
     Damaged(String),
     /// The files were written by a later release.
     #[error("the log has format {found}; this release reads up to {known}")]
@@ -78,7 +78,7 @@ pub enum LogError {
         known: u32,
     },
     /// A record has a valid checksum but cannot be decoded, so a newer release must have written it.
-    #[error("the log was written by a later release, which alone can read it: {0}")]
+    #[error("the log was written by a newer release and cannot be read: {0}")]
     Unknown(String),
     /// The batch refers to a replica that is not in the log, which is a bug in the caller. Nothing was appended.
     #[error("the log holds no replica of group {group}")]

@@ -173,7 +173,7 @@ impl Pool {
     /// Records that a file of `bytes` could not be allocated.
     fn refuse(&mut self, error: &LogError, bytes: u64) {
         if self.refused.is_none() {
-            tracing::warn!(%error, "the log gets no further file; trying again until it does");
+            tracing::warn!(%error, "cannot allocate a log segment; retrying");
         }
         self.refused = Some((Instant::now(), bytes));
     }

@@ -88,7 +88,7 @@ impl LogReader {
 /// Reads the entries of one run.
 pub(super) fn read_run(run: &Run, file: &SegmentFile) -> Result<Vec<(Slot, Ballot, Entry)>, LogError> {
     let damaged =
-        || LogError::Damaged(format!("{} at {}: an entry does not read back", file.path.display(), run.offset));
+        || LogError::Damaged(format!("{} at {}: invalid entry", file.path.display(), run.offset));
     let frame = file.read_at(u64::from(run.offset), run.length as usize)?;
     let body = frame_body(&frame).ok_or_else(damaged)?;
     let (start, length) = (frame.len() - body.len(), body.len());

@@ -49,14 +49,14 @@ pub(super) fn recover(path: &Path, settings: LogSettings, tell: Tell<'_>) -> Res
     let mark = match mark {
         Some(mark) => mark,
         None if candidates.is_empty() => MarkFile::create(&directory, rand::rng().next_u64())?,
-        None => return Err(LogError::Damaged(format!("{} has segments but no mark", path.display()))),
+        None => return Err(LogError::Damaged(format!("{} has segments but no mark file", path.display()))),
     };
     let last_id = candidates.keys().next_back().copied().unwrap_or(0);
     let (head, begun_later) = find_head(&mut candidates, &mut free)?;
     let proven = mark.mark.durable.max(begun_later.map_or(0, |first_sequence| first_sequence - 1));
     let Some(head) = head else {
         if proven > 0 {
-            return Err(LogError::Damaged(format!("nothing is left of {proven} records")));
+            return Err(LogError::Damaged(format!("all {proven} fsynced records are missing")));
         }
         free.extend(candidates.into_values().map(|candidate| candidate.file));
         return found(settings, directory, mark, free, last_id);
@@ -78,7 +78,7 @@ fn sort_files(
             Some(header) => {
                 if let Some(other) = candidates.insert(header.id, Candidate { header, file }) {
                     let path = other.file.path.display();
-                    return Err(LogError::Damaged(format!("segment {} is there twice: {path}", header.id)));
+                    return Err(LogError::Damaged(format!("duplicate segment {}: {path}", header.id)));
                 }
             }
             None => free.push(file),
@@ -234,7 +234,7 @@ fn open_for_appending(log: &mut SegmentLog) -> Result<Recovered, LogError> {
 fn take_closed(state: &mut State, extent: Extent, header: SegmentHeader, file: SegmentFile) -> Result<(), LogError> {
     let damaged = |what: &str| LogError::Damaged(format!("{}: {what}", file.path.display()));
     if u64::from(extent.end) > file.capacity || header.first_sequence != extent.first_sequence {
-        return Err(damaged("not the segment that was closed"));
+        return Err(damaged("the segment does not match the checkpoint"));
     }
     let bytes = Bytes::from(file.read_at(0, extent.end as usize)?);
     let file = Arc::new(file);
@@ -243,7 +243,7 @@ fn take_closed(state: &mut State, extent: Extent, header: SegmentHeader, file: S
         replay(&bytes, &header, bytes.len(), |record| take_record(state, &bytes, extent.id, record, State::apply_old))?;
     if end.sequence != extent.last_sequence || end.chain != extent.chain {
         return Err(LogError::Damaged(format!(
-            "{}: record {} does not read back",
+            "{}: record {} is invalid",
             file.path.display(),
             end.sequence + 1
         )));
@@ -286,7 +286,7 @@ fn take_record(
     let damaged = |why: String| LogError::Damaged(format!("record {sequence}: {why}"));
     let (mut offset, end) = (record.body_offset, record.body_offset + record.body.len());
     while offset < end {
-        let body = frame_body(&segment[offset..end]).ok_or_else(|| damaged("a frame does not read back".to_owned()))?;
+        let body = frame_body(&segment[offset..end]).ok_or_else(|| damaged("invalid frame".to_owned()))?;
         let (start, length) = (offset + FRAME_HEADER_BYTES, body.len());
         let unknown = |why| LogError::Unknown(format!("record {sequence}: {why}"));
         let write = Write::from_all(segment.slice(start..start + length)).map_err(unknown)?;
@@ -302,7 +302,7 @@ fn take_record(
 fn check_end(bytes: &[u8], header: &SegmentHeader, end: &End, proven: u64) -> Result<(), LogError> {
     let damaged = |synced: u64| {
         Err(LogError::Damaged(format!(
-            "record {} does not read back, and records up to {synced} had been synced",
+            "record {} is invalid, but records up to {synced} had been fsynced",
             end.sequence + 1
         )))
     };

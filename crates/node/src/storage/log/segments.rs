@@ -124,7 +124,7 @@ impl SegmentLog {
 
     fn append_writes(&mut self, writes: &[Write], may_use_reserve: bool) -> Result<(), LogError> {
         if self.failed {
-            return Err(LogError::Failed("an earlier error of the disk".to_owned()));
+            return Err(LogError::Failed("an earlier I/O error was fatal".to_owned()));
         }
         // While a reserve is in use, the remaining space is kept for batches that free space.
         if !may_use_reserve && !self.pool.has_reserves() && self.freeing.is_empty() {
@@ -423,7 +423,7 @@ impl Log for SegmentLog {
 
     fn sync(&mut self) -> Result<(), LogError> {
         if self.failed {
-            return Err(LogError::Failed("an earlier error of the disk".to_owned()));
+            return Err(LogError::Failed("an earlier I/O error was fatal".to_owned()));
         }
         self.write_pending()?;
         let Some(active) = &self.active else { return Ok(()) };
@@ -454,7 +454,7 @@ impl Log for SegmentLog {
             match self.rewrite(rewrite) {
                 Ok(bytes) => rewritten += bytes,
                 // The segment is chosen again later.
-                Err(error @ LogError::Passing(_)) => tracing::warn!(%error, "old entries stay where they are"),
+                Err(error @ LogError::Passing(_)) => tracing::warn!(%error, "cannot rewrite old log entries"),
                 Err(error) if error.is_refusal() => {
                     self.rewrites.push_front(rewrite);
                     break;
@@ -489,7 +489,7 @@ fn unless_refused(result: Result<(), LogError>) -> Result<(), LogError> {
 fn fatal(failed: &mut bool, error: LogError) -> LogError {
     *failed = true;
     match error {
-        LogError::NoSpace => LogError::Failed("the disk has no space for a file that was prepared".to_owned()),
+        LogError::NoSpace => LogError::Failed("the disk has no space for a preallocated file".to_owned()),
         LogError::Passing(why) => LogError::Failed(why),
         other => other,
     }

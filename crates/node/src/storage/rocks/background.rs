@@ -165,7 +165,7 @@ impl Background {
     /// Records that the background threads have stopped, so that later flushes fail immediately.
     pub(super) fn end(&self) {
         self.tell(|told| {
-            told.final_error.get_or_insert_with(|| StoreError::Failed("its threads have ended".to_owned()));
+            told.final_error.get_or_insert_with(|| StoreError::Failed("the background threads have stopped".to_owned()));
         });
     }
 

@@ -18,9 +18,9 @@ pub(super) fn note(path: &Path, what: &str) {
     if is_unknown(what) || path.join(NAME).exists() {
         return;
     }
-    tracing::error!(what, "the data store is damaged; the node gives it up at its next start");
+    tracing::error!(what, "the data store is corrupt; the node will set it aside at its next startup");
     if let Err(error) = folders::write(path, NAME, what.as_bytes()) {
-        tracing::error!(%error, "it cannot be noted that the data store is damaged; it will be when that is met again");
+        tracing::error!(%error, "cannot write the corruption marker; retrying when corruption is next detected");
     }
 }
 
@@ -30,7 +30,7 @@ pub(super) fn refuse(path: &Path) -> Result<(), StoreError> {
     match std::fs::read(&note) {
         Ok(what) => {
             let what = String::from_utf8_lossy(&what);
-            Err(StoreError::Damaged(format!("{} tells what was met in use: {what}", note.display())))
+            Err(StoreError::Damaged(format!("{} records earlier corruption: {what}", note.display())))
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(StoreError::Failed(format!("cannot read {}: {error}", note.display()))),

@@ -91,7 +91,7 @@ pub fn start(store: RocksStore, bytes_per_second: u64) -> std::io::Result<JoinHa
         loop {
             std::thread::sleep(LOOK_EVERY);
             if let Err(error) = store.give_back(slice_bytes, &mut pause) {
-                tracing::warn!(%error, "space of data that was dropped could not be given back; trying again");
+                tracing::warn!(%error, "cannot reclaim the space of dropped data; retrying");
             }
         }
     })

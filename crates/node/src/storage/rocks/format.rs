@@ -97,7 +97,7 @@ mod tests {
         let own = std::fs::read_to_string(&note).unwrap();
         assert_eq!(own, format!("{FORMAT} of scatter-node {VERSION}\n"));
 
-        for newer in ["2 of scatter-node 7.8.9\n", "whatever comes to be written here"] {
+        for newer in ["2 of scatter-node 7.8.9\n", "an unparsable future format"] {
             std::fs::write(&note, newer).unwrap();
             let before = names(directory.path());
             let Err(StoreError::Failed(why)) = open(directory.path()) else { panic!("{newer} was opened") };
@@ -115,6 +115,6 @@ mod tests {
         let options = names(directory.path()).into_iter().find(|name| name.starts_with("OPTIONS-")).unwrap();
         let options = std::fs::read_to_string(directory.path().join(options)).unwrap();
         let version = options.lines().find_map(|line| line.trim().strip_prefix("rocksdb_version=")).unwrap();
-        assert_eq!(version, CONSIDERED_FOR, "can the last release read what it writes? If not, raise FORMAT");
+        assert_eq!(version, CONSIDERED_FOR, "increment FORMAT if the last release cannot read this version's files");
     }
 }

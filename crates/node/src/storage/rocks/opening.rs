@@ -64,7 +64,7 @@ fn put_back(path: &Path, error: &str) -> Option<PathBuf> {
     let missing =
         numbers.find_map(|number| Some(path.join(format!("{number}.sst"))).filter(|table| !table.exists()))?;
     std::fs::hard_link(path.join(LOAD_FOLDER).join(LOADED), &missing).ok()?;
-    tracing::warn!(table = %missing.display(), "a table that was being loaded when the disk failed is put back");
+    tracing::warn!(table = %missing.display(), "restored an SST file whose ingestion was interrupted");
     Some(missing)
 }
 
@@ -97,7 +97,7 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
     options.set_enable_write_thread_adaptive_yield(false);
     // Allow only one flush at a time. After one flush's error is cleared, RocksDB would delete a concurrent flush's
     // file but still count its data as stored.
-    #[expect(deprecated, reason = "nothing else bounds flushes alone")]
+    #[expect(deprecated, reason = "no other option limits flushes separately")]
     {
         options.set_max_background_flushes(1);
         options.set_max_background_compactions(settings.background_jobs.saturating_sub(1).max(1));

@@ -238,7 +238,7 @@ mod tests {
         let cache = cache();
         assert_eq!(read(&cache, b"a", b"1"), "1");
         assert_eq!(read(&cache, b"b", b"x"), "x");
-        assert_eq!(read(&cache, b"a", b"of no use"), "1");
+        assert_eq!(read(&cache, b"a", b"ignored"), "1");
         drop(cache.begin(single(b"a")));
         assert!(!is_kept(&cache, b"a") && is_kept(&cache, b"b"));
         assert_eq!(read(&cache, b"a", b"2"), "2");
@@ -250,15 +250,15 @@ mod tests {
     fn a_reader_that_a_write_overtakes_keeps_nothing() {
         for written in [|| single(b"a"), || Written { keys: Vec::new(), ranges: true }] {
             let cache = cache();
-            let early = cache.get(b"a").expect_err("nothing is kept");
+            let early = cache.get(b"a").expect_err("a cache miss");
             let writing = cache.begin(written());
             assert_eq!(cache.keep(&early, b"a", b"old"), "old");
-            assert!(!is_kept(&cache, b"a"), "while it is written");
-            let meanwhile = cache.get(b"a").expect_err("nothing is kept");
+            assert!(!is_kept(&cache, b"a"), "during the write");
+            let meanwhile = cache.get(b"a").expect_err("a cache miss");
             drop(writing);
             assert_eq!(cache.keep(&early, b"a", b"old"), "old");
             assert_eq!(cache.keep(&meanwhile, b"a", b"old"), "old");
-            assert!(!is_kept(&cache, b"a"), "after it was written");
+            assert!(!is_kept(&cache, b"a"), "after the write");
             assert_eq!(read(&cache, b"a", b"new"), "new");
             assert!(is_kept(&cache, b"a"));
         }
@@ -268,7 +268,7 @@ mod tests {
     fn readers_share_a_large_value_until_it_is_written() {
         for written in [|| single(b"a"), || Written { keys: Vec::new(), ranges: true }] {
             let (cache, value) = (cache(), vec![7; 1 << 20]);
-            let overtaken = cache.get(b"a").expect_err("nothing is kept");
+            let overtaken = cache.get(b"a").expect_err("a cache miss");
             let first = read(&cache, b"a", &value);
             assert_eq!(read(&cache, b"a", &value).as_ptr(), first.as_ptr());
             drop(cache.begin(written()));

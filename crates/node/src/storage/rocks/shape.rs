@@ -154,8 +154,8 @@ impl RocksStore {
         let options = shape.options();
         let taken = self.inner.db.set_options(&options.each_ref().map(|(name, value)| (*name, value.as_str())));
         match &taken {
-            Ok(()) => tracing::info!(stored, memtable_bytes = shape.memtable_bytes, "the data store has other sizes"),
-            Err(error) => tracing::warn!(%error, "the data store's sizes could not be changed; trying again"),
+            Ok(()) => tracing::info!(stored, memtable_bytes = shape.memtable_bytes, "resized the memtables"),
+            Err(error) => tracing::warn!(%error, "cannot resize the memtables; retrying"),
         }
         let mut sizing = self.inner.sizing.lock();
         (sizing.shape, sizing.is_taken) = (shape, taken.is_ok());
@@ -205,9 +205,9 @@ mod tests {
         assert_eq!(next(&sizing, 4 * GIB, 100 * GIB), Some(256));
         assert_eq!(next(&sizing, GIB, 100 * GIB), Some(64));
         assert_eq!(next(&sizing, 2 * GIB, 7 * GIB), Some(32));
-        assert_eq!(next(&sizing, 0, GIB), Some(8), "to remove keys is a way out");
+        assert_eq!(next(&sizing, 0, GIB), Some(8), "deleting keys lets the shape shrink");
         sizing.first_level_bytes = GIB;
-        assert_eq!(next(&sizing, 2 * GIB, GIB), None, "its large first level would fill the disk");
+        assert_eq!(next(&sizing, 2 * GIB, GIB), None, "compacting the large level 0 would fill the disk");
         sizing.is_taken = false;
         assert_eq!(next(&sizing, 2 * GIB, 100 * GIB), Some(128));
         sizing.first_level_bytes = 5 * GIB;

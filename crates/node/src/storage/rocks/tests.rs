@@ -191,7 +191,7 @@ fn memtables_that_are_only_read_hold_no_writes_back() {
         write_inside_of_scans(&store, 6);
         ended.send(store.statistics().memtable_bytes).unwrap();
     });
-    end.recv_timeout(Duration::from_secs(60)).expect("writes go on");
+    end.recv_timeout(Duration::from_secs(60)).expect("writes are not blocked");
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn a_value_of_several_memtables_holds_no_writes_back() {
         }
         ended.send(()).unwrap();
     });
-    end.recv_timeout(Duration::from_secs(60)).expect("writes go on");
+    end.recv_timeout(Duration::from_secs(60)).expect("writes are not blocked");
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn what_is_dropped_is_hidden_at_once_and_its_space_comes_back_in_slices_once_no_
     let view = store.view();
     drop_all(&store, "t1/", "t10");
     assert_eq!(keys(&store, "t1/", "t10"), Vec::<String>::new());
-    store.give_back(1 << 20, &mut |_| panic!("a view still reads")).unwrap();
+    store.give_back(1 << 20, &mut |_| panic!("a view still pins the range")).unwrap();
     assert_eq!(keys(&view, "t1/", "t10").len(), 3000);
     drop(view);
 
@@ -235,7 +235,7 @@ fn what_is_dropped_is_hidden_at_once_and_its_space_comes_back_in_slices_once_no_
     assert!(statistics.file_bytes < before / 3, "{} of {before}", statistics.file_bytes);
     assert_eq!(keys(&store, "t1/", "t10"), Vec::<String>::new());
     assert_eq!(keys(&store, "t2/", "t20").len(), 100);
-    store.give_back(1 << 20, &mut |_| panic!("all is gone")).unwrap();
+    store.give_back(1 << 20, &mut |_| panic!("nothing is left to reclaim")).unwrap();
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn a_crash_in_the_middle_leaves_the_rest_to_the_next_start() {
     drop(store);
 
     let store = open(crashed.path());
-    assert_eq!(keys(&store, "t", "u"), ["t0", "t10"], "the removal was durable before anything went");
+    assert_eq!(keys(&store, "t", "u"), ["t0", "t10"], "the tombstone was flushed before any file was deleted");
     let left = store.statistics().file_bytes;
     assert!(left > before / 2, "{left} of {before}");
     store.give_back_later(vec![(b"t1/".to_vec(), b"t10".to_vec())]);
@@ -431,7 +431,7 @@ fn small_writes_are_refused_before_failed_flushes_stop_the_store_for_good() {
     // Bypass the retry delay after a failed flush.
     let flush = || store.inner.flush_once();
     let taken = (0..400).take_while(|number| write(*number).is_ok() && flush().is_err()).count();
-    assert!((3..10).contains(&taken), "{taken} writes were taken");
+    assert!((3..10).contains(&taken), "{taken} writes were accepted");
     assert!(matches!(write(1000), Err(StoreError::Failed(_))));
     assert_eq!(store.final_error(), None);
     in_the_way.iter().for_each(|table| std::fs::remove_dir(table).unwrap());
@@ -455,7 +455,7 @@ fn writes_go_on_where_compactions_are_left_out() {
         fill(&store, "t", 100);
         ended.send(()).unwrap();
     });
-    end.recv_timeout(Duration::from_secs(60)).expect("writes go on");
+    end.recv_timeout(Duration::from_secs(60)).expect("writes are not blocked");
 }
 
 #[test]
@@ -486,7 +486,7 @@ fn what_is_not_in_memory_is_told_apart_from_what_is_not_there() {
     let store = open(directory.path());
     assert_eq!(look(&store, "there"), (None, true));
     assert_eq!(get(&store, "there").as_deref(), Some("1"));
-    assert_eq!(look(&store, "there"), (Some("1".to_owned()), false), "a reader has brought it into memory");
+    assert_eq!(look(&store, "there"), (Some("1".to_owned()), false), "the previous read cached the block");
     assert_eq!(look(&store, "thereabouts"), (None, false));
 }
 
@@ -512,8 +512,8 @@ fn readers_in_memory_never_see_a_value_go_back_while_it_is_written() {
             let memory = InMemory::of(&store);
             let Some(found) = memory.get(b"key").unwrap() else {
                 // Right after a flush, the value is only on disk.
-                assert!(memory.has_missed(), "it is there");
-                store.get(b"key").unwrap().expect("it is there");
+                assert!(memory.has_missed(), "the key exists");
+                store.get(b"key").unwrap().expect("the key exists");
                 continue;
             };
             let number = u64::from_be_bytes(found[..].try_into().unwrap());

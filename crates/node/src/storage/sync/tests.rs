@@ -168,7 +168,7 @@ fn a_failed_sync_is_the_last_event() {
     scene.submit(1, false).unwrap();
     scene.sync.send(Err(LogError::Failed("broken".to_owned()))).unwrap();
     assert!(matches!(scene.events.recv(), Ok(LogEvent::Failed(LogError::Failed(_)))));
-    assert!(scene.events.recv().is_err(), "the thread has gone");
+    assert!(scene.events.recv().is_err(), "the thread has exited");
     assert!(matches!(scene.submit(2, false), Err(SubmitError::Stopped)));
 }
 
@@ -239,7 +239,7 @@ fn a_full_log_is_not_asked_without_a_pause_however_much_waits() {
     assert!(matches!(events.recv(), Ok(LogEvent::Space(Space::Full))));
     handle.stop();
     let asked = asked.load(std::sync::atomic::Ordering::Relaxed);
-    assert!(asked <= 7, "asked {asked} times for 5 batches and one end");
+    assert!(asked <= 7, "{asked} attempts for 5 batches and one stop");
 }
 
 #[test]
@@ -317,7 +317,7 @@ fn a_truncation_empties_a_full_log_however_much_waits_before_it() {
         if !synced {
             // Joining the stuck thread would hang the test.
             std::mem::forget(handle);
-            panic!("full after {last} MiB; {more} MiB more wait before the truncation of all of it");
+            panic!("the log was full after {last} MiB, and the truncation is stuck behind {more} MiB");
         }
         drop(handle);
         let (log, recovered) = SegmentLog::recover(scratch.path(), sizes).unwrap();

@@ -53,7 +53,7 @@ fn segment_path(directory: &Path, id: u32) -> PathBuf {
         path.extension().is_some_and(|extension| extension == "segment")
             && SegmentHeader::decode(bytes).unwrap().is_some_and(|header| header.id == id)
     };
-    files(directory).find(of).expect("the segment is there").0
+    files(directory).find(of).expect("the segment exists").0
 }
 
 /// Recovers a copy of the log in `from` after `corrupt` has modified its first segment.
@@ -88,7 +88,7 @@ fn a_tail_cut_anywhere_keeps_what_is_whole_before_it() {
         let expected = |batches: usize| torn.models[batches].recovered();
         let fill: fn(&mut Vec<u8>, usize) = |bytes, cut| bytes[cut..].fill(0xEE);
         for hurt in [fill, Vec::truncate] {
-            let recovered = reopen(torn.directory.path(), |bytes| hurt(bytes, cut)).expect("a torn tail is no damage");
+            let recovered = reopen(torn.directory.path(), |bytes| hurt(bytes, cut)).expect("a torn tail is recoverable");
             let nearly = (whole + 1).min(torn.models.len() - 1);
             let padding_only = recovered == expected(nearly) && torn.ends[nearly] - cut < 8;
             assert!(recovered == expected(whole) || padding_only, "cut at {cut} with {whole} whole batches");
@@ -100,7 +100,7 @@ fn a_tail_cut_anywhere_keeps_what_is_whole_before_it() {
 fn any_byte_changed_in_the_tail_keeps_what_is_before_it() {
     let torn = torn(2, 2);
     for at in torn.ends[torn.synced]..*torn.ends.last().unwrap() {
-        let recovered = reopen(torn.directory.path(), |bytes| bytes[at] ^= 0x41).expect("a torn tail is no damage");
+        let recovered = reopen(torn.directory.path(), |bytes| bytes[at] ^= 0x41).expect("a torn tail is recoverable");
         let whole = torn.ends.iter().filter(|end| **end <= at).count() - 1;
         let all = torn.models.last().unwrap().recovered();
         let harmless = torn.ends.iter().any(|end| (1..8).any(|padding| end - padding == at));

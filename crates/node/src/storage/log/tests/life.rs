@@ -18,7 +18,7 @@ fn segments_are_recycled_and_the_log_stays_small() {
     for slot in 1..2000_u64 {
         both(&mut log, &mut model, &[accept(1, 1, slot, 1, 200), truncate(1, slot.saturating_sub(10))]);
     }
-    assert!(log.last_id > 40, "{} segments begun", log.last_id);
+    assert!(log.last_id > 40, "{} segments started", log.last_id);
     assert!(log.disk_bytes() <= 6 * small().segment_bytes, "{} bytes", log.disk_bytes());
     drop(log);
     assert_eq!(open(directory.path()).1, model.recovered());
@@ -39,7 +39,7 @@ fn a_start_reads_what_is_not_applied_and_the_rest_stays_readable() {
     let (log, recovered) = SegmentLog::recover_telling(directory.path(), small(), tell).unwrap();
     let files = told.borrow().len();
     assert!(files > 3, "{files} files");
-    assert_eq!(told.into_inner(), (0..files).map(|read| (read, files)).collect::<Vec<_>>(), "each file is told of");
+    assert_eq!(told.into_inner(), (0..files).map(|read| (read, files)).collect::<Vec<_>>(), "one report per file");
     assert!(recovered.replicas.iter().all(|replica| replica.entries.is_empty()));
     let reader = log.reader();
     let slots = |applied| -> Vec<u64> {
@@ -193,7 +193,7 @@ fn a_full_disk_refuses_cleanly_and_recovers_by_truncation() {
         assert!(slot < 1000, "never full");
     };
     assert!(matches!(refused, LogError::NoSpace), "{refused}");
-    assert!(slot > 30, "refused at {slot}");
+    assert!(slot > 30, "rejected at {slot}");
     assert!(log.space() < Space::Enough);
     // The rejected batch must be absent after a restart on the full disk.
     drop(log);
@@ -257,7 +257,7 @@ fn a_log_whose_reserve_was_used_goes_on_once_the_others_are_empty() {
             log = recover(directory.path(), full()).unwrap().0;
         }
         log.tidy().unwrap();
-        assert_eq!(log.space(), Space::Enough, "nobody has to write first");
+        assert_eq!(log.space(), Space::Enough, "space is recovered without another write");
         log.append(&[accept(1, 1, slot, 1, 200)]).unwrap();
     }
 }
@@ -340,7 +340,7 @@ fn usual_records_have_room_after_a_large_one_was_refused() {
     assert_eq!(log.space(), Space::Low);
     let until = std::time::Instant::now() + std::time::Duration::from_secs(10);
     while log.space() < Space::Enough {
-        assert!(std::time::Instant::now() < until, "there is room for usual records");
+        assert!(std::time::Instant::now() < until, "normal records must fit again");
         std::thread::sleep(std::time::Duration::from_millis(20));
         log.tidy().unwrap();
     }
@@ -510,7 +510,7 @@ fn a_record_that_is_whole_and_unknown_is_a_later_release_s() {
     log.append_plain(RecordKind::Writes, &frame).unwrap();
     log.sync().unwrap();
     drop(log);
-    let error = recover(directory.path(), small()).expect_err("nobody knows what it says");
+    let error = recover(directory.path(), small()).expect_err("the record cannot be decoded");
     assert!(matches!(error, LogError::Unknown(_)), "{error}");
 }
 

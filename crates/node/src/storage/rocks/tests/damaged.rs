@@ -113,7 +113,7 @@ fn a_table_that_was_being_loaded_is_put_back() {
             remove(table);
             std::fs::write(&other_name, noise(1, 100_000)).unwrap();
             assert_refused(store, ".sst");
-            assert!(!table.exists(), "another file does not take its place");
+            assert!(!table.exists(), "a different file must not replace the table");
         });
     }
 }
