@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_read_back_and_a_damaged_file_is_ignored() {
+    fn records_round_trip_and_corrupt_file_is_ignored() {
         let directory = tempfile::tempdir().expect("a directory");
         let (path, stored) = (directory.path().join(NAME), || AbsenceFile::open(directory.path()).stored);
         assert!(stored().is_empty());

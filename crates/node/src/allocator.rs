@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_option_is_where_it_was() {
+    fn purge_delay_option_number_is_unchanged() {
         assert_eq!(mi_option_get(PURGE_DELAY), USUAL_DELAY, "mimalloc's option numbers have changed");
         keep_freed_for(32);
         assert_eq!(mi_option_get(PURGE_DELAY), 32);

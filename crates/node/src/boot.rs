@@ -321,7 +321,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn a_boot_is_counted_on_disk_before_anybody_can_be_shown_its_number() {
+    fn boot_counter_is_durable_before_boot_returns() {
         let scratch = tempfile::tempdir().unwrap();
         let mut settings = crate::settings::tests::sample();
         settings.node.data_dir = scratch.path().to_owned();
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_lets_old_entries_go_that_are_more_than_is_kept_for_others() {
+    fn startup_truncates_entries_beyond_retention_limit() {
         let scratch = tempfile::tempdir().unwrap();
         let open = || SegmentLog::recover(scratch.path(), log_settings(1 << 20)).unwrap();
         let (mut log, _) = open();
@@ -412,7 +412,7 @@ mod tests {
 
     /// The log may need the disk space that the trash files occupy.
     #[test]
-    fn trash_goes_before_the_log_is_opened() {
+    fn trash_is_deleted_before_log_is_opened() {
         let scratch = tempfile::tempdir().unwrap();
         let mut settings = crate::settings::tests::sample();
         settings.node.data_dir = scratch.path().to_owned();
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_does_not_part_what_is_set_aside() {
+    fn interrupted_set_aside_keeps_log_and_store_together() {
         let scratch = tempfile::tempdir().unwrap();
         let directory = scratch.path();
         fill(directory, "whole");

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tasks_that_are_ready_share_a_batch_and_one_alone_waits_for_nobody() {
+    async fn ready_tasks_share_a_batch_and_single_item_is_not_delayed() {
         let (courier, mut batches) = courier();
         for number in 0..5 {
             let courier = courier.clone();
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_thread_that_is_busy_does_not_hold_up_those_who_come_later() {
+    async fn next_sender_delivers_overdue_batch() {
         let (courier, mut batches) = courier();
         courier.send(1);
         courier.collected.lock().1 -= 2 * OVERDUE;
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_runtime_that_ends_leaves_nothing_behind() {
+    fn runtime_shutdown_delivers_pending_batch() {
         let (courier, mut batches) = courier();
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         runtime.block_on(async { courier.send(1) });

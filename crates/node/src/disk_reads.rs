@@ -168,7 +168,7 @@ mod tests {
     use tokio::sync::mpsc::unbounded_channel;
 
     #[tokio::test]
-    async fn reads_that_only_lack_cpu_share_one_thread() {
+    async fn cpu_bound_reads_share_one_thread() {
         let (reads, (tell, mut done)) = (DiskReads::default(), unbounded_channel());
         let busy_for = 10 * LOOK_AGAIN;
         for _ in 0..20 {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reads_that_hang_keep_no_other_waiting() {
+    async fn blocked_reads_do_not_delay_others() {
         let (reads, (tell, mut done)) = (DiskReads::default(), unbounded_channel());
         for _ in 0..2 {
             // No read finishes until all five have started.

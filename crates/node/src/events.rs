@@ -349,7 +349,7 @@ mod tests {
     use futures::FutureExt as _;
 
     #[test]
-    fn leave_reaches_all_who_are_still_there_however_it_is_passed_on() {
+    fn grant_reaches_all_remaining_readers() {
         let (senders, mut readers): (Vec<_>, Vec<_>) = (0..6).map(|_| oneshot::channel::<Leave>()).unzip();
         // Drop the reader that would be woken first, and one other reader.
         readers.truncate(5);
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_in_quietly_wakes_only_who_waits_for_it() {
+    fn quiet_events_wake_only_an_eager_driver() {
         let inbox = Inbox::new();
         inbox.extend_quietly([Event::Drain]);
         assert!(!woken(&inbox));

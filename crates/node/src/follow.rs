@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_follow_each_other() {
+    fn step_durations_are_consecutive() {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let told = |reached: [Option<u64>; 3]| {

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn round_trips_are_told_anew_when_they_have_changed_much() {
+    fn round_trips_are_republished_after_large_change() {
         let told = trips(&[("a", 300), ("b", 40_000)]);
         for (now, changed) in [
             (trips(&[("a", 700), ("b", 49_000)]), false),

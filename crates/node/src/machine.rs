@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_cpu_quota_counts() {
+    fn lowest_cpu_quota_applies() {
         let quota = |files: &[(&str, &str)]| cpu_quota_within(root_with(files).path());
         let second = ("proc/self/cgroup", "0::/kube/pod\n");
         assert_eq!(quota(&[second, ("sys/fs/cgroup/kube/pod/cpu.max", "max 100000\n")]), None);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_of_all_limits_counts() {
+    fn lowest_memory_limit_applies() {
         let second = ("proc/self/cgroup", "0::/kube/pod\n");
         let first = ("proc/self/cgroup", "12:cpu,cpuacct:/docker/a\n4:memory:/docker/a\n1:name=systemd:/docker/a\n");
         assert_eq!(memory(&[]), None);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_has_some() {
+    fn limits_of_this_host_are_detected() {
         assert!(memory_bytes().is_some_and(|bytes| bytes > 4 << 20));
         assert!(cpu_millicores() > 0);
     }

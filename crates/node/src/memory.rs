@@ -103,7 +103,7 @@ mod tests {
     use crate::settings::tests::sample;
 
     #[test]
-    fn shares_follow_the_whole_unless_they_are_set() {
+    fn limits_derive_from_budget_unless_configured() {
         let mut settings = sample();
         settings.node.memory_bytes = 512 << 20;
         let shares = Shares {
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_value_has_room_in_little_memory() {
+    fn largest_value_fits_in_small_budget() {
         let mut settings = sample();
         (settings.node.memory_bytes, settings.api.maximum_value_bytes) = (LEAST_BYTES / 4, 8 * MIB);
         let shares = Shares::of(&settings);

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_for_an_earlier_range_is_refused_and_one_for_a_later_is_to_wait() {
+    fn older_range_version_conflicts_and_newer_is_retryable() {
         let refusal = |wanted| match refused_version("range", RangeVersion(8), RangeVersion(wanted)) {
             Some(ReplyBody::Refused { refusal, .. }) => Some(refusal),
             _ => None,
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_lies_inside() {
+    fn split_point_must_be_inside_range() {
         let served = served(arc(10, 20), arc(0, 10), arc(20, 0));
         let plan = plan_split(&served, &position(12)).unwrap();
         assert_eq!((&plan["lower"]["end"], &plan["upper"]["start"]), (&json!("0c"), &json!("0c")));
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_takeover_reaches_into_the_neighbour_and_no_further() {
+    fn transfer_boundary_must_be_inside_neighbour() {
         let served = served(arc(10, 20), arc(0, 10), arc(20, 0));
         let plan = plan_takeover(&served, Side::Successor, Some(&position(30))).unwrap();
         assert_eq!(plan["moving"], json!({ "start": "14", "end": "1e" }));
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_alone_has_nobody_to_take_over_from() {
+    fn only_group_cannot_merge() {
         let served = served(KeyRange::whole(), KeyRange::whole(), KeyRange::whole());
         assert!(plan_takeover(&served, Side::Successor, None).is_err());
         assert!(plan_split(&served, &position(7)).is_ok());

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_more_was_written_the_longer_the_next_waits() {
+    fn delay_grows_with_entries_in_last_write() {
         let now = Instant(1_000_000_000);
         let due = |linger_ms, entries| {
             let mut pace = Pace::new(Duration::from_millis(linger_ms));

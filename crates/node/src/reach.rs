@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_founder_is_told_by_the_name_that_the_others_have_for_it() {
+    async fn initial_member_advertises_its_founders_entry() {
         let founders = ["127.0.0.1:7001", "here:7002", "127.0.0.1:7003"];
         for (listen, expected) in [
             ("0.0.0.0:7002", both("here:7002", "here:7100")),
@@ -431,20 +431,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_founder_alone_may_mean_itself_by_any_address() {
+    async fn sole_initial_member_may_use_wildcard_address() {
         let told = settled(settings("0.0.0.0:7001", &["0.0.0.0:7001"], &[])).await;
         assert_eq!(told.expect("found").0, "0.0.0.0:7001");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_founder_waits_for_its_own_name_until_it_is_found() {
+    async fn initial_member_waits_until_its_name_resolves() {
         let (_kept, other) = nobody();
         let told = settled(settings("0.0.0.0:7002", &[&other, "late:7002"], &[])).await;
         assert_eq!(told.expect("found").0, "late:7002");
     }
 
     #[tokio::test]
-    async fn a_founder_that_is_not_found_joins_a_cluster_that_is_there() {
+    async fn unresolvable_initial_member_joins_existing_cluster() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let other = listener.local_addr().expect("bound").to_string();
         let identity = Identity {
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_is_two_founders_is_refused() {
+    async fn node_listed_twice_in_founders_is_rejected() {
         let error = settled(settings("0.0.0.0:7002", &["here:7002", "127.0.0.1:7002"], &[])).await;
         let error = error.expect_err("two names for one node").to_string();
         let parts = ["`cluster.founders`", "here:7002", "127.0.0.1:7002"];
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn founders_that_are_gone_hold_no_node_of_a_cluster_up_for_long() {
+    async fn removed_initial_members_delay_restart_only_briefly() {
         let begun = Instant::now();
         let again = settings("0.0.0.0:7009", &["127.0.0.1:7001", "nobody:7002"], &[]);
         assert_eq!(settled_with(again, true).await.expect("found").0, "127.0.0.1:7009");
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_newcomer_is_reached_as_it_reaches_a_seed() {
+    async fn new_node_advertises_address_that_routes_to_seed() {
         let told = settled(settings("0.0.0.0:7009", &[], &["nobody:7001", "127.0.0.1:7001"])).await;
         assert_eq!(told.expect("found").0, "127.0.0.1:7009");
         // A configured address is used unchanged.
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn where_nothing_tells_the_setting_is_named() {
+    async fn detection_failure_names_the_setting() {
         for seed in ["nobody:7001", "[::1]:7001"] {
             let error = settled(settings("0.0.0.0:7009", &[], &[seed])).await.expect_err("no usable address").to_string();
             assert!(error.contains("peer.advertise") && error.contains(seed), "{error}");

@@ -394,17 +394,17 @@ pub(crate) mod tests {
     use super::*;
 
     #[test]
-    fn the_sample_is_complete_and_good() {
+    fn sample_is_complete_and_valid() {
         scatter_service::configuration::check_sample::<NodeSettings>().expect("a valid sample");
     }
 
     #[test]
-    fn by_default_a_node_ends_before_docker_kills_it() {
+    fn default_shutdown_fits_docker_stop_timeout() {
         assert!(sample().drain() + scatter_service::process::GRACE < Duration::from_secs(10));
     }
 
     #[test]
-    fn founders_do_without_the_seed_that_nobody_set() {
+    fn initial_members_ignore_default_seed() {
         let mut settings: toml::Table = toml::from_str(NodeSettings::SAMPLE).expect("TOML");
         let cluster: ClusterSection = settings.remove("cluster").expect("a section").try_into().expect("good");
         assert_eq!(cluster.seeds.iter().map(ToString::to_string).collect::<Vec<_>>(), [UNSET_SEED]);
@@ -429,7 +429,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn sizes_and_thresholds_that_do_not_fit_each_other_are_told_by_name() {
+    fn inconsistent_policy_settings_are_reported_by_key() {
         let refused = |change: fn(&mut PolicySection)| {
             let mut settings = sample();
             change(&mut settings.policy);
@@ -446,7 +446,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_memtable_is_neither_tiny_nor_all_there_is() {
+    fn memtable_size_is_bounded() {
         for (bytes, is_good) in [(0, true), (8, false), (64 << 10, true), (1 << 20, true), (usize::MAX, false)] {
             let mut settings = sample();
             settings.storage.memtable_bytes = bytes;
@@ -456,7 +456,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_sample_says_the_defaults_of_core_policies_and_gossip() {
+    fn sample_matches_core_policy_and_gossip_defaults() {
         let mut settings = sample();
         settings.node.memory_bytes = 2 << 30;
         let (sample, default) = (settings.core(), Config::default());

@@ -100,7 +100,7 @@ fn survives_a_kill(path: &Path) -> bool {
 }
 
 #[test]
-fn a_store_opens_after_its_manifest_could_not_be_synced() {
+fn store_reopens_after_failed_manifest_fsync() {
     let _alone = MANIFESTS.lock();
     for (loads, tables) in [(true, 0), (false, 0), (true, 20), (false, 20)] {
         let directory = tempfile::tempdir().unwrap();
@@ -129,7 +129,7 @@ fn a_store_opens_after_its_manifest_could_not_be_synced() {
 }
 
 #[test]
-fn a_loaded_table_is_kept_while_a_manifest_that_ran_out_of_space_names_it() {
+fn ingested_table_survives_enospc_in_manifest() {
     let _alone = MANIFESTS.lock();
     for (loads_again, tables) in [(true, 0), (false, 20)] {
         let directory = tempfile::tempdir().unwrap();
@@ -174,7 +174,7 @@ fn newest_segment(log: &Path) -> (u32, PathBuf) {
 }
 
 #[test]
-fn a_start_that_cannot_sync_removes_nothing_that_the_disk_needs() {
+fn recovery_that_cannot_fsync_deletes_no_needed_segment() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("log");
     let (mut log, _) = SegmentLog::recover(&path, small()).unwrap();

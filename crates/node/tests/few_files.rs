@@ -46,8 +46,8 @@ fn noise(seed: u64, length: usize) -> Vec<u8> {
 }
 
 #[test]
-fn the_store_refuses_and_goes_on_when_there_are_files_again() {
-    if !with_few_files("the_store_refuses_and_goes_on_when_there_are_files_again") {
+fn store_recovers_from_descriptor_exhaustion() {
+    if !with_few_files("store_recovers_from_descriptor_exhaustion") {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
@@ -87,8 +87,8 @@ fn the_store_refuses_and_goes_on_when_there_are_files_again() {
 }
 
 #[test]
-fn the_log_waits_for_a_file_and_goes_on() {
-    if !with_few_files("the_log_waits_for_a_file_and_goes_on") {
+fn log_recovers_from_descriptor_exhaustion() {
+    if !with_few_files("log_recovers_from_descriptor_exhaustion") {
         return;
     }
     let directory = tempfile::tempdir().unwrap();

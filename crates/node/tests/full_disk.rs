@@ -89,8 +89,8 @@ fn noise(seed: u64, length: usize) -> Vec<u8> {
 }
 
 #[test]
-fn the_store_refuses_reads_on_and_recovers() {
-    let Some(disk) = on_a_small_disk("the_store_refuses_reads_on_and_recovers") else { return };
+fn full_store_rejects_writes_serves_reads_and_recovers() {
+    let Some(disk) = on_a_small_disk("full_store_rejects_writes_serves_reads_and_recovers") else { return };
     let ballast = ballast(&disk);
     let settings =
         RocksSettings { memtables: Memtables::Fixed(1 << 20), cache_bytes: 1 << 20, ..RocksSettings::default() };
@@ -181,8 +181,8 @@ fn the_log_keeps_its_reserve_on_btrfs() {
 }
 
 #[test]
-fn the_log_refuses_cleanly_and_recovers() {
-    let Some(disk) = on_a_small_disk("the_log_refuses_cleanly_and_recovers") else { return };
+fn full_log_rejects_cleanly_and_recovers() {
+    let Some(disk) = on_a_small_disk("full_log_rejects_cleanly_and_recovers") else { return };
     let ballast = ballast(&disk);
     let settings = small_log();
     let path = disk.join("log");

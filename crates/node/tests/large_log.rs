@@ -167,7 +167,7 @@ fn start(settings: &NodeSettings) -> Host {
 }
 
 #[test]
-fn a_start_takes_into_memory_what_is_not_applied() {
+fn startup_loads_only_unapplied_entries() {
     let _alone = ALONE.lock();
     let directory = tempfile::tempdir().unwrap();
     let settings = settings(directory.path());
@@ -190,7 +190,7 @@ fn a_start_takes_into_memory_what_is_not_applied() {
 }
 
 #[test]
-fn the_log_keeps_so_many_bytes_for_others_however_few_slots_they_are() {
+fn log_retention_is_bounded_by_bytes() {
     let _alone = ALONE.lock();
     let directory = tempfile::tempdir().unwrap();
     let sizes = LogSettings { segment_bytes: 4 * MEBIBYTE as u64, ..LogSettings::default() };

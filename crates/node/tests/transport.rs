@@ -73,7 +73,7 @@ fn frames_arrive_in_order_in_both_directions() {
 }
 
 #[test]
-fn garbage_is_hung_up_on() {
+fn garbage_closes_connection() {
     local(async {
         let node = Node::start(ALICE, config());
         for garbage in [&b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"[..], &[0xff; 100][..], &[0; 3][..]] {
@@ -88,7 +88,7 @@ fn garbage_is_hung_up_on() {
 }
 
 #[test]
-fn a_hello_that_is_none_hears_so() {
+fn invalid_hello_gets_error_reply() {
     local(async {
         let node = Node::start(ALICE, config());
         // An oversized hello frame, and a frame that is not a hello.
@@ -123,7 +123,7 @@ fn an_oversized_frame_ends_its_connection() {
 }
 
 #[test]
-fn a_newer_version_is_refused() {
+fn newer_wire_version_is_rejected() {
     local(async {
         let node = Node::start(ALICE, config());
         let mut stream = TcpStream::connect(node.address()).await.expect("connected");
@@ -138,7 +138,7 @@ fn a_newer_version_is_refused() {
 }
 
 #[test]
-fn another_cluster_is_refused_by_either_side() {
+fn peer_and_client_of_other_cluster_are_rejected() {
     local(async {
         let node = Node::start(ALICE, config());
         let mut foreign = identity(BOB);
@@ -158,7 +158,7 @@ fn another_cluster_is_refused_by_either_side() {
 }
 
 #[test]
-fn a_reused_address_reaches_nobody() {
+fn reused_address_delivers_nothing_to_wrong_node() {
     local(async {
         let (alice, bob) = (Node::start(ALICE, config()), Node::start(BOB, config()));
         let gone = NodeId(0xdead);
@@ -173,7 +173,7 @@ fn a_reused_address_reaches_nobody() {
 }
 
 #[test]
-fn an_answer_from_the_wrong_node_is_not_believed() {
+fn reply_from_wrong_node_is_rejected() {
     local(async {
         let alice = Node::start(ALICE, config());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -188,7 +188,7 @@ fn an_answer_from_the_wrong_node_is_not_believed() {
 }
 
 #[test]
-fn a_rolled_back_or_cloned_disk_hears_that_it_is_one() {
+fn rolled_back_or_cloned_disk_is_rejected_with_reason() {
     local(async {
         let alice = Node::start(ALICE, config());
         let mut bob = identity(BOB);
@@ -214,7 +214,7 @@ async fn raw_peer_as(node: &Node, from: scatter_wire::Identity) -> Result<TcpStr
 }
 
 #[test]
-fn a_silent_or_dripping_handshake_is_given_up() {
+fn silent_or_slow_handshake_times_out() {
     local(async {
         let node = Node::start(ALICE, TransportConfig { handshake_timeout: Duration::from_millis(50), ..config() });
         let mut silent = TcpStream::connect(node.address()).await.expect("connected");
@@ -228,7 +228,7 @@ fn a_silent_or_dripping_handshake_is_given_up() {
 }
 
 #[test]
-fn a_peer_that_does_not_answer_is_tried_again() {
+fn unresponsive_peer_is_retried() {
     local(async {
         let quick = TransportConfig { connect_timeout: Duration::from_millis(50), ..config() };
         let alice = Node::start(ALICE, quick);
@@ -267,7 +267,7 @@ impl Resolver for NoNames {
 }
 
 #[test]
-fn a_peer_with_a_new_address_is_not_waited_for_at_the_old_one() {
+fn new_address_cancels_attempt_at_old_address() {
     local(async {
         let names = Arc::<NoNames>::default();
         let dialler = Dialler::new(Arc::clone(&names) as Arc<dyn Resolver>);
@@ -317,7 +317,7 @@ impl Resolver for Fixed {
 }
 
 #[test]
-fn a_source_address_that_leads_to_another_node_gives_way_to_the_name() {
+fn wrong_source_address_falls_back_to_host_name() {
     local(async {
         let (bob, other) = (Node::start(BOB, config()), Node::start(NodeId(77), config()));
         for probes in [true, false] {
@@ -335,7 +335,7 @@ fn a_source_address_that_leads_to_another_node_gives_way_to_the_name() {
 }
 
 #[test]
-fn a_better_address_is_taken_for_bulk_while_control_stands() {
+fn failed_bulk_link_accepts_new_address_while_control_is_open() {
     local(async {
         let (alice, bob) = (Node::start(ALICE, config()), Node::start(BOB, config()));
         alice.knows(&bob);
@@ -356,7 +356,7 @@ fn a_better_address_is_taken_for_bulk_while_control_stands() {
 }
 
 #[test]
-fn who_says_that_it_lives_everywhere_is_reached_where_it_comes_from() {
+fn wildcard_address_is_replaced_by_source_address() {
     local(async {
         let node = Node::start(ALICE, config());
         let from = scatter_wire::Identity { peer_address: "0.0.0.0:7000".into(), ..identity(BOB) };
@@ -367,7 +367,7 @@ fn who_says_that_it_lives_everywhere_is_reached_where_it_comes_from() {
 }
 
 #[test]
-fn who_asks_for_others_is_not_told_of_itself() {
+fn probe_of_own_address_fails() {
     local(async {
         let (alice, bob) = (Node::start(ALICE, config()), Node::start(BOB, config()));
         assert_eq!(alice.transport.probe(&bob.address()).await.expect("bob").node, BOB);
@@ -377,7 +377,7 @@ fn who_asks_for_others_is_not_told_of_itself() {
 }
 
 #[test]
-fn a_restarted_peer_is_found_again() {
+fn restarted_peer_is_reconnected() {
     local(async {
         let alice = Node::start(ALICE, config());
         let bob = Node::start(BOB, config());
@@ -402,7 +402,7 @@ fn a_restarted_peer_is_found_again() {
 }
 
 #[test]
-fn a_peer_that_comes_back_under_another_address_is_found() {
+fn peer_with_new_address_is_reconnected() {
     local(async {
         let slow = TransportConfig {
             first_pause: Duration::from_secs(3600),
@@ -456,7 +456,7 @@ async fn fill_bulk(node: &Node) -> u32 {
 }
 
 #[test]
-fn bulk_never_stands_in_front_of_control() {
+fn bulk_never_blocks_control() {
     local(async {
         let alice = Node::start(ALICE, config());
         let (mut control, mut bulk) = two_channels(&alice).await;
@@ -495,7 +495,7 @@ fn a_full_control_queue_drops_the_oldest() {
 }
 
 #[test]
-fn a_peer_that_reads_nothing_is_given_up() {
+fn stalled_peer_is_disconnected() {
     local(async {
         let impatient = TransportConfig { stall_timeout: Duration::from_millis(50), ..config() };
         let alice = Node::start(ALICE, impatient);
@@ -507,7 +507,7 @@ fn a_peer_that_reads_nothing_is_given_up() {
 }
 
 #[test]
-fn a_forgotten_peer_gets_nothing_of_what_waits() {
+fn forgetting_peer_drops_queued_frames() {
     local(async {
         let alice = Node::start(ALICE, config());
         let (_control, mut bulk) = two_channels(&alice).await;
@@ -521,7 +521,7 @@ fn a_forgotten_peer_gets_nothing_of_what_waits() {
 }
 
 #[test]
-fn half_a_frame_is_none() {
+fn partial_frame_is_discarded() {
     local(async {
         let node = Node::start(ALICE, config());
         let mut peer = raw_peer(&node, BOB, Channel::Control).await;
@@ -539,7 +539,7 @@ fn half_a_frame_is_none() {
 }
 
 #[test]
-fn a_newer_connection_takes_the_place_of_the_older() {
+fn newer_connection_replaces_older_one() {
     local(async {
         let node = Node::start(ALICE, config());
         let mut older = raw_peer(&node, BOB, Channel::Control).await;
@@ -554,7 +554,7 @@ fn a_newer_connection_takes_the_place_of_the_older() {
 }
 
 #[test]
-fn a_probe_tells_who_is_there_and_disturbs_nothing() {
+fn probe_returns_identity_and_keeps_connections() {
     local(async {
         let (alice, bob) = (Node::start(ALICE, config()), Node::start(BOB, config()));
         alice.knows(&bob);
@@ -611,7 +611,7 @@ fn replies_come_from_any_thread() {
 }
 
 #[test]
-fn a_request_nobody_answers_is_unknown() {
+fn dropped_responder_replies_unknown() {
     local(async {
         let node = Node::start(ALICE, config());
         node.service.hold();
@@ -632,7 +632,7 @@ fn a_request_nobody_answers_is_unknown() {
 }
 
 #[test]
-fn a_client_has_only_so_many_requests_open() {
+fn in_flight_requests_per_client_are_bounded() {
     local(async {
         let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config() });
         node.service.hold();
@@ -691,7 +691,7 @@ fn a_busy_node_answers_all_requests_that_it_holds() {
 }
 
 #[test]
-fn requests_that_wait_for_keys_leave_room_for_others() {
+fn long_polls_do_not_block_other_requests() {
     local(async {
         let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config() });
         node.service.hold();
@@ -739,7 +739,7 @@ fn only_a_client_of_wire_version_4_gets_the_hot_mark() {
 }
 
 #[test]
-fn a_client_that_reads_nothing_is_given_up() {
+fn stalled_client_is_disconnected() {
     local(async {
         let impatient = TransportConfig { stall_timeout: Duration::from_millis(50), ..config() };
         let node = Node::start(ALICE, impatient);
@@ -761,7 +761,7 @@ fn a_client_that_reads_nothing_is_given_up() {
 }
 
 #[test]
-fn clients_leave_room_for_peers() {
+fn client_limit_reserves_connections_for_peers() {
     local(async {
         let node = Node::start(ALICE, TransportConfig { max_clients: 2, max_connections: 3, ..config() });
         let clients = [
@@ -786,7 +786,7 @@ fn clients_leave_room_for_peers() {
 }
 
 #[test]
-fn nonsense_from_a_client_ends_its_connection_alone() {
+fn invalid_request_closes_only_its_connection() {
     local(async {
         let node = Node::start(ALICE, config());
         let well_behaved = Connection::connect(&node.address(), client_options()).await.expect("connected");
@@ -801,7 +801,7 @@ fn nonsense_from_a_client_ends_its_connection_alone() {
 }
 
 #[test]
-fn a_port_in_use_is_named() {
+fn port_in_use_is_named_in_error() {
     local(async {
         let node = Node::start(ALICE, config());
         let listen = node.transport.local_address();

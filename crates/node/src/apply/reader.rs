@@ -85,7 +85,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn pieces_wait_for_their_turn_and_rest_is_not_saved_up() {
+    fn rate_limit_delays_chunks_and_gives_no_idle_credit() {
         let start = Instant::now();
         let after = |millis| start + Duration::from_millis(millis);
         let mut limit = Limit { bytes_per_second: 10_000_000, next_at: start };

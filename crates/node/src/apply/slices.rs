@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_pause_while_entries_are_applied_and_not_otherwise() {
+    fn slices_pause_only_while_entries_are_applied() {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let mut slices = Slices::new(start);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_begins_replaces_its_group_s_former_one_and_other_orders_come_behind_it() {
+    fn new_count_replaces_previous_one_and_group_order_is_kept() {
         let mut slices = Slices::new(Instant::now());
         let mut pass = |order| slices.pass(order).collect::<Vec<_>>();
         assert_eq!(pass(count(1, 7)), []);

@@ -143,7 +143,7 @@ fn answered(mut answer: Answer) -> ReplyBody {
 }
 
 #[test]
-fn a_read_that_an_earlier_replica_permitted_is_refused() {
+fn read_confirmed_by_previous_incarnation_is_rejected() {
     let mut scene = Scene::new();
     let (earlier, current) = (Arc::new(ReadGate::shut()), Arc::new(ReadGate::shut()));
     scene.worker.words.insert(GAINER, current.clone());
@@ -159,7 +159,7 @@ fn a_read_that_an_earlier_replica_permitted_is_refused() {
 }
 
 #[test]
-fn who_waits_for_a_group_that_is_merged_away_hears_that_the_outcome_is_unknown() {
+fn waiters_of_merged_group_get_unknown_outcome() {
     let mut scene = Scene::new();
     let sealed = scene.seal();
     scene.apply(LOSER, sealed);
@@ -185,7 +185,7 @@ fn who_waits_for_a_group_that_is_merged_away_hears_that_the_outcome_is_unknown()
 }
 
 #[test]
-fn who_waits_behind_a_merger_is_answered_when_it_comes_about_or_when_the_replica_goes() {
+fn write_behind_stalled_merge_is_answered_on_completion_or_destroy() {
     for comes_about in [true, false] {
         let mut scene = Scene::new();
         // The source group is sealed on another node, but not yet on this node.
@@ -208,7 +208,7 @@ fn who_waits_behind_a_merger_is_answered_when_it_comes_about_or_when_the_replica
 }
 
 #[test]
-fn a_write_that_was_applied_is_not_refused_because_its_group_ended_right_after() {
+fn write_applied_just_before_merge_gets_unknown_outcome() {
     // On another node, the source group has applied the write and the seal, and the merge is committed.
     let mut ahead = Scene::new();
     ahead.apply(LOSER, write(LOSER));
@@ -251,7 +251,7 @@ fn story(fails: &std::ops::Range<u64>) -> (Vec<ReplyBody>, Vec<(GroupId, u64)>, 
 }
 
 #[test]
-fn whichever_call_of_the_store_fails_clients_hear_the_same() {
+fn store_failures_do_not_change_replies() {
     let (answers, prints, calls) = story(&(0..0));
     assert!(calls > 20, "{calls}");
     for first in 0..calls {
@@ -277,7 +277,7 @@ fn handle(worker: &Worker) -> (ApplyHandle, Receiver<(Instant, Job)>) {
 }
 
 #[test]
-fn a_store_lags_when_it_is_far_behind_what_others_decide_and_until_it_has_caught_up() {
+fn lag_weights_entries_and_has_hysteresis() {
     let Scene { worker, _directory } = Scene::new();
     let (handle, work) = handle(&worker);
     let hand_over = |count, waiting| {
@@ -298,7 +298,7 @@ fn a_store_lags_when_it_is_far_behind_what_others_decide_and_until_it_has_caught
 }
 
 #[test]
-fn a_machine_that_stands_still_congests_until_it_is_gone() {
+fn stalled_state_machine_is_congested_until_destroyed() {
     let mut ahead = Scene::new();
     let sealed = ahead.seal();
     ahead.apply(LOSER, sealed);
@@ -324,7 +324,7 @@ fn a_machine_that_stands_still_congests_until_it_is_gone() {
 }
 
 #[test]
-fn what_waited_goes_to_the_store_in_runs() {
+fn backlog_is_applied_in_bounded_batches() {
     let waiting: Vec<(Slot, Vec<RequestId>)> = [1, 3, 4, 9].map(|slot| (Slot(slot), vec![RequestId(slot)])).into();
     let apply = Apply { group: GAINER, entries: large(10), waiting };
     let runs = runs(&apply);
@@ -345,7 +345,7 @@ fn what_waited_goes_to_the_store_in_runs() {
 
 /// A log that was retained for a snapshot is truncated only after another flush report.
 #[test]
-fn marks_are_told_again_though_nothing_was_applied() {
+fn flusher_reports_unchanged_slots_again() {
     let Scene { worker, _directory } = Scene::new();
     let (handle, work) = handle(&worker);
     let inbox = Inbox::new();
@@ -362,7 +362,7 @@ fn marks_are_told_again_though_nothing_was_applied() {
 }
 
 #[test]
-fn room_is_noticed_though_jobs_that_write_nothing_never_pause() {
+fn disk_space_is_checked_under_steady_read_only_jobs() {
     let Scene { mut worker, _directory } = Scene::new();
     (worker.told_room, worker.space_at) = (Room::Removals, Instant::now());
     let (inbox, (jobs, work)) = (worker.inbox.clone(), std::sync::mpsc::channel());
@@ -374,7 +374,7 @@ fn room_is_noticed_though_jobs_that_write_nothing_never_pause() {
 }
 
 #[test]
-fn the_trash_loses_its_pace_when_room_is_short() {
+fn low_disk_space_lifts_trash_rate_limit() {
     let Scene { mut worker, _directory } = Scene::new();
     let is_paced = worker.store.pace_trash();
     worker.tell_space();
@@ -385,7 +385,7 @@ fn the_trash_loses_its_pace_when_room_is_short() {
 }
 
 #[test]
-fn a_node_is_unready_while_applying_is_stalled_and_after_its_store_has_failed() {
+fn node_is_unready_while_apply_stalls_or_store_has_failed() {
     let Scene { mut worker, _directory } = Scene::new();
     let (handle, store) = (handle(&worker).0, worker.store.clone());
     worker.progress.idle();

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_follow_each_other_closely_go_together() {
+    fn commands_within_one_interval_are_batched() {
         let (mut behind, start) = (Behind::default(), Instant(1_000_000_000));
         let mut pass = |slot, bytes, now| {
             let passed = behind.pass(vec![apply(1, slot, EntryKind::Commands, bytes)], |_| true, now);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_more_groups_are_written_the_longer_commands_are_held() {
+    fn interval_grows_with_number_of_groups() {
         for (groups, millis) in [(2, 10), (8, 20), (500, 50)] {
             let (mut behind, start) = (Behind::default(), Instant(1_000_000_000));
             let applies = |slot| (0..groups).map(|group| apply(group, slot, EntryKind::Commands, 1)).collect();
@@ -131,7 +131,7 @@ mod tests {
     proptest! {
         /// In this test, slots are numbered across all groups in decision order.
         #[test]
-        fn only_commands_of_different_groups_change_places(
+        fn only_commands_of_different_groups_are_reordered(
             steps in prop::collection::vec((0..3u64, prop::bool::weighted(0.8), prop::bool::weighted(0.7), 0..4u64), 0..40),
         ) {
             let (mut behind, mut now, mut order) = (Behind::default(), Instant(0), Vec::new());

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_go_once_the_store_has_caught_up_or_they_are_urgent_too_many_or_old() {
+    fn batches_are_released_when_caught_up_urgent_too_large_or_old() {
         for (waiting, is_urgent, stall, now, holds) in [
             (behind(0), false, 1000, 249, true),
             (Waiting { store_bytes: 100, ..behind(0) }, false, 1000, 1, false),
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_hangs_is_not_waited_for_until_it_moves_again() {
+    fn hung_store_lifts_backpressure_until_it_makes_progress() {
         let mut brake = Brake::new(800, Duration::from_secs(1));
         for since in [0, 300, 600, 900] {
             assert!(brake.holds(behind(since), || false, at(since)));

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_turn_is_reported_for_a_minute() {
+    fn long_iteration_is_reported_for_a_minute() {
         let (start, long, short) = (Instant::now(), Duration::from_millis(500), Duration::from_millis(1));
         let mut turns = LongestTurn::new(start);
         assert_eq!(turns.record(start, start + long), long);

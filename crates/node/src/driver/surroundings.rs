@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_is_named_founders_first() {
+    fn missing_initial_members_are_reported_before_seeds() {
         let (none, some) = ([], ["a:1".to_owned(), "b:2".to_owned()]);
         assert_eq!(awaited(&none, &none), None);
         assert!(awaited(&none, &some).is_some_and(|text| text.contains("seeds") && text.ends_with("at a:1, b:2")));
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lasts_is_complained_of_now_and_then() {
+    fn persistent_problem_is_logged_periodically() {
         let mut complaint = Complaint::default();
         let begun = Instant::default();
         let mut logged = |wrong, seconds| complaint.is_due(wrong, begun.after(Duration::from_secs(seconds)));

@@ -373,7 +373,7 @@ mod tests {
     use scatter_core::types::{GroupId, Incarnation, NodeId, ReplicaName, RequestId, Slot};
 
     #[test]
-    fn each_event_raises_its_own_count() {
+    fn each_event_increments_its_counter() {
         let counts = NodeCounts::new().unwrap();
         let registry = Registry::new();
         counts.register(&registry).unwrap();

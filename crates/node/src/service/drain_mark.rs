@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn orders_may_be_repeated_and_a_refused_one_leaves_the_mark() {
+    fn set_is_idempotent_and_failure_keeps_marker() {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("draining");
         let mark = DrainMark::new(path.clone());

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_new_folder_is_synced_into_the_one_above() {
+    fn parent_of_each_new_directory_is_fsynced() {
         let scratch = tempfile::tempdir().unwrap();
         let top = scratch.path();
         let log = top.join("data/node/log");
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_written_whole_and_over_another() {
+    fn write_replaces_file_atomically() {
         let scratch = tempfile::tempdir().unwrap();
         for text in ["first", "second"] {
             write(scratch.path(), "file", text.as_bytes()).unwrap();

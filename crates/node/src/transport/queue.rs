@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_makes_room() {
+    fn overflow_drops_oldest_frames() {
         let mut queue = FrameQueue::new(QueueLimits { frames: 3, bytes: 100 });
         for tag in 0..5 {
             assert_eq!(queue.push_newest(frame(tag, 10)), usize::from(tag > 2));
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn without_room_a_frame_is_refused() {
+    fn full_queue_rejects_frame() {
         let mut queue = FrameQueue::new(QueueLimits { frames: 2, bytes: 100 });
         assert!(queue.push(frame(0, 1000)), "an empty queue takes any frame");
         assert!(!queue.push(frame(1, 1)));

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_is_said_once_a_minute_and_so_many_things_at_most() {
+    fn repeats_are_suppressed_and_distinct_messages_are_bounded() {
         let (mut repeats, start) = (Repeats::default(), Instant::now());
         let mut said = |what: &str, after: Duration| repeats.is_news(what.to_owned(), start + after);
         assert!(said("a", Duration::ZERO));

@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_and_marks_read_back_and_any_changed_bit_is_noticed() {
+    fn header_and_mark_round_trip_and_detect_bit_flips() {
         let header = SegmentHeader { log: 7, id: 9, first_sequence: 11, chain: 13 };
         let mark = Mark { log: 1, generation: 2, durable: 3 };
         assert_eq!(SegmentHeader::decode(&header.encode()).unwrap(), Some(header));
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn another_format_is_refused_by_name() {
+    fn other_format_version_is_rejected() {
         let mut bytes = Mark::default().encode();
         bytes[8..12].copy_from_slice(&(FORMAT_VERSION + 1).to_le_bytes());
         bytes[12..16].fill(0);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_reads_back_and_any_changed_bit_is_noticed() {
+    fn record_round_trips_and_detects_bit_flips() {
         let mut record = vec![0; RECORD_HEADER_BYTES + 6];
         record[RECORD_HEADER_BYTES] = RecordKind::Writes.tag();
         record[RECORD_HEADER_BYTES + 1..].copy_from_slice(b"hello");

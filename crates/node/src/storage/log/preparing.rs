@@ -62,7 +62,7 @@ mod tests {
     use crate::storage::log::LogSettings;
 
     #[test]
-    fn a_file_that_pauses_for_hours_is_whole_as_soon_as_it_is_wanted() {
+    fn finish_interrupts_long_pauses() {
         let folder = tempfile::tempdir().unwrap();
         let directory = Directory::open(folder.path(), &LogSettings::default()).unwrap();
         let preparing = Preparing::pausing(directory, 3 * FILL_STEP_BYTES, Duration::from_secs(36_000)).unwrap();

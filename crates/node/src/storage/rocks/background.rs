@@ -335,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_that_pass_are_taken_back_and_what_is_lost_is_final() {
+    fn transient_errors_are_cleared_and_data_loss_is_fatal() {
         let flush = |text| Fate::of(FLUSH_WITHOUT_LOG, text);
         for cause in ["Too many open files", "Input/output error", "Disk quota exceeded", "Cannot allocate memory"] {
             let text = format!("IO error: While open a file for appending: 12.sst: {cause}");
@@ -351,7 +351,7 @@ mod tests {
         assert_eq!(flush("IO error: No such file or directory: While open a file: 12.sst"), Fate::Final);
     }
     #[test]
-    fn a_manifest_that_may_tell_of_what_failed_is_final() {
+    fn uncertain_manifest_write_is_fatal() {
         for reason in [MANIFEST, MANIFEST_WITHOUT_LOG] {
             for (text, fate) in [
                 ("While fdatasync: /data/MANIFEST-000005: Input/output error", Fate::Final),

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_that_is_read_again_fills_the_cache_and_the_next_one_does_not() {
+    fn only_repeated_pages_fill_cache() {
         let pages = RecentPages::default();
         pages.note(b"a", b"c".to_vec(), false);
         assert!(pages.has(b"a", false) && pages.has(b"b", false) && !pages.has(b"d", false));

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_meet_are_one() {
+    fn adjacent_ranges_are_merged() {
         let ranges = merged(vec![dropped("m", "p"), dropped("a", "c"), dropped("b", "bb"), dropped("c", "d")]);
         let spans: Vec<_> = ranges.into_iter().map(|range| range.span).collect();
         assert_eq!(spans, [(b"a".to_vec(), b"d".to_vec()), (b"m".to_vec(), b"p".to_vec())]);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_a_time_for_bytes() {
+    fn pause_is_proportional_to_bytes() {
         assert_eq!(time_for(1 << 20, 4 << 20), Duration::from_millis(250));
         assert_eq!(time_for(0, 1), Duration::ZERO);
     }

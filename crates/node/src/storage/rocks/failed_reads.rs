@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_fails_to_read_for_minutes_is_worn_until_it_was_well_for_longer() {
+    fn recurring_read_errors_mark_disk_as_failing_until_they_stop() {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let failed = FailedReads::default();

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_store_is_refused_and_left_as_it_is() {
+    fn newer_store_is_rejected_and_unchanged() {
         let directory = tempfile::tempdir().unwrap();
         let note = directory.path().join(NAME);
         let store = open(directory.path()).unwrap();
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn another_rocksdb_is_considered_for_the_format() {
+    fn format_was_reviewed_for_current_rocksdb_version() {
         let directory = tempfile::tempdir().unwrap();
         drop(open(directory.path()).unwrap());
         let options = names(directory.path()).into_iter().find(|name| name.starts_with("OPTIONS-")).unwrap();

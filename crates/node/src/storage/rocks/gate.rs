@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rest_grows_with_the_first_level_and_is_bounded() {
+    fn pause_grows_with_level0_and_is_bounded() {
         let millis = |worked, files| rest(Duration::from_millis(worked), files).as_millis();
         assert_eq!([0, 18, 19, 26, 34, 500].map(|files| millis(8, files)), [0, 0, 1, 8, 16, 18]);
         assert_eq!(millis(60_000, 26), 50);

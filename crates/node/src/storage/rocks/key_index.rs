@@ -187,7 +187,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_tells_what_the_store_holds_or_nothing(
+        fn index_matches_store_or_misses(
             steps in prop::collection::vec((0..8, keys(), keys(), prop::collection::vec(any::<u8>(), 7..13), any::<bool>()), 0..60),
         ) {
             let (mut index, mut store) = (KeyIndex::new(1 << 20), BTreeMap::<Vec<u8>, Vec<u8>>::new());
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tablet_that_goes_leaves_its_neighbours_known() {
+    fn deleting_tablet_keeps_neighbours_indexed() {
         let mut index = KeyIndex::new(1 << 20);
         index.note((1..=3).map(|tablet| Change::put(&in_tablet(tablet, b"key"), &[1; 20])).collect(), true);
         index.note(vec![Change::delete_range(&in_tablet(2, b""), &in_tablet(3, b""))], true);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_values_are_told_rightly_or_not_at_all() {
+    fn oversized_values_are_not_indexed() {
         let mut index = KeyIndex::new(0);
         for (length, told) in [((1 << 24) - 1, Some((1 << 24) - 1)), (1 << 24, None)] {
             index.note(vec![Change::put(b"key", &vec![0; length])], true);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_to_its_bytes_and_uses_most_of_them() {
+    fn index_fills_but_respects_memory_limit() {
         let bytes = SHARDS * PLACE_BYTES * 128;
         let mut index = KeyIndex::new(bytes);
         let key = |number: u64| in_tablet(1, &number.to_be_bytes());

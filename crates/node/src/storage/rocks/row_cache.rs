@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_is_kept_until_it_is_written() {
+    fn value_is_cached_until_written() {
         let cache = cache();
         assert_eq!(read(&cache, b"a", b"1"), "1");
         assert_eq!(read(&cache, b"b", b"x"), "x");
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_a_write_overtakes_keeps_nothing() {
+    fn read_overlapping_a_write_is_not_cached() {
         for written in [|| single(b"a"), || Written { keys: Vec::new(), ranges: true }] {
             let cache = cache();
             let early = cache.get(b"a").expect_err("a cache miss");
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_bounded_and_large_values_take_none() {
+    fn size_is_bounded_and_large_values_are_not_cached() {
         let cache = cache();
         let value = vec![7; MOST_VALUE_BYTES];
         for number in 0..4096_u32 {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn another_key_of_the_same_hash_is_not_taken_for_it() {
+    fn hash_collision_is_a_miss() {
         let cache = cache();
         let entry = Entry { bytes: Arc::new(*b"b1"), key_bytes: 1 };
         cache.entries.insert(hash(b"a"), entry);

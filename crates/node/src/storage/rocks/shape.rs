@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shape_stays_while_it_nearly_fits_or_the_disk_is_short() {
+    fn shape_is_kept_if_close_enough_or_disk_space_is_low() {
         let memtables = Memtables::UpTo(256 << 20);
         let mut sizing = Sizing::new(memtables, memtables.shape(2 * GIB, Some(100 * GIB)));
         let next = |sizing: &Sizing, stored, free| sizing.next(stored, free).map(|shape| shape.memtable_bytes >> 20);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_fills_is_never_short_for_the_sake_of_large_memtables() {
+    fn large_memtables_never_cause_low_disk_space() {
         for stored in (20..44).map(|power| 1 << power) {
             let shape = |free| Memtables::UpTo(usize::MAX).shape(stored, Some(free));
             let least = shape(0).needed_bytes();

@@ -81,7 +81,7 @@ fn batches_read_back_and_scans_keep_their_bounds() {
 }
 
 #[test]
-fn a_view_stays_as_it_was_and_outlives_the_store() {
+fn view_is_immutable_and_outlives_store() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     put(&store, &[("a", "1"), ("b", "2")]);
@@ -107,7 +107,7 @@ fn a_view_stays_as_it_was_and_outlives_the_store() {
 }
 
 #[test]
-fn a_crash_keeps_what_was_flushed_and_otherwise_a_prefix() {
+fn crash_keeps_flushed_batches_and_prefix_of_later_ones() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     for number in 0..10 {
@@ -183,7 +183,7 @@ fn write_inside_of_scans(store: &RocksStore, depth: u64) {
 }
 
 #[test]
-fn memtables_that_are_only_read_hold_no_writes_back() {
+fn pinned_memtables_do_not_block_writes() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     let (ended, end) = std::sync::mpsc::channel();
@@ -195,7 +195,7 @@ fn memtables_that_are_only_read_hold_no_writes_back() {
 }
 
 #[test]
-fn a_value_of_several_memtables_holds_no_writes_back() {
+fn value_larger_than_memtable_does_not_block_writes() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     let (ended, end) = std::sync::mpsc::channel();
@@ -211,7 +211,7 @@ fn a_value_of_several_memtables_holds_no_writes_back() {
 }
 
 #[test]
-fn what_is_dropped_is_hidden_at_once_and_its_space_comes_back_in_slices_once_no_view_needs_it() {
+fn dropped_range_is_hidden_at_once_and_reclaimed_after_last_view() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     fill(&store, "t1/", 3000);
@@ -239,7 +239,7 @@ fn what_is_dropped_is_hidden_at_once_and_its_space_comes_back_in_slices_once_no_
 }
 
 #[test]
-fn a_crash_in_the_middle_leaves_the_rest_to_the_next_start() {
+fn reclamation_resumes_after_crash() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     fill(&store, "t1/", 3000);
@@ -275,7 +275,7 @@ fn a_crash_in_the_middle_leaves_the_rest_to_the_next_start() {
 }
 
 #[test]
-fn a_thread_gives_back_no_faster_than_it_may() {
+fn reclamation_respects_rate_limit() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     fill(&store, "t1/", 2000);
@@ -293,7 +293,7 @@ fn a_thread_gives_back_no_faster_than_it_may() {
 }
 
 #[test]
-fn statistics_count() {
+fn statistics_reflect_activity() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     fill(&store, "k", 1000);
@@ -315,7 +315,7 @@ fn get_raw(store: &RocksStore, key: &str) -> Option<Bytes> {
 }
 
 #[test]
-fn errors_that_pass_and_what_is_unknown_are_no_damage() {
+fn transient_and_format_errors_are_not_corruption() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     for text in
@@ -328,7 +328,7 @@ fn errors_that_pass_and_what_is_unknown_are_no_damage() {
 }
 
 #[test]
-fn the_directory_is_one_process_s_and_must_be_one() {
+fn locked_or_invalid_directory_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let _store = open(directory.path());
     match RocksStore::open(directory.path(), &small()).map(drop) {
@@ -348,7 +348,7 @@ fn pairs(numbers: std::ops::Range<u64>) -> Vec<(Vec<u8>, Bytes)> {
 }
 
 #[test]
-fn loaded_tables_are_read_outlive_a_crash_and_are_not_compacted() {
+fn ingested_tables_survive_crash_and_need_no_compaction() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     put(&store, &[("s", "1"), ("u", "1")]);
@@ -389,7 +389,7 @@ fn loaded_tables_are_read_outlive_a_crash_and_are_not_compacted() {
 }
 
 #[test]
-fn what_is_loaded_lies_over_what_is_in_memory() {
+fn ingested_value_overrides_memtable() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     put(&store, &[("t000003", "earlier")]);
@@ -399,7 +399,7 @@ fn what_is_loaded_lies_over_what_is_in_memory() {
 }
 
 #[test]
-fn a_second_name_that_a_crash_left_of_a_loaded_table_does_not_harm_it() {
+fn leftover_hard_link_does_not_corrupt_ingested_table() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     store.load(&pairs(0..500)).unwrap();
@@ -419,7 +419,7 @@ fn without_tables(path: &Path, numbers: std::ops::Range<u32>) -> Vec<std::path::
 }
 
 #[test]
-fn small_writes_are_refused_before_failed_flushes_stop_the_store_for_good() {
+fn writes_are_rejected_before_failed_flushes_deadlock_store() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     let in_the_way = without_tables(directory.path(), 1..1000);
@@ -441,7 +441,7 @@ fn small_writes_are_refused_before_failed_flushes_stop_the_store_for_good() {
 }
 
 #[test]
-fn writes_go_on_where_compactions_are_left_out() {
+fn writes_continue_when_compactions_are_skipped() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     // Simulate a disk that has no space for compactions.
@@ -459,7 +459,7 @@ fn writes_go_on_where_compactions_are_left_out() {
 }
 
 #[test]
-fn a_store_that_was_not_begun_to_the_end_is_none() {
+fn interrupted_store_creation_is_retried() {
     let directory = tempfile::tempdir().unwrap();
     // Block the temporary file from which RocksDB creates CURRENT.
     let in_the_way = directory.path().join("000001.dbtmp");
@@ -472,7 +472,7 @@ fn a_store_that_was_not_begun_to_the_end_is_none() {
 }
 
 #[test]
-fn what_is_not_in_memory_is_told_apart_from_what_is_not_there() {
+fn cache_miss_differs_from_missing_key() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     put(&store, &[("there", "1")]);
@@ -491,7 +491,7 @@ fn what_is_not_in_memory_is_told_apart_from_what_is_not_there() {
 }
 
 #[test]
-fn readers_in_memory_never_see_a_value_go_back_while_it_is_written() {
+fn cached_reads_are_monotonic_during_writes() {
     use std::sync::atomic::AtomicU64;
     const WRITES: u64 = 20_000;
     let directory = tempfile::tempdir().unwrap();
@@ -534,7 +534,7 @@ fn readers_in_memory_never_see_a_value_go_back_while_it_is_written() {
 }
 
 #[test]
-fn what_was_written_is_recalled_until_it_goes() {
+fn written_key_is_indexed_until_deleted() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     let recalled = |key: &str| store.recall(key.as_bytes()).map(|summary| (summary.head, summary.length));
@@ -580,7 +580,7 @@ fn memtables_grow_while_the_store_is_open_but_not_after_a_failed_manifest() {
 }
 
 #[test]
-fn a_few_removals_have_nothing_written_again_and_many_give_their_room_back() {
+fn only_many_deletes_trigger_compaction() {
     let directory = tempfile::tempdir().unwrap();
     // The memtable is large enough that RocksDB does not compact by itself.
     let settings = RocksSettings { memtables: Memtables::Fixed(16 << 20), ..small() };
@@ -611,7 +611,7 @@ fn a_few_removals_have_nothing_written_again_and_many_give_their_room_back() {
 }
 
 #[test]
-fn one_memtable_is_flushed_at_a_time_however_many_threads_there_are() {
+fn only_one_flush_runs_at_a_time() {
     let directory = tempfile::tempdir().unwrap();
     let _store = RocksStore::open(directory.path(), &RocksSettings { background_jobs: 16, ..small() }).unwrap();
     let mut paths = std::fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
@@ -623,7 +623,7 @@ fn one_memtable_is_flushed_at_a_time_however_many_threads_there_are() {
 }
 
 #[test]
-fn replaced_tables_wait_in_the_trash_which_the_next_opening_empties() {
+fn obsolete_tables_stay_in_trash_until_reopen() {
     let directory = tempfile::tempdir().unwrap();
     let trashed = || files(directory.path(), ".sst.trash").len();
     let store = open(directory.path());

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_large_store_on_a_roomy_disk_has_a_pace_and_keeps_it_after_a_bypass() {
+    fn rate_limit_needs_large_store_and_free_space_and_survives_bypass() {
         let trash = Trash::of(&mut Options::default());
         let told = || trash.told();
         assert_eq!(told(), 0);

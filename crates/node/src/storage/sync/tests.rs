@@ -101,7 +101,7 @@ impl Scene {
 }
 
 #[test]
-fn what_gathers_during_a_sync_shares_the_next() {
+fn batches_queued_during_fsync_share_next_fsync() {
     let scene = scene(patient());
     scene.submit(1, false).unwrap();
     scene.expect(&[Call::Append(1), Call::Sync]);
@@ -116,7 +116,7 @@ fn what_gathers_during_a_sync_shares_the_next() {
 }
 
 #[test]
-fn a_full_queue_gives_the_batch_back_and_takes_it_later() {
+fn full_queue_returns_batch_and_accepts_it_later() {
     let scene = scene(LogThreadSettings { most_batches: 2, ..patient() });
     scene.submit(1, false).unwrap();
     scene.expect(&[Call::Append(1), Call::Sync]);
@@ -155,7 +155,7 @@ impl Log for Brimful {
 
 /// Otherwise the driver would submit client writes, which would block all later batches.
 #[test]
-fn a_log_that_is_full_from_the_start_says_so_before_anything_is_written() {
+fn initially_full_log_is_reported_before_any_write() {
     let (events_in, events) = channel();
     let handle = LogHandle::start(Brimful, patient(), (), move |event| drop(events_in.send(event))).unwrap();
     assert!(matches!(events.recv(), Ok(LogEvent::Space(Space::Full))));
@@ -163,7 +163,7 @@ fn a_log_that_is_full_from_the_start_says_so_before_anything_is_written() {
 }
 
 #[test]
-fn a_failed_sync_is_the_last_event() {
+fn failed_fsync_is_last_event() {
     let scene = scene(patient());
     scene.submit(1, false).unwrap();
     scene.sync.send(Err(LogError::Failed("broken".to_owned()))).unwrap();
@@ -173,7 +173,7 @@ fn a_failed_sync_is_the_last_event() {
 }
 
 #[test]
-fn a_batch_without_room_waits_in_order_until_there_is_some() {
+fn batches_wait_in_order_for_space() {
     let scene = scene(LogThreadSettings { retry_after: Duration::from_millis(1), ..patient() });
     *scene.has_room.lock() = false;
     scene.submit(1, false).unwrap();
@@ -195,7 +195,7 @@ fn a_batch_without_room_waits_in_order_until_there_is_some() {
 }
 
 #[test]
-fn what_the_disk_has_no_room_for_is_synced_when_there_is_some() {
+fn fsync_is_retried_after_full_disk() {
     let scene = scene(LogThreadSettings { retry_after: Duration::from_millis(1), ..patient() });
     scene.submit(1, false).unwrap();
     scene.expect(&[Call::Append(1), Call::Sync]);
@@ -227,7 +227,7 @@ impl Log for Full {
 }
 
 #[test]
-fn a_full_log_is_not_asked_without_a_pause_however_much_waits() {
+fn full_log_is_not_retried_in_busy_loop() {
     let asked = Arc::new(std::sync::atomic::AtomicU64::new(0));
     let (tell, events) = channel();
     // Each batch fills a whole fsync, and the retry interval is one hour.
@@ -243,7 +243,7 @@ fn a_full_log_is_not_asked_without_a_pause_however_much_waits() {
 }
 
 #[test]
-fn a_sync_that_lacks_memory_is_made_later() {
+fn fsync_is_retried_after_transient_error() {
     let scene = scene(LogThreadSettings { retry_after: Duration::from_millis(1), ..patient() });
     scene.submit(1, false).unwrap();
     scene.sync.send(Err(LogError::Passing("no memory".to_owned()))).unwrap();
@@ -263,7 +263,7 @@ fn accept(slot: u64, bytes: usize) -> Vec<Write> {
 }
 
 #[test]
-fn truncations_overtake_no_other_replica_s_birth_or_end() {
+fn truncation_does_not_overtake_replica_creation() {
     let other = GroupId(2);
     let replica = ReplicaName { group: GROUP, node: NodeId(1), incarnation: Incarnation(2) };
     let writes = [
@@ -294,7 +294,7 @@ fn fill(handle: &LogHandle, events: &Receiver<LogEvent>, bytes: usize) -> u64 {
 }
 
 #[test]
-fn a_truncation_empties_a_full_log_however_much_waits_before_it() {
+fn truncation_frees_full_log_despite_long_queue() {
     for more in [1, 13] {
         let scratch = tempfile::tempdir().unwrap();
         let sizes = LogSettings { segment_bytes: 4 << 20, most_bytes: 24 << 20, ..LogSettings::default() };
@@ -327,7 +327,7 @@ fn a_truncation_empties_a_full_log_however_much_waits_before_it() {
 }
 
 #[test]
-fn a_full_log_takes_whatever_may_make_room() {
+fn full_log_ignores_queue_limits() {
     let scene = scene(LogThreadSettings { most_batches: 2, retry_after: Duration::from_millis(1), ..patient() });
     *scene.has_room.lock() = false;
     scene.submit(1, false).unwrap();
@@ -341,7 +341,7 @@ fn a_full_log_takes_whatever_may_make_room() {
 }
 
 #[test]
-fn a_quiet_log_is_settled_once() {
+fn idle_log_is_notified_once() {
     let scene = scene(LogThreadSettings { settle_after: Duration::from_millis(1), ..patient() });
     scene.submit(1, false).unwrap();
     scene.sync.send(Ok(())).unwrap();
@@ -352,7 +352,7 @@ fn a_quiet_log_is_settled_once() {
 }
 
 #[test]
-fn stopping_syncs_what_waits() {
+fn stop_fsyncs_queued_batches() {
     let scene = scene(patient());
     scene.submit(1, false).unwrap();
     scene.expect(&[Call::Append(1), Call::Sync]);

@@ -79,7 +79,7 @@ fn reopen(from: &Path, hurt: impl FnOnce(&mut Vec<u8>)) -> Result<Recovered, Log
 }
 
 #[test]
-fn a_tail_cut_anywhere_keeps_what_is_whole_before_it() {
+fn torn_tail_keeps_complete_records() {
     let torn = torn(3, 3);
     let last = *torn.ends.last().unwrap();
     for cut in torn.ends[torn.synced]..=last {
@@ -97,7 +97,7 @@ fn a_tail_cut_anywhere_keeps_what_is_whole_before_it() {
 }
 
 #[test]
-fn any_byte_changed_in_the_tail_keeps_what_is_before_it() {
+fn corrupt_tail_keeps_earlier_records() {
     let torn = torn(2, 2);
     for at in torn.ends[torn.synced]..*torn.ends.last().unwrap() {
         let recovered = reopen(torn.directory.path(), |bytes| bytes[at] ^= 0x41).expect("a torn tail is recoverable");
@@ -109,7 +109,7 @@ fn any_byte_changed_in_the_tail_keeps_what_is_before_it() {
 }
 
 #[test]
-fn any_byte_changed_below_the_mark_is_damage() {
+fn changed_byte_below_mark_is_corruption() {
     let torn = torn(3, 1);
     let mut damaged = 0;
     for at in 0..torn.ends[torn.synced] {
@@ -124,7 +124,7 @@ fn any_byte_changed_below_the_mark_is_damage() {
 }
 
 #[test]
-fn anything_cut_below_the_mark_is_damage() {
+fn truncation_below_mark_is_corruption() {
     let torn = torn(3, 0);
     // Skip the last record's padding, where a cut loses nothing.
     for cut in 0..torn.ends[torn.synced] - 8 {
@@ -134,7 +134,7 @@ fn anything_cut_below_the_mark_is_damage() {
 }
 
 #[test]
-fn a_hole_in_one_unsynced_write_is_a_torn_tail_and_the_rest_never_returns() {
+fn hole_in_unsynced_records_permanently_discards_later_ones() {
     let torn = torn(2, 3);
     let (from, to) = (torn.ends[3], torn.ends[4]);
     let recovered = reopen(torn.directory.path(), |bytes| bytes[from..to].fill(0)).unwrap();
@@ -142,7 +142,7 @@ fn a_hole_in_one_unsynced_write_is_a_torn_tail_and_the_rest_never_returns() {
 }
 
 #[test]
-fn a_hole_below_what_a_later_record_saw_synced_is_damage_without_any_mark_in_the_file() {
+fn hole_below_mark_of_later_record_is_corruption() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     log.append(&[create(1, 1, 0)]).unwrap();
@@ -159,7 +159,7 @@ fn a_hole_below_what_a_later_record_saw_synced_is_damage_without_any_mark_in_the
 }
 
 #[test]
-fn a_lost_or_damaged_mark_is_damage() {
+fn missing_or_invalid_mark_file_is_corruption() {
     let torn = torn(2, 0);
     let mark = torn.directory.path().join("mark");
     let bytes = std::fs::read(&mark).unwrap();
@@ -178,7 +178,7 @@ fn a_lost_or_damaged_mark_is_damage() {
 }
 
 #[test]
-fn a_missing_or_damaged_older_segment_is_damage() {
+fn missing_or_invalid_older_segment_is_corruption() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
@@ -209,7 +209,7 @@ fn a_missing_or_damaged_older_segment_is_damage() {
 }
 
 #[test]
-fn a_segment_begun_and_never_synced_is_forgotten() {
+fn segment_that_was_never_fsynced_is_discarded() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
@@ -250,7 +250,7 @@ fn a_segment_begun_and_never_synced_is_forgotten() {
 }
 
 #[test]
-fn a_torn_segment_that_becomes_whole_later_hides_nothing() {
+fn torn_segment_completed_later_hides_no_records() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
@@ -279,7 +279,7 @@ fn a_torn_segment_that_becomes_whole_later_hides_nothing() {
 }
 
 #[test]
-fn a_later_format_is_refused_and_left_alone() {
+fn newer_format_is_rejected() {
     let torn = torn(1, 0);
     let result = reopen(torn.directory.path(), |bytes| {
         bytes[8..12].copy_from_slice(&(FORMAT_VERSION + 1).to_le_bytes());

@@ -25,7 +25,7 @@ fn segments_are_recycled_and_the_log_stays_small() {
 }
 
 #[test]
-fn a_start_reads_what_is_not_applied_and_the_rest_stays_readable() {
+fn recovery_reads_unapplied_entries_and_keeps_older_ones_readable() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
@@ -58,7 +58,7 @@ fn a_start_reads_what_is_not_applied_and_the_rest_stays_readable() {
 }
 
 #[test]
-fn of_many_that_are_gone_the_first_keep_their_names_alone() {
+fn oldest_tombstones_lose_their_configuration() {
     let directory = scratch();
     let settings = LogSettings { segment_bytes: 1 << 20, first_segment_bytes: 1 << 20, ..small() };
     let (mut log, _) = recover(directory.path(), settings).unwrap();
@@ -78,7 +78,7 @@ fn of_many_that_are_gone_the_first_keep_their_names_alone() {
 }
 
 #[test]
-fn a_log_with_a_gap_below_what_is_applied_does_not_claim_to_hold_it() {
+fn applied_slot_is_omitted_after_a_gap() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     log.append(&[create(1, 1, 0), accept(1, 1, 1, 4, 10), accept(1, 1, 7, 4, 10)]).unwrap();
@@ -93,7 +93,7 @@ fn a_log_with_a_gap_below_what_is_applied_does_not_claim_to_hold_it() {
 }
 
 #[test]
-fn it_tells_where_the_newest_bytes_of_a_group_begin() {
+fn truncation_point_keeps_newest_bytes() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     log.append(&[create(1, 1, 0)]).unwrap();
@@ -108,7 +108,7 @@ fn it_tells_where_the_newest_bytes_of_a_group_begin() {
 }
 
 #[test]
-fn an_idle_group_pins_nothing() {
+fn idle_group_pins_no_segment() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
@@ -127,7 +127,7 @@ fn an_idle_group_pins_nothing() {
 }
 
 #[test]
-fn a_group_that_keeps_much_pins_only_its_own_segments() {
+fn group_with_long_log_pins_only_its_own_segments() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
@@ -144,7 +144,7 @@ fn a_group_that_keeps_much_pins_only_its_own_segments() {
 }
 
 #[test]
-fn a_replica_that_comes_back_does_not_find_its_former_entries() {
+fn new_incarnation_does_not_recover_old_entries() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
@@ -162,7 +162,7 @@ fn a_replica_that_comes_back_does_not_find_its_former_entries() {
 }
 
 #[test]
-fn a_batch_larger_than_a_segment_gets_one_of_its_own() {
+fn oversized_batch_gets_its_own_segment() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
@@ -174,7 +174,7 @@ fn a_batch_larger_than_a_segment_gets_one_of_its_own() {
 }
 
 #[test]
-fn a_full_disk_refuses_cleanly_and_recovers_by_truncation() {
+fn full_log_rejects_cleanly_and_recovers_by_truncation() {
     let directory = scratch();
     let settings = LogSettings { most_bytes: 24 << 10, ..small() };
     let (mut log, _) = recover(directory.path(), settings.clone()).unwrap();
@@ -243,7 +243,7 @@ fn full() -> LogSettings {
 }
 
 #[test]
-fn a_log_whose_reserve_was_used_goes_on_once_the_others_are_empty() {
+fn used_reserve_is_restored_after_truncation() {
     for restarts in [false, true] {
         let directory = scratch();
         let (mut log, _) = recover(directory.path(), full()).unwrap();
@@ -263,7 +263,7 @@ fn a_log_whose_reserve_was_used_goes_on_once_the_others_are_empty() {
 }
 
 #[test]
-fn a_truncation_goes_through_when_live_entries_fill_the_reserve() {
+fn truncation_succeeds_when_live_entries_fill_reserve() {
     for restarts in [false, true] {
         let directory = scratch();
         let (mut log, _) = recover(directory.path(), full()).unwrap();
@@ -314,7 +314,7 @@ fn former(directory: &Path, uses_reserve: bool) -> (LogSettings, u64) {
 }
 
 #[test]
-fn a_full_log_of_a_former_release_goes_on() {
+fn full_log_of_older_release_recovers() {
     for uses_reserve in [false, true] {
         let directory = scratch();
         let (settings, slot) = former(directory.path(), uses_reserve);
@@ -327,7 +327,7 @@ fn a_full_log_of_a_former_release_goes_on() {
 }
 
 #[test]
-fn usual_records_have_room_after_a_large_one_was_refused() {
+fn normal_records_fit_after_large_one_was_rejected() {
     let directory = scratch();
     let (mut log, _) = recover(directory.path(), LogSettings { most_bytes: 64 << 10, ..small() }).unwrap();
     log.append(&[create(1, 1, 0)]).unwrap();
@@ -347,7 +347,7 @@ fn usual_records_have_room_after_a_large_one_was_refused() {
 }
 
 #[test]
-fn the_reserve_holds_however_many_replicas_are_gone() {
+fn reserve_grows_with_number_of_tombstones() {
     let directory = scratch();
     let settings = LogSettings { most_bytes: 64 << 10, ..small() };
     let (mut log, _) = recover(directory.path(), settings.clone()).unwrap();
@@ -376,7 +376,7 @@ fn the_reserve_holds_however_many_replicas_are_gone() {
 }
 
 #[test]
-fn a_batch_for_a_replica_that_is_not_there_changes_nothing() {
+fn batch_for_missing_replica_changes_nothing() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
@@ -393,7 +393,7 @@ fn a_batch_for_a_replica_that_is_not_there_changes_nothing() {
 }
 
 #[test]
-fn the_directory_is_one_process_s() {
+fn log_directory_is_locked() {
     let directory = scratch();
     let (log, _) = open(directory.path());
     let second = recover(directory.path(), small());
@@ -403,7 +403,7 @@ fn the_directory_is_one_process_s() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_is_said_by_name() {
+fn unusable_directory_is_named_in_error() {
     let directory = scratch();
     let file = directory.path().join("file");
     std::fs::write(&file, "in the way").unwrap();
@@ -436,7 +436,7 @@ fn reading_ends_at_the_limit_at_gaps_and_at_the_end() {
 }
 
 #[test]
-fn a_reader_beside_the_writer_never_sees_recycled_bytes() {
+fn concurrent_reader_never_sees_recycled_bytes() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     log.append(&[create(1, 1, 0)]).unwrap();
@@ -472,7 +472,7 @@ fn redirect(log: &mut SegmentLog, file: std::fs::File) {
 }
 
 #[test]
-fn a_prepared_file_that_cannot_be_written_is_a_full_disk() {
+fn enospc_in_preallocated_file_is_retried() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
@@ -498,7 +498,7 @@ fn a_prepared_file_that_cannot_be_written_is_a_full_disk() {
 }
 
 #[test]
-fn a_record_that_is_whole_and_unknown_is_a_later_release_s() {
+fn valid_undecodable_record_means_newer_release() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
@@ -515,7 +515,7 @@ fn a_record_that_is_whole_and_unknown_is_a_later_release_s() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_not_taken_for_damaged() {
+fn read_error_is_not_corruption() {
     let directory = scratch();
     // Reading a directory is an ordinary I/O error. Reading past the end of a file means that data was lost.
     let segment = |path: &Path| SegmentFile {

@@ -179,7 +179,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_recovered_and_read_is_what_the_model_says(steps in steps()) {
+    fn recovery_and_reads_match_model(steps in steps()) {
         let directory = scratch();
         let (mut log, recovered) = open(directory.path());
         prop_assert_eq!(recovered, Recovered::default());

@@ -75,7 +75,7 @@ fn assert_refused(store: &Path, reason: &str) {
 }
 
 #[test]
-fn any_missing_or_truncated_table_is_found_at_the_start() {
+fn missing_or_truncated_table_is_detected_on_open() {
     for sample in samples() {
         for damage in [remove, truncate] {
             sample.for_each_table(|store, table| {
@@ -87,7 +87,7 @@ fn any_missing_or_truncated_table_is_found_at_the_start() {
 }
 
 #[test]
-fn a_lost_manifest_is_found_at_the_start() {
+fn missing_manifest_is_detected_on_open() {
     let damages: [(fn(&Path), _); 3] = [
         (|store| remove(&manifest(store)), "MANIFEST"),
         (|store| remove(&store.join("CURRENT")), "CURRENT"),
@@ -103,7 +103,7 @@ fn a_lost_manifest_is_found_at_the_start() {
 }
 
 #[test]
-fn a_table_that_was_being_loaded_is_put_back() {
+fn interrupted_ingestion_is_restored() {
     for sample in samples() {
         sample.for_each_table(|store, table| {
             // After a failed fsync, the manifest lists the table but only its hard link remains.
@@ -119,7 +119,7 @@ fn a_table_that_was_being_loaded_is_put_back() {
 }
 
 #[test]
-fn damage_that_is_met_in_use_is_final_and_noted() {
+fn runtime_corruption_is_fatal_and_persisted() {
     type Access = fn(&RocksStore, u64) -> Result<(), StoreError>;
     let accesses: [Access; 4] = [
         |store, keys| pairs(0..keys).iter().try_for_each(|(key, _)| store.get(key).map(drop)),
