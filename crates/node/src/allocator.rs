@@ -7,7 +7,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The number of `mi_option_purge_delay`, which the mimalloc crate does not export, and its default in milliseconds.
 const PURGE_DELAY: c_int = 15;
-const USUAL_DELAY: c_long = 1000;
+const DEFAULT_PURGE_DELAY_MS: c_long = 1000;
 
 // SAFETY: the signatures match mimalloc.h. The functions take only integers and ignore unknown options.
 unsafe extern "C" {
@@ -16,9 +16,9 @@ unsafe extern "C" {
 }
 
 /// Sets the delay after which freed memory is returned to the OS, unless `MIMALLOC_PURGE_DELAY` overrides it.
-pub(crate) fn keep_freed_for(milliseconds: usize) {
-    if mi_option_get(PURGE_DELAY) == USUAL_DELAY {
-        mi_option_set(PURGE_DELAY, c_long::try_from(milliseconds).unwrap_or(USUAL_DELAY));
+pub(crate) fn set_purge_delay(milliseconds: usize) {
+    if mi_option_get(PURGE_DELAY) == DEFAULT_PURGE_DELAY_MS {
+        mi_option_set(PURGE_DELAY, c_long::try_from(milliseconds).unwrap_or(DEFAULT_PURGE_DELAY_MS));
     }
 }
 
@@ -28,8 +28,8 @@ mod tests {
 
     #[test]
     fn purge_delay_option_number_is_unchanged() {
-        assert_eq!(mi_option_get(PURGE_DELAY), USUAL_DELAY, "mimalloc's option numbers have changed");
-        keep_freed_for(32);
+        assert_eq!(mi_option_get(PURGE_DELAY), DEFAULT_PURGE_DELAY_MS, "mimalloc's option numbers have changed");
+        set_purge_delay(32);
         assert_eq!(mi_option_get(PURGE_DELAY), 32);
     }
 }

@@ -17,18 +17,18 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 /// How long a read waits for the local replica before it is also sent through the embedded client.
-const PATIENCE: Duration = Duration::from_millis(100);
+const LOCAL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Returns how long to try only the local replica. Half of the remaining time is left for other replicas.
-fn patience(deadline: Instant) -> Duration {
-    PATIENCE.min(deadline.saturating_duration_since(Instant::now()) / 2)
+fn local_timeout(deadline: Instant) -> Duration {
+    LOCAL_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2)
 }
 
 /// Implements [`Backend`] on top of the local node.
 #[derive(Clone)]
 pub struct NodeBackend {
     service: NodeService,
-    elsewhere: ClientBackend,
+    routed: ClientBackend,
     /// Sends linearizable reads to the leader after the local voter has failed to serve them.
     leader: ClientBackend,
 }
@@ -36,26 +36,26 @@ pub struct NodeBackend {
 impl NodeBackend {
     /// Creates a backend. Requests that `service` cannot serve directly go to `routed`.
     #[must_use]
-    pub fn new(service: NodeService, elsewhere: ClientBackend) -> Self {
-        Self { service, leader: elsewhere.with_leader_reads(), elsewhere }
+    pub fn new(service: NodeService, routed: ClientBackend) -> Self {
+        Self { service, leader: routed.with_leader_reads(), routed }
     }
 
     /// Reads a page from the local replica. Returns `None` if the replica cannot serve it at the requested consistency.
-    async fn scan_here(&self, request: ScanRequest) -> Option<ScanReply> {
+    async fn scan_local(&self, request: ScanRequest) -> Option<ScanReply> {
         let begun = Instant::now();
         let limits = PageLimits { rows: request.limit, keys_only: request.keys_only, ..PageLimits::default() };
-        let reply = self.service.page_here(request.scan, limits, consistency(request.consistency)).await?;
+        let reply = self.service.scan_local(request.scan, limits, consistency(request.consistency)).await?;
         let ReplyBody::Page { page, group, epoch: versions, staleness_ms, .. } = reply else {
             return None;
         };
-        self.note_answered(group, begun);
+        self.trace_local_reply(group, begun);
         let staleness =
             staleness_ms.map(Duration::from_millis).filter(|_| request.consistency != Consistency::Linearizable);
         Some(ScanReply { rows: page.rows, rest: page.rest, group, epoch: epoch(versions), staleness })
     }
 
     /// Records in the request's trace, if any, that this node served the request.
-    fn note_answered(&self, group: GroupId, begun: Instant) {
+    fn trace_local_reply(&self, group: GroupId, begun: Instant) {
         if let Some(followed) = trace::followed() {
             followed.note("node", Note::Is(self.service.node().to_string()));
             followed.note("group", Note::Is(group.to_string()));
@@ -66,52 +66,52 @@ impl NodeBackend {
 
 impl Backend for NodeBackend {
     async fn read(&self, request: Allowed<ReadRequest>) -> Result<ReadReply, Failure> {
-        let (within, begun) = (patience(request.deadline), Instant::now());
+        let (within, begun) = (local_timeout(request.deadline), Instant::now());
         let (key, deadline) = (request.key.clone(), request.deadline);
-        let elsewhere = |request| {
-            let next = if self.service.votes_for(&key) { &self.leader } else { &self.elsewhere };
+        let routed = |request| {
+            let next = if self.service.is_voter_for(&key) { &self.leader } else { &self.routed };
             Box::pin(next.read(request))
         };
-        let mut here = pin!(self.service.read_here(&key, consistency(request.consistency), within));
+        let mut local = pin!(self.service.read_local(&key, consistency(request.consistency), within));
         let is_linearizable = request.consistency == Consistency::Linearizable;
-        let here = tokio::select! {
+        let local = tokio::select! {
             biased;
-            here = &mut here => match here {
-                Some(here) => here,
-                None => return elsewhere(request).await,
+            local = &mut local => match local {
+                Some(local) => local,
+                None => return routed(request).await,
             },
             // Keep the local read running: with a distant leader it may still finish first.
             () = self.service.stalled(&key, within, deadline) => tokio::select! {
-                Some(here) = here => here,
-                reply = elsewhere(request) => return reply,
+                Some(local) = local => local,
+                reply = routed(request) => return reply,
             },
         };
-        self.note_answered(here.served.group, begun);
+        self.trace_local_reply(local.replica.group, begun);
         Ok(ReadReply {
-            found: here.found,
-            group: here.served.group,
-            epoch: epoch(here.served.epoch()),
-            staleness: here.staleness.filter(|_| !is_linearizable),
-            path: read_path(here.path.path()),
+            found: local.found,
+            group: local.replica.group,
+            epoch: epoch(local.replica.epoch()),
+            staleness: local.staleness.filter(|_| !is_linearizable),
+            path: read_path(local.path.path()),
         })
     }
 
     async fn write(&self, request: Allowed<WriteRequest>) -> Result<WriteReply, Failure> {
-        self.elsewhere.write(request).await
+        self.routed.write(request).await
     }
 
     async fn scan(&self, request: Allowed<ScanRequest>) -> Result<ScanReply, Failure> {
         // Only a follower serves linearizable pages directly. Otherwise the client chooses a voter.
-        if request.consistency == Consistency::Linearizable && !self.service.follows_at(&request.scan.edge()) {
-            return self.elsewhere.scan(request).await;
+        if request.consistency == Consistency::Linearizable && !self.service.is_follower_for(&request.scan.edge()) {
+            return self.routed.scan(request).await;
         }
-        let mut here = pin!(self.scan_here(ScanRequest::clone(&request)));
-        match tokio::time::timeout(patience(request.deadline), &mut here).await {
+        let mut local = pin!(self.scan_local(ScanRequest::clone(&request)));
+        match tokio::time::timeout(local_timeout(request.deadline), &mut local).await {
             Ok(Some(page)) => Ok(page),
             Ok(None) => self.leader.scan(request).await,
             // Keep the local read running, because it may still finish first.
             Err(_) => tokio::select! {
-                Some(page) = here => Ok(page),
+                Some(page) = local => Ok(page),
                 reply = self.leader.scan(request) => reply,
             },
         }
@@ -123,7 +123,7 @@ impl Backend for NodeBackend {
         is_wanted: impl Fn(Option<Version>) -> bool + Send + Sync,
         until: Instant,
     ) -> Result<ReadReply, Failure> {
-        self.elsewhere.read_when(request, is_wanted, until).await
+        self.routed.read_when(request, is_wanted, until).await
     }
 
     async fn write_when(
@@ -132,6 +132,6 @@ impl Backend for NodeBackend {
         until: Instant,
         stop: impl Future<Output = ()> + Send,
     ) -> Result<WriteReply, Failure> {
-        self.elsewhere.write_when(request, until, stop).await
+        self.routed.write_when(request, until, stop).await
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A corrupt directory is set aside, and the node starts empty under a new ID.
 
-use crate::memory::Shares;
+use crate::memory::MemoryBudget;
 use crate::settings::NodeSettings;
 use crate::storage::log::{Log, LogError, LogReader, LogSettings, SegmentLog};
 use crate::storage::rocks::{self, RocksSettings, RocksStore};
@@ -20,12 +20,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The name of the file in the data directory that exists while the node is draining.
-pub const DRAIN_MARK: &str = "draining";
+pub const DRAIN_MARKER: &str = "draining";
 
 /// The name prefix of the numbered directories that hold a previous node's data.
 const ASIDE_PREFIX: &str = "set-aside-";
 /// The staging directory for data being set aside. It ensures that a crash cannot separate the log from the store.
-const GATHERED: &str = "set-aside-unfinished";
+const ASIDE_STAGING: &str = "set-aside-unfinished";
 
 /// An error that prevents the node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +71,7 @@ impl BootError {
 }
 
 /// A node ready to run.
-pub struct Booted {
+pub struct BootedNode {
     /// The protocol core.
     pub node: Node,
     /// The effects of recovery, which the driver must execute first.
@@ -83,7 +83,7 @@ pub struct Booted {
     /// The data store.
     pub store: RocksStore,
     /// The state machines of the local replicas.
-    pub stage: Stage<RocksStore>,
+    pub applier: Stage<RocksStore>,
     /// This boot's nonce.
     pub nonce: u64,
 }
@@ -92,29 +92,29 @@ pub struct Booted {
 ///
 /// If durable data was lost, the node must not vote under its old ID. The old data is set aside and a new node is
 /// created.
-pub fn boot(settings: &NodeSettings) -> Result<Booted, BootError> {
-    boot_telling(settings, &|_| {})
+pub fn boot(settings: &NodeSettings) -> Result<BootedNode, BootError> {
+    boot_with_progress(settings, &|_| {})
 }
 
 /// Like [`boot`], but passes a description of each slow step to `progress`.
-pub fn boot_telling(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootError> {
+pub fn boot_with_progress(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, BootError> {
     let directory = &settings.node.data_dir;
-    if directory.join(GATHERED).exists() {
+    if directory.join(ASIDE_STAGING).exists() {
         set_aside(directory)?;
     }
-    for (_, aside) in what_was_set_aside(directory).unwrap_or_default() {
+    for (_, aside) in list_set_aside(directory).unwrap_or_default() {
         tracing::warn!(aside = %aside.display(), "data of a previous node uses disk space; delete it if unneeded");
     }
-    match open(settings, waits) {
+    match open(settings, progress) {
         // RocksDB reports files from a newer version as corrupt.
-        Err(BootError::Store(StoreError::Damaged(what))) if rocks::is_unknown(&what) => {
+        Err(BootError::Store(StoreError::Damaged(what))) if rocks::is_unsupported_format(&what) => {
             let why = format!("{what} (if no newer release was ever run, this file is corrupt)");
             Err(BootError::Store(rocks::too_new(&directory.join("store"), &why)))
         }
         Err(error) if loses_identity(&error) => {
             let aside = set_aside(directory)?;
             tracing::error!(%error, aside = %aside.display(), "starting as an empty node with a new ID");
-            open(settings, waits)
+            open(settings, progress)
         }
         result => result,
     }
@@ -123,7 +123,7 @@ pub fn boot_telling(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Boo
 /// Returns true if the node must abandon its ID because of `error`.
 fn loses_identity(error: &BootError) -> bool {
     match error {
-        BootError::Log(LogError::Damaged(_))
+        BootError::Log(LogError::Corrupt(_))
         | BootError::Store(StoreError::Damaged(_))
         | BootError::Recover(RecoverError::GivenUp(_) | RecoverError::Damaged { .. }) => true,
         // A full or temporarily unreadable disk may recover with its data intact.
@@ -134,22 +134,22 @@ fn loses_identity(error: &BootError) -> bool {
     }
 }
 
-fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootError> {
+fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, BootError> {
     let directory = &settings.node.data_dir;
     // Check the format before writing anything, including to the log.
-    rocks::refuse_newer(&directory.join("store"))?;
+    rocks::check_format(&directory.join("store"))?;
     rocks::clear_trash(&directory.join("store"));
-    file_system::warn(directory);
+    file_system::warn_if_nfs(directory);
     let log_settings = log_settings(settings.storage.segment_bytes);
-    let tell = |read, all| waits(&format!("replaying the log: {read} of {all} files read"));
-    let (mut log, mut recovered) = SegmentLog::recover_telling(&directory.join("log"), log_settings, tell)?;
-    waits("opening the data store");
-    let shares = Shares::of(settings);
+    let on_file = |read, all| progress(&format!("replaying the log: {read} of {all} files read"));
+    let (mut log, mut recovered) = SegmentLog::recover_with_progress(&directory.join("log"), log_settings, on_file)?;
+    progress("opening the data store");
+    let budget = MemoryBudget::of(settings);
     let rocks = RocksSettings {
-        cache_bytes: shares.cache,
-        index_bytes: shares.index,
-        memtables: shares.memtables,
-        most_open_files: descriptors::table_files(settings.storage.maximum_open_files),
+        cache_bytes: budget.cache,
+        index_bytes: budget.index,
+        memtables: budget.memtables,
+        max_open_files: descriptors::table_files(settings.storage.maximum_open_files),
         background_jobs: settings.storage.background_jobs,
     };
     let store = RocksStore::open(&directory.join("store"), &rocks)?;
@@ -158,7 +158,7 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
     let own = recovered.node.as_ref().map(|record| record.node);
     if let Some(name) = Machine::list(&store)?.into_iter().find(|name| Some(name.node) != own) {
         return Err(
-            LogError::Damaged(format!("it does not belong to node {}, which owns the data store", name.node)).into()
+            LogError::Corrupt(format!("it does not belong to node {}, which owns the data store", name.node)).into()
         );
     }
     let nonce = rand::random();
@@ -166,9 +166,9 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
     let replicas = recovered.replicas.iter().map(|replica| replica.replica.group).collect();
     // No per-group key cache: the store's key index serves all groups within one memory limit.
     let limits = Limits { recent_keys: 0, ..Limits::default() };
-    let stage = Stage::open(store.clone(), limits, &replicas, nonce, config.snapshot_patience)?;
+    let applier = Stage::open(store.clone(), limits, &replicas, nonce, config.snapshot_patience)?;
     // Reclaim the ranges dropped before the last shutdown. This must precede any tablet allocation.
-    store.give_back_later(unused_spans(&store)?);
+    store.reclaim_later(unused_spans(&store)?);
     let boot = Boot {
         fresh_id: NodeId(rand::random::<u64>().max(1)),
         nonce,
@@ -179,19 +179,19 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
             seeds: settings.seeds(),
         },
     };
-    let (machines, reader) = (stage.reports(), log.reader());
-    shorten(&mut log, &mut recovered.replicas, &machines, config.log_retain_bytes as u64)?;
+    let (machines, reader) = (applier.reports(), log.reader());
+    truncate_to_retention(&mut log, &mut recovered.replicas, &machines, config.log_retain_bytes as u64)?;
     for replica in &mut recovered.replicas {
-        replica.entries = reader.unapplied(replica.replica.group, held_elsewhere(replica, &machines))?;
+        replica.entries = reader.unapplied(replica.replica.group, last_unneeded_slot(replica, &machines))?;
     }
     let (mut node, mut effects) = Node::recover(config, boot, recovered, machines, crate::clock::now())?;
-    note_boot(&mut log, &mut node, &mut effects)?;
-    Ok(Booted { node, effects, log, reader, store, stage, nonce })
+    persist_boot(&mut log, &mut node, &mut effects)?;
+    Ok(BootedNode { node, effects, log, reader, store, applier, nonce })
 }
 
 /// Returns the last slot that the core does not need in memory. The entries up to it are already reflected in the
 /// replica's state machine or in its merge target.
-fn held_elsewhere(replica: &RecoveredReplica, machines: &Machines) -> Slot {
+fn last_unneeded_slot(replica: &RecoveredReplica, machines: &Machines) -> Slot {
     let is_merged = machines.merged.iter().any(|(name, _)| *name == replica.replica);
     if is_merged { replica.hard.decided } else { applied(replica, machines).unwrap_or_default() }
 }
@@ -202,22 +202,22 @@ fn applied(replica: &RecoveredReplica, machines: &Machines) -> Option<Slot> {
 
 /// Truncates applied entries beyond the newest `max_bytes` of each replica. The core's own retention limit counts only
 /// the entries that it has seen since startup.
-fn shorten(
+fn truncate_to_retention(
     log: &mut SegmentLog,
     replicas: &mut [RecoveredReplica],
     machines: &Machines,
-    most_bytes: u64,
+    max_bytes: u64,
 ) -> Result<(), LogError> {
     let reader = log.reader();
     for replica in replicas {
         let group = replica.replica.group;
-        let Some(through) = reader.beyond(group, most_bytes).min(applied(replica, machines)) else { continue };
+        let Some(through) = reader.truncation_point(group, max_bytes).min(applied(replica, machines)) else { continue };
         if through <= replica.truncated {
             continue;
         }
         match log.append_reserved(&[Write::Truncate { group, through }]) {
             Ok(()) => replica.truncated = through,
-            Err(error) if error.is_refusal() => tracing::warn!(%error, %group, "cannot truncate old log entries"),
+            Err(error) if error.is_rejection() => tracing::warn!(%error, %group, "cannot truncate old log entries"),
             Err(error) => return Err(error),
         }
     }
@@ -226,12 +226,12 @@ fn shorten(
 
 /// Fsyncs the new boot counter before any peer can see it. If a node reused a counter after a crash, its peers would
 /// conclude that its disk had been rolled back.
-fn note_boot(log: &mut SegmentLog, node: &mut Node, effects: &mut Effects) -> Result<(), LogError> {
+fn persist_boot(log: &mut SegmentLog, node: &mut Node, effects: &mut Effects) -> Result<(), LogError> {
     let noted = log.append_reserved(&effects.writes).and_then(|()| log.sync());
     match noted {
         Ok(()) => {}
         // The log thread will free space. Until then the node does not talk to peers.
-        Err(error) if error.is_refusal() => return Ok(()),
+        Err(error) if error.is_rejection() => return Ok(()),
         Err(error) => return Err(error),
     }
     (effects.writes, effects.presses) = (Vec::new(), false);
@@ -253,30 +253,30 @@ fn log_settings(segment_bytes: u64) -> LogSettings {
 /// the move.
 fn set_aside(directory: &Path) -> Result<PathBuf, BootError> {
     let failed = |action, path: &Path, reason| BootError::Directory { action, path: path.to_owned(), reason };
-    let earlier = what_was_set_aside(directory).map_err(|error| failed("list", directory, error))?;
+    let earlier = list_set_aside(directory).map_err(|error| failed("list", directory, error))?;
     let number = earlier.last().map_or(0, |(number, _)| *number).saturating_add(1);
     let aside = directory.join(format!("{ASIDE_PREFIX}{number}"));
-    let gathered = directory.join(GATHERED);
-    std::fs::create_dir_all(&gathered).map_err(|error| failed("make", &gathered, error))?;
+    let staging = directory.join(ASIDE_STAGING);
+    std::fs::create_dir_all(&staging).map_err(|error| failed("make", &staging, error))?;
     for part in ["log", "store"] {
         let from = directory.join(part);
         if from.exists() {
-            std::fs::rename(&from, gathered.join(part)).map_err(|error| failed("move", &from, error))?;
+            std::fs::rename(&from, staging.join(part)).map_err(|error| failed("move", &from, error))?;
         }
     }
-    let drain_mark = directory.join(DRAIN_MARK);
-    match std::fs::remove_file(&drain_mark) {
+    let drain_marker = directory.join(DRAIN_MARKER);
+    match std::fs::remove_file(&drain_marker) {
         // The drain applied only to the previous node, so the marker must be removed.
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &drain_mark, error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &drain_marker, error)),
         Ok(()) | Err(_) => {}
     }
     // The move must be durable before the node uses a new ID, so that the old ID cannot return.
     let sync = |path: &Path| {
-        let synced = File::open(path).and_then(|folder| folder.sync_all());
+        let synced = File::open(path).and_then(|dir| dir.sync_all());
         synced.map_err(|error| failed("sync", path, error))
     };
-    sync(&gathered)?;
-    std::fs::rename(&gathered, &aside).map_err(|error| failed("move", &gathered, error))?;
+    sync(&staging)?;
+    std::fs::rename(&staging, &aside).map_err(|error| failed("move", &staging, error))?;
     sync(directory)?;
     for (_, older) in earlier {
         match std::fs::remove_dir_all(&older) {
@@ -288,7 +288,7 @@ fn set_aside(directory: &Path) -> Result<PathBuf, BootError> {
 }
 
 /// Lists the directories created by [`set_aside`], oldest first.
-fn what_was_set_aside(directory: &Path) -> std::io::Result<Vec<(u32, PathBuf)>> {
+fn list_set_aside(directory: &Path) -> std::io::Result<Vec<(u32, PathBuf)>> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -362,9 +362,9 @@ mod tests {
         }
         log.sync().unwrap();
         drop(log);
-        for (applied, most_bytes, truncated) in [(100, 2_000_000, 0), (50, 200_000, 50), (100, 200_000, 81)] {
+        for (applied, max_bytes, truncated) in [(100, 2_000_000, 0), (50, 200_000, 50), (100, 200_000, 81)] {
             let (mut log, mut recovered) = open();
-            shorten(&mut log, &mut recovered.replicas, &machine(name, applied), most_bytes).unwrap();
+            truncate_to_retention(&mut log, &mut recovered.replicas, &machine(name, applied), max_bytes).unwrap();
             assert_eq!(recovered.replicas[0].truncated, Slot(truncated));
             log.sync().unwrap();
             drop(log);
@@ -390,7 +390,7 @@ mod tests {
     fn only_the_newest_copy_is_kept() {
         let scratch = tempfile::tempdir().unwrap();
         let directory = scratch.path();
-        assert_eq!(what_was_set_aside(&directory.join("nowhere")).unwrap(), []);
+        assert_eq!(list_set_aside(&directory.join("nowhere")).unwrap(), []);
         // Unrelated files with similar names must be left alone.
         std::fs::create_dir(directory.join("set-aside-for-later")).unwrap();
         std::fs::write(directory.join("set-aside-"), "").unwrap();
@@ -407,7 +407,7 @@ mod tests {
         fill(directory, "again");
         std::fs::remove_dir_all(directory.join("store")).unwrap();
         assert_eq!(names(&set_aside(directory).unwrap()), ["log"]);
-        assert_eq!(what_was_set_aside(directory).unwrap(), [(1, directory.join("set-aside-1"))]);
+        assert_eq!(list_set_aside(directory).unwrap(), [(1, directory.join("set-aside-1"))]);
     }
 
     /// The log may need the disk space that the trash files occupy.
@@ -430,9 +430,9 @@ mod tests {
         let directory = scratch.path();
         fill(directory, "whole");
         // The new node must not inherit the previous node's drain marker.
-        std::fs::write(directory.join(DRAIN_MARK), "").unwrap();
-        std::fs::create_dir(directory.join(GATHERED)).unwrap();
-        std::fs::rename(directory.join("log"), directory.join(GATHERED).join("log")).unwrap();
+        std::fs::write(directory.join(DRAIN_MARKER), "").unwrap();
+        std::fs::create_dir(directory.join(ASIDE_STAGING)).unwrap();
+        std::fs::rename(directory.join("log"), directory.join(ASIDE_STAGING).join("log")).unwrap();
         assert_eq!(names(&set_aside(directory).unwrap()), ["log", "store"]);
         assert_eq!(names(directory), ["set-aside-1"]);
     }

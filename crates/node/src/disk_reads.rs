@@ -4,7 +4,7 @@
 //! and more threads are added only while reads wait for I/O. CPU-bound reads get no extra threads, which would take CPU
 //! from consensus and cause elections.
 
-use crate::courier::Courier;
+use crate::batcher::Batcher;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 /// A read that takes longer than this may have waited for the disk.
-const SLOW: Duration = Duration::from_micros(80);
+const SLOW_READ: Duration = Duration::from_micros(80);
 
 /// How long reads queued behind a blocked read wait before a thread is added.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const WATCH_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The maximum number of reader threads.
-const MOST_THREADS: usize = 256;
+const MAX_THREADS: usize = 256;
 
 /// The maximum number of queued reads. Further reads are dropped, and their clients retry.
 const MAX_WAITING: usize = 1 << 16;
@@ -29,26 +29,26 @@ const CACHED_READS: u32 = 64;
 type Reading = Box<dyn FnOnce() + Send>;
 
 /// A handle to the pool of reader threads.
-pub struct DiskReads(Arc<Courier<Reading>>);
+pub struct DiskReads(Arc<Batcher<Reading>>);
 
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<Reading>,
     threads: usize,
-    latest: Latest,
+    latest: LastEvent,
     is_watched: bool,
 }
 
 /// The most recent event among the reader threads.
 #[derive(Clone, Copy, Default)]
-enum Latest {
+enum LastEvent {
     /// A thread was added, and has not taken a read yet.
     Starting,
     /// The thread with this id took a read.
     Reading(libc::pid_t),
     /// A thread exited. The remaining threads may be blocked.
     #[default]
-    Left,
+    Exited,
 }
 
 type Shared = Arc<Mutex<Queue>>;
@@ -56,12 +56,12 @@ type Shared = Arc<Mutex<Queue>>;
 impl Default for DiskReads {
     fn default() -> Self {
         let shared = Shared::default();
-        Self(Courier::new(move |readings| {
+        Self(Batcher::new(move |readings| {
             // Without a runtime the process is exiting. Dropping the reads notifies their waiters.
             let Ok(runtime) = Handle::try_current() else { return };
             let mut queue = shared.lock();
-            let room = MAX_WAITING - queue.waiting.len();
-            queue.waiting.extend(readings.take(room));
+            let capacity = MAX_WAITING - queue.waiting.len();
+            queue.waiting.extend(readings.take(capacity));
             let (is_idle, is_watched) = (queue.threads == 0, std::mem::replace(&mut queue.is_watched, true));
             drop(queue);
             if is_idle {
@@ -83,11 +83,11 @@ impl DiskReads {
 
 fn add_thread(shared: &Shared, runtime: &Handle) {
     let mut queue = shared.lock();
-    if queue.waiting.is_empty() || queue.threads >= MOST_THREADS {
+    if queue.waiting.is_empty() || queue.threads >= MAX_THREADS {
         return;
     }
     queue.threads += 1;
-    queue.latest = Latest::Starting;
+    queue.latest = LastEvent::Starting;
     drop(queue);
     let shared = shared.clone();
     runtime.spawn_blocking(move || {
@@ -96,7 +96,7 @@ fn add_thread(shared: &Shared, runtime: &Handle) {
             let begun = Instant::now();
             reading();
             cached = cached.saturating_add(1);
-            if begun.elapsed() > SLOW && std::mem::replace(&mut blocks, blocks_read()) != blocks {
+            if begun.elapsed() > SLOW_READ && std::mem::replace(&mut blocks, blocks_read()) != blocks {
                 cached = 0;
                 add_thread(&shared, &Handle::current());
             }
@@ -130,10 +130,10 @@ fn take(shared: &Shared, thread: libc::pid_t, is_spare: bool) -> Option<Reading>
     let mut queue = shared.lock();
     let reading = if is_spare && queue.threads > 1 { None } else { queue.waiting.pop_front() };
     if reading.is_some() {
-        queue.latest = Latest::Reading(thread);
+        queue.latest = LastEvent::Reading(thread);
     } else {
         queue.threads -= 1;
-        queue.latest = Latest::Left;
+        queue.latest = LastEvent::Exited;
     }
     reading
 }
@@ -142,7 +142,7 @@ fn take(shared: &Shared, thread: libc::pid_t, is_spare: bool) -> Option<Reading>
 async fn watch(shared: Shared) {
     loop {
         let waited = shared.lock().waiting.len();
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(WATCH_INTERVAL).await;
         let mut queue = shared.lock();
         if queue.waiting.is_empty() {
             queue.is_watched = false;
@@ -151,9 +151,9 @@ async fn watch(shared: Shared) {
         let (latest, has_shrunk) = (queue.latest, queue.waiting.len() < waited);
         drop(queue);
         let is_blocked = match latest {
-            Latest::Starting => false,
-            Latest::Reading(thread) => is_runnable(thread).map_or(!has_shrunk, |is_runnable| !is_runnable),
-            Latest::Left => true,
+            LastEvent::Starting => false,
+            LastEvent::Reading(thread) => is_runnable(thread).map_or(!has_shrunk, |is_runnable| !is_runnable),
+            LastEvent::Exited => true,
         };
         if is_blocked {
             add_thread(&shared, &Handle::current());
@@ -169,16 +169,16 @@ mod tests {
 
     #[tokio::test]
     async fn cpu_bound_reads_share_one_thread() {
-        let (reads, (tell, mut done)) = (DiskReads::default(), unbounded_channel());
-        let busy_for = 10 * LOOK_AGAIN;
+        let (reads, (sender, mut done)) = (DiskReads::default(), unbounded_channel());
+        let busy_for = 10 * WATCH_INTERVAL;
         for _ in 0..20 {
-            let tell = tell.clone();
+            let sender = sender.clone();
             reads.read(move || {
                 let begun = Instant::now();
                 while begun.elapsed() < busy_for {
                     std::hint::spin_loop();
                 }
-                tell.send(thread_id()).expect("the receiver exists");
+                sender.send(thread_id()).expect("the receiver exists");
             });
         }
         let mut threads = std::collections::BTreeSet::new();
@@ -191,13 +191,13 @@ mod tests {
 
     #[tokio::test]
     async fn blocked_reads_do_not_delay_others() {
-        let (reads, (tell, mut done)) = (DiskReads::default(), unbounded_channel());
+        let (reads, (sender, mut done)) = (DiskReads::default(), unbounded_channel());
         for _ in 0..2 {
             // No read finishes until all five have started.
             let all = Arc::new(Barrier::new(5));
             for _ in 0..5 {
-                let (all, tell) = (all.clone(), tell.clone());
-                reads.read(move || tell.send(all.wait()).expect("the receiver exists"));
+                let (all, sender) = (all.clone(), sender.clone());
+                reads.read(move || sender.send(all.wait()).expect("the receiver exists"));
             }
             for _ in 0..5 {
                 tokio::time::timeout(Duration::from_secs(60), done.recv()).await.expect("reads run concurrently");

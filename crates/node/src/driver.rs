@@ -10,34 +10,34 @@
 //! all other events arrive through the inbox. Each iteration ends with one flush of the core, so its inputs share
 //! entries, messages and an fsync. The loop waits only on its inbox, its timer and its sockets.
 
-mod behind;
-mod brake;
-mod ending;
+mod backpressure;
+mod deferred_apply;
 mod load;
-mod longest_turn;
+mod longest_iteration;
+mod maintenance;
+mod peers;
 mod reads;
-mod surroundings;
-mod whereabouts;
+mod shutdown;
+mod write_pacer;
 
 pub use load::NodeLoad;
 
-use crate::apply::{ApplyHandle, Job, WaitJob};
+use crate::apply::{ApplyHandle, Job, LongPollJob};
 use crate::events::{Event, Inbox, Reader, Waiter};
-use crate::follow::{Step, Unsynced};
-use crate::hearsay::Hearsay;
-use crate::organiser::{Organiser, PolicySettings};
-use crate::pace::Pace;
+use crate::gossip::GossipState;
+use crate::policy_runner::{PolicyRunner, PolicySettings};
+use crate::request_trace::{Step, UnsyncedTraces};
 use crate::resources::Resources;
-use crate::serving::{Leadership, Queues, Serving};
+use crate::serving::{Leadership, Queues, ServingState};
+use crate::storage::fsync::{LogEvent, LogHandle, SubmitError};
 use crate::storage::log::{LogReader, Space};
-use crate::storage::sync::{LogEvent, LogHandle, SubmitError};
 use crate::transport::Transport;
-use behind::Behind;
-use brake::Brake;
+use backpressure::Backpressure;
 use bytes::Bytes;
-use ending::{HAND_OVER_PATIENCE, HandedOver, Stage};
-use longest_turn::LongestTurn;
-use reads::Readers;
+use deferred_apply::DeferredApplies;
+use longest_iteration::LongestIteration;
+use maintenance::VIEW_INTERVAL;
+use reads::PendingReads;
 use scatter_core::codec::Decode;
 use scatter_core::durable::Write;
 use scatter_core::effects::{Apply, Outgoing, Refused, Reply};
@@ -48,32 +48,33 @@ use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, NodeId, RequestId, WriteId};
 use scatter_core::{Effects, Input, Node};
 use scatter_wire::{Channel, Frame, Identity, Refusal, ReplyBody};
+use shutdown::{LeadershipTransfer, Phase, TRANSFER_TIMEOUT};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use surroundings::VIEW_EVERY;
 use tokio::sync::Notify;
+use write_pacer::WritePacer;
 
 /// A request that is waiting for the core's reply.
-enum Pending {
+enum PendingRequest {
     Write(Waiter, GroupId),
     /// All reads of one group from one event loop iteration.
     Read(Vec<Reader>, GroupId),
-    Order(Waiter, GroupId),
+    Admin(Waiter, GroupId),
 }
 
 /// A client command that has not been proposed yet.
-struct Gathered {
+struct QueuedCommand {
     request: RequestId,
     group: GroupId,
     command: Bytes,
-    is_followed: bool,
+    is_traced: bool,
 }
 
 /// The components from which a [`Driver`] is built.
-pub struct Parts {
+pub struct DriverParts {
     /// The protocol core.
     pub node: Node,
     /// The effects of recovery, which the driver executes first.
@@ -85,7 +86,7 @@ pub struct Parts {
     /// The apply thread.
     pub apply: ApplyHandle,
     /// The state shared with other threads.
-    pub serving: Arc<Serving>,
+    pub serving: Arc<ServingState>,
     /// The queue of events from other threads.
     pub inbox: Arc<Inbox>,
     /// The identity that this node presents in handshakes.
@@ -98,24 +99,24 @@ pub struct Parts {
     /// The gossip settings.
     pub gossip: scatter_gossip::Settings,
     /// True if an operator has drained the node.
-    pub emptying: bool,
+    pub draining: bool,
 }
 
 /// The reason why the event loop stopped.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Ended {
+pub enum ExitReason {
     /// A graceful shutdown has completed.
     #[error("drained")]
-    Drained,
+    Shutdown,
     /// A fatal error occurred.
     #[error("{0}")]
     Fatal(String),
 }
 
-const NO_HEIR: &str = "no other member can lead the group";
+const NO_TRANSFEREE: &str = "no other member can lead the group";
 
 /// A batch of writes that has not been submitted to the log thread yet.
-struct Batch {
+struct LogBatch {
     since: Instant,
     bytes: usize,
     write: WriteId,
@@ -131,78 +132,78 @@ pub struct Driver {
     log: LogHandle,
     log_reader: LogReader,
     /// The batches not yet submitted to the log thread, oldest first.
-    backlog: VecDeque<Batch>,
+    backlog: VecDeque<LogBatch>,
     backlog_bytes: usize,
-    brake: Brake,
+    backpressure: Backpressure,
     queue_bytes: usize,
     apply: ApplyHandle,
-    behind: Behind,
-    serving: Arc<Serving>,
+    deferred: DeferredApplies,
+    serving: Arc<ServingState>,
     inbox: Arc<Inbox>,
     identity: Identity,
-    pending: HashMap<RequestId, Pending>,
+    pending: HashMap<RequestId, PendingRequest>,
     /// The peak number of in-flight reads and writes since the last load measurement.
     peak_requests: usize,
     next_request: u64,
     /// The client commands held until the next log write, in arrival order.
-    gathered: Vec<Gathered>,
-    unsynced: Unsynced,
-    readers: Readers,
-    pace: Pace,
+    queued_commands: Vec<QueuedCommand>,
+    unsynced: UnsyncedTraces,
+    readers: PendingReads,
+    write_pacer: WritePacer,
     /// True if the log thread reported an fsync in this iteration.
     synced: bool,
     /// True if commands or batches are waiting for the write pacer.
-    held: bool,
+    is_paced: bool,
     attached: BTreeSet<GroupId>,
     /// The groups that were added, were removed or changed leader in this iteration.
     changed: BTreeSet<GroupId>,
-    known: BTreeMap<NodeId, Identity>,
-    dials: whereabouts::Dials,
+    peers: BTreeMap<NodeId, Identity>,
+    dials: peers::Dials,
     leadership: BTreeMap<GroupId, Leadership>,
     leader_changes: u64,
     resources: Resources,
-    gossip: scatter_gossip::Settings,
+    gossip_settings: scatter_gossip::Settings,
     /// The gossip state, or `None` until the node belongs to a cluster.
-    hearsay: Option<Hearsay>,
+    gossip: Option<GossipState>,
     /// The time at which far links are next refreshed in the routing table.
     far_routes_at: Instant,
-    organiser: Organiser,
-    organise_at: Instant,
-    log_room: Room,
-    store_room: Room,
+    policy_runner: PolicyRunner,
+    next_policy_run: Instant,
+    log_space: Room,
+    store_space: Room,
     /// True while the apply backlog or the log backlog is over its limit.
     store_lags: bool,
     /// See [`Input::Congested`].
     congested: bool,
     /// True if an operator has drained the node.
-    emptying: bool,
+    draining: bool,
     /// True if disk reads have been failing persistently.
-    is_disk_worn: bool,
-    stage: Stage,
+    is_disk_failing: bool,
+    phase: Phase,
     /// The leadership transfers started because the node is unhealthy or shutting down.
-    handed_over: BTreeMap<GroupId, HandedOver>,
+    transfers: BTreeMap<GroupId, LeadershipTransfer>,
     /// The earliest time at which an unhealthy node retries its leadership transfers.
-    unfit_hand_over_at: Option<Instant>,
+    next_unhealthy_transfer: Option<Instant>,
     catching_up: CatchingUp,
     /// Limits how often problems with joining the cluster or finding leaders are logged.
-    complaint: surroundings::Complaint,
-    ended: Option<Ended>,
+    warning_timer: maintenance::WarningTimer,
+    exit_reason: Option<ExitReason>,
     /// Set when the node abandons its ID. The process exits once this batch is durable.
     last_write: Option<WriteId>,
     /// The event loop's next deadline.
-    armed: Option<Instant>,
+    deadline: Option<Instant>,
     rearm: Rc<Notify>,
 }
 
 /// A handle to the driver, shared within the consensus thread.
-pub type Shared = Rc<RefCell<Driver>>;
+pub type SharedDriver = Rc<RefCell<Driver>>;
 
 impl Driver {
     /// Creates a driver that has no transport yet.
     #[must_use]
-    pub fn new(parts: Parts) -> Shared {
-        let pace = Pace::new(parts.node.config().linger);
-        let brake = Brake::new(parts.queue_bytes, parts.node.config().disk_stall);
+    pub fn new(parts: DriverParts) -> SharedDriver {
+        let write_pacer = WritePacer::new(parts.node.config().linger);
+        let backpressure = Backpressure::new(parts.queue_bytes, parts.node.config().disk_stall);
         let catching_up = CatchingUp::new(parts.node.groups());
         let mut driver = Self {
             node: parts.node,
@@ -212,48 +213,48 @@ impl Driver {
             log_reader: parts.log_reader,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
-            brake,
+            backpressure,
             queue_bytes: parts.queue_bytes,
             apply: parts.apply,
-            behind: Behind::default(),
+            deferred: DeferredApplies::default(),
             serving: parts.serving,
             inbox: parts.inbox,
             identity: parts.identity,
             pending: HashMap::new(),
             peak_requests: 0,
             next_request: 0,
-            gathered: Vec::new(),
-            unsynced: Unsynced::default(),
-            readers: Readers::default(),
-            pace,
+            queued_commands: Vec::new(),
+            unsynced: UnsyncedTraces::default(),
+            readers: PendingReads::default(),
+            write_pacer,
             synced: false,
-            held: false,
+            is_paced: false,
             attached: BTreeSet::new(),
             changed: BTreeSet::new(),
-            known: BTreeMap::new(),
-            dials: whereabouts::Dials::default(),
+            peers: BTreeMap::new(),
+            dials: peers::Dials::default(),
             leadership: BTreeMap::new(),
             leader_changes: 0,
             resources: Resources::new(parts.policies.cpu_millicores),
-            gossip: parts.gossip,
-            hearsay: None,
+            gossip_settings: parts.gossip,
+            gossip: None,
             far_routes_at: crate::clock::instant(),
-            organiser: Organiser::new(parts.policies, rand::random()),
-            organise_at: crate::clock::instant(),
-            log_room: Room::Enough,
-            store_room: Room::Enough,
+            policy_runner: PolicyRunner::new(parts.policies, rand::random()),
+            next_policy_run: crate::clock::instant(),
+            log_space: Room::Enough,
+            store_space: Room::Enough,
             store_lags: false,
             congested: false,
-            emptying: parts.emptying,
-            is_disk_worn: false,
-            stage: Stage::Serves,
-            handed_over: BTreeMap::new(),
-            unfit_hand_over_at: None,
+            draining: parts.draining,
+            is_disk_failing: false,
+            phase: Phase::Running,
+            transfers: BTreeMap::new(),
+            next_unhealthy_transfer: None,
             catching_up,
-            complaint: surroundings::Complaint::default(),
-            ended: None,
+            warning_timer: maintenance::WarningTimer::default(),
+            exit_reason: None,
             last_write: None,
-            armed: None,
+            deadline: None,
             rearm: Rc::default(),
         };
         driver.effects = parts.effects;
@@ -263,7 +264,7 @@ impl Driver {
     /// Sets the transport and executes the effects of recovery.
     pub fn attach_transport(&mut self, transport: Transport) {
         self.transport = Some(transport);
-        self.end_burst();
+        self.finish_iteration();
     }
 
     /// Removes the transport. The driver sends no further messages.
@@ -291,15 +292,15 @@ impl Driver {
         if !self.effects.writes.is_empty() {
             self.rearm.notify_one();
         }
-        if let Some(hearsay) = &mut self.hearsay {
-            hearsay.met(crate::clock::instant(), theirs.node, &theirs.peer_address);
+        if let Some(gossip) = &mut self.gossip {
+            gossip.on_handshake(crate::clock::instant(), theirs.node, &theirs.peer_address);
         }
-        self.known.insert(theirs.node, theirs.clone());
+        self.peers.insert(theirs.node, theirs.clone());
         Ok(())
     }
 
     /// Handles a peer's report that this node's disk was rolled back or cloned.
-    pub fn refused_as_rolled_back(&mut self, by: NodeId) {
+    pub fn on_rollback_detected(&mut self, by: NodeId) {
         self.step(Input::RolledBack { by });
         self.rearm.notify_one();
     }
@@ -308,15 +309,15 @@ impl Driver {
     pub fn on_frame(&mut self, from: NodeId, frame: Bytes) {
         match PeerMessage::from_all(frame) {
             Ok(PeerMessage::Gossip { datagram }) => {
-                if let Some(hearsay) = &mut self.hearsay {
+                if let Some(gossip) = &mut self.gossip {
                     // Copy the datagram: gossip may retain it, which would pin the whole receive buffer.
-                    hearsay.take(crate::clock::instant(), from, Bytes::copy_from_slice(&datagram));
+                    gossip.on_datagram(crate::clock::instant(), from, Bytes::copy_from_slice(&datagram));
                 }
             }
             Ok(message) => {
-                let told = self.catching_up.listen(&message);
+                let announced = self.catching_up.listen(&message);
                 self.step(Input::Message { from, message });
-                if let Some((group, decided)) = told
+                if let Some((group, decided)) = announced
                     && self.node.leadership(group).is_some_and(|(leader, _)| leader == Some(from))
                 {
                     self.catching_up.hear(group, decided, crate::clock::instant());
@@ -332,7 +333,7 @@ impl Driver {
     }
 
     /// Returns true if `node` has been fenced by an unsafe recovery.
-    pub fn is_condemned(&self, node: NodeId) -> bool {
+    pub fn is_fenced(&self, node: NodeId) -> bool {
         self.node.is_condemned(node)
     }
 
@@ -344,46 +345,46 @@ impl Driver {
     ///
     /// Queued commands are proposed if the next log write is due, or if an fsync has completed and messages go out
     /// anyway.
-    fn end_burst(&mut self) {
+    fn finish_iteration(&mut self) {
         // A batch of reads is one pending request, so a sum would count reads twice.
         self.peak_requests = self.peak_requests.max(self.pending.len()).max(self.readers.waiting);
-        self.ask_for_readers();
-        let due = self.pace.due() <= crate::clock::instant();
+        self.submit_reads();
+        let due = self.write_pacer.due() <= crate::clock::instant();
         if std::mem::take(&mut self.synced) || due {
-            for Gathered { request, group, command, is_followed } in std::mem::take(&mut self.gathered) {
-                if is_followed {
-                    self.reach(request, Step::Handed);
+            for QueuedCommand { request, group, command, is_traced } in std::mem::take(&mut self.queued_commands) {
+                if is_traced {
+                    self.record_step(request, Step::Submitted);
                     self.unsynced.add(request, group);
                 }
                 self.step(Input::Propose { request, group, command });
             }
         }
-        self.carry_out();
-        if !self.is_braked() && due {
-            self.submit();
+        self.execute_effects();
+        if !self.is_backpressured() && due {
+            self.submit_backlog();
         }
-        let waits = !self.gathered.is_empty() || !self.backlog.is_empty();
-        self.held = waits && !due;
+        let waits = !self.queued_commands.is_empty() || !self.backlog.is_empty();
+        self.is_paced = waits && !due;
     }
 
     /// Returns true if log writes must wait for the data store. Nothing is held while disk space is low, because the
     /// log then receives only writes that free space.
-    fn is_braked(&mut self) -> bool {
+    fn is_backpressured(&mut self) -> bool {
         let since = self.backlog.front().map(|batch| batch.since);
         let waiting =
-            brake::Waiting { since, log_bytes: self.backlog_bytes, store_bytes: self.apply.unapplied_bytes() };
-        let is_hurried = self.stage > Stage::Serves || self.room() < Room::Enough;
+            backpressure::Backlogs { since, log_bytes: self.backlog_bytes, store_bytes: self.apply.unapplied_bytes() };
+        let is_hurried = self.phase > Phase::Running || self.disk_space() < Room::Enough;
         let is_urgent = || is_hurried || self.backlog.iter().any(|batch| batch.may_use_reserve);
-        self.brake.holds(waiting, is_urgent, crate::clock::instant())
+        self.backpressure.holds(waiting, is_urgent, crate::clock::instant())
     }
 
     /// Returns the time at which held commands and batches must be checked again.
     fn write_deadline(&self) -> Option<Instant> {
-        self.held.then(|| self.pace.due()).into_iter().chain(self.brake.deadline()).min()
+        self.is_paced.then(|| self.write_pacer.due()).into_iter().chain(self.backpressure.deadline()).min()
     }
 
     /// Flushes the core, which forms entries and messages, and executes the resulting effects.
-    fn carry_out(&mut self) {
+    fn execute_effects(&mut self) {
         let now = crate::clock::now();
         self.node.flush(now, &mut self.effects);
         if self.inbox.set_eager(self.node.waits_for_machines()) {
@@ -391,14 +392,14 @@ impl Driver {
         }
         if self.effects.is_empty() {
             // A leader can step down without producing any effect.
-            self.attach_words();
-            self.note_leadership();
-            return self.hand_over_decided(Vec::new());
+            self.attach_read_gates();
+            self.publish_leadership();
+            return self.dispatch_decided(Vec::new());
         }
         let effects = std::mem::take(&mut self.effects);
         if let Some((group, level)) = effects.too_new {
             let why = format!("group {group} requires feature level {level}: run a newer version of this program");
-            self.ended = Some(Ended::Fatal(why));
+            self.exit_reason = Some(ExitReason::Fatal(why));
         }
         if let Some(write) = effects.write {
             if effects.give_up {
@@ -406,18 +407,24 @@ impl Driver {
             }
             let may_use_reserve = effects.presses || effects.writes.iter().any(Write::uses_reserve);
             if !self.unsynced.is_empty() {
-                self.follow_write(write, &effects.writes);
+                self.trace_write(write, &effects.writes);
             }
             let bytes = effects.writes.iter().map(Write::weight).sum();
             self.backlog_bytes += bytes;
-            self.backlog.push_back(Batch { since: now.instant, bytes, write, writes: effects.writes, may_use_reserve });
+            self.backlog.push_back(LogBatch {
+                since: now.instant,
+                bytes,
+                write,
+                writes: effects.writes,
+                may_use_reserve,
+            });
         }
-        self.attach_words();
+        self.attach_read_gates();
         self.send(effects.messages);
-        self.note_leadership();
-        self.hand_over_decided(effects.applies);
+        self.publish_leadership();
+        self.dispatch_decided(effects.applies);
         for order in effects.orders {
-            self.push_job(Job::Order(order));
+            self.push_job(Job::Instruction(order));
         }
         for (request, reply) in effects.replies {
             self.reply(request, reply);
@@ -429,43 +436,43 @@ impl Driver {
             self.dial(address);
         }
         if effects.seeks {
-            self.dial_anybody();
+            self.dial_random_peer();
         }
     }
 
     /// Records that a traced request has reached `step`.
-    fn reach(&mut self, request: RequestId, step: Step) {
-        if let Some(Pending::Write(waiter, _)) = self.pending.get_mut(&request) {
-            waiter.reach(step);
+    fn record_step(&mut self, request: RequestId, step: Step) {
+        if let Some(PendingRequest::Write(waiter, _)) = self.pending.get_mut(&request) {
+            waiter.record_step(step);
         }
     }
 
     /// Records which log write contains each traced command.
-    fn follow_write(&mut self, write: WriteId, writes: &[Write]) {
+    fn trace_write(&mut self, write: WriteId, writes: &[Write]) {
         let pending = &self.pending;
-        self.unsynced.keep(|request| pending.contains_key(&request));
+        self.unsynced.retain(|request| pending.contains_key(&request));
         let accepts = |write: &Write, group| matches!(write, Write::Accept { group: of, .. } if *of == group);
         self.unsynced.written(write, |group| writes.iter().any(|write| accepts(write, group)));
     }
 
     /// Sends decided entries to the apply thread. All groups share one job, because waking the thread costs more than
     /// applying most entries.
-    fn hand_over_decided(&mut self, applies: Vec<Apply>) {
-        if applies.is_empty() && self.behind.deadline().is_none() {
+    fn dispatch_decided(&mut self, applies: Vec<Apply>) {
+        if applies.is_empty() && self.deferred.deadline().is_none() {
             return;
         }
         applies.iter().for_each(|apply| self.serving.counts.on_decided(apply));
-        let (own, serves) = (self.node.id(), self.stage == Stage::Serves);
+        let (own, serves) = (self.node.id(), self.phase == Phase::Running);
         let follows = |group| serves && self.leadership.get(&group).is_some_and(|known| known.leader != Some(own));
         let may_defer = |group| follows(group) && !self.node.awaits_apply_for_read(group);
-        let applies = self.behind.pass(applies, may_defer, crate::clock::instant());
+        let applies = self.deferred.schedule(applies, may_defer, crate::clock::instant());
         if applies.is_empty() {
             return;
         }
         let mut waiters = Vec::new();
         for apply in &applies {
             let requests = apply.waiting.iter().flat_map(|(_, requests)| requests);
-            let waiting = requests.filter_map(|request| Some((*request, apply.group, self.waiter(*request)?)));
+            let waiting = requests.filter_map(|request| Some((*request, apply.group, self.take_waiter(*request)?)));
             waiters.extend(waiting);
         }
         self.apply.push(Job::Apply(applies, waiters));
@@ -473,30 +480,30 @@ impl Driver {
 
     /// Queues a job for the apply thread behind all decided entries, including deferred ones.
     fn push_job(&mut self, job: Job) {
-        self.release_behind();
+        self.release_deferred();
         self.apply.push(job);
     }
 
     /// Sends all deferred entries to the apply thread.
-    fn release_behind(&mut self) {
-        let held = self.behind.take();
+    fn release_deferred(&mut self) {
+        let held = self.deferred.take();
         if !held.is_empty() {
             self.apply.push(Job::Apply(held, Vec::new()));
         }
     }
 
-    fn waiter(&mut self, request: RequestId) -> Option<Waiter> {
+    fn take_waiter(&mut self, request: RequestId) -> Option<Waiter> {
         match self.pending.remove(&request) {
-            Some(Pending::Write(mut waiter, _)) => {
-                waiter.reach(Step::Decided);
+            Some(PendingRequest::Write(mut waiter, _)) => {
+                waiter.record_step(Step::Decided);
                 Some(waiter)
             }
-            Some(Pending::Order(waiter, _)) => {
+            Some(PendingRequest::Admin(waiter, _)) => {
                 waiter.answer(ReplyBody::refused(Refusal::Unknown));
                 None
             }
-            Some(Pending::Read(readers, _)) => {
-                self.refuse_readers(readers, |_| ReplyBody::refused(Refusal::Unknown));
+            Some(PendingRequest::Read(readers, _)) => {
+                self.reject_reads(readers, |_| ReplyBody::refused(Refusal::Unknown));
                 None
             }
             None => None,
@@ -504,14 +511,14 @@ impl Driver {
     }
 
     /// Submits the backlog to the log thread in order, until its queue is full.
-    fn submit(&mut self) {
+    fn submit_backlog(&mut self) {
         let mut entries = 0;
-        while let Some(Batch { since, bytes, write, writes, may_use_reserve }) = self.backlog.pop_front() {
+        while let Some(LogBatch { since, bytes, write, writes, may_use_reserve }) = self.backlog.pop_front() {
             let accepts = writes.iter().filter(|write| matches!(write, Write::Accept { .. })).count();
             match self.log.submit(write, writes, may_use_reserve) {
                 Ok(()) => entries += accepts,
                 Err(SubmitError::Full(writes)) => {
-                    self.backlog.push_front(Batch { since, bytes, write, writes, may_use_reserve });
+                    self.backlog.push_front(LogBatch { since, bytes, write, writes, may_use_reserve });
                     break;
                 }
                 Err(SubmitError::Stopped) => break,
@@ -519,7 +526,7 @@ impl Driver {
             self.backlog_bytes -= bytes;
         }
         if entries > 0 {
-            self.pace.wrote(crate::clock::instant(), entries);
+            self.write_pacer.on_write(crate::clock::instant(), entries);
         }
     }
 
@@ -543,13 +550,13 @@ impl Driver {
     }
 
     /// Sends the read gates of new replicas to the apply thread. This must precede their first entries.
-    fn attach_words(&mut self) {
+    fn attach_read_gates(&mut self) {
         self.changed = self.node.take_changed();
         for group in self.changed.clone() {
             match self.node.read_gate(group) {
-                Some(word) => {
+                Some(gate) => {
                     if self.attached.insert(group) {
-                        self.push_job(Job::Attach(group, word));
+                        self.push_job(Job::Attach(group, gate));
                     }
                 }
                 None => {
@@ -560,7 +567,7 @@ impl Driver {
     }
 
     /// Publishes leader changes to other threads.
-    fn note_leadership(&mut self) {
+    fn publish_leadership(&mut self) {
         let mut changed = false;
         for group in std::mem::take(&mut self.changed) {
             let Some((leader, ballot)) = self.node.leadership(group) else {
@@ -587,14 +594,14 @@ impl Driver {
             let own = self.node.id();
             let led = before.iter().filter(|(_, known)| known.leader == Some(own)).map(|(group, _)| *group);
             for group in led.filter(|group| !self.serving.leads(own, *group)) {
-                self.apply.push(Job::Wait(Box::new(WaitJob::Deposed(group))));
+                self.apply.push(Job::LongPoll(Box::new(LongPollJob::Deposed(group))));
             }
             // The status must not show an outdated leader.
             self.publish_view();
         }
     }
 
-    fn request(&mut self, pending: Pending) -> RequestId {
+    fn register_request(&mut self, pending: PendingRequest) -> RequestId {
         self.next_request += 1;
         let request = RequestId(self.next_request);
         self.pending.insert(request, pending);
@@ -603,34 +610,34 @@ impl Driver {
 
     fn reply(&mut self, request: RequestId, reply: Reply) {
         let Some(pending) = self.pending.remove(&request) else { return };
-        if matches!(pending, Pending::Write(..)) {
+        if matches!(pending, PendingRequest::Write(..)) {
             self.serving.counts.on_failed(&reply);
         }
         match (reply, pending) {
-            (Reply::ReadNow { group }, Pending::Read(readers, _)) => self.let_read(group, readers),
-            (Reply::Refused(refused), Pending::Read(readers, group)) => {
-                self.refuse_readers(readers, |driver| driver.refusal(group, refused.clone()));
+            (Reply::ReadNow { group }, PendingRequest::Read(readers, _)) => self.serve_reads(group, readers),
+            (Reply::Refused(refused), PendingRequest::Read(readers, group)) => {
+                self.reject_reads(readers, |driver| driver.refusal(group, refused.clone()));
             }
-            (Reply::Lost | Reply::Done | Reply::Born { .. }, Pending::Read(readers, _)) => {
-                self.refuse_readers(readers, |_| ReplyBody::refused(Refusal::Unknown));
+            (Reply::Lost | Reply::Done | Reply::Born { .. }, PendingRequest::Read(readers, _)) => {
+                self.reject_reads(readers, |_| ReplyBody::refused(Refusal::Unknown));
             }
-            (Reply::Done, Pending::Order(waiter, _)) => {
+            (Reply::Done, PendingRequest::Admin(waiter, _)) => {
                 waiter.answer(ReplyBody::Administered { json: r#"{"done":true}"#.to_owned() });
             }
-            (Reply::Born { child }, Pending::Order(waiter, _)) => {
+            (Reply::Born { child }, PendingRequest::Admin(waiter, _)) => {
                 let json = format!(r#"{{"done":true,"child":"{child}"}}"#);
                 waiter.answer(ReplyBody::Administered { json });
             }
-            (Reply::Lost, Pending::Write(waiter, _) | Pending::Order(waiter, _)) => {
+            (Reply::Lost, PendingRequest::Write(waiter, _) | PendingRequest::Admin(waiter, _)) => {
                 waiter.answer(ReplyBody::refused(Refusal::Unknown));
             }
-            (Reply::Refused(refused), Pending::Write(waiter, group) | Pending::Order(waiter, group)) => {
+            (Reply::Refused(refused), PendingRequest::Write(waiter, group) | PendingRequest::Admin(waiter, group)) => {
                 let body = self.refusal(group, refused);
                 waiter.answer(body);
             }
             (
                 Reply::Done | Reply::Born { .. } | Reply::ReadNow { .. },
-                Pending::Write(waiter, _) | Pending::Order(waiter, _),
+                PendingRequest::Write(waiter, _) | PendingRequest::Admin(waiter, _),
             ) => waiter.answer(ReplyBody::refused(Refusal::Unknown)),
         }
     }
@@ -646,12 +653,12 @@ impl Driver {
             Refused::GivenUp(text) => Refusal::Unavailable { text },
             Refused::Later(_) => Refusal::Sealed,
         };
-        let served = self.serving.group(group);
-        let descriptors = match &served {
-            Some(served) => vec![self.serving.descriptor(served)],
+        let replica = self.serving.group(group);
+        let descriptors = match &replica {
+            Some(replica) => vec![self.serving.descriptor(replica)],
             None => self.serving.hints_of(group),
         };
-        let stamp = served.map(|served| served.stamp()).unwrap_or_default();
+        let stamp = replica.map(|replica| replica.revision()).unwrap_or_default();
         ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors, stamp }
     }
 
@@ -679,75 +686,77 @@ impl Driver {
             Event::Input(input) => self.step(input),
             Event::Log(event) => self.on_log(event),
             Event::Propose { group, command, waiter } => {
-                if self.stage == Stage::Drains {
+                if self.phase == Phase::Stopping {
                     self.serving.counts.on_draining();
                     return waiter.answer(ReplyBody::refused(Refusal::Draining));
                 }
-                let is_followed = waiter.is_followed();
-                let request = self.request(Pending::Write(waiter, group));
-                self.gathered.push(Gathered { request, group, command, is_followed });
+                let is_traced = waiter.is_traced();
+                let request = self.register_request(PendingRequest::Write(waiter, group));
+                self.queued_commands.push(QueuedCommand { request, group, command, is_traced });
             }
-            Event::Read { group, at, reader } => self.gather_reader(group, at, reader),
-            Event::Wait(job) => self.push_job(Job::Wait(job)),
+            Event::Read { group, at, reader } => self.queue_read(group, at, reader),
+            Event::LongPoll(job) => self.push_job(Job::LongPoll(job)),
             Event::ChangeMembers { group, add, remove, version, waiter } => {
-                let request = self.request(Pending::Order(waiter, group));
+                let request = self.register_request(PendingRequest::Admin(waiter, group));
                 let add = add.into_iter().map(|member| (member.node, member.address)).collect();
                 self.step(Input::ChangeMembers { request, group, add, remove, version });
             }
-            Event::HandOver { group, to, waiter } => {
+            Event::TransferLeader { group, to, waiter } => {
                 let own = self.node.id();
-                let to = to.or_else(|| self.heir(group));
-                if to.is_none() && crate::orders::led(&self.serving, own, group).is_ok() {
-                    return waiter.answer(crate::orders::conflict(NO_HEIR));
+                let to = to.or_else(|| self.transferee(group));
+                if to.is_none() && crate::admin_plans::check_leader(&self.serving, own, group).is_ok() {
+                    return waiter.answer(crate::admin_plans::conflict(NO_TRANSFEREE));
                 }
                 let to = to.unwrap_or(own);
-                let request = self.request(Pending::Order(waiter, group));
+                let request = self.register_request(PendingRequest::Admin(waiter, group));
                 self.step(Input::HandOver { request, group, to });
             }
-            Event::NameHeir { group, waiter } => {
-                let heir = self.heir(group).ok_or_else(|| NO_HEIR.to_owned());
-                let plan = heir.and_then(|heir| crate::status::plan_transfer(&self.serving, group, Some(heir)));
-                waiter.answer(crate::service::planned(plan));
+            Event::PlanTransfer { group, waiter } => {
+                let transferee = self.transferee(group).ok_or_else(|| NO_TRANSFEREE.to_owned());
+                let plan = transferee.and_then(|transferee| {
+                    crate::status::plan_leadership_transfer(&self.serving, group, Some(transferee))
+                });
+                waiter.answer(crate::service::plan_reply(plan));
             }
-            Event::Reshape { group, order, range_version, loser, waiter } => {
+            Event::GroupOperation { group, order, range_version, source: loser, waiter } => {
                 tracing::info!(%group, ?order, "group operation requested");
-                let request = self.request(Pending::Order(waiter, group));
+                let request = self.register_request(PendingRequest::Admin(waiter, group));
                 self.step(Input::Reshape { request, group, order, range_version, loser });
             }
             Event::Recover { group, order, waiter } => {
                 tracing::warn!(%group, ?order, "unsafe recovery requested");
-                let request = self.request(Pending::Order(waiter, group));
+                let request = self.register_request(PendingRequest::Admin(waiter, group));
                 self.step(Input::Recover { request, group, order });
             }
-            Event::Condemn { nodes, waiter } => {
+            Event::Fence { nodes, waiter } => {
                 tracing::warn!(?nodes, "fencing of nodes requested");
-                let request = self.request(Pending::Order(waiter, GroupId(0)));
+                let request = self.register_request(PendingRequest::Admin(waiter, GroupId(0)));
                 self.step(Input::Condemn { request, nodes });
             }
-            Event::Organised { group, outcome, text } => {
+            Event::PolicyFinished { group, outcome, text } => {
                 tracing::info!(%group, %text, "policy");
-                self.organiser.ended(crate::clock::instant(), group, outcome, text, &self.serving);
+                self.policy_runner.on_finished(crate::clock::instant(), group, outcome, text, &self.serving);
             }
             Event::SetDraining { on, waiter } => {
                 tracing::info!(on, "draining state changed");
-                self.emptying = on;
+                self.draining = on;
                 // Publish before replying, so that no later admin operation places a replica on this node.
                 self.publish_view();
                 waiter.answer(ReplyBody::Administered { json: format!(r#"{{"draining":{on}}}"#) });
             }
-            Event::Misdirected { address } => self.forget_address(&address),
-            Event::StoreRoom(room) => {
-                self.store_room = room;
-                self.tell_room();
+            Event::WrongNode { address } => self.forget_address(&address),
+            Event::StoreSpace(room) => {
+                self.store_space = room;
+                self.report_disk_space();
             }
-            Event::StepBack => self.begin_stopping(Stage::StepsBack),
-            Event::Drain => self.begin_stopping(Stage::Drains),
-            Event::Fatal(why) => self.ended = Some(Ended::Fatal(why)),
+            Event::BeginShutdown => self.begin_stopping(Phase::TransferringLeadership),
+            Event::FinishShutdown => self.begin_stopping(Phase::Stopping),
+            Event::Fatal(why) => self.exit_reason = Some(ExitReason::Fatal(why)),
         }
     }
 
-    fn begin_stopping(&mut self, stage: Stage) {
-        self.stage = self.stage.max(stage);
+    fn begin_stopping(&mut self, phase: Phase) {
+        self.phase = self.phase.max(phase);
         self.adapt_intake();
     }
 
@@ -757,13 +766,13 @@ impl Driver {
                 self.synced = true;
                 if !self.unsynced.is_empty() {
                     for request in self.unsynced.synced(write) {
-                        self.reach(request, Step::Synced);
+                        self.record_step(request, Step::Synced);
                     }
                 }
                 self.step(Input::Synced { write });
                 if self.last_write.is_some_and(|last| last <= write) {
                     let why = "this node gave up its ID: its disk was rolled back or cloned, or a group was recovered without it";
-                    self.ended = Some(Ended::Fatal(why.to_owned()));
+                    self.exit_reason = Some(ExitReason::Fatal(why.to_owned()));
                 }
             }
             LogEvent::Space(space) => {
@@ -772,38 +781,38 @@ impl Driver {
                     Space::Low => Room::Removals,
                     Space::Enough => Room::Enough,
                 };
-                if room != self.log_room {
+                if room != self.log_space {
                     tracing::warn!(?room, "the log's disk space level changed");
                 }
-                self.log_room = room;
-                self.tell_room();
+                self.log_space = room;
+                self.report_disk_space();
             }
-            LogEvent::Failed(error) => self.ended = Some(Ended::Fatal(format!("the log failed: {error}"))),
+            LogEvent::Failed(error) => self.exit_reason = Some(ExitReason::Fatal(format!("the log failed: {error}"))),
         }
     }
 
     /// Reports the current disk space level to the core.
-    fn tell_room(&mut self) {
-        self.step(Input::Room { room: self.room() });
+    fn report_disk_space(&mut self) {
+        self.step(Input::Room { room: self.disk_space() });
         // A lagging store does not count here, because freeing disk space would not help it.
-        let short = self.log_room.min(self.store_room) < Room::Enough;
+        let short = self.log_space.min(self.store_space) < Room::Enough;
         self.step(Input::Short { short });
     }
 
     /// Returns the effective disk space level for client writes. A lagging store counts as low space.
-    fn room(&self) -> Room {
+    fn disk_space(&self) -> Room {
         let lag = if self.store_lags { Room::Removals } else { Room::Enough };
-        self.log_room.min(self.store_room).min(lag)
+        self.log_space.min(self.store_space).min(lag)
     }
 
     /// Rejects client writes while the apply backlog or the log backlog is over its limit. Both backlogs are held in
     /// memory.
-    fn heed_lag(&mut self) {
+    fn check_backlogs(&mut self) {
         let lags = self.apply.lags(2 * self.queue_bytes, self.store_lags) || self.backlog_bytes > self.queue_bytes;
         if lags != self.store_lags {
             tracing::warn!(lags, backlog = self.backlog_bytes, "the disk backlog crossed its limit");
             self.store_lags = lags;
-            self.step(Input::Room { room: self.room() });
+            self.step(Input::Room { room: self.disk_space() });
         }
         let congested = self.apply.is_congested(2 * self.queue_bytes, self.congested);
         if congested != self.congested {
@@ -821,12 +830,12 @@ impl Driver {
 
     fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
         let Some(transport) = &self.transport else { return BTreeMap::new() };
-        self.known.keys().filter_map(|node| Some((*node, transport.round_trip(*node)?))).collect()
+        self.peers.keys().filter_map(|node| Some((*node, transport.round_trip(*node)?))).collect()
     }
 }
 
 /// Runs the event loop until shutdown completes or a fatal error occurs.
-pub async fn run(shared: Shared) -> Ended {
+pub async fn run(shared: SharedDriver) -> ExitReason {
     let (inbox, rearm) = {
         let driver = shared.borrow();
         (driver.inbox.clone(), driver.rearm.clone())
@@ -835,7 +844,7 @@ pub async fn run(shared: Shared) -> Ended {
     let mut view_at = tokio::time::Instant::now();
     let mut drained_by: Option<tokio::time::Instant> = None;
     let mut timer = std::pin::pin!(tokio::time::sleep_until(view_at));
-    let mut longest_turn = LongestTurn::new(view_at);
+    let mut longest_iteration = LongestIteration::new(view_at);
     loop {
         // A late iteration is measured from its deadline, to include the time that connections used on this thread.
         let begun = tokio::time::Instant::now().min(timer.deadline());
@@ -849,34 +858,34 @@ pub async fn run(shared: Shared) -> Ended {
             if driver.node.deadline().is_some_and(|at| at <= now) {
                 driver.step(Input::Tick);
             }
-            if driver.stage > Stage::Serves {
-                driver.hand_over();
+            if driver.phase > Phase::Running {
+                driver.transfer_leaderships();
             }
-            driver.heed_lag();
-            driver.hand_over_if_unfit();
-            driver.organise();
-            driver.end_burst();
-            driver.gossip();
-            if let Some(ended) = driver.ended.take() {
+            driver.check_backlogs();
+            driver.transfer_if_unhealthy();
+            driver.run_policies();
+            driver.finish_iteration();
+            driver.run_gossip();
+            if let Some(ended) = driver.exit_reason.take() {
                 return ended;
             }
-            if driver.stage == Stage::Drains {
-                let by = *drained_by.get_or_insert_with(|| tokio::time::Instant::now() + HAND_OVER_PATIENCE);
-                if driver.is_relieved() && driver.pending.is_empty() || tokio::time::Instant::now() >= by {
-                    driver.settle();
-                    driver.say_goodbye();
-                    return Ended::Drained;
+            if driver.phase == Phase::Stopping {
+                let by = *drained_by.get_or_insert_with(|| tokio::time::Instant::now() + TRANSFER_TIMEOUT);
+                if driver.transfers_completed() && driver.pending.is_empty() || tokio::time::Instant::now() >= by {
+                    driver.submit_final_writes();
+                    driver.leave_gossip();
+                    return ExitReason::Shutdown;
                 }
             }
             if tokio::time::Instant::now() >= view_at {
                 driver.publish_view();
-                view_at = tokio::time::Instant::now() + driver.view_every();
+                view_at = tokio::time::Instant::now() + driver.view_interval();
             }
-            let gossip = driver.hearsay.as_ref().and_then(Hearsay::deadline);
-            let deadlines = [driver.node.deadline(), gossip, driver.write_deadline(), driver.behind.deadline()];
-            driver.armed = deadlines.into_iter().flatten().min();
-            driver.serving.counts.set_longest_turn(longest_turn.record(begun, tokio::time::Instant::now()));
-            driver.armed.map_or(VIEW_EVERY, |at| at.since(crate::clock::instant()))
+            let gossip = driver.gossip.as_ref().and_then(GossipState::deadline);
+            let deadlines = [driver.node.deadline(), gossip, driver.write_deadline(), driver.deferred.deadline()];
+            driver.deadline = deadlines.into_iter().flatten().min();
+            driver.serving.counts.set_longest_iteration(longest_iteration.record(begun, tokio::time::Instant::now()));
+            driver.deadline.map_or(VIEW_INTERVAL, |at| at.since(crate::clock::instant()))
         };
         // Yield periodically, so that a constantly refilled inbox cannot starve this thread's sockets.
         tokio::task::coop::consume_budget().await;

@@ -1,8 +1,8 @@
 //! The driver's inbox, its events, and the reply handles of waiting requests.
 
-use crate::apply::WaitJob;
-use crate::follow::{Follower, Step};
-use crate::storage::sync::LogEvent;
+use crate::apply::LongPollJob;
+use crate::request_trace::{Step, TracedWaiter};
+use crate::storage::fsync::LogEvent;
 use crate::transport::Responder;
 use parking_lot::Mutex;
 use scatter_core::Input;
@@ -24,7 +24,7 @@ pub enum Waiter {
     /// A task in this process.
     Task(LocalReply),
     /// A client or task whose request is traced.
-    Followed(Box<Follower>),
+    Traced(Box<TracedWaiter>),
 }
 
 impl Waiter {
@@ -33,7 +33,7 @@ impl Waiter {
         match self {
             Self::Client(responder) => responder.send(body),
             Self::Task(sender) => drop(sender.send(Ok(body))),
-            Self::Followed(follower) => follower.answer(body),
+            Self::Traced(traced) => traced.answer(body),
         }
     }
 
@@ -42,7 +42,7 @@ impl Waiter {
         match self {
             Self::Client(responder) => responder.is_expired(),
             Self::Task(sender) => sender.is_closed(),
-            Self::Followed(follower) => follower.asker.is_expired(),
+            Self::Traced(traced) => traced.waiter.is_expired(),
         }
     }
 
@@ -51,7 +51,7 @@ impl Waiter {
         match self {
             Self::Client(responder) => Some(responder),
             Self::Task(_) => None,
-            Self::Followed(follower) => follower.asker.responder(),
+            Self::Traced(traced) => traced.waiter.responder(),
         }
     }
 
@@ -61,14 +61,14 @@ impl Waiter {
     }
 
     /// Returns true if the request is traced.
-    pub(crate) const fn is_followed(&self) -> bool {
-        matches!(self, Self::Followed(_))
+    pub(crate) const fn is_traced(&self) -> bool {
+        matches!(self, Self::Traced(_))
     }
 
     /// Records that the request has reached `step`, if it is traced.
-    pub(crate) fn reach(&mut self, step: Step) {
-        if let Self::Followed(follower) = self {
-            follower.reach(step);
+    pub(crate) fn record_step(&mut self, step: Step) {
+        if let Self::Traced(traced) = self {
+            traced.record_step(step);
         }
     }
 }
@@ -78,13 +78,13 @@ impl Waiter {
 /// The driver wakes one task, which wakes the others when it drops the grant. Waking a task from its own runtime is
 /// much cheaper than from another thread.
 #[derive(Debug, Default)]
-pub struct Leave {
+pub struct ReadGrant {
     others: Vec<oneshot::Sender<Self>>,
 }
 
-impl Leave {
+impl ReadGrant {
     /// Grants the read to all `readers`.
-    pub fn give(mut readers: Vec<oneshot::Sender<Self>>) {
+    pub fn send_to_all(mut readers: Vec<oneshot::Sender<Self>>) {
         if let Some(first) = readers.pop() {
             // If the first reader is gone, dropping the grant here wakes the others.
             drop(first.send(Self { others: readers }));
@@ -92,7 +92,7 @@ impl Leave {
     }
 }
 
-impl Drop for Leave {
+impl Drop for ReadGrant {
     fn drop(&mut self) {
         for other in self.others.drain(..) {
             drop(other.send(Self::default()));
@@ -105,11 +105,11 @@ impl Drop for Leave {
 pub enum Reader {
     /// A local task that reads the store itself once confirmed. If the sender is dropped, the task tries another
     /// replica.
-    Beside(oneshot::Sender<Leave>),
+    Task(oneshot::Sender<ReadGrant>),
     /// A client that expects the key's value in the reply.
-    Asks(Key, Waiter),
+    Client(Key, Waiter),
     /// A task that reads a scan page once confirmed, or forwards the rejection.
-    Lists(oneshot::Sender<Result<ReadSource, ReplyBody>>),
+    Scan(oneshot::Sender<Result<ReadSource, ReplyBody>>),
 }
 
 /// Which replica may serve a linearizable read.
@@ -123,18 +123,18 @@ pub enum ReadAt {
 
 impl Reader {
     /// See [`Waiter::record_step`].
-    pub(crate) fn reach(&mut self, step: Step) {
-        if let Self::Asks(_, waiter) = self {
-            waiter.reach(step);
+    pub(crate) fn record_step(&mut self, step: Step) {
+        if let Self::Client(_, waiter) = self {
+            waiter.record_step(step);
         }
     }
 
     /// Rejects the read.
-    pub fn refuse(self, why: impl FnOnce() -> ReplyBody) {
+    pub fn reject(self, why: impl FnOnce() -> ReplyBody) {
         match self {
-            Self::Beside(leave) => drop(leave),
-            Self::Asks(_, waiter) => waiter.answer(why()),
-            Self::Lists(told) => drop(told.send(Err(why()))),
+            Self::Task(grant) => drop(grant),
+            Self::Client(_, waiter) => waiter.answer(why()),
+            Self::Scan(sender) => drop(sender.send(Err(why()))),
         }
     }
 }
@@ -165,7 +165,7 @@ pub enum Event {
         reader: Reader,
     },
     /// A long poll job to forward to the apply thread.
-    Wait(Box<WaitJob>),
+    LongPoll(Box<LongPollJob>),
     /// A request for a membership change.
     ChangeMembers {
         /// The group.
@@ -180,7 +180,7 @@ pub enum Event {
         waiter: Waiter,
     },
     /// A request for a leadership transfer.
-    HandOver {
+    TransferLeader {
         /// The group.
         group: GroupId,
         /// The transferee, or `None` to choose the best member.
@@ -189,14 +189,14 @@ pub enum Event {
         waiter: Waiter,
     },
     /// A dry run of a leadership transfer, which reports the transferee that would be chosen.
-    NameHeir {
+    PlanTransfer {
         /// The group.
         group: GroupId,
         /// The recipient of the reply.
         waiter: Waiter,
     },
     /// A request for a split, merge or repartition.
-    Reshape {
+    GroupOperation {
         /// The group that coordinates the operation.
         group: GroupId,
         /// The operation.
@@ -204,7 +204,7 @@ pub enum Event {
         /// The required range version of the group, if any.
         range_version: Option<RangeVersion>,
         /// The required source group and its range version, if any.
-        loser: Option<(GroupId, RangeVersion)>,
+        source: Option<(GroupId, RangeVersion)>,
         /// The recipient of the reply.
         waiter: Waiter,
     },
@@ -218,14 +218,14 @@ pub enum Event {
         waiter: Waiter,
     },
     /// A request to fence nodes, so that their messages are ignored permanently.
-    Condemn {
+    Fence {
         /// The nodes to fence.
         nodes: Vec<NodeId>,
         /// The recipient of the reply.
         waiter: Waiter,
     },
     /// A policy command has finished.
-    Organised {
+    PolicyFinished {
         /// The group.
         group: GroupId,
         /// The command's outcome.
@@ -241,16 +241,16 @@ pub enum Event {
         waiter: Waiter,
     },
     /// An unexpected node answered at an address.
-    Misdirected {
+    WrongNode {
         /// The address.
         address: String,
     },
     /// The disk space level of the data store has changed.
-    StoreRoom(Room),
+    StoreSpace(Room),
     /// Starts a graceful shutdown: the node transfers its leaderships and keeps serving.
-    StepBack,
+    BeginShutdown,
     /// Finishes a graceful shutdown: the node rejects new writes and exits once the transfers are complete.
-    Drain,
+    FinishShutdown,
     /// A fatal error occurred.
     Fatal(String),
 }
@@ -261,15 +261,15 @@ pub enum Event {
 /// handling most events.
 #[derive(Debug, Default)]
 pub struct Inbox {
-    inside: Mutex<Inside>,
+    state: Mutex<InboxState>,
     filled: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Inside {
+struct InboxState {
     events: Vec<Event>,
     /// True if the driver has been notified since it last took the events.
-    told: bool,
+    notified: bool,
     /// True if quiet events must wake the driver too.
     eager: bool,
 }
@@ -297,38 +297,38 @@ impl Inbox {
     }
 
     fn put(&self, more: impl IntoIterator<Item = Event>, quietly: bool) {
-        let tell = {
-            let mut inside = self.inside.lock();
-            let before = inside.events.len();
-            inside.events.extend(more);
-            let tell = inside.events.len() > before && !inside.told && (inside.eager || !quietly);
-            inside.told |= tell;
-            tell
+        let notify = {
+            let mut state = self.state.lock();
+            let before = state.events.len();
+            state.events.extend(more);
+            let notify = state.events.len() > before && !state.notified && (state.eager || !quietly);
+            state.notified |= notify;
+            notify
         };
-        if tell {
+        if notify {
             self.filled.notify_one();
         }
     }
 
     /// Sets whether quiet events wake the driver. Returns true if `eager` is set and events are already queued.
     pub fn set_eager(&self, eager: bool) -> bool {
-        let mut inside = self.inside.lock();
-        inside.eager = eager;
-        eager && !inside.events.is_empty()
+        let mut state = self.state.lock();
+        state.eager = eager;
+        eager && !state.events.is_empty()
     }
 
     /// Takes all queued events. The allocation of `spare` is reused for later events.
     pub fn take(&self, mut spare: Vec<Event>) -> Vec<Event> {
         spare.clear();
-        let mut inside = self.inside.lock();
-        inside.told = false;
-        std::mem::replace(&mut inside.events, spare)
+        let mut state = self.state.lock();
+        state.notified = false;
+        std::mem::replace(&mut state.events, spare)
     }
 
     /// Returns the number of queued events.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.inside.lock().events.len()
+        self.state.lock().events.len()
     }
 
     /// Returns true if no events are queued.
@@ -350,14 +350,14 @@ mod tests {
 
     #[test]
     fn grant_reaches_all_remaining_readers() {
-        let (senders, mut readers): (Vec<_>, Vec<_>) = (0..6).map(|_| oneshot::channel::<Leave>()).unzip();
+        let (senders, mut readers): (Vec<_>, Vec<_>) = (0..6).map(|_| oneshot::channel::<ReadGrant>()).unzip();
         // Drop the reader that would be woken first, and one other reader.
         readers.truncate(5);
         drop(readers.remove(2));
-        Leave::give(senders);
+        ReadGrant::send_to_all(senders);
         assert!(readers.iter_mut().all(|reader| reader.try_recv().is_ok()));
-        let (senders, mut readers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel::<Leave>()).unzip();
-        Leave::give(senders);
+        let (senders, mut readers): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel::<ReadGrant>()).unzip();
+        ReadGrant::send_to_all(senders);
         assert!(readers[0].try_recv().is_err(), "the last reader is woken first and wakes the others");
         // The first reader is dropped before it runs.
         readers.truncate(2);
@@ -371,20 +371,20 @@ mod tests {
     #[test]
     fn quiet_events_wake_only_an_eager_driver() {
         let inbox = Inbox::new();
-        inbox.extend_quietly([Event::Drain]);
+        inbox.extend_quietly([Event::FinishShutdown]);
         assert!(!woken(&inbox));
         // A quiet event does not suppress the wake-up for a later event.
-        inbox.push(Event::Drain);
+        inbox.push(Event::FinishShutdown);
         assert!(woken(&inbox));
         assert_eq!(inbox.take(Vec::new()).len(), 2);
-        inbox.extend_quietly([Event::Drain]);
+        inbox.extend_quietly([Event::FinishShutdown]);
         assert!(!inbox.set_eager(false) && inbox.set_eager(true), "an event is already queued");
         assert_eq!(inbox.take(Vec::new()).len(), 1);
         assert!(!inbox.set_eager(true));
-        inbox.extend_quietly([Event::Drain]);
+        inbox.extend_quietly([Event::FinishShutdown]);
         assert!(woken(&inbox));
         inbox.extend([]);
-        inbox.push(Event::Drain);
+        inbox.push(Event::FinishShutdown);
         assert!(!woken(&inbox), "only one notification is sent until the events are taken");
     }
 }

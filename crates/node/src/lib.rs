@@ -38,25 +38,24 @@
 //! - Observability: [`status`], [`metrics`], [`request_trace`] and [`resources`] (load measurement).
 
 mod absence_file;
+pub mod admin_plans;
+pub mod advertise;
 pub mod apply;
 pub mod backend;
+mod batcher;
 pub mod boot;
 pub mod clock;
-mod courier;
 pub mod disk_reads;
 pub mod driver;
 pub mod events;
-pub mod follow;
-pub mod gate;
-pub mod hearsay;
-mod machine;
+pub mod gossip;
+mod host_limits;
 pub mod memory;
 pub mod metrics;
-pub mod orders;
-pub mod organiser;
-pub mod pace;
+pub mod peer_admission;
+pub mod policy_runner;
 pub mod priority;
-pub mod reach;
+pub mod request_trace;
 pub mod resources;
 pub mod service;
 pub mod serving;

@@ -1,30 +1,30 @@
 //! The `scatter-node` binary: starts the node's threads and HTTP server, and coordinates shutdown.
 
 mod allocator;
-mod front;
+mod startup_http;
 
-use front::{Front, Waits};
 use scatter_api::{Api, ApiMetrics, openapi};
 use scatter_client::{Client, ClientConfig};
 use scatter_gateway::{ClientBackend, register_client};
+use scatter_node::advertise::LocalInfo;
 use scatter_node::backend::NodeBackend;
-use scatter_node::boot::{Booted, DRAIN_MARK, boot_telling};
-use scatter_node::driver::{Driver, Ended, Parts};
+use scatter_node::boot::{BootedNode, DRAIN_MARKER, boot_with_progress};
+use scatter_node::driver::{Driver, DriverParts, ExitReason};
 use scatter_node::events::{Event, Inbox};
-use scatter_node::gate::Gate;
-use scatter_node::memory::Shares;
+use scatter_node::memory::MemoryBudget;
 use scatter_node::metrics::{LogTimes, NodeCounts};
-use scatter_node::reach::Known;
+use scatter_node::peer_admission::PeerAdmission;
 use scatter_node::service::NodeService;
-use scatter_node::serving::Serving;
+use scatter_node::serving::ServingState;
 use scatter_node::settings::NodeSettings;
-use scatter_node::storage::rocks::drops;
-use scatter_node::storage::sync::{LogHandle, LogThreadSettings};
+use scatter_node::storage::fsync::{LogHandle, LogThreadSettings};
+use scatter_node::storage::rocks::reclaim;
 use scatter_node::transport::{Transport, TransportConfig, TransportMetrics};
-use scatter_node::{apply, metrics, reach, status};
+use scatter_node::{advertise, apply, metrics, status};
 use scatter_service::http::{Readiness, ServerMetrics, Site, bind, serve};
 use scatter_service::{Flag, Guard, Process, Program, Shutdown, process};
 use scatter_wire::{Dialler, Identity};
+use startup_http::{StartupHandler, StartupStatus};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::rc::Rc;
@@ -42,7 +42,11 @@ const PROGRAM: Program = Program {
         Flag { name: "data-dir", key: "node.data_dir", help: "Data directory" },
         Flag { name: "peer", key: "peer.listen", help: "Host and port for nodes, gateways and clients" },
         Flag { name: "listen", key: "http.listen", help: "Host and port for HTTP" },
-        Flag { name: "founders", key: "cluster.founders", help: "Comma-separated peer addresses of the initial members" },
+        Flag {
+            name: "founders",
+            key: "cluster.founders",
+            help: "Comma-separated peer addresses of the initial members",
+        },
         Flag { name: "seeds", key: "cluster.seeds", help: "Comma-separated peer addresses for finding the cluster" },
     ],
 };
@@ -71,41 +75,42 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
             process.shutdown.clone(),
         )
     };
-    let waits = Waits::new("replaying the log");
-    let front = Arc::new(Front::new(site(waits.readiness()), waits.clone()));
+    let startup = StartupStatus::new("replaying the log");
+    let handler = Arc::new(StartupHandler::new(site(startup.readiness()), startup.clone()));
     let http = tokio::spawn({
         let (settings, metrics) = (settings.http.clone(), ServerMetrics::register(&registry)?);
-        let (front, shutdown) = (front.clone(), process.shutdown.clone());
-        async move { serve(listener, &settings, metrics, front, shutdown).await }
+        let (handler, shutdown) = (handler.clone(), process.shutdown.clone());
+        async move { serve(listener, &settings, metrics, handler, shutdown).await }
     });
 
-    let shares = Shares::of(&settings);
-    shares.tell(&settings);
-    allocator::keep_freed_for(shares.freed_kept_ms());
+    let budget = MemoryBudget::of(&settings);
+    budget.log(&settings);
+    allocator::set_purge_delay(budget.purge_delay_ms());
     let mut booted = {
-        let (settings, waits) = (settings.clone(), waits.clone());
+        let (settings, startup) = (settings.clone(), startup.clone());
         let boot = move || {
-            let booted = boot_telling(&settings, &|what| waits.tell(what));
+            let booted = boot_with_progress(&settings, &|what| startup.set(what));
             booted.map_err(|error| error.explain(&settings.node.data_dir))
         };
         tokio::task::spawn_blocking(boot).await??
     };
     let store = booted.store.clone();
     let sockets = tokio::select! {
-        placed = place(&mut settings, http_port, booted.node.cluster().is_some(), &dialler, &waits) => placed?,
+        resolved = resolve_addresses(&mut settings, http_port, booted.node.cluster().is_some(), &dialler, &startup) => resolved?,
         () = process.shutdown.requested() => {
             tokio::task::spawn_blocking(move || store.stop_background_work()).await?;
             return Ok(());
         }
     };
-    waits.tell("finishing startup");
+    startup.set("finishing startup");
     booted.node.is_reached_at(settings.peer_address());
     let identity = identity(&settings, &booted);
     tracing::info!(node = %identity.node, boot = identity.boot, "started");
-    let serving = Arc::new(Serving::new(store.clone(), NodeCounts::new()?, settings.policy.min_size, guard.clone()));
+    let serving =
+        Arc::new(ServingState::new(store.clone(), NodeCounts::new()?, settings.policy.min_size, guard.clone()));
     let inbox = Inbox::new();
-    let drain_mark = settings.node.data_dir.join(DRAIN_MARK);
-    let service = NodeService::new(serving.clone(), inbox.clone(), identity.clone(), drain_mark)?;
+    let drain_marker = settings.node.data_dir.join(DRAIN_MARKER);
+    let service = NodeService::new(serving.clone(), inbox.clone(), identity.clone(), drain_marker)?;
     metrics::register(&registry, serving.clone(), inbox.clone())?;
     let times = LogTimes::register(&registry)?;
 
@@ -113,7 +118,7 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
         listen: sockets,
         dialler,
         guard: guard.clone(),
-        max_client_request_bytes: shares.entries,
+        max_client_request_bytes: budget.entries,
         ..TransportConfig::default()
     };
     let (ended, consensus, transport, apply) =
@@ -133,15 +138,15 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     let api_metrics = ApiMetrics::register(&registry)?;
     let site = site(readiness(serving.clone(), apply)).with_routes(status::routes(serving, identity));
     let backend = NodeBackend::new(service, ClientBackend::new(client));
-    front.open(Api::new(backend, &settings.api(), &settings.http, api_metrics, site));
+    handler.open(Api::new(backend, &settings.api(), &settings.http, api_metrics, site));
     scatter_service::notify::ready();
-    let outcome = finish(async { drop(http.await) }, ended, &inbox, &process.shutdown).await;
+    let outcome = wait_for_exit(async { drop(http.await) }, ended, &inbox, &process.shutdown).await;
     // Join on a blocking thread, so that a hung disk cannot prevent process exit.
-    let is_well = outcome.is_ok();
+    let is_healthy = outcome.is_ok();
     let joined = tokio::task::spawn_blocking(move || {
         let joined = consensus.join();
         // After a fatal error the disk may have failed, so do not wait for it.
-        if is_well {
+        if is_healthy {
             store.stop_background_work();
         }
         joined
@@ -153,52 +158,54 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
 }
 
 /// Resolves the peer listen addresses and determines the advertised addresses.
-async fn place(
+async fn resolve_addresses(
     settings: &mut NodeSettings,
     http_port: u16,
     has_cluster: bool,
     dialler: &Dialler,
-    waits: &Waits,
+    startup: &StartupStatus,
 ) -> Result<Vec<SocketAddr>, Failure> {
     let listen = &settings.peer.listen;
-    waits.tell(&format!("resolving the listen address {listen} (`peer.listen`)"));
-    let sockets =
-        listen.resolve().await.map_err(|error| format!("cannot resolve {listen} (the setting `peer.listen`): {error}"))?;
-    let known = Known { sockets: &sockets, http_port, has_cluster };
-    reach::settle(settings, known, dialler, |what| waits.tell(what)).await?;
+    startup.set(&format!("resolving the listen address {listen} (`peer.listen`)"));
+    let sockets = listen
+        .resolve()
+        .await
+        .map_err(|error| format!("cannot resolve {listen} (the setting `peer.listen`): {error}"))?;
+    let known = LocalInfo { sockets: &sockets, http_port, has_cluster };
+    advertise::configure(settings, known, dialler, |what| startup.set(what)).await?;
     Ok(sockets)
 }
 
 /// Waits for shutdown or a fatal error. On shutdown, leadership transfers start immediately while the HTTP server
 /// drains. In-flight requests are forwarded to the new leaders.
-async fn finish(
+async fn wait_for_exit(
     http: impl Future<Output = ()>,
-    mut ended: oneshot::Receiver<Ended>,
+    mut ended: oneshot::Receiver<ExitReason>,
     inbox: &Inbox,
     shutdown: &Shutdown,
 ) -> Result<(), Failure> {
-    let step_back = async {
+    let begin_shutdown = async {
         shutdown.requested().await;
-        inbox.push(Event::StepBack);
+        inbox.push(Event::BeginShutdown);
         std::future::pending().await
     };
     tokio::select! {
         () = http => {}
-        () = step_back => {}
+        () = begin_shutdown => {}
         early = &mut ended => {
             shutdown.request();
             return Err(early.map_or_else(|_| "the consensus thread exited".into(), |ended| ended.to_string().into()));
         }
     }
-    inbox.push(Event::Drain);
+    inbox.push(Event::FinishShutdown);
     match ended.await {
-        Ok(Ended::Drained) => Ok(()),
-        Ok(fatal @ Ended::Fatal(_)) => Err(fatal.to_string().into()),
+        Ok(ExitReason::Shutdown) => Ok(()),
+        Ok(fatal @ ExitReason::Fatal(_)) => Err(fatal.to_string().into()),
         Err(_) => Err("the consensus thread exited".into()),
     }
 }
 
-fn identity(settings: &NodeSettings, booted: &Booted) -> Identity {
+fn identity(settings: &NodeSettings, booted: &BootedNode) -> Identity {
     let record = booted.node.record();
     Identity {
         cluster_name: settings.cluster.name.clone(),
@@ -213,34 +220,40 @@ fn identity(settings: &NodeSettings, booted: &Booted) -> Identity {
     }
 }
 
-fn readiness(serving: Arc<Serving>, apply: apply::ApplyHandle) -> Readiness {
+fn readiness(serving: Arc<ServingState>, apply: apply::ApplyHandle) -> Readiness {
     Arc::new(move || apply.ready(Instant::now()).and_then(|()| status::ready(&serving)))
 }
 
-type Started = (oneshot::Receiver<Ended>, std::thread::JoinHandle<()>, Arc<TransportMetrics>, apply::ApplyHandle);
+type ConsensusHandles =
+    (oneshot::Receiver<ExitReason>, std::thread::JoinHandle<()>, Arc<TransportMetrics>, apply::ApplyHandle);
 
 /// Starts the log, apply, drop, flush and consensus threads.
 fn start_consensus(
     settings: &NodeSettings,
     config: TransportConfig,
-    booted: Booted,
+    booted: BootedNode,
     service: &NodeService,
     inbox: &Arc<Inbox>,
     times: LogTimes,
     identity: &Identity,
-) -> Result<Started, Failure> {
-    let Booted { node, effects, log, reader, store, stage, nonce: _ } = booted;
+) -> Result<ConsensusHandles, Failure> {
+    let BootedNode { node, effects, log, reader, store, applier, nonce: _ } = booted;
     let serving = service.serving().clone();
-    let (apply, _) =
-        apply::start(stage, store.clone(), serving.clone(), inbox.clone(), settings.storage.snapshot_bytes_per_second)?;
+    let (apply, _) = apply::start(
+        applier,
+        store.clone(),
+        serving.clone(),
+        inbox.clone(),
+        settings.storage.snapshot_bytes_per_second,
+    )?;
     let interval = Duration::from_millis(settings.storage.flush_interval_ms);
-    drops::start(store.clone(), settings.storage.drop_bytes_per_second)?;
+    reclaim::start(store.clone(), settings.storage.drop_bytes_per_second)?;
     apply::start_flusher(store, apply.clone(), inbox.clone(), interval)?;
-    let tell = inbox.clone();
-    let queue_bytes = Shares::of(settings).entries;
-    let log_thread = LogThreadSettings { most_bytes: queue_bytes, ..LogThreadSettings::default() };
-    let log = LogHandle::start(log, log_thread, times, move |event| tell.push(Event::Log(event)))?;
-    let parts = Parts {
+    let log_inbox = inbox.clone();
+    let queue_bytes = MemoryBudget::of(settings).entries;
+    let log_thread = LogThreadSettings { max_bytes: queue_bytes, ..LogThreadSettings::default() };
+    let log = LogHandle::start(log, log_thread, times, move |event| log_inbox.push(Event::Log(event)))?;
+    let parts = DriverParts {
         node,
         effects,
         log,
@@ -252,33 +265,33 @@ fn start_consensus(
         queue_bytes,
         policies: settings.policies(),
         gossip: settings.gossip(),
-        emptying: settings.node.data_dir.join(DRAIN_MARK).exists(),
+        draining: settings.node.data_dir.join(DRAIN_MARKER).exists(),
     };
-    let (tell_ended, ended) = oneshot::channel();
-    let (tell_ready, ready) = std::sync::mpsc::channel();
+    let (exit_sender, ended) = oneshot::channel();
+    let (ready_sender, ready) = std::sync::mpsc::channel();
     let service = service.clone();
     let thread = std::thread::Builder::new().name("consensus".to_owned()).spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build_local(Default::default());
         let runtime = match runtime {
             Ok(runtime) => runtime,
-            Err(error) => return drop(tell_ready.send(Err(error))),
+            Err(error) => return drop(ready_sender.send(Err(error))),
         };
         // Run in a spawned task, because every wake-up of the `block_on` future costs a system call.
         let running = runtime.spawn_local(async move {
             let driver = Driver::new(parts);
-            let gate = Rc::new(Gate(driver.clone()));
+            let gate = Rc::new(PeerAdmission(driver.clone()));
             match Transport::start(config, gate.clone(), gate, Rc::new(service)) {
                 Ok(transport) => {
                     let metrics = transport.metrics();
                     driver.borrow_mut().attach_transport(transport);
-                    drop(tell_ready.send(Ok(metrics)));
+                    drop(ready_sender.send(Ok(metrics)));
                     let ended = scatter_node::driver::run(driver.clone()).await;
                     // Break the reference cycle between driver and transport, or the log thread would never stop.
                     drop(driver.borrow_mut().detach_transport());
                     drop(driver);
-                    drop(tell_ended.send(ended));
+                    drop(exit_sender.send(ended));
                 }
-                Err(error) => drop(tell_ready.send(Err(error))),
+                Err(error) => drop(ready_sender.send(Err(error))),
             }
         });
         let ended = runtime.block_on(running);

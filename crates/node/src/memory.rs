@@ -1,23 +1,23 @@
 //! Divides the node's memory budget among caches and queues. A size setting of 0 means a fixed fraction of the budget.
 
-use crate::machine;
+use crate::host_limits;
 use crate::settings::NodeSettings;
-use crate::storage::rocks::{LEAST_MEMTABLE_BYTES, MOST_MEMTABLES, Memtables};
+use crate::storage::rocks::{MAX_MEMTABLES, MIN_MEMTABLE_BYTES, Memtables};
 use scatter_core::entry::MAX_ENTRY_BYTES;
 
 const MIB: usize = 1 << 20;
 
 /// The minimum value of `node.memory_bytes`.
-pub(crate) const LEAST_BYTES: u64 = 256 << 20;
+pub(crate) const MIN_BYTES: u64 = 256 << 20;
 
 /// The budget to assume if the memory limit cannot be determined.
 const ASSUMED_BYTES: u64 = 1 << 30;
 
 /// The limit of each large memory consumer in bytes. Memory is allocated only on use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shares {
+pub struct MemoryBudget {
     /// The total budget.
-    pub memory: usize,
+    pub total: usize,
     /// The effective `storage.cache_bytes`.
     pub cache: usize,
     /// The effective `storage.index_bytes`.
@@ -33,22 +33,22 @@ pub struct Shares {
     pub entries: usize,
 }
 
-impl Shares {
+impl MemoryBudget {
     /// Computes the limits from `settings` and the available memory.
     #[must_use]
     pub fn of(settings: &NodeSettings) -> Self {
-        let memory = Some(settings.node.memory_bytes).filter(|set| *set > 0).or_else(machine::memory_bytes);
+        let memory = Some(settings.node.memory_bytes).filter(|set| *set > 0).or_else(host_limits::memory_bytes);
         let memory = usize::try_from(memory.unwrap_or(ASSUMED_BYTES)).unwrap_or(usize::MAX);
         let or = |set: usize, share: usize| if set > 0 { set } else { share };
         // Queues stay small: their contents are copied several times, and longer queues only add latency. Each queue
         // fits the largest value, and a leader's queue fits the largest possible command.
         let queue = (memory / 32).clamp(settings.api.maximum_value_bytes.min(32 * MIB) + MIB, 64 * MIB);
         Self {
-            memory,
+            total: memory,
             cache: or(settings.storage.cache_bytes, memory / 4),
             index: or(settings.storage.index_bytes, memory / 8),
             memtables: match settings.storage.memtable_bytes {
-                0 => Memtables::UpTo((memory / 32).clamp(LEAST_MEMTABLE_BYTES, 256 * MIB)),
+                0 => Memtables::UpTo((memory / 32).clamp(MIN_MEMTABLE_BYTES, 256 * MIB)),
                 set => Memtables::Fixed(set),
             },
             commands: or(settings.consensus.queue_bytes, queue.max(MAX_ENTRY_BYTES)),
@@ -60,16 +60,16 @@ impl Shares {
     /// Returns how long the allocator may retain freed memory. At 1 GiB freed per second, it retains 1/16 of the
     /// budget.
     #[must_use]
-    pub fn freed_kept_ms(&self) -> usize {
-        (self.memory / (16 * MIB)).min(1000)
+    pub fn purge_delay_ms(&self) -> usize {
+        (self.total / (16 * MIB)).min(1000)
     }
 
     /// Logs the limits, and warns if their sum exceeds the available memory. The sum includes only one leader's command
     /// queue.
-    pub fn tell(&self, settings: &NodeSettings) {
+    pub fn log(&self, settings: &NodeSettings) {
         let (Memtables::Fixed(memtable_bytes) | Memtables::UpTo(memtable_bytes)) = self.memtables;
         tracing::info!(
-            memory_bytes = self.memory,
+            memory_bytes = self.total,
             cache_bytes = self.cache,
             index_bytes = self.index,
             memtable_bytes,
@@ -80,14 +80,14 @@ impl Shares {
         let bounds = [
             ("storage.cache_bytes", self.cache),
             ("storage.index_bytes", self.index),
-            ("storage.memtable_bytes (three memtables)", memtable_bytes.saturating_mul(MOST_MEMTABLES)),
+            ("storage.memtable_bytes (three memtables)", memtable_bytes.saturating_mul(MAX_MEMTABLES)),
             ("consensus.queue_bytes", self.commands),
             ("consensus.log_memory_bytes", settings.consensus.log_memory_bytes),
             ("api.maximum_buffered_bytes (requests and responses)", self.bodies.saturating_mul(2)),
             ("log and apply queues", 4 * self.entries),
         ];
         let all = bounds.iter().fold(0, |all: u64, (_, bytes)| all.saturating_add(*bytes as u64));
-        let memory = machine::memory_bytes().unwrap_or(u64::MAX).min(self.memory as u64);
+        let memory = host_limits::memory_bytes().unwrap_or(u64::MAX).min(self.total as u64);
         if all > memory {
             let bounds = bounds.map(|(setting, bytes)| format!("{setting} {bytes}")).join(", ");
             tracing::warn!(
@@ -106,8 +106,8 @@ mod tests {
     fn limits_derive_from_budget_unless_configured() {
         let mut settings = sample();
         settings.node.memory_bytes = 512 << 20;
-        let shares = Shares {
-            memory: 512 * MIB,
+        let budget = MemoryBudget {
+            total: 512 * MIB,
             cache: 128 * MIB,
             index: 64 * MIB,
             memtables: Memtables::UpTo(16 * MIB),
@@ -115,18 +115,18 @@ mod tests {
             bodies: 32 * MIB,
             entries: 16 * MIB,
         };
-        assert_eq!(Shares::of(&settings), shares);
+        assert_eq!(MemoryBudget::of(&settings), budget);
         (settings.storage.cache_bytes, settings.storage.index_bytes, settings.storage.memtable_bytes) = (1, 2, 3);
         (settings.consensus.queue_bytes, settings.api.maximum_buffered_bytes) = (4, 5);
-        let set = Shares { cache: 1, index: 2, memtables: Memtables::Fixed(3), commands: 4, bodies: 5, ..shares };
-        assert_eq!(Shares::of(&settings), set);
+        let set = MemoryBudget { cache: 1, index: 2, memtables: Memtables::Fixed(3), commands: 4, bodies: 5, ..budget };
+        assert_eq!(MemoryBudget::of(&settings), set);
     }
 
     #[test]
     fn largest_value_fits_in_small_budget() {
         let mut settings = sample();
-        (settings.node.memory_bytes, settings.api.maximum_value_bytes) = (LEAST_BYTES / 4, 8 * MIB);
-        let shares = Shares::of(&settings);
-        assert!(shares.commands >= MAX_ENTRY_BYTES && shares.bodies > 8 * MIB && shares.entries > 8 * MIB);
+        (settings.node.memory_bytes, settings.api.maximum_value_bytes) = (MIN_BYTES / 4, 8 * MIB);
+        let budget = MemoryBudget::of(&settings);
+        assert!(budget.commands >= MAX_ENTRY_BYTES && budget.bodies > 8 * MIB && budget.entries > 8 * MIB);
     }
 }

@@ -4,7 +4,7 @@
 const NICE: libc::c_int = 10;
 
 /// Lowers the scheduling priority of the calling thread.
-pub fn give_way() {
+pub fn lower_thread_priority() {
     // SAFETY: no pointers are passed. On Linux the call affects only this thread, and a failure is harmless.
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICE) };
 }

@@ -129,7 +129,7 @@ impl Resources {
         }
         if now >= self.limit_at {
             self.limit_at = now.after(LIMIT_INTERVAL);
-            let detected = crate::machine::cpu_millicores();
+            let detected = crate::host_limits::cpu_millicores();
             let configured = Some(self.configured_millicores).filter(|millicores| *millicores > 0);
             self.utilisation.cpu_millicores = configured.map_or(detected, |configured| configured.min(detected));
         }

@@ -3,22 +3,22 @@
 //! Reads that the read gate permits are served on the calling thread. Writes, admin operations and ReadIndex
 //! confirmations go to the driver. Requests are never forwarded to other nodes: the client gets routing hints instead.
 
-mod drain_mark;
+mod drain_marker;
 mod pages;
 mod reads;
 
-pub(crate) use pages::MOST_PAGES;
-pub use reads::Here;
+pub(crate) use pages::MAX_PAGES;
+pub use reads::LocalRead;
 
-use crate::apply::{Asker, WaitJob};
-use crate::courier::Courier;
+use crate::admin_plans;
+use crate::apply::{LongPollJob, LongPollWaiter};
+use crate::batcher::Batcher;
 use crate::events::{Event, Inbox, ReadAt, Reader, Waiter};
-use crate::follow::Follower;
-use crate::orders;
-use crate::serving::{Depth, Held, Served, Serving};
-use crate::transport::{ClientService, Incoming};
+use crate::request_trace::TracedWaiter;
+use crate::serving::{PendingOperation, ReadDepth, ReplicaView, ServingState};
+use crate::transport::{ClientService, IncomingRequest};
 use bytes::Bytes;
-use drain_mark::DrainMark;
+use drain_marker::DrainMarker;
 use pages::PageReaders;
 use scatter_core::codec::Decode;
 use scatter_core::command::Command;
@@ -39,27 +39,27 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
 /// The maximum number of concurrent searches for a split point.
-const MOST_LOOKS: usize = 2;
+const MAX_MIDPOINT_SEARCHES: usize = 2;
 
 /// The node's request handler. It can be used from any thread.
 #[derive(Clone)]
 pub struct NodeService {
-    serving: Arc<Serving>,
+    serving: Arc<ServingState>,
     inbox: Arc<Inbox>,
     /// Batches the reads and writes of local tasks into the inbox.
-    courier: Arc<Courier<Event>>,
+    batcher: Arc<Batcher<Event>>,
     identity: Arc<Identity>,
     /// Persists the draining state across restarts.
-    drain_mark: Arc<DrainMark>,
+    drain_marker: Arc<DrainMarker>,
     /// Limits concurrent searches for a split point, which read a lot of data.
-    looks: Arc<Semaphore>,
+    midpoint_searches: Arc<Semaphore>,
     page_readers: Arc<PageReaders>,
     /// Limits concurrent long polls.
     waiters: Arc<Semaphore>,
 }
 
 /// The parameters of [`AdminRequest::Split`].
-struct SplitOrder {
+struct SplitRequest {
     group: GroupId,
     at: Option<Boundary>,
     range_version: Option<RangeVersion>,
@@ -67,12 +67,12 @@ struct SplitOrder {
 }
 
 /// The parameters of [`AdminRequest::TakeOver`].
-struct TakeOverOrder {
+struct RangeTransferRequest {
     group: GroupId,
     from: Side,
     boundary: Option<Position>,
     range_version: Option<RangeVersion>,
-    loser: Option<(GroupId, RangeVersion)>,
+    source: Option<(GroupId, RangeVersion)>,
     dry_run: bool,
 }
 
@@ -85,24 +85,25 @@ impl std::fmt::Debug for NodeService {
 impl NodeService {
     /// Creates the service and starts its scan threads.
     pub fn new(
-        serving: Arc<Serving>,
+        serving: Arc<ServingState>,
         inbox: Arc<Inbox>,
         identity: Identity,
-        drain_mark: PathBuf,
+        drain_marker: PathBuf,
     ) -> std::io::Result<Self> {
-        let (identity, drain_mark) = (Arc::new(identity), Arc::new(DrainMark::new(drain_mark)));
-        let (looks, waiters) = (Arc::new(Semaphore::new(MOST_LOOKS)), Arc::new(Semaphore::new(MAX_WAITERS)));
-        let courier = Courier::new({
+        let (identity, drain_marker) = (Arc::new(identity), Arc::new(DrainMarker::new(drain_marker)));
+        let (midpoint_searches, waiters) =
+            (Arc::new(Semaphore::new(MAX_MIDPOINT_SEARCHES)), Arc::new(Semaphore::new(MAX_WAITERS)));
+        let batcher = Batcher::new({
             let inbox = inbox.clone();
             move |events| inbox.extend(events)
         });
         Ok(Self {
             serving,
             inbox,
-            courier,
+            batcher,
             identity,
-            drain_mark,
-            looks,
+            drain_marker,
+            midpoint_searches,
             page_readers: Arc::new(PageReaders::start()?),
             waiters,
         })
@@ -116,16 +117,18 @@ impl NodeService {
 
     /// Returns the state shared between the node's threads.
     #[must_use]
-    pub fn serving(&self) -> &Arc<Serving> {
+    pub fn serving(&self) -> &Arc<ServingState> {
         &self.serving
     }
 
     /// Handles a request. `waiter` may receive the reply after this call returns.
-    pub fn take(&self, body: ClientBody, waiter: Waiter) {
+    pub fn handle(&self, body: ClientBody, waiter: Waiter) {
         match body {
-            ClientBody::Read { key, consistency } => self.read(key, consistency, ReadAt::Leader, Depth::Memory, waiter),
+            ClientBody::Read { key, consistency } => {
+                self.read(key, consistency, ReadAt::Leader, ReadDepth::Memory, waiter)
+            }
             ClientBody::MemberRead { key } => {
-                self.read(key, Consistency::Linearizable, ReadAt::Voter, Depth::Memory, waiter)
+                self.read(key, Consistency::Linearizable, ReadAt::Voter, ReadDepth::Memory, waiter)
             }
             ClientBody::Write { command } => self.write(command, waiter),
             ClientBody::Describe => waiter.answer(ReplyBody::Description { description: self.describe() }),
@@ -139,24 +142,28 @@ impl NodeService {
             ClientBody::MemberScan { scan, limits } => {
                 self.scan(scan, limits, Consistency::Linearizable, ReadAt::Voter, waiter)
             }
-            ClientBody::Wait { ask } => self.wait(ask, waiter),
+            ClientBody::Wait { ask } => self.long_poll(ask, waiter),
             ClientBody::Leave { waiter: number } => {
-                self.inbox.push(Event::Wait(Box::new(WaitJob::Leave(number, waiter))))
+                self.inbox.push(Event::LongPoll(Box::new(LongPollJob::Cancel(number, waiter))))
             }
             ClientBody::Traced { request } => {
                 let Traced { trace, body } = *request;
-                let follower = Follower::new(trace, &body, waiter);
-                self.take(body, Waiter::Followed(Box::new(follower)));
+                let traced = TracedWaiter::new(trace, &body, waiter);
+                self.handle(body, Waiter::Traced(Box::new(traced)));
             }
         }
     }
 
-    fn wait(&self, ask: Ask, waiter: Waiter) {
-        let Some(served) = self.serving.find(&ask.key) else { return waiter.answer(self.not_owner(Some(&ask.key))) };
-        let Ok(place) = self.waiters.clone().try_acquire_owned() else {
+    fn long_poll(&self, ask: Ask, waiter: Waiter) {
+        let Some(replica) = self.serving.find(&ask.key) else { return waiter.answer(self.not_owner(Some(&ask.key))) };
+        let Ok(permit) = self.waiters.clone().try_acquire_owned() else {
             return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
         };
-        self.inbox.push(Event::Wait(Box::new(WaitJob::Ask(served.group, ask, Asker { waiter, place }))));
+        self.inbox.push(Event::LongPoll(Box::new(LongPollJob::Register(
+            replica.group,
+            ask,
+            LongPollWaiter { waiter, permit },
+        ))));
     }
 
     fn write(&self, bytes: Bytes, waiter: Waiter) {
@@ -167,40 +174,40 @@ impl NodeService {
             }
         };
         let keys = command.operation.keys();
-        let Some(served) = keys.first().and_then(|key| self.serving.find(key)) else {
+        let Some(replica) = keys.first().and_then(|key| self.serving.find(key)) else {
             return waiter.answer(self.not_owner(keys.first().copied()));
         };
-        let leader = self.serving.leadership.load().get(&served.group).and_then(|leadership| leadership.leader);
+        let leader = self.serving.leadership.load().get(&replica.group).and_then(|leadership| leadership.leader);
         // Only an up-to-date leader can tell that a batch spans groups. Another replica may have an unapplied merge.
-        let knows = leader == Some(self.identity.node) && served.word.settled();
-        if knows && spans_groups(&served, &keys) {
+        let is_current_leader = leader == Some(self.identity.node) && replica.gate.settled();
+        if is_current_leader && spans_groups(&replica, &keys) {
             let service = self.clone();
-            tokio::spawn(async move { service.write_spanning(served.group, bytes, waiter).await });
+            tokio::spawn(async move { service.write_spanning(replica.group, bytes, waiter).await });
             return;
         }
         if let Some(key) = keys.first() {
-            served.figures.on_write(key);
+            replica.stats.on_write(key);
         }
         let is_local = matches!(waiter, Waiter::Task(_));
-        let event = Event::Propose { group: served.group, command: bytes, waiter };
-        if is_local { self.courier.send(event) } else { self.inbox.push(event) }
+        let event = Event::Propose { group: replica.group, command: bytes, waiter };
+        if is_local { self.batcher.send(event) } else { self.inbox.push(event) }
     }
 
     /// Handles a batch whose keys appear to span several groups. The batch is rejected as malformed only after a
     /// majority has confirmed the leader.
     async fn write_spanning(&self, group: GroupId, bytes: Bytes, waiter: Waiter) {
-        let (reader, leave) = oneshot::channel();
-        self.inbox.push(Event::Read { group, at: ReadAt::Leader, reader: Reader::Beside(reader) });
-        let confirmed = leave.await.is_ok();
+        let (reader, grant) = oneshot::channel();
+        self.inbox.push(Event::Read { group, at: ReadAt::Leader, reader: Reader::Task(reader) });
+        let confirmed = grant.await.is_ok();
         let Ok(command) = Command::from_all(bytes.clone()) else { return };
         let keys = command.operation.keys();
-        let served = keys.first().and_then(|key| self.serving.find(key));
-        match served.filter(|served| confirmed && served.group == group) {
+        let replica = keys.first().and_then(|key| self.serving.find(key));
+        match replica.filter(|replica| confirmed && replica.group == group) {
             // The neighbour may already own the sealed range, and with it all keys of the batch.
-            Some(served) if keys.first().is_some_and(|key| is_sealed(&served, key)) => {
+            Some(replica) if keys.first().is_some_and(|key| is_sealed(&replica, key)) => {
                 waiter.answer(ReplyBody::refused(Refusal::Sealed));
             }
-            Some(served) if spans_groups(&served, &keys) => {
+            Some(replica) if spans_groups(&replica, &keys) => {
                 let text = "the keys of a batch must belong to one group".to_owned();
                 waiter.answer(ReplyBody::refused(Refusal::Malformed { text }));
             }
@@ -216,27 +223,33 @@ impl NodeService {
                 waiter.answer(ReplyBody::Administered { json });
             }
             AdminRequest::ChangeMembers { group, add, remove, version, dry_run } => {
-                match orders::with_members(&self.serving, self.identity.node, group, version) {
+                match admin_plans::check_configuration(&self.serving, self.identity.node, group, version) {
                     Err(refused) => waiter.answer(refused),
-                    Ok(served) if dry_run => {
-                        waiter.answer(planned(crate::status::plan_members(&served, &add, &remove)));
+                    Ok(replica) if dry_run => {
+                        waiter.answer(plan_reply(crate::status::plan_members(&replica, &add, &remove)));
                     }
                     Ok(_) => self.inbox.push(Event::ChangeMembers { group, add, remove, version, waiter }),
                 }
             }
             AdminRequest::TransferLeader { group, to, dry_run: false } => {
-                self.inbox.push(Event::HandOver { group, to, waiter });
+                self.inbox.push(Event::TransferLeader { group, to, waiter });
             }
             AdminRequest::Split { group, at, range_version, dry_run } => {
-                self.split(SplitOrder { group, at, range_version, dry_run }, waiter);
+                self.split(SplitRequest { group, at, range_version, dry_run }, waiter);
             }
             AdminRequest::TakeOver { group, from, boundary, range_version, dry_run } => {
                 let boundary = boundary.map(Position::from);
-                self.take_over(TakeOverOrder { group, from, boundary, range_version, loser: None, dry_run }, waiter);
+                self.transfer_range(
+                    RangeTransferRequest { group, from, boundary, range_version, source: None, dry_run },
+                    waiter,
+                );
             }
             AdminRequest::MergeWith { group, from, range_version, loser, loser_version } => {
-                let (loser, boundary, dry_run) = (Some((loser, loser_version)), None, false);
-                self.take_over(TakeOverOrder { group, from, boundary, range_version, loser, dry_run }, waiter);
+                let (source, boundary, dry_run) = (Some((loser, loser_version)), None, false);
+                self.transfer_range(
+                    RangeTransferRequest { group, from, boundary, range_version, source, dry_run },
+                    waiter,
+                );
             }
             AdminRequest::Drain { on } => self.drain(on, on, waiter),
             AdminRequest::DrainUntilRestart => self.drain(true, false, waiter),
@@ -247,20 +260,22 @@ impl NodeService {
             AdminRequest::RecoverBeside { group, order } => {
                 self.inbox.push(Event::Recover { group, order, waiter });
             }
-            AdminRequest::Condemn { nodes } => self.inbox.push(Event::Condemn { nodes, waiter }),
-            AdminRequest::TransferLeader { group, to, dry_run: true } => match (self.led(group), to) {
+            AdminRequest::Condemn { nodes } => self.inbox.push(Event::Fence { nodes, waiter }),
+            AdminRequest::TransferLeader { group, to, dry_run: true } => match (self.check_leader(group), to) {
                 (Err(refused), _) => waiter.answer(refused),
-                (Ok(()), Some(_)) => waiter.answer(planned(crate::status::plan_transfer(&self.serving, group, to))),
-                (Ok(()), None) => self.inbox.push(Event::NameHeir { group, waiter }),
+                (Ok(()), Some(_)) => {
+                    waiter.answer(plan_reply(crate::status::plan_leadership_transfer(&self.serving, group, to)))
+                }
+                (Ok(()), None) => self.inbox.push(Event::PlanTransfer { group, waiter }),
             },
         }
     }
 
     /// Starts or cancels draining. `persist` sets whether the node is draining after its next restart.
-    fn drain(&self, on: bool, for_good: bool, waiter: Waiter) {
-        let (mark, inbox) = (self.drain_mark.clone(), self.inbox.clone());
+    fn drain(&self, on: bool, persist: bool, waiter: Waiter) {
+        let (mark, inbox) = (self.drain_marker.clone(), self.inbox.clone());
         tokio::task::spawn_blocking(move || {
-            mark.set(for_good, |marked| match marked {
+            mark.set(persist, |marked| match marked {
                 Ok(()) => inbox.push(Event::SetDraining { on, waiter }),
                 Err(refusal) => waiter.answer(ReplyBody::refused(refusal)),
             });
@@ -268,40 +283,40 @@ impl NodeService {
     }
 
     /// Handles a split request. Without a boundary, the group's midpoint is first found on a blocking thread.
-    fn split(&self, order: SplitOrder, waiter: Waiter) {
+    fn split(&self, order: SplitRequest, waiter: Waiter) {
         let group = order.group;
-        let served = match orders::ready(&self.serving, self.identity.node, group, order.range_version) {
-            Ok(served) => served,
+        let replica = match admin_plans::check_ready(&self.serving, self.identity.node, group, order.range_version) {
+            Ok(replica) => replica,
             Err(refused) => return waiter.answer(refused),
         };
         if let Some(at) = order.at {
-            return self.split_at(&served, at.into(), order.dry_run, waiter);
+            return self.split_at(&replica, at.into(), order.dry_run, waiter);
         }
-        let Ok(look) = self.looks.clone().try_acquire_owned() else {
+        let Ok(permit) = self.midpoint_searches.clone().try_acquire_owned() else {
             return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
         };
         let service = self.clone();
         tokio::task::spawn_blocking(move || {
-            let middle = orders::middle(&service.serving, &served);
-            drop(look);
+            let middle = admin_plans::midpoint(&service.serving, &replica);
+            drop(permit);
             match middle {
-                Ok(Some(at)) => service.split_at(&served, at, order.dry_run, waiter),
-                Ok(None) => waiter.answer(orders::conflict("the group has fewer than two keys")),
-                Err(error) => waiter.answer(failed(&error)),
+                Ok(Some(at)) => service.split_at(&replica, at, order.dry_run, waiter),
+                Ok(None) => waiter.answer(admin_plans::conflict("the group has fewer than two keys")),
+                Err(error) => waiter.answer(store_error_reply(&error)),
             }
         });
     }
 
-    fn split_at(&self, served: &Served, at: Position, dry_run: bool, waiter: Waiter) {
-        match orders::plan_split(served, &at) {
+    fn split_at(&self, replica: &ReplicaView, at: Position, dry_run: bool, waiter: Waiter) {
+        match admin_plans::plan_split(replica, &at) {
             Ok(plan) if dry_run => waiter.answer(ReplyBody::Administered { json: plan.to_string() }),
             Ok(_) => {
-                let (group, range_version) = (served.group, Some(served.range_version));
-                self.inbox.push(Event::Reshape {
+                let (group, range_version) = (replica.group, Some(replica.range_version));
+                self.inbox.push(Event::GroupOperation {
                     group,
                     order: Order::Split { at },
                     range_version,
-                    loser: None,
+                    source: None,
                     waiter,
                 });
             }
@@ -310,21 +325,21 @@ impl NodeService {
     }
 
     /// Handles a merge or repartition request.
-    fn take_over(&self, order: TakeOverOrder, waiter: Waiter) {
-        let TakeOverOrder { group, from, boundary, range_version, loser, dry_run } = order;
-        let ready = orders::ready(&self.serving, self.identity.node, group, range_version);
-        match ready.and_then(|served| orders::plan_takeover(&served, from, boundary.as_ref())) {
+    fn transfer_range(&self, order: RangeTransferRequest, waiter: Waiter) {
+        let RangeTransferRequest { group, from, boundary, range_version, source, dry_run } = order;
+        let ready = admin_plans::check_ready(&self.serving, self.identity.node, group, range_version);
+        match ready.and_then(|replica| admin_plans::plan_range_transfer(&replica, from, boundary.as_ref())) {
             Ok(plan) if dry_run => waiter.answer(ReplyBody::Administered { json: plan.to_string() }),
             Ok(_) => {
                 let order = Order::TakeOver { from, boundary };
-                self.inbox.push(Event::Reshape { group, order, range_version, loser, waiter });
+                self.inbox.push(Event::GroupOperation { group, order, range_version, source, waiter });
             }
             Err(refused) => waiter.answer(refused),
         }
     }
 
-    fn led(&self, group: GroupId) -> Result<(), ReplyBody> {
-        orders::led(&self.serving, self.identity.node, group).map(drop)
+    fn check_leader(&self, group: GroupId) -> Result<(), ReplyBody> {
+        admin_plans::check_leader(&self.serving, self.identity.node, group).map(drop)
     }
 
     fn not_owner(&self, key: Option<&Key>) -> ReplyBody {
@@ -365,9 +380,9 @@ impl NodeService {
     }
 
     fn replica(&self, status: &scatter_core::node::ReplicaStatus) -> ReplicaInfo {
-        let served = self.serving.group(status.replica.group);
+        let replica = self.serving.group(status.replica.group);
         let figure =
-            |read: fn(&crate::serving::Figures) -> u64| served.as_ref().map_or(0, |served| read(&served.figures));
+            |read: fn(&crate::serving::ReplicaStats) -> u64| replica.as_ref().map_or(0, |replica| read(&replica.stats));
         ReplicaInfo {
             group: status.replica.group,
             incarnation: status.replica.incarnation,
@@ -381,23 +396,23 @@ impl NodeService {
             ballot: status.ballot,
             decided: status.decided,
             applied: status.applied,
-            keys: figure(|figures| figures.keys.load(Ordering::Relaxed)),
-            bytes: figure(|figures| figures.bytes.load(Ordering::Relaxed)),
-            operations_per_second: figure(|figures| figures.per_second.load(Ordering::Relaxed)),
-            pending: served.as_ref().and_then(|served| served.held.as_ref()).map(Held::info),
-            range_version: served.as_ref().map_or(RangeVersion(0), |served| served.range_version),
+            keys: figure(|stats| stats.keys.load(Ordering::Relaxed)),
+            bytes: figure(|stats| stats.bytes.load(Ordering::Relaxed)),
+            operations_per_second: figure(|stats| stats.per_second.load(Ordering::Relaxed)),
+            pending: replica.as_ref().and_then(|replica| replica.pending.as_ref()).map(PendingOperation::info),
+            range_version: replica.as_ref().map_or(RangeVersion(0), |replica| replica.range_version),
         }
     }
 }
 
 /// Returns true if the group is transferring `key` to a neighbour.
-fn is_sealed(served: &Served, key: &Key) -> bool {
-    served.held.as_ref().is_some_and(|held| !held.gains && held.moving.contains(&key.position()))
+fn is_sealed(replica: &ReplicaView, key: &Key) -> bool {
+    replica.pending.as_ref().is_some_and(|held| !held.is_target && held.moving.contains(&key.position()))
 }
 
 /// Returns true if any key is outside the group's range.
-fn spans_groups(served: &Served, keys: &[&Key]) -> bool {
-    keys.iter().any(|key| !served.range.contains(&key.position()))
+fn spans_groups(replica: &ReplicaView, keys: &[&Key]) -> bool {
+    keys.iter().any(|key| !replica.range.contains(&key.position()))
 }
 
 /// Rounds up to milliseconds, so that staleness is never understated.
@@ -405,21 +420,21 @@ fn whole_milliseconds(span: Duration) -> u64 {
     u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn planned(answer: Result<serde_json::Value, String>) -> ReplyBody {
+pub(crate) fn plan_reply(answer: Result<serde_json::Value, String>) -> ReplyBody {
     match answer {
         Ok(plan) => ReplyBody::Administered { json: plan.to_string() },
         Err(text) => ReplyBody::refused(Refusal::Conflict { text }),
     }
 }
 
-pub(crate) fn failed(error: &StoreError) -> ReplyBody {
+pub(crate) fn store_error_reply(error: &StoreError) -> ReplyBody {
     ReplyBody::refused(Refusal::Unavailable { text: error.to_string() })
 }
 
 impl ClientService for NodeService {
-    fn serve(&self, batch: Vec<Incoming>) {
-        for Incoming { request, responder } in batch {
-            self.take(request.into_inner().0.body, Waiter::Client(responder));
+    fn serve(&self, batch: Vec<IncomingRequest>) {
+        for IncomingRequest { request, responder } in batch {
+            self.handle(request.into_inner().0.body, Waiter::Client(responder));
         }
     }
 }
@@ -430,6 +445,6 @@ impl LocalNode for NodeService {
     }
 
     fn serve(&self, body: ClientBody, _budget_ms: u32, reply: LocalReply) {
-        self.take(body, Waiter::Task(reply));
+        self.handle(body, Waiter::Task(reply));
     }
 }

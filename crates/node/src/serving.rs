@@ -5,15 +5,15 @@
 //! still valid.
 
 mod deferred;
-mod figures;
 mod hints;
+mod stats;
 
-pub use figures::Figures;
+pub use stats::ReplicaStats;
 
 use crate::disk_reads::DiskReads;
 use crate::metrics::NodeCounts;
-use crate::organiser::Records;
-use crate::storage::rocks::{InMemory, RocksStore};
+use crate::policy_runner::DecisionLog;
+use crate::storage::rocks::{CacheReader, RocksStore};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use scatter_core::command::Found;
@@ -35,11 +35,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A key's entry, if it exists, and its maximum staleness, if known.
-pub type Aged = (Option<Found>, Option<Duration>);
+pub type StaleRead = (Option<Found>, Option<Duration>);
 
 /// Whether a read may block on disk I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Depth {
+pub enum ReadDepth {
     /// Read only from memory, because the calling thread must not block.
     Memory,
     /// Read from disk if necessary.
@@ -48,11 +48,11 @@ pub enum Depth {
 
 /// The reason why a direct read of the store has no result.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Unread {
+pub enum ReadError {
     /// The replica may not serve the read, its data is moving, or the key is sealed or out of range. The caller must
     /// take the slow path.
     #[error("the replica cannot serve the read directly")]
-    Barred,
+    NotPermitted,
     /// The read needs disk I/O, which the caller did not allow.
     #[error("the value is not in memory")]
     NotInMemory,
@@ -63,7 +63,7 @@ pub enum Unread {
 
 /// The published state of one local replica.
 #[derive(Debug)]
-pub struct Served {
+pub struct ReplicaView {
     /// The group.
     pub group: GroupId,
     /// The group's key range.
@@ -75,7 +75,7 @@ pub struct Served {
     /// The group's neighbours on the ring.
     pub links: Links,
     /// The group's pending operation, if any.
-    pub held: Option<Held>,
+    pub pending: Option<PendingOperation>,
     /// The groups most recently merged into this group.
     pub absorbed: Vec<GroupId>,
     /// The most recent unsafe recoveries that led to this group.
@@ -83,18 +83,18 @@ pub struct Served {
     /// The tablets that store the readable part of the range.
     pub tablets: TabletMap,
     /// The gate that decides whether the replica may serve a read.
-    pub word: Arc<ReadGate>,
+    pub gate: Arc<ReadGate>,
     /// The statistics that change with every applied batch.
-    pub figures: Arc<Figures>,
+    pub stats: Arc<ReplicaStats>,
 }
 
 /// A merge or repartition that is pending in a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Held {
+pub struct PendingOperation {
     /// The operation's ID.
     pub operation: OperationId,
     /// True if this group is the target of the range transfer.
-    pub gains: bool,
+    pub is_target: bool,
     /// The other group in the operation.
     pub other: GroupId,
     /// True for a merge, false for a repartition.
@@ -105,16 +105,16 @@ pub struct Held {
     pub since: std::time::Instant,
 }
 
-impl Held {
+impl PendingOperation {
     /// Describes `pending`, which this replica first saw at `since`.
     #[must_use]
     pub fn new(pending: &Pending, since: std::time::Instant) -> Self {
         let (takeover, operation) = (pending.takeover(), pending.operation());
-        let (gains, other) = match pending {
+        let (is_target, other) = match pending {
             Pending::Gains { .. } => (true, takeover.loser),
             Pending::Loses { .. } => (false, operation.coordinator),
         };
-        Self { operation, gains, other, merge: takeover.merge, moving: takeover.moving.clone(), since }
+        Self { operation, is_target, other, merge: takeover.merge, moving: takeover.moving.clone(), since }
     }
 
     /// Returns the wire representation.
@@ -122,7 +122,7 @@ impl Held {
     pub fn info(&self) -> PendingInfo {
         PendingInfo {
             operation: self.operation,
-            gains: self.gains,
+            gains: self.is_target,
             other: self.other,
             merge: self.merge,
             moving: self.moving.clone(),
@@ -133,31 +133,31 @@ impl Held {
 
 /// All local replicas, indexed by key range and by group ID.
 #[derive(Debug, Default)]
-pub struct Table {
+pub struct ReplicaTable {
     /// The replicas sorted by range start, and then by range version.
-    by_start: Vec<Arc<Served>>,
+    by_start: Vec<Arc<ReplicaView>>,
     /// True if two ranges overlap, which happens while a local replica lags behind a range change.
     overlaps: bool,
-    by_id: BTreeMap<GroupId, Arc<Served>>,
+    by_id: BTreeMap<GroupId, Arc<ReplicaView>>,
 }
 
-impl Table {
+impl ReplicaTable {
     /// Builds a table from the given replicas.
     #[must_use]
-    pub fn new(mut groups: Vec<Arc<Served>>) -> Self {
+    pub fn new(mut groups: Vec<Arc<ReplicaView>>) -> Self {
         groups.sort_by(|a, b| (&a.range.start, a.range_version).cmp(&(&b.range.start, b.range_version)));
         let covers = |index: usize| {
             let (claim, next) = (&groups[index], &groups[(index + 1) % groups.len()]);
             groups.len() > 1 && (claim.range.contains(&next.range.start) || claim.range.start == next.range.start)
         };
         let overlaps = (0..groups.len()).any(covers);
-        let by_id = groups.iter().map(|served| (served.group, served.clone())).collect();
+        let by_id = groups.iter().map(|replica| (replica.group, replica.clone())).collect();
         Self { by_start: groups, overlaps, by_id }
     }
 
     /// Returns the replica that owns `key`. If ranges overlap, the highest range version wins.
     #[must_use]
-    pub fn owner(&self, key: &Key) -> Option<&Arc<Served>> {
+    pub fn owner(&self, key: &Key) -> Option<&Arc<ReplicaView>> {
         if let [only] = &self.by_start[..]
             && only.range.is_whole()
         {
@@ -168,29 +168,29 @@ impl Table {
 
     /// Like [`Self::owner`], but for a ring position.
     #[must_use]
-    pub fn owner_at(&self, position: &Position) -> Option<&Arc<Served>> {
+    pub fn owner_at(&self, position: &Position) -> Option<&Arc<ReplicaView>> {
         if self.overlaps {
-            let claims = self.by_start.iter().filter(|served| served.range.contains(position));
-            return claims.max_by_key(|served| (served.range_version, served.group));
+            let claims = self.by_start.iter().filter(|replica| replica.range.contains(position));
+            return claims.max_by_key(|replica| (replica.range_version, replica.group));
         }
-        let after = self.by_start.partition_point(|served| served.range.start <= *position);
+        let after = self.by_start.partition_point(|replica| replica.range.start <= *position);
         let claim = if after == 0 { self.by_start.last() } else { self.by_start.get(after - 1) };
-        claim.filter(|served| served.range.contains(position))
+        claim.filter(|replica| replica.range.contains(position))
     }
 
     /// Returns the local replica of `group`.
     #[must_use]
-    pub fn group(&self, group: GroupId) -> Option<&Arc<Served>> {
+    pub fn group(&self, group: GroupId) -> Option<&Arc<ReplicaView>> {
         self.by_id.get(&group)
     }
 
     /// Iterates over the replicas in order of range start.
-    pub fn iter(&self) -> std::slice::Iter<'_, Arc<Served>> {
+    pub fn iter(&self) -> std::slice::Iter<'_, Arc<ReplicaView>> {
         self.by_start.iter()
     }
 }
 
-impl Served {
+impl ReplicaView {
     /// Returns the configuration and range versions that replies carry.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
@@ -213,13 +213,13 @@ impl Served {
     /// Marks a leader's reply as hot while clients should spread the group's reads over all voters.
     #[must_use]
     pub fn marked(&self, source: ReadSource) -> ReadSource {
-        source.marked(self.figures.read_hot.load(Ordering::Relaxed))
+        source.marked(self.stats.read_hot.load(Ordering::Relaxed))
     }
 
     /// Returns the group's revision: the version of its last applied operation.
     #[must_use]
-    pub fn stamp(&self) -> Version {
-        Version(self.figures.stamp.load(Ordering::Relaxed))
+    pub fn revision(&self) -> Version {
+        Version(self.stats.revision.load(Ordering::Relaxed))
     }
 }
 
@@ -261,7 +261,7 @@ pub struct NodeView {
     /// The nodes that were draining when they stopped.
     pub departed: Vec<NodeId>,
     /// The number of peers with which this node has completed a handshake.
-    pub spoken_to: usize,
+    pub known_peers: usize,
     /// True if the node is draining.
     pub draining: bool,
     /// A description if the node has no cluster, cannot reach it, or has leaderless groups.
@@ -283,21 +283,21 @@ pub struct NodeView {
     /// The number of far links held by local leaders.
     pub far_links: usize,
     /// The neighbour probe counters of local leaders.
-    pub looked: Looked,
+    pub probes: Looked,
     /// The load of the node.
     pub load: crate::driver::NodeLoad,
     /// The gossip counters.
-    pub gossiped: Counters,
+    pub gossip_counters: Counters,
 }
 
 /// The state shared by all threads of the node.
-pub struct Serving {
+pub struct ServingState {
     /// The data store.
     pub store: RocksStore,
     /// The thread pool for reads that need disk I/O.
     pub disk_reads: DiskReads,
     /// The local replicas.
-    pub groups: ArcSwap<Table>,
+    pub groups: ArcSwap<ReplicaTable>,
     /// The leader of each group with a local replica.
     pub leadership: ArcSwap<BTreeMap<GroupId, Leadership>>,
     /// The latest snapshot of the driver's state.
@@ -305,7 +305,7 @@ pub struct Serving {
     /// The routing table, filled from gossip and far links.
     routes: RwLock<RoutingTable>,
     /// The recent policy decisions.
-    pub policies: Mutex<Records>,
+    pub policies: Mutex<DecisionLog>,
     /// The node's metric counters.
     pub counts: NodeCounts,
     /// The setting `policy.min_size`: the minimum number of voters per group.
@@ -316,7 +316,7 @@ pub struct Serving {
     pub since: std::time::Instant,
 }
 
-impl Serving {
+impl ServingState {
     /// Creates the shared state with no replicas.
     #[must_use]
     pub fn new(store: RocksStore, counts: NodeCounts, min_size: usize, guard: Guard) -> Self {
@@ -336,9 +336,9 @@ impl Serving {
     }
 
     /// Adds group descriptors to the routing table.
-    pub fn learn_routes<'a>(&self, heard: impl Iterator<Item = &'a Arc<Descriptor>>) {
+    pub fn learn_routes<'a>(&self, descriptors: impl Iterator<Item = &'a Arc<Descriptor>>) {
         let mut routes = self.routes.write();
-        for descriptor in heard {
+        for descriptor in descriptors {
             routes.learn(descriptor);
         }
     }
@@ -353,79 +353,101 @@ impl Serving {
     }
 
     /// Calls `read` with the routing table.
-    pub fn with_routes<T>(&self, look: impl FnOnce(&RoutingTable) -> T) -> T {
-        look(&self.routes.read())
+    pub fn with_routes<T>(&self, read: impl FnOnce(&RoutingTable) -> T) -> T {
+        read(&self.routes.read())
     }
 
     /// Returns the local replica that owns `key`.
     #[must_use]
-    pub fn find(&self, key: &Key) -> Option<Arc<Served>> {
+    pub fn find(&self, key: &Key) -> Option<Arc<ReplicaView>> {
         self.groups.load().owner(key).cloned()
     }
 
     /// Returns the local replica of `group`.
     #[must_use]
-    pub fn group(&self, group: GroupId) -> Option<Arc<Served>> {
+    pub fn group(&self, group: GroupId) -> Option<Arc<ReplicaView>> {
         self.groups.load().group(group).cloned()
     }
 
-    /// Returns true if `served` is still the published view. Call this after passing the read gate, because the data
+    /// Returns true if `replica` is still the published view. Call this after passing the read gate, because the data
     /// may have moved since the reader loaded the view.
-    pub(crate) fn is_current(&self, served: &Served) -> bool {
-        self.groups.load().group(served.group).is_some_and(|current| std::ptr::eq(&**current, served))
+    pub(crate) fn is_current(&self, replica: &ReplicaView) -> bool {
+        self.groups.load().group(replica.group).is_some_and(|current| std::ptr::eq(&**current, replica))
     }
 
     /// Performs a linearizable read under the leader's lease.
-    pub fn read(&self, served: &Served, key: &Key, depth: Depth) -> Result<Option<Found>, Unread> {
-        let glance = served.word.admit(crate::clock::instant).ok_or(Unread::Barred)?;
-        self.look_up(served, key, depth, glance)
+    pub fn read_with_lease(
+        &self,
+        replica: &ReplicaView,
+        key: &Key,
+        depth: ReadDepth,
+    ) -> Result<Option<Found>, ReadError> {
+        let permit = replica.gate.admit(crate::clock::instant).ok_or(ReadError::NotPermitted)?;
+        self.look_up(replica, key, depth, permit)
     }
 
     /// Performs a linearizable read that the core has confirmed.
     ///
     /// A majority has confirmed the leader since the read arrived, and all writes acknowledged by then are applied. A
     /// delay after the confirmation is safe, because the read then only sees newer data.
-    pub fn read_confirmed(&self, served: &Served, key: &Key, depth: Depth) -> Result<Option<Found>, Unread> {
-        let glance = served.word.glance_at_rest().ok_or(Unread::Barred)?;
-        self.look_up(served, key, depth, glance)
+    pub fn read_confirmed(
+        &self,
+        replica: &ReplicaView,
+        key: &Key,
+        depth: ReadDepth,
+    ) -> Result<Option<Found>, ReadError> {
+        let permit = replica.gate.glance_at_rest().ok_or(ReadError::NotPermitted)?;
+        self.look_up(replica, key, depth, permit)
     }
 
     /// Reads the applied state and returns it with its maximum staleness. If `max_age` is set, fails when the staleness
     /// is higher or unknown.
-    pub fn read_aged(&self, served: &Served, key: &Key, most: Option<Duration>, depth: Depth) -> Result<Aged, Unread> {
-        let glance = served.word.glance_at_rest().ok_or(Unread::Barred)?;
-        let fresh = served.word.fresh();
-        let found = self.look_up(served, key, depth, glance)?;
+    pub fn read_stale(
+        &self,
+        replica: &ReplicaView,
+        key: &Key,
+        max_age: Option<Duration>,
+        depth: ReadDepth,
+    ) -> Result<StaleRead, ReadError> {
+        let permit = replica.gate.glance_at_rest().ok_or(ReadError::NotPermitted)?;
+        let fresh = replica.gate.fresh();
+        let found = self.look_up(replica, key, depth, permit)?;
         let age = fresh.map(|at| crate::clock::instant().since(at));
-        if most.is_some_and(|most| age.is_none_or(|age| age > most)) {
-            return Err(Unread::Barred);
+        if max_age.is_some_and(|max_age| age.is_none_or(|age| age > max_age)) {
+            return Err(ReadError::NotPermitted);
         }
         Ok((found, age))
     }
 
     /// Reads `key`, and then verifies that the data has not moved since `permit` was issued.
-    fn look_up(&self, served: &Served, key: &Key, depth: Depth, glance: Glance) -> Result<Option<Found>, Unread> {
-        if !self.is_current(served) {
-            return Err(Unread::Barred);
+    fn look_up(
+        &self,
+        replica: &ReplicaView,
+        key: &Key,
+        depth: ReadDepth,
+        permit: Glance,
+    ) -> Result<Option<Found>, ReadError> {
+        if !self.is_current(replica) {
+            return Err(ReadError::NotPermitted);
         }
         let found = match depth {
-            Depth::Disk => scatter_core::group::read_served(&self.store, &served.tablets, key)?,
-            Depth::Memory => {
-                let memory = InMemory::of(&self.store);
-                let found = scatter_core::group::read_served(&memory, &served.tablets, key)?;
+            ReadDepth::Disk => scatter_core::group::read_served(&self.store, &replica.tablets, key)?,
+            ReadDepth::Memory => {
+                let memory = CacheReader::of(&self.store);
+                let found = scatter_core::group::read_served(&memory, &replica.tablets, key)?;
                 if memory.has_missed() {
-                    return Err(Unread::NotInMemory);
+                    return Err(ReadError::NotInMemory);
                 }
                 found
             }
         };
         // Fail if the key is sealed or the data moved during the read.
-        found.filter(|_| served.word.confirms(glance)).ok_or(Unread::Barred)
+        found.filter(|_| replica.gate.confirms(permit)).ok_or(ReadError::NotPermitted)
     }
 
     /// Counts a served read.
-    pub(crate) fn on_read(&self, served: &Served, key: &Key, source: ReadSource) {
-        served.figures.on_read(key);
+    pub(crate) fn on_read(&self, replica: &ReplicaView, key: &Key, source: ReadSource) {
+        replica.stats.on_read(key);
         self.counts.on_read(source.into());
     }
 
@@ -439,22 +461,22 @@ impl Serving {
     #[must_use]
     pub fn descriptors(&self) -> Vec<Descriptor> {
         let leadership = self.leadership.load();
-        self.groups.load().iter().map(|served| descriptor(served, leadership.get(&served.group))).collect()
+        self.groups.load().iter().map(|replica| descriptor(replica, leadership.get(&replica.group))).collect()
     }
 
     /// Returns the descriptor of one local replica's group.
     #[must_use]
-    pub fn descriptor(&self, served: &Served) -> Descriptor {
-        descriptor(served, self.leadership.load().get(&served.group))
+    pub fn descriptor(&self, replica: &ReplicaView) -> Descriptor {
+        descriptor(replica, self.leadership.load().get(&replica.group))
     }
 }
 
-fn descriptor(served: &Served, leadership: Option<&Leadership>) -> Descriptor {
+fn descriptor(replica: &ReplicaView, leadership: Option<&Leadership>) -> Descriptor {
     Descriptor {
-        group: served.group,
-        configuration: served.configuration.clone(),
-        range_version: served.range_version,
-        range: served.range.clone(),
+        group: replica.group,
+        configuration: replica.configuration.clone(),
+        range_version: replica.range_version,
+        range: replica.range.clone(),
         leader: leadership.and_then(|leadership| leadership.leader),
         ballot: leadership.map_or(Ballot::ZERO, |leadership| leadership.ballot),
     }

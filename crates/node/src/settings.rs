@@ -1,7 +1,7 @@
 //! The node's settings and their validation. `scatter-node.sample.toml` documents each key.
 
-use crate::memory::{self, Shares};
-use crate::organiser::PolicySettings;
+use crate::memory::{self, MemoryBudget};
+use crate::policy_runner::PolicySettings;
 use crate::transport::TransportConfig;
 use scatter_api::ApiSettings;
 use scatter_auth::AuthSettings;
@@ -162,10 +162,10 @@ pub struct PolicySection {
 
 /// The file descriptors budgeted for the log, the process itself and outgoing connections. The node opens two
 /// connections to each peer with which it shares a group.
-const FURTHER_FILES: u64 = 512;
+const EXTRA_DESCRIPTORS: u64 = 512;
 
 /// The default seed in the sample file.
-const UNSET_SEED: &str = "127.0.0.1:7001";
+const DEFAULT_SEED: &str = "127.0.0.1:7001";
 
 impl Settings for NodeSettings {
     const SAMPLE: &'static str = include_str!("../scatter-node.sample.toml");
@@ -193,7 +193,7 @@ impl Settings for NodeSettings {
         let consensus = &self.consensus;
         let within = Unacceptable::unless_within;
         let share_or_within = |key, value, allowed| if value == 0 { Ok(()) } else { within(key, value, allowed) };
-        share_or_within("node.memory_bytes", self.node.memory_bytes, memory::LEAST_BYTES..=1 << 46)?;
+        share_or_within("node.memory_bytes", self.node.memory_bytes, memory::MIN_BYTES..=1 << 46)?;
         within("storage.index_bytes", self.storage.index_bytes as u64, 0..=1 << 44)?;
         within("consensus.lease_ms", consensus.lease_ms, 20..=10_000)?;
         within("consensus.heartbeat_ms", consensus.heartbeat_ms, 1..=consensus.lease_ms / 2)?;
@@ -216,16 +216,16 @@ impl Settings for NodeSettings {
         within("storage.drop_bytes_per_second", self.storage.drop_bytes_per_second, 1 << 20..=1 << 40)?;
         within("storage.snapshot_chunk_bytes", self.storage.snapshot_chunk_bytes as u64, 4096..=8 << 20)?;
         // With four concurrent snapshot receivers, none may wait long enough for a chunk to time out.
-        let least = (16 * self.storage.snapshot_chunk_bytes as u64).max(16 << 20);
-        within("storage.snapshot_bytes_per_second", self.storage.snapshot_bytes_per_second, least..=1 << 40)?;
+        let min = (16 * self.storage.snapshot_chunk_bytes as u64).max(16 << 20);
+        within("storage.snapshot_bytes_per_second", self.storage.snapshot_bytes_per_second, min..=1 << 40)?;
         within("policy.node_operations_per_second", self.policy.node_operations_per_second, 1..=u64::MAX)?;
         within("policy.replace_dead_after_ms", self.policy.replace_dead_after_ms, 1000..=1 << 40)?;
         let policy = &self.policy;
-        let most = MAX_MEMBERS as u64;
+        let max = MAX_MEMBERS as u64;
         let target = policy.target_size as u64;
-        within("policy.target_size", target, 1..=most)?;
+        within("policy.target_size", target, 1..=max)?;
         within("policy.min_size", policy.min_size as u64, 1..=target)?;
-        within("policy.max_size", policy.max_size as u64, target..=most)?;
+        within("policy.max_size", policy.max_size as u64, target..=max)?;
         within("policy.max_replicas_per_node", policy.max_replicas_per_node.into(), 1..=u32::MAX.into())?;
         within("policy.max_incoming_per_node", policy.max_incoming_per_node.into(), 1..=u32::MAX.into())?;
         within("policy.operations_per_node", policy.operations_per_node as u64, 1..=u64::MAX)?;
@@ -233,8 +233,8 @@ impl Settings for NodeSettings {
         within("policy.split_operations_per_second", policy.split_operations_per_second, 1..=u64::MAX)?;
         // A merged group must not qualify for an immediate split.
         within("policy.merge_bytes", policy.merge_bytes, 0..=policy.split_bytes / 2)?;
-        let most = policy.split_operations_per_second / 2;
-        within("policy.merge_operations_per_second", policy.merge_operations_per_second, 0..=most)?;
+        let max = policy.split_operations_per_second / 2;
+        within("policy.merge_operations_per_second", policy.merge_operations_per_second, 0..=max)?;
         if let Err(error) = self.policies().policy.check() {
             return Err(Unacceptable { key: "policy", problem: error.to_string() });
         }
@@ -285,13 +285,13 @@ impl NodeSettings {
     #[must_use]
     pub fn other_files(&self) -> u64 {
         let tables = u64::try_from(self.storage.maximum_open_files).unwrap_or(0);
-        tables + TransportConfig::default().max_connections as u64 + FURTHER_FILES
+        tables + TransportConfig::default().max_connections as u64 + EXTRA_DESCRIPTORS
     }
 
     /// Returns the data API's settings, with its memory limit filled in.
     #[must_use]
     pub fn api(&self) -> ApiSettings {
-        ApiSettings { maximum_buffered_bytes: Shares::of(self).bodies, ..self.api.clone() }
+        ApiSettings { maximum_buffered_bytes: MemoryBudget::of(self).bodies, ..self.api.clone() }
     }
 
     /// Returns the policy settings.
@@ -371,7 +371,7 @@ impl NodeSettings {
             linger: Duration::from_micros(consensus.batch_linger_us),
             entry_bytes: consensus.entry_bytes,
             queue_commands: consensus.queue_commands,
-            queue_bytes: Shares::of(self).commands,
+            queue_bytes: MemoryBudget::of(self).commands,
             log_memory_bytes: consensus.log_memory_bytes,
             log_retain_slots: consensus.log_retain_slots,
             look_around: Duration::from_millis(consensus.look_around_ms),
@@ -386,7 +386,7 @@ impl NodeSettings {
 /// seed and the default one may not exist.
 fn seeds_of(cluster: &ClusterSection) -> Vec<String> {
     let seeds: Vec<String> = cluster.seeds.iter().map(ToString::to_string).collect();
-    if !cluster.founders.is_empty() && seeds == [UNSET_SEED] { Vec::new() } else { seeds }
+    if !cluster.founders.is_empty() && seeds == [DEFAULT_SEED] { Vec::new() } else { seeds }
 }
 
 #[cfg(test)]
@@ -407,8 +407,8 @@ pub(crate) mod tests {
     fn initial_members_ignore_default_seed() {
         let mut settings: toml::Table = toml::from_str(NodeSettings::SAMPLE).expect("TOML");
         let cluster: ClusterSection = settings.remove("cluster").expect("a section").try_into().expect("good");
-        assert_eq!(cluster.seeds.iter().map(ToString::to_string).collect::<Vec<_>>(), [UNSET_SEED]);
-        assert_eq!(seeds_of(&cluster), [UNSET_SEED]);
+        assert_eq!(cluster.seeds.iter().map(ToString::to_string).collect::<Vec<_>>(), [DEFAULT_SEED]);
+        assert_eq!(seeds_of(&cluster), [DEFAULT_SEED]);
         let founding = ClusterSection { founders: cluster.seeds.clone(), ..cluster.clone() };
         assert_eq!(seeds_of(&founding), [""; 0]);
         let other: Address = "127.0.0.1:7002".parse().expect("an address");

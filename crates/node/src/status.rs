@@ -1,9 +1,9 @@
 //! The `/v1/status` endpoint and the readiness check.
 
+use crate::admin_plans::range;
 use crate::driver::NodeLoad;
-use crate::orders::range;
-use crate::organiser::{Record, action_name};
-use crate::serving::{Held, Served, Serving};
+use crate::policy_runner::{DecisionRecord, action_name};
+use crate::serving::{PendingOperation, ReplicaView, ServingState};
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::get;
@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering;
 const HOT_SPOT_FROM_PERMILLE: u64 = 100;
 
 /// Checks that the node belongs to a cluster and is ready by the rule in [`scatter_core::readiness`].
-pub fn ready(serving: &Serving) -> Result<(), String> {
+pub fn ready(serving: &ServingState) -> Result<(), String> {
     let view = serving.view.load();
     if view.cluster.is_none() {
         return Err(view.problem.clone().unwrap_or_else(|| "the node has not joined a cluster yet".to_owned()));
@@ -73,14 +73,14 @@ pub fn paths() -> Value {
 
 /// Returns the JSON body of `/v1/status`.
 #[must_use]
-pub fn status(serving: &Serving, identity: &Identity) -> Value {
+pub fn status(serving: &ServingState, identity: &Identity) -> Value {
     let view = serving.view.load();
     let replicas: Vec<Value> = view
         .replicas
         .iter()
         .map(|status| {
-            let served = serving.group(status.replica.group);
-            let figures = served.as_ref().map(|served| &served.figures);
+            let replica = serving.group(status.replica.group);
+            let stats = replica.as_ref().map(|replica| &replica.stats);
             json!({
                 "group": status.replica.group.to_string(),
                 "incarnation": status.replica.incarnation.0,
@@ -92,15 +92,15 @@ pub fn status(serving: &Serving, identity: &Identity) -> Value {
                 "flushed": status.flushed.0,
                 "lease_ms": u64::try_from(status.lease.as_millis()).unwrap_or(u64::MAX),
                 "configuration": status.configuration.as_ref().map(members),
-                "keys": figures.map(|figures| figures.keys.load(Ordering::Relaxed)),
-                "bytes": figures.map(|figures| figures.bytes.load(Ordering::Relaxed)),
-                "range": served.as_ref().map(|served| range(&served.range)),
-                "range_version": served.as_ref().map(|served| served.range_version.0),
-                "links": served.as_ref().map(|served| links(&served.links)),
-                "recovered": served.iter().flat_map(|served| &served.recovered).map(recovered).collect::<Vec<_>>(),
-                "load_permille": figures.map(|figures| figures.load_permille.load(Ordering::Relaxed)),
-                "hot_spot": served.as_deref().filter(|_| status.role == "leader").and_then(hot_spot),
-                "pending": served.as_ref().and_then(|served| served.held.as_ref()).map(pending),
+                "keys": stats.map(|stats| stats.keys.load(Ordering::Relaxed)),
+                "bytes": stats.map(|stats| stats.bytes.load(Ordering::Relaxed)),
+                "range": replica.as_ref().map(|replica| range(&replica.range)),
+                "range_version": replica.as_ref().map(|replica| replica.range_version.0),
+                "links": replica.as_ref().map(|replica| links(&replica.links)),
+                "recovered": replica.iter().flat_map(|replica| &replica.recovered).map(recovered).collect::<Vec<_>>(),
+                "load_permille": stats.map(|stats| stats.load_permille.load(Ordering::Relaxed)),
+                "hot_spot": replica.as_deref().filter(|_| status.role == "leader").and_then(hot_spot),
+                "pending": replica.as_ref().and_then(|replica| replica.pending.as_ref()).map(pending),
             })
         })
         .collect();
@@ -145,18 +145,18 @@ fn load(load: &NodeLoad) -> Value {
     })
 }
 
-fn hot_spot(served: &Served) -> Option<Value> {
-    if served.figures.load_permille.load(Ordering::Relaxed) < HOT_SPOT_FROM_PERMILLE {
+fn hot_spot(replica: &ReplicaView) -> Option<Value> {
+    if replica.stats.load_permille.load(Ordering::Relaxed) < HOT_SPOT_FROM_PERMILLE {
         return None;
     }
-    let (kind, share_permille) = match served.figures.sampler().hot_spot(&served.range)? {
+    let (kind, share_permille) = match replica.stats.sampler().hot_spot(&replica.range)? {
         HotSpot::Key { share_permille } => ("key", share_permille),
         HotSpot::Partition { share_permille } => ("partition", share_permille),
     };
     Some(json!({ "kind": kind, "share_permille": share_permille }))
 }
 
-fn decision(record: &Record) -> Value {
+fn decision(record: &DecisionRecord) -> Value {
     json!({
         "group": record.group.to_string(),
         "at_ms": milliseconds(record.at),
@@ -225,7 +225,7 @@ fn recovered(recovered: &Recovered) -> Value {
     })
 }
 
-fn pending(held: &Held) -> Value {
+fn pending(held: &PendingOperation) -> Value {
     let info = held.info();
     json!({
         "operation": info.operation.to_string(),
@@ -253,19 +253,19 @@ fn members(configuration: &Configuration) -> Value {
 }
 
 /// Returns the node's routes other than the data API.
-pub fn routes(serving: Arc<Serving>, identity: Identity) -> Routes {
+pub fn routes(serving: Arc<ServingState>, identity: Identity) -> Routes {
     let state = (serving, Arc::new(identity));
     Routes::default().route("/v1/status", Need::Status, get(show)).with_state(state)
 }
 
-async fn show(State((serving, identity)): State<(Arc<Serving>, Arc<Identity>)>) -> impl IntoResponse {
+async fn show(State((serving, identity)): State<(Arc<ServingState>, Arc<Identity>)>) -> impl IntoResponse {
     let body = status(&serving, &identity).to_string();
     ([(axum::http::header::CONTENT_TYPE, "application/json")], body)
 }
 
 /// Validates a membership change and returns its plan.
-pub fn plan_members(served: &Served, add: &[NewMember], remove: &[NodeId]) -> Result<Value, String> {
-    let configuration = &served.configuration;
+pub fn plan_members(replica: &ReplicaView, add: &[NewMember], remove: &[NodeId]) -> Result<Value, String> {
+    let configuration = &replica.configuration;
     for member in add {
         if configuration.member(member.node).is_some_and(|known| known.role == Role::Voter) {
             return Err(format!("node {} is already a voter", member.node));
@@ -285,17 +285,19 @@ pub fn plan_members(served: &Served, add: &[NewMember], remove: &[NodeId]) -> Re
         return Err("the change leaves no voter".to_owned());
     }
     let named: Vec<String> = voters.iter().map(ToString::to_string).collect();
-    Ok(json!({ "dry_run": true, "group": served.group.to_string(), "voters": named, "majority": voters.len() / 2 + 1 }))
+    Ok(
+        json!({ "dry_run": true, "group": replica.group.to_string(), "voters": named, "majority": voters.len() / 2 + 1 }),
+    )
 }
 
 /// Validates a leadership transfer and returns its plan.
-pub fn plan_transfer(serving: &Serving, group: GroupId, to: Option<NodeId>) -> Result<Value, String> {
-    let served = serving.group(group).ok_or("this node has no replica of the group")?;
+pub fn plan_leadership_transfer(serving: &ServingState, group: GroupId, to: Option<NodeId>) -> Result<Value, String> {
+    let replica = serving.group(group).ok_or("this node has no replica of the group")?;
     if let Some(node) = to
-        && !served.configuration.voters().any(|member| member.node == node)
+        && !replica.configuration.voters().any(|member| member.node == node)
     {
         return Err(format!("node {node} is not a voter of the group"));
     }
-    let leader = serving.descriptor(&served).leader.map(|node| node.to_string());
+    let leader = serving.descriptor(&replica).leader.map(|node| node.to_string());
     Ok(json!({ "dry_run": true, "group": group.to_string(), "leader": leader, "to": to.map(|node| node.to_string()) }))
 }

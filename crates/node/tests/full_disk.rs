@@ -17,9 +17,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const DISK: &str = "SCATTER_TEST_DISK";
-const CANNOT: i32 = 99;
+const MOUNT_FAILED: i32 = 99;
 /// The time allowed for recovery once disk space is available again.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reruns `test` in a child process with a 24 MiB tmpfs. Returns the mount point inside that child.
 fn on_a_small_disk(test: &str) -> Option<PathBuf> {
@@ -48,7 +48,7 @@ fn on_a_disk(test: &str, namespaces: &[&str], mount: &str) -> Result<Option<Path
         return Ok(Some(disk.into()));
     }
     let disk = tempfile::tempdir().expect("a directory to mount on");
-    let script = format!(r#"{{ {mount}; }} || exit {CANNOT}; exec "$0" "$@""#);
+    let script = format!(r#"{{ {mount}; }} || exit {MOUNT_FAILED}; exec "$0" "$@""#);
     let status = Command::new("unshare")
         .args(namespaces)
         .args(["sh", "-c", &script])
@@ -58,7 +58,7 @@ fn on_a_disk(test: &str, namespaces: &[&str], mount: &str) -> Result<Option<Path
         .status();
     match status {
         Ok(status) if status.success() => Ok(None),
-        Ok(status) if status.code() != Some(CANNOT) && status.code() != Some(1) => panic!("{test}: {status}"),
+        Ok(status) if status.code() != Some(MOUNT_FAILED) && status.code() != Some(1) => panic!("{test}: {status}"),
         Ok(_) | Err(_) => Err("this host does not allow the test to mount the disk".to_owned()),
     }
 }
@@ -70,7 +70,7 @@ fn ballast(disk: &Path) -> PathBuf {
 }
 
 /// Creates a file that uses all remaining disk space.
-fn take_the_rest(disk: &Path) -> PathBuf {
+fn fill_disk(disk: &Path) -> PathBuf {
     let path = disk.join("the-rest");
     let mut file = std::fs::File::create(&path).expect("a file");
     let mut bytes = 1 << 20;
@@ -131,7 +131,7 @@ fn full_store_rejects_writes_serves_reads_and_recovers() {
     let started = Instant::now();
     while let Err(error) = write(written).and_then(|()| store.flush()) {
         assert_eq!(error, StoreError::NoSpace);
-        assert!(started.elapsed() < PATIENCE, "did not recover");
+        assert!(started.elapsed() < RECOVERY_TIMEOUT, "did not recover");
         std::thread::sleep(Duration::from_millis(50));
     }
     drop(store);
@@ -158,7 +158,7 @@ fn the_log_keeps_its_reserve_on_btrfs() {
     let replica = ReplicaName { group, node: NodeId(1), incarnation: Incarnation(1) };
     log.append(&[Write::Create { replica, after: Slot(0), inviter: None }]).unwrap();
     log.sync().unwrap();
-    let rest = take_the_rest(&disk);
+    let rest = fill_disk(&disk);
     let accept = |slot: u64| {
         let entry =
             Entry { kind: EntryKind::Commands, clock: EntryClock::default(), body: Bytes::from(noise(slot, 50_000)) };
@@ -167,7 +167,7 @@ fn the_log_keeps_its_reserve_on_btrfs() {
     let mut slot = 1;
     while log.append(&accept(slot)).is_ok() {
         log.sync().expect("a preallocated file is writable");
-        log.tidy().unwrap();
+        log.maintain().unwrap();
         slot += 1;
         assert!(slot < 1000, "never full");
     }
@@ -202,7 +202,7 @@ fn full_log_rejects_cleanly_and_recovers() {
             Err(error) => break error,
         }
         log.sync().unwrap();
-        log.tidy().unwrap();
+        log.maintain().unwrap();
         assert!(slot < 10_000, "never full");
     };
     assert!(matches!(refused, LogError::NoSpace), "{refused}");
@@ -214,9 +214,9 @@ fn full_log_rejects_cleanly_and_recovers() {
     let started = Instant::now();
     while let Err(error) = log.append(&accept(slot)) {
         assert!(matches!(error, LogError::NoSpace), "{error}");
-        assert!(started.elapsed() < PATIENCE, "did not recover");
+        assert!(started.elapsed() < RECOVERY_TIMEOUT, "did not recover");
         std::thread::sleep(Duration::from_millis(50));
-        log.tidy().unwrap();
+        log.maintain().unwrap();
     }
     log.sync().unwrap();
     drop(log);

@@ -14,7 +14,7 @@ use scatter_core::store::Store;
 use scatter_core::time::Now;
 use scatter_core::types::{GroupId, NodeId, RequestId, Slot};
 use scatter_core::{Boot, Config, Effects, Input, Node, Origin};
-use scatter_node::boot::{Booted, boot};
+use scatter_node::boot::{BootedNode, boot};
 use scatter_node::settings::NodeSettings;
 use scatter_node::storage::log::{Log, LogSettings, SegmentLog};
 use scatter_node::storage::rocks::{RocksSettings, RocksStore};
@@ -28,32 +28,32 @@ use std::time::Duration;
 const MEBIBYTE: usize = 1 << 20;
 
 /// An allocator that tracks the Rust heap size. RocksDB's allocations are not counted.
-struct Counting;
+struct CountingAllocator;
 
-static TAKEN: AtomicUsize = AtomicUsize::new(0);
-static MOST_TAKEN: AtomicUsize = AtomicUsize::new(0);
+static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
+static PEAK_ALLOCATED: AtomicUsize = AtomicUsize::new(0);
 
 // SAFETY: all calls are forwarded to the system allocator.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let taken = TAKEN.fetch_add(layout.size(), Ordering::Relaxed) + layout.size();
-        MOST_TAKEN.fetch_max(taken, Ordering::Relaxed);
+        let taken = ALLOCATED.fetch_add(layout.size(), Ordering::Relaxed) + layout.size();
+        PEAK_ALLOCATED.fetch_max(taken, Ordering::Relaxed);
         // SAFETY: guaranteed by the caller.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        TAKEN.fetch_sub(layout.size(), Ordering::Relaxed);
+        ALLOCATED.fetch_sub(layout.size(), Ordering::Relaxed);
         // SAFETY: guaranteed by the caller.
         unsafe { System.dealloc(memory, layout) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// Serialises the tests, because they share the allocation counters.
-static ALONE: Mutex<()> = Mutex::new(());
+static SERIAL: Mutex<()> = Mutex::new(());
 
 /// A single-node cluster.
 struct Host {
@@ -61,19 +61,19 @@ struct Host {
     effects: Effects,
     log: SegmentLog,
     store: RocksStore,
-    stage: Stage<RocksStore>,
+    applier: Stage<RocksStore>,
     now: Now,
     requests: u64,
 }
 
 impl Host {
-    fn new(node: Node, effects: Effects, log: SegmentLog, store: RocksStore, stage: Stage<RocksStore>) -> Self {
-        let mut host = Self { node, effects, log, store, stage, now: scatter_node::clock::now(), requests: 0 };
-        host.carry_out();
+    fn new(node: Node, effects: Effects, log: SegmentLog, store: RocksStore, applier: Stage<RocksStore>) -> Self {
+        let mut host = Self { node, effects, log, store, applier, now: scatter_node::clock::now(), requests: 0 };
+        host.execute_effects();
         host
     }
 
-    fn carry_out(&mut self) {
+    fn execute_effects(&mut self) {
         loop {
             self.node.flush(self.now, &mut self.effects);
             if self.effects.is_empty() {
@@ -84,14 +84,14 @@ impl Host {
             if let Some(write) = effects.write {
                 self.log.append(&effects.writes).unwrap();
                 self.log.sync().unwrap();
-                self.log.tidy().unwrap();
+                self.log.maintain().unwrap();
                 inputs.push(Input::Synced { write });
             }
             for apply in &effects.applies {
-                inputs.extend(self.stage.apply(apply).unwrap().inputs);
+                inputs.extend(self.applier.apply(apply).unwrap().inputs);
             }
             for order in &effects.orders {
-                inputs.extend(self.stage.order(order, self.now.instant).unwrap().inputs);
+                inputs.extend(self.applier.order(order, self.now.instant).unwrap().inputs);
             }
             for input in inputs {
                 self.node.step(self.now, input, &mut self.effects);
@@ -101,7 +101,7 @@ impl Host {
 
     fn step(&mut self, input: Input) {
         self.node.step(self.now, input, &mut self.effects);
-        self.carry_out();
+        self.execute_effects();
     }
 
     /// Advances time until the node leads its only group.
@@ -132,7 +132,7 @@ impl Host {
     }
 
     fn flush(&mut self) {
-        let marks = self.stage.marks();
+        let marks = self.applier.marks();
         self.store.flush().unwrap();
         for (group, slot) in marks {
             self.step(Input::Flushed { group, slot });
@@ -140,7 +140,7 @@ impl Host {
     }
 
     fn applied(&self) -> Slot {
-        self.stage.marks()[0].1
+        self.applier.marks()[0].1
     }
 }
 
@@ -162,13 +162,13 @@ fn settings(data: &Path) -> NodeSettings {
 }
 
 fn start(settings: &NodeSettings) -> Host {
-    let Booted { node, effects, log, store, stage, .. } = boot(settings).unwrap();
-    Host::new(node, effects, log, store, stage)
+    let BootedNode { node, effects, log, store, applier, .. } = boot(settings).unwrap();
+    Host::new(node, effects, log, store, applier)
 }
 
 #[test]
 fn startup_loads_only_unapplied_entries() {
-    let _alone = ALONE.lock();
+    let _guard = SERIAL.lock();
     let directory = tempfile::tempdir().unwrap();
     let settings = settings(directory.path());
     let mut host = start(&settings);
@@ -177,11 +177,11 @@ fn startup_loads_only_unapplied_entries() {
     let applied = host.applied();
     drop(host);
 
-    let before = TAKEN.load(Ordering::Relaxed);
-    MOST_TAKEN.store(before, Ordering::Relaxed);
+    let before = ALLOCATED.load(Ordering::Relaxed);
+    PEAK_ALLOCATED.store(before, Ordering::Relaxed);
     let mut host = start(&settings);
-    let most = MOST_TAKEN.load(Ordering::Relaxed) - before;
-    assert!(most < 24 * MEBIBYTE, "{} MiB were in memory", most / MEBIBYTE);
+    let max = PEAK_ALLOCATED.load(Ordering::Relaxed) - before;
+    assert!(max < 24 * MEBIBYTE, "{} MiB were in memory", max / MEBIBYTE);
     let group = host.lead();
     let old = host.log.reader().read(group, Slot(applied.0 - 50), 10 * MEBIBYTE).unwrap();
     assert!(old.len() > 5, "old entries remain readable for lagging members");
@@ -191,20 +191,20 @@ fn startup_loads_only_unapplied_entries() {
 
 #[test]
 fn log_retention_is_bounded_by_bytes() {
-    let _alone = ALONE.lock();
+    let _guard = SERIAL.lock();
     let directory = tempfile::tempdir().unwrap();
     let sizes = LogSettings { segment_bytes: 4 * MEBIBYTE as u64, ..LogSettings::default() };
     let (log, recovered) = SegmentLog::recover(&directory.path().join("log"), sizes).unwrap();
     let store = RocksStore::open(&directory.path().join("store"), &RocksSettings::default()).unwrap();
     let config = Config { log_retain_bytes: 10 * MEBIBYTE, ..Config::default() };
-    let stage =
+    let applier =
         Stage::open(store.clone(), Limits::default(), &Default::default(), 1, config.snapshot_patience).unwrap();
     let own = "127.0.0.1:7001".to_owned();
     let origin = Origin { address: own.clone(), founders: vec![own], seeds: Vec::new() };
     let boot = Boot { fresh_id: NodeId(1), nonce: 1, seed: 1, origin };
     let now = scatter_node::clock::now();
-    let (node, effects) = Node::recover(config, boot, recovered, stage.reports(), now).unwrap();
-    let mut host = Host::new(node, effects, log, store, stage);
+    let (node, effects) = Node::recover(config, boot, recovered, applier.reports(), now).unwrap();
+    let mut host = Host::new(node, effects, log, store, applier);
     let group = host.lead();
     for _ in 0..8 {
         host.write(8);

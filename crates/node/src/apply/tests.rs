@@ -14,11 +14,11 @@ use scatter_core::time::LogTime;
 use scatter_core::types::{ClusterId, ConfigurationVersion, Incarnation, NodeId, ReplicaName};
 use tokio::sync::oneshot;
 
-const GAINER: GroupId = GroupId(1);
-const LOSER: GroupId = GroupId(2);
+const TARGET: GroupId = GroupId(1);
+const SOURCE: GroupId = GroupId(2);
 
 /// A node with two neighbouring groups. The target group has begun to merge the source group into itself.
-struct Scene {
+struct Fixture {
     worker: Worker,
     _directory: tempfile::TempDir,
 }
@@ -35,14 +35,14 @@ fn entry(kind: EntryKind, body: Bytes) -> Entry {
 
 /// Returns an entry with one write to a key in the range of `group`.
 fn write(group: GroupId) -> Entry {
-    let lies = |key: &Key| (key.position().0[0] < 0x80) == (group == GAINER);
-    let key = (0..).map(|number| Key::new(format!("k{number}").into_bytes()).unwrap()).find(lies).unwrap();
+    let is_in_group = |key: &Key| (key.position().0[0] < 0x80) == (group == TARGET);
+    let key = (0..).map(|number| Key::new(format!("k{number}").into_bytes()).unwrap()).find(is_in_group).unwrap();
     let operation = Operation::Put { key, value: Bytes::from_static(b"v"), ttl_ms: None, condition: Condition::Always };
     let command = Command { lane: None, idempotency: None, operation };
     entry(EntryKind::Commands, vec![command.to_bytes()].to_bytes())
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         Self::failing(&(0..0))
     }
@@ -51,31 +51,31 @@ impl Scene {
     fn failing(calls: &std::ops::Range<u64>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = RocksStore::open(directory.path(), &RocksSettings::default()).unwrap();
-        let stage = Stage::open(store.clone(), Limits::default(), &Default::default(), 1, STORE_PAUSE).unwrap();
+        let applier = Stage::open(store.clone(), Limits::default(), &Default::default(), 1, STORE_RETRY_DELAY).unwrap();
         store.faults().plan(calls);
-        let serving = Arc::new(Serving::new(store.clone(), NodeCounts::new().unwrap(), 3, Default::default()));
-        let mut worker = Worker::new(stage, store, serving, Inbox::new(), 1 << 40).unwrap();
+        let serving = Arc::new(ServingState::new(store.clone(), NodeCounts::new().unwrap(), 3, Default::default()));
+        let mut worker = Worker::new(applier, store, serving, Inbox::new(), 1 << 40).unwrap();
         let member = Member { node: NodeId(1), incarnation: Incarnation(1), role: Role::Voter, address: String::new() };
         let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
-        let state = GroupState::genesis(ClusterId(1), GAINER, configuration, LogTime(1));
-        worker.order(&MachineOrder::Create { replica: name(GAINER), state: Box::new(state) });
-        let mut scene = Self { worker, _directory: directory };
-        scene.split();
-        scene.begin();
-        scene
+        let state = GroupState::genesis(ClusterId(1), TARGET, configuration, LogTime(1));
+        worker.execute(&MachineOrder::Create { replica: name(TARGET), state: Box::new(state) });
+        let mut fixture = Self { worker, _directory: directory };
+        fixture.split();
+        fixture.begin();
+        fixture
     }
 
     fn split(&mut self) {
         let at = Position(Bytes::from_static(&[0x80]));
-        let range_version = self.state(GAINER).range_version;
-        let split = Split { at, child: LOSER, leader: NodeId(1), range_version, keeps_version: false };
-        self.apply(GAINER, entry(EntryKind::Split, split.to_bytes()));
+        let range_version = self.state(TARGET).range_version;
+        let split = Split { at, child: SOURCE, leader: NodeId(1), range_version, keeps_version: false };
+        self.apply(TARGET, entry(EntryKind::Split, split.to_bytes()));
     }
 
     fn begin(&mut self) {
-        let (own, loser) = (self.state(GAINER).clone(), self.state(LOSER).clone());
+        let (own, loser) = (self.state(TARGET).clone(), self.state(SOURCE).clone());
         let takeover = Takeover {
-            loser: LOSER,
+            loser: SOURCE,
             moving: loser.range.clone(),
             merge: true,
             range_version: loser.range_version,
@@ -88,18 +88,18 @@ impl Scene {
             takeover,
             loser: loser.link(),
         };
-        self.apply(GAINER, entry(EntryKind::Begin, begin.to_bytes()));
+        self.apply(TARGET, entry(EntryKind::Begin, begin.to_bytes()));
     }
 
     /// Returns the merge that the target group has begun.
     fn pending(&self) -> (OperationId, Takeover) {
-        let Some(Pending::Gains { operation, takeover, .. }) = &self.state(GAINER).pending else { panic!("none") };
+        let Some(Pending::Gains { operation, takeover, .. }) = &self.state(TARGET).pending else { panic!("none") };
         (*operation, takeover.clone())
     }
 
     /// Returns the entry that seals the source group.
     fn seal(&self) -> Entry {
-        let gainer = self.state(GAINER).link();
+        let gainer = self.state(TARGET).link();
         let (operation, takeover) = self.pending();
         let prepare = Prepare { operation, takeover, gainer };
         entry(EntryKind::Prepare, prepare.to_bytes())
@@ -107,12 +107,12 @@ impl Scene {
 
     /// Returns the target group's entry that commits the merge. The source group must be sealed.
     fn commit(&self) -> Entry {
-        let Some(Pending::Loses { surrender, .. }) = self.state(LOSER).pending.clone() else { panic!("not sealed") };
+        let Some(Pending::Loses { surrender, .. }) = self.state(SOURCE).pending.clone() else { panic!("not sealed") };
         entry(EntryKind::Decide, Decide { operation: self.pending().0, commit: Some(surrender) }.to_bytes())
     }
 
     fn state(&self, group: GroupId) -> &GroupState {
-        self.worker.stage.state(group).unwrap()
+        self.worker.applier.state(group).unwrap()
     }
 
     /// Applies an entry that has no waiter.
@@ -124,7 +124,7 @@ impl Scene {
 }
 
 /// Returns `entries`, starting at slot `first`, followed by a write that has a waiter.
-fn waited(
+fn with_waiter(
     group: GroupId,
     first: Slot,
     entries: Vec<Entry>,
@@ -144,14 +144,14 @@ fn answered(mut answer: Answer) -> ReplyBody {
 
 #[test]
 fn read_confirmed_by_previous_incarnation_is_rejected() {
-    let mut scene = Scene::new();
+    let mut fixture = Fixture::new();
     let (earlier, current) = (Arc::new(ReadGate::shut()), Arc::new(ReadGate::shut()));
-    scene.worker.words.insert(GAINER, current.clone());
-    let in_gainer = |key: &Key| key.position().0[0] < 0x80;
-    let key = (0..).map(|number| Key::new(format!("k{number}")).unwrap()).find(in_gainer).unwrap();
-    let mut read = |word| {
+    fixture.worker.gates.insert(TARGET, current.clone());
+    let in_target = |key: &Key| key.position().0[0] < 0x80;
+    let key = (0..).map(|number| Key::new(format!("k{number}")).unwrap()).find(in_target).unwrap();
+    let mut read = |gate| {
         let (reply, answer) = oneshot::channel();
-        scene.worker.read(GAINER, word, &key, Waiter::Task(reply));
+        fixture.worker.read(TARGET, gate, &key, Waiter::Task(reply));
         answered(answer)
     };
     assert!(matches!(read(&current), ReplyBody::Value { .. }));
@@ -160,108 +160,110 @@ fn read_confirmed_by_previous_incarnation_is_rejected() {
 
 #[test]
 fn waiters_of_merged_group_get_unknown_outcome() {
-    let mut scene = Scene::new();
-    let sealed = scene.seal();
-    scene.apply(LOSER, sealed);
-    let behind = scene.state(LOSER).applied.next();
-    let commit = scene.commit();
+    let mut fixture = Fixture::new();
+    let sealed = fixture.seal();
+    fixture.apply(SOURCE, sealed);
+    let behind = fixture.state(SOURCE).applied.next();
+    let commit = fixture.commit();
     // One job contains both the merge commit and a write decided by the source group.
-    let (gains, gainer, written) = waited(GAINER, scene.state(GAINER).applied.next(), vec![commit], 1);
-    let (loses, loser, unknown) = waited(LOSER, behind, Vec::new(), 2);
-    scene.worker.apply_all(&[gains, loses], vec![gainer, loser], Instant::now());
-    assert!(scene.worker.stage.machine(LOSER).is_none(), "the source group was merged away");
+    let (gains, gainer, written) = with_waiter(TARGET, fixture.state(TARGET).applied.next(), vec![commit], 1);
+    let (loses, loser, unknown) = with_waiter(SOURCE, behind, Vec::new(), 2);
+    fixture.worker.apply_all(&[gains, loses], vec![gainer, loser], Instant::now());
+    assert!(fixture.worker.applier.machine(SOURCE).is_none(), "the source group was merged away");
     assert!(matches!(answered(unknown), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
     let written = answered(written);
     assert!(
-        matches!(&written, ReplyBody::Outcome { outcome: Outcome::Written { .. }, group: GAINER, .. }),
+        matches!(&written, ReplyBody::Outcome { outcome: Outcome::Written { .. }, group: TARGET, .. }),
         "{written:?}"
     );
 
     // A write that arrives after the merge also gets `Unknown`.
-    let (late, waiter, unknown) = waited(LOSER, behind.next(), Vec::new(), 3);
-    scene.worker.apply_all(&[late], vec![waiter], Instant::now());
+    let (late, waiter, unknown) = with_waiter(SOURCE, behind.next(), Vec::new(), 3);
+    fixture.worker.apply_all(&[late], vec![waiter], Instant::now());
     assert!(matches!(answered(unknown), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
-    assert!(scene.worker.waiters.is_empty());
+    assert!(fixture.worker.waiters.is_empty());
 }
 
 #[test]
 fn write_behind_stalled_merge_is_answered_on_completion_or_destroy() {
-    for comes_about in [true, false] {
-        let mut scene = Scene::new();
+    for completes in [true, false] {
+        let mut fixture = Fixture::new();
         // The source group is sealed on another node, but not yet on this node.
-        let mut ahead = Scene::new();
+        let mut ahead = Fixture::new();
         let sealed = ahead.seal();
-        ahead.apply(LOSER, sealed);
-        let (gains, waiter, mut answer) = waited(GAINER, scene.state(GAINER).applied.next(), vec![ahead.commit()], 1);
-        scene.worker.apply_all(&[gains], vec![waiter], Instant::now());
+        ahead.apply(SOURCE, sealed);
+        let (gains, waiter, mut answer) =
+            with_waiter(TARGET, fixture.state(TARGET).applied.next(), vec![ahead.commit()], 1);
+        fixture.worker.apply_all(&[gains], vec![waiter], Instant::now());
         assert!(answer.try_recv().is_err(), "the state machine is stalled");
-        if comes_about {
-            let sealed = scene.seal();
-            scene.apply(LOSER, sealed);
+        if completes {
+            let sealed = fixture.seal();
+            fixture.apply(SOURCE, sealed);
             assert!(matches!(answered(answer), ReplyBody::Outcome { outcome: Outcome::Written { .. }, .. }));
         } else {
-            scene.worker.order(&MachineOrder::Destroy { replica: name(GAINER) });
+            fixture.worker.execute(&MachineOrder::Destroy { replica: name(TARGET) });
             assert!(matches!(answered(answer), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
         }
-        assert!(scene.worker.waiters.is_empty());
+        assert!(fixture.worker.waiters.is_empty());
     }
 }
 
 #[test]
 fn write_applied_just_before_merge_gets_unknown_outcome() {
     // On another node, the source group has applied the write and the seal, and the merge is committed.
-    let mut ahead = Scene::new();
-    ahead.apply(LOSER, write(LOSER));
+    let mut ahead = Fixture::new();
+    ahead.apply(SOURCE, write(SOURCE));
     let sealed = ahead.seal();
-    ahead.apply(LOSER, sealed);
-    let mut scene = Scene::new();
+    ahead.apply(SOURCE, sealed);
+    let mut fixture = Fixture::new();
     let commit = ahead.commit();
-    scene.apply(GAINER, commit);
-    assert!(scene.worker.stage.machine(LOSER).is_some(), "the merge is stalled");
+    fixture.apply(TARGET, commit);
+    assert!(fixture.worker.applier.machine(SOURCE).is_some(), "the merge is stalled");
     // On this node, the source group's state machine lags and a client is waiting for the write.
-    let (slot, request) = (scene.state(LOSER).applied.next(), RequestId(7));
-    let entries = vec![(slot, write(LOSER)), (slot.next(), scene.seal())];
+    let (slot, request) = (fixture.state(SOURCE).applied.next(), RequestId(7));
+    let entries = vec![(slot, write(SOURCE)), (slot.next(), fixture.seal())];
     let (reply, answer) = oneshot::channel();
-    let apply = Apply { group: LOSER, entries, waiting: vec![(slot, vec![request])] };
-    scene.worker.apply_all(&[apply], vec![(request, LOSER, Waiter::Task(reply))], Instant::now());
-    assert!(scene.worker.stage.machine(LOSER).is_none(), "the source group was merged away");
+    let apply = Apply { group: SOURCE, entries, waiting: vec![(slot, vec![request])] };
+    fixture.worker.apply_all(&[apply], vec![(request, SOURCE, Waiter::Task(reply))], Instant::now());
+    assert!(fixture.worker.applier.machine(SOURCE).is_none(), "the source group was merged away");
     assert!(matches!(answered(answer), ReplyBody::Refused { refusal: Refusal::Unknown, .. }));
 }
 
 /// Merges two groups while both have waiting writes, and then destroys the replica. Returns the replies, the
 /// fingerprints of the remaining state machines and the number of store calls.
-fn story(fails: &std::ops::Range<u64>) -> (Vec<ReplyBody>, Vec<(GroupId, u64)>, u64) {
-    let mut scene = Scene::failing(fails);
-    let (first, gainer, one) = waited(GAINER, scene.state(GAINER).applied.next(), Vec::new(), 1);
-    let (second, loser, other) = waited(LOSER, scene.state(LOSER).applied.next(), Vec::new(), 2);
-    scene.worker.apply_all(&[first, second], vec![gainer, loser], Instant::now());
-    let sealed = scene.seal();
-    scene.apply(LOSER, sealed);
-    let behind = scene.state(LOSER).applied.next();
-    let (gains, gainer, merged) = waited(GAINER, scene.state(GAINER).applied.next(), vec![scene.commit()], 3);
-    let (loses, loser, late) = waited(LOSER, behind, Vec::new(), 4);
-    scene.worker.apply_all(&[gains, loses], vec![gainer, loser], Instant::now());
-    let prints = scene.worker.stage.marks().into_iter().map(|(group, _)| group);
-    let prints = prints.map(|group| (group, scene.worker.stage.machine(group).unwrap().fingerprint())).collect();
-    assert!(scene.worker.waiters.is_empty());
-    scene.worker.order(&MachineOrder::Destroy { replica: name(GAINER) });
-    assert!(scene.worker.serving.group(GAINER).is_none());
-    let calls = scene.worker.store.faults().calls();
-    ([one, other, merged, late].map(answered).into(), prints, calls)
+fn run_merge(fails: &std::ops::Range<u64>) -> (Vec<ReplyBody>, Vec<(GroupId, u64)>, u64) {
+    let mut fixture = Fixture::failing(fails);
+    let (first, gainer, one) = with_waiter(TARGET, fixture.state(TARGET).applied.next(), Vec::new(), 1);
+    let (second, loser, other) = with_waiter(SOURCE, fixture.state(SOURCE).applied.next(), Vec::new(), 2);
+    fixture.worker.apply_all(&[first, second], vec![gainer, loser], Instant::now());
+    let sealed = fixture.seal();
+    fixture.apply(SOURCE, sealed);
+    let behind = fixture.state(SOURCE).applied.next();
+    let (gains, gainer, merged) = with_waiter(TARGET, fixture.state(TARGET).applied.next(), vec![fixture.commit()], 3);
+    let (loses, loser, late) = with_waiter(SOURCE, behind, Vec::new(), 4);
+    fixture.worker.apply_all(&[gains, loses], vec![gainer, loser], Instant::now());
+    let fingerprints = fixture.worker.applier.marks().into_iter().map(|(group, _)| group);
+    let fingerprints =
+        fingerprints.map(|group| (group, fixture.worker.applier.machine(group).unwrap().fingerprint())).collect();
+    assert!(fixture.worker.waiters.is_empty());
+    fixture.worker.execute(&MachineOrder::Destroy { replica: name(TARGET) });
+    assert!(fixture.worker.serving.group(TARGET).is_none());
+    let calls = fixture.worker.store.faults().calls();
+    ([one, other, merged, late].map(answered).into(), fingerprints, calls)
 }
 
 #[test]
 fn store_failures_do_not_change_replies() {
-    let (answers, prints, calls) = story(&(0..0));
+    let (answers, fingerprints, calls) = run_merge(&(0..0));
     assert!(calls > 20, "{calls}");
     for first in 0..calls {
-        let (heard, left, _) = story(&(first..first + 1 + first % 3));
-        assert_eq!((&heard, &left), (&answers, &prints), "from call {first} of {calls} on");
+        let (replies, left, _) = run_merge(&(first..first + 1 + first % 3));
+        assert_eq!((&replies, &left), (&answers, &fingerprints), "from call {first} of {calls} on");
     }
 }
 
 /// Returns `count` entries of 1 MiB that share one buffer.
-fn large(count: u64) -> Vec<(Slot, Entry)> {
+fn large_entries(count: u64) -> Vec<(Slot, Entry)> {
     let body = Bytes::from(vec![0; 1 << 20]);
     (1..=count).map(|slot| (Slot(slot), entry(EntryKind::Noop, body.clone()))).collect()
 }
@@ -269,27 +271,33 @@ fn large(count: u64) -> Vec<(Slot, Entry)> {
 /// Returns a handle and its job receiver for a worker that is not running yet.
 fn handle(worker: &Worker) -> (ApplyHandle, Receiver<(Instant, Job)>) {
     let (jobs, work) = channel();
-    let (unapplied, standing) = (worker.unapplied.clone(), worker.standing.clone());
+    let (unapplied, stalled_bytes) = (worker.unapplied.clone(), worker.stalled_bytes.clone());
     (
-        ApplyHandle { jobs, serving: worker.serving.clone(), unapplied, standing, progress: worker.progress.clone() },
+        ApplyHandle {
+            jobs,
+            serving: worker.serving.clone(),
+            unapplied,
+            stalled_bytes,
+            progress: worker.progress.clone(),
+        },
         work,
     )
 }
 
 #[test]
 fn lag_weights_entries_and_has_hysteresis() {
-    let Scene { worker, _directory } = Scene::new();
+    let Fixture { worker, _directory } = Fixture::new();
     let (handle, work) = handle(&worker);
-    let hand_over = |count, waiting| {
-        let apply = Apply { group: GroupId(9), entries: large(count), waiting };
+    let submit = |count, waiting| {
+        let apply = Apply { group: GroupId(9), entries: large_entries(count), waiting };
         handle.push(Job::Apply(vec![apply], Vec::new()));
     };
     // Entries with waiting clients count at a quarter of their size.
-    hand_over(100, vec![(Slot(1), vec![RequestId(1)])]);
+    submit(100, vec![(Slot(1), vec![RequestId(1)])]);
     assert!(!handle.lags(128 << 20, true));
-    hand_over(100, Vec::new());
+    submit(100, Vec::new());
     assert!(!handle.lags(128 << 20, false) && handle.lags(128 << 20, true), "the threshold has hysteresis");
-    hand_over(120, vec![(Slot(1), vec![RequestId(1)])]);
+    submit(120, vec![(Slot(1), vec![RequestId(1)])]);
     assert!(handle.lags(128 << 20, false), "client retries add to the backlog");
     let unapplied = handle.unapplied.clone();
     drop(handle);
@@ -299,25 +307,25 @@ fn lag_weights_entries_and_has_hysteresis() {
 
 #[test]
 fn stalled_state_machine_is_congested_until_destroyed() {
-    let mut ahead = Scene::new();
+    let mut ahead = Fixture::new();
     let sealed = ahead.seal();
-    ahead.apply(LOSER, sealed);
-    let Scene { worker, _directory } = Scene::new();
-    let first = worker.stage.state(GAINER).unwrap().applied.next();
+    ahead.apply(SOURCE, sealed);
+    let Fixture { worker, _directory } = Fixture::new();
+    let first = worker.applier.state(TARGET).unwrap().applied.next();
     let (handle, work) = handle(&worker);
     let thread = std::thread::spawn(move || worker.run(&work));
     let done = |job| {
         let (answer, marks) = channel();
         handle.push(job);
-        handle.push(Job::Marks(answer));
+        handle.push(Job::AppliedSlots(answer));
         marks.recv().unwrap();
     };
-    let behind = large(200).into_iter().map(|(_, entry)| entry);
+    let behind = large_entries(200).into_iter().map(|(_, entry)| entry);
     let entries = (first.0..).map(Slot).zip(std::iter::once(ahead.commit()).chain(behind)).collect();
-    done(Job::Apply(vec![Apply { group: GAINER, entries, waiting: Vec::new() }], Vec::new()));
+    done(Job::Apply(vec![Apply { group: TARGET, entries, waiting: Vec::new() }], Vec::new()));
     assert!(handle.is_congested(128 << 20, false), "stalled entries count as congestion");
     assert!(!handle.lags(128 << 20, true), "the source group must not be throttled");
-    done(Job::Order(MachineOrder::Destroy { replica: name(GAINER) }));
+    done(Job::Instruction(MachineOrder::Destroy { replica: name(TARGET) }));
     assert!(!handle.is_congested(128 << 20, true));
     drop(handle);
     thread.join().unwrap();
@@ -326,9 +334,9 @@ fn stalled_state_machine_is_congested_until_destroyed() {
 #[test]
 fn backlog_is_applied_in_bounded_batches() {
     let waiting: Vec<(Slot, Vec<RequestId>)> = [1, 3, 4, 9].map(|slot| (Slot(slot), vec![RequestId(slot)])).into();
-    let apply = Apply { group: GAINER, entries: large(10), waiting };
-    let runs = runs(&apply);
-    assert!(runs.iter().all(|run| weight(&run.entries) <= RUN_BYTES));
+    let apply = Apply { group: TARGET, entries: large_entries(10), waiting };
+    let runs = split_into_batches(&apply);
+    assert!(runs.iter().all(|run| weight(&run.entries) <= MAX_BATCH_BYTES));
     assert!(runs.len() < 5, "{} runs", runs.len());
     let (mut entries, mut waiting) = (Vec::new(), Vec::new());
     for run in runs {
@@ -340,57 +348,57 @@ fn backlog_is_applied_in_bounded_batches() {
     }
     assert_eq!((entries, waiting), (apply.entries.clone(), apply.waiting.clone()));
     let one = Apply { entries: vec![(Slot(1), entry(EntryKind::Noop, Bytes::from(vec![0; 9 << 20])))], ..apply };
-    assert_eq!(super::runs(&one).len(), 1, "an entry is never split");
+    assert_eq!(super::split_into_batches(&one).len(), 1, "an entry is never split");
 }
 
 /// A log that was retained for a snapshot is truncated only after another flush report.
 #[test]
 fn flusher_reports_unchanged_slots_again() {
-    let Scene { worker, _directory } = Scene::new();
+    let Fixture { worker, _directory } = Fixture::new();
     let (handle, work) = handle(&worker);
     let inbox = Inbox::new();
     let flusher = start_flusher(worker.store.clone(), handle, inbox.clone(), Duration::ZERO).unwrap();
     for (_, job) in work.iter().take(2) {
-        let Job::Marks(answer) = job else { panic!("unexpected job") };
-        answer.send(worker.stage.marks()).unwrap();
+        let Job::AppliedSlots(answer) = job else { panic!("unexpected job") };
+        answer.send(worker.applier.marks()).unwrap();
     }
     // The flusher exits when its request is dropped.
     drop(work.recv().unwrap());
     flusher.join().unwrap();
-    let is_told = |event: &&Event| matches!(event, Event::Input(Input::Flushed { group: GAINER, .. }));
-    assert_eq!(inbox.take(Vec::new()).iter().filter(is_told).count(), 2);
+    let is_flush_report = |event: &&Event| matches!(event, Event::Input(Input::Flushed { group: TARGET, .. }));
+    assert_eq!(inbox.take(Vec::new()).iter().filter(is_flush_report).count(), 2);
 }
 
 #[test]
 fn disk_space_is_checked_under_steady_read_only_jobs() {
-    let Scene { mut worker, _directory } = Scene::new();
-    (worker.told_room, worker.space_at) = (Room::Removals, Instant::now());
+    let Fixture { mut worker, _directory } = Fixture::new();
+    (worker.reported_space, worker.next_space_check) = (Room::Removals, Instant::now());
     let (inbox, (jobs, work)) = (worker.inbox.clone(), std::sync::mpsc::channel());
     inbox.take(Vec::new());
-    jobs.send((Instant::now(), Job::Wait(Box::new(WaitJob::Deposed(GAINER))))).unwrap();
+    jobs.send((Instant::now(), Job::LongPoll(Box::new(LongPollJob::Deposed(TARGET))))).unwrap();
     drop(jobs);
     worker.run(&work);
-    assert!(inbox.take(Vec::new()).iter().any(|event| matches!(event, Event::StoreRoom(Room::Enough))));
+    assert!(inbox.take(Vec::new()).iter().any(|event| matches!(event, Event::StoreSpace(Room::Enough))));
 }
 
 #[test]
 fn low_disk_space_lifts_trash_rate_limit() {
-    let Scene { mut worker, _directory } = Scene::new();
-    let is_paced = worker.store.pace_trash();
-    worker.tell_space();
+    let Fixture { mut worker, _directory } = Fixture::new();
+    let is_paced = worker.store.throttle_trash();
+    worker.check_disk_space();
     assert!(is_paced());
     worker.failing = true;
-    worker.tell_space();
+    worker.check_disk_space();
     assert!(!is_paced());
 }
 
 #[test]
 fn node_is_unready_while_apply_stalls_or_store_has_failed() {
-    let Scene { mut worker, _directory } = Scene::new();
+    let Fixture { mut worker, _directory } = Fixture::new();
     let (handle, store) = (handle(&worker).0, worker.store.clone());
     worker.progress.idle();
     let (before, mut first_failure) = (Instant::now(), None);
-    worker.until_done(|_| {
+    worker.retry_until_done(|_| {
         let Some(since) = first_failure.replace(Instant::now()) else { return Err(StoreError::NoSpace) };
         assert_eq!(handle.ready(before + progress::STALL_LIMIT / 2), Ok(()));
         assert!(handle.ready(since + progress::STALL_LIMIT).unwrap_err().contains("no entry has been applied"));

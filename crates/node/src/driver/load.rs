@@ -1,6 +1,6 @@
 //! Measures the load of the node and of each replica, and shares the results with the policies and other threads.
 
-use super::{Driver, Stage};
+use super::{Driver, Phase};
 use crate::resources::{DiskCounters, Utilisation};
 use crate::transport::Pressure;
 use scatter_core::policy::{Blocked, ReplicaCounters, Usage};
@@ -25,7 +25,7 @@ impl NodeLoad {
     pub fn scarcest(&self) -> (&'static str, u32) {
         let Utilisation { cpu_permille, disk_time_permille, .. } = self.utilisation;
         let others = [("disk_time", disk_time_permille), ("operations", self.operations_permille)];
-        others.into_iter().fold(("cpu", cpu_permille), |most, other| if other.1 > most.1 { other } else { most })
+        others.into_iter().fold(("cpu", cpu_permille), |max, other| if other.1 > max.1 { other } else { max })
     }
 }
 
@@ -33,13 +33,13 @@ impl Driver {
     /// Takes new measurements if they are due.
     pub(super) fn measure(&mut self, now: Instant) {
         let (groups, own) = (self.serving.groups.load(), self.node.id());
-        let counters = groups.iter().map(|served| ReplicaCounters {
-            group: served.group,
-            leads: self.serving.leads(own, served.group),
-            voters: served.configuration.voters().count(),
-            total: served.figures.traffic(self.node.member_reads(served.group)),
+        let counters = groups.iter().map(|replica| ReplicaCounters {
+            group: replica.group,
+            leads: self.serving.leads(own, replica.group),
+            voters: replica.configuration.voters().count(),
+            total: replica.stats.traffic(self.node.member_reads(replica.group)),
         });
-        let runner = &mut self.organiser.runner;
+        let runner = &mut self.policy_runner.runner;
         if !runner.meter.update(now, counters) {
             return;
         }
@@ -48,14 +48,12 @@ impl Driver {
         self.resources.measure(now, disk);
         let load = u64::from(self.resources.utilisation().usage().load_permille);
         let work = runner.meter.work().max(1);
-        for served in groups.iter() {
-            let (group, figures) = (served.group, &served.figures);
-            figures.per_second.store(runner.meter.answered(group), Ordering::Relaxed);
-            figures
-                .load_permille
-                .store(runner.meter.replica_work(group).saturating_mul(load) / work, Ordering::Relaxed);
-            figures.read_hot.store(runner.is_read_hot(group), Ordering::Relaxed);
-            let (keys, bytes) = (figures.keys.load(Ordering::Relaxed), figures.bytes.load(Ordering::Relaxed));
+        for replica in groups.iter() {
+            let (group, stats) = (replica.group, &replica.stats);
+            stats.per_second.store(runner.meter.answered(group), Ordering::Relaxed);
+            stats.load_permille.store(runner.meter.replica_work(group).saturating_mul(load) / work, Ordering::Relaxed);
+            stats.read_hot.store(runner.is_read_hot(group), Ordering::Relaxed);
+            let (keys, bytes) = (stats.keys.load(Ordering::Relaxed), stats.bytes.load(Ordering::Relaxed));
             self.node.note_load(group, runner.load(group, keys, bytes));
         }
         self.adapt_intake();
@@ -64,7 +62,7 @@ impl Driver {
     /// Sets how long client requests are held for batching. A stopping node holds none, so that it replies before it
     /// exits.
     pub(super) fn adapt_intake(&mut self) {
-        let linger = if self.stage == Stage::Serves { self.node.config().linger } else { Duration::ZERO };
+        let linger = if self.phase == Phase::Running { self.node.config().linger } else { Duration::ZERO };
         let led_groups = self.leadership.values().filter(|known| known.leader == Some(self.node.id())).count();
         let Utilisation { cpu_permille, cpu_millicores, cpu_wait_permille, .. } = self.resources.utilisation();
         let peak_requests = std::mem::take(&mut self.peak_requests);
@@ -76,17 +74,17 @@ impl Driver {
 
     /// Returns the resource usage to publish through gossip.
     pub(super) fn usage(&self, now: Instant) -> Usage {
-        self.organiser.runner.usage(now, self.resources.utilisation().usage())
+        self.policy_runner.runner.usage(now, self.resources.utilisation().usage())
     }
 
     pub(super) fn load(&self) -> NodeLoad {
         let groups = self.serving.groups.load();
-        let operations: u64 = groups.iter().map(|served| served.figures.per_second.load(Ordering::Relaxed)).sum();
-        let permille = operations.saturating_mul(1000) / self.organiser.capacity().max(1);
+        let operations: u64 = groups.iter().map(|replica| replica.stats.per_second.load(Ordering::Relaxed)).sum();
+        let permille = operations.saturating_mul(1000) / self.policy_runner.capacity().max(1);
         NodeLoad {
             utilisation: self.resources.utilisation(),
             operations_permille: u32::try_from(permille).unwrap_or(u32::MAX),
-            blocked: self.organiser.runner.blocked(),
+            blocked: self.policy_runner.runner.blocked(),
         }
     }
 }

@@ -14,12 +14,12 @@
 //!
 //! Member reads take the same path at a voting follower. The core then sends a ReadIndex request to the leader.
 
-use super::{Driver, Pending};
+use super::{Driver, PendingRequest};
 use crate::apply::{ApplyHandle, Job};
-use crate::events::{Leave, ReadAt, Reader, Waiter};
-use crate::follow::Step;
-use crate::service::{Here, failed};
-use crate::serving::{Depth, Served, Serving, Unread};
+use crate::events::{ReadAt, ReadGrant, Reader, Waiter};
+use crate::request_trace::Step;
+use crate::service::{LocalRead, store_error_reply};
+use crate::serving::{ReadDepth, ReadError, ReplicaView, ServingState};
 use crate::transport::Responder;
 use scatter_core::Input;
 use scatter_core::config::ReadMode;
@@ -31,51 +31,51 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The maximum number of bytes that the driver reads in one iteration. Reader threads serve the remaining reads.
-const TURN_BYTES: usize = 4 << 20;
+const MAX_ITERATION_BYTES: usize = 4 << 20;
 
 /// The fixed cost of a lookup, expressed in value bytes.
 const LOOKUP_BYTES: usize = 2 << 10;
 
 /// The reads that are waiting for confirmation.
 #[derive(Default)]
-pub(super) struct Readers {
+pub(super) struct PendingReads {
     /// The reads that arrived in this iteration.
-    gathered: BTreeMap<(GroupId, ReadAt), Vec<Reader>>,
+    batches: BTreeMap<(GroupId, ReadAt), Vec<Reader>>,
     /// The part of [`MAX_ITERATION_BYTES`] used in this iteration.
-    turn_bytes: usize,
+    iteration_bytes: usize,
     /// The total number of waiting reads.
     pub(super) waiting: usize,
 }
 
 impl Driver {
     /// Adds a read to this iteration's batch, or rejects it if too many reads are waiting.
-    pub(super) fn gather_reader(&mut self, group: GroupId, at: ReadAt, mut reader: Reader) {
-        reader.reach(Step::Handed);
+    pub(super) fn queue_read(&mut self, group: GroupId, at: ReadAt, mut reader: Reader) {
+        reader.record_step(Step::Submitted);
         if self.readers.waiting >= self.node.config().queue_reads {
-            return reader.refuse(|| ReplyBody::refused(Refusal::Overloaded));
+            return reader.reject(|| ReplyBody::refused(Refusal::Overloaded));
         }
         self.readers.waiting += 1;
-        self.readers.gathered.entry((group, at)).or_default().push(reader);
+        self.readers.batches.entry((group, at)).or_default().push(reader);
     }
 
     /// Submits this iteration's reads to the core.
-    pub(super) fn ask_for_readers(&mut self) {
-        self.readers.turn_bytes = 0;
-        for ((group, at), readers) in std::mem::take(&mut self.readers.gathered) {
+    pub(super) fn submit_reads(&mut self) {
+        self.readers.iteration_bytes = 0;
+        for ((group, at), readers) in std::mem::take(&mut self.readers.batches) {
             let reads = u32::try_from(readers.len()).unwrap_or(u32::MAX);
-            let request = self.request(Pending::Read(readers, group));
+            let request = self.register_request(PendingRequest::Read(readers, group));
             self.step(match at {
                 ReadAt::Leader => Input::Read { request, group },
                 ReadAt::Voter => Input::MemberRead { request, group, reads },
             });
-            if self.behind.holds(group) && self.node.awaits_apply_for_read(group) {
-                self.release_behind();
+            if self.deferred.holds(group) && self.node.awaits_apply_for_read(group) {
+                self.release_deferred();
             }
         }
     }
 
     /// Serves a batch of reads that the core has confirmed.
-    pub(super) fn let_read(&mut self, group: GroupId, readers: Vec<Reader>) {
+    pub(super) fn serve_reads(&mut self, group: GroupId, readers: Vec<Reader>) {
         self.readers.waiting -= readers.len();
         let leads = self.leadership.get(&group).is_some_and(|known| known.leader == Some(self.node.id()));
         let source = match self.node.config().read_mode {
@@ -83,79 +83,88 @@ impl Driver {
             ReadMode::Quorum => ReadSource::Member,
             ReadMode::Lease => ReadSource::MemberInLeaseMode,
         };
-        let (mut served, mut word, mut beside) = (None, None, Vec::new());
+        let (mut replica, mut gate, mut local_tasks) = (None, None, Vec::new());
         for mut reader in readers {
-            reader.reach(Step::Decided);
+            reader.record_step(Step::Decided);
             match reader {
-                Reader::Beside(reader) => beside.push(reader),
-                Reader::Lists(told) => drop(told.send(Ok(source))),
-                Reader::Asks(key, waiter) => {
-                    let served = served.get_or_insert_with(|| self.serving.group(group));
-                    let Some(word) = word.get_or_insert_with(|| self.node.read_gate(group)).clone() else {
+                Reader::Task(reader) => local_tasks.push(reader),
+                Reader::Scan(sender) => drop(sender.send(Ok(source))),
+                Reader::Client(key, waiter) => {
+                    let replica = replica.get_or_insert_with(|| self.serving.group(group));
+                    let Some(gate) = gate.get_or_insert_with(|| self.node.read_gate(group)).clone() else {
                         waiter.answer(ReplyBody::refused(Refusal::NotOwner));
                         continue;
                     };
-                    match served {
-                        Some(served) => {
-                            let permit = Permit { served: served.clone(), word, source };
-                            self.read_for(permit, key, waiter);
+                    match replica {
+                        Some(replica) => {
+                            let permit = Permit { replica: replica.clone(), gate, source };
+                            self.serve_read(permit, key, waiter);
                         }
-                        None => self.apply.push(Job::Read(group, word, key, waiter)),
+                        None => self.apply.push(Job::Read(group, gate, key, waiter)),
                     }
                 }
             }
         }
-        Leave::give(beside);
+        ReadGrant::send_to_all(local_tasks);
     }
 
-    fn read_for(&mut self, permit: Permit, key: Key, waiter: Waiter) {
+    fn serve_read(&mut self, permit: Permit, key: Key, waiter: Waiter) {
         let Self { serving, apply, readers, .. } = self;
-        if readers.turn_bytes < TURN_BYTES {
-            readers.turn_bytes += LOOKUP_BYTES + permit.read(serving, apply, Depth::Memory, key, waiter);
+        if readers.iteration_bytes < MAX_ITERATION_BYTES {
+            readers.iteration_bytes += LOOKUP_BYTES + permit.read(serving, apply, ReadDepth::Memory, key, waiter);
         } else {
-            serving.read_later(waiter, permit.deferred(serving, apply, Depth::Memory, key));
+            serving.read_later(waiter, permit.deferred(serving, apply, ReadDepth::Memory, key));
         }
     }
 
     /// Rejects a batch of reads.
-    pub(super) fn refuse_readers(&mut self, readers: Vec<Reader>, why: impl Fn(&Self) -> ReplyBody) {
+    pub(super) fn reject_reads(&mut self, readers: Vec<Reader>, why: impl Fn(&Self) -> ReplyBody) {
         self.readers.waiting -= readers.len();
         for reader in readers {
-            reader.refuse(|| why(self));
+            reader.reject(|| why(self));
         }
     }
 }
 
 /// The core's permission to read at one replica.
 struct Permit {
-    served: Arc<Served>,
+    replica: Arc<ReplicaView>,
     /// Identifies the replica.
-    word: Arc<ReadGate>,
+    gate: Arc<ReadGate>,
     source: ReadSource,
 }
 
 impl Permit {
     /// Reads a key and replies. A read that would block goes to a reader thread, and a read whose data is moving goes
     /// to the apply thread. Returns the number of bytes read.
-    fn read(self, serving: &Arc<Serving>, apply: &ApplyHandle, depth: Depth, key: Key, mut waiter: Waiter) -> usize {
-        match serving.read_confirmed(&self.served, &key, depth) {
+    fn read(
+        self,
+        serving: &Arc<ServingState>,
+        apply: &ApplyHandle,
+        depth: ReadDepth,
+        key: Key,
+        mut waiter: Waiter,
+    ) -> usize {
+        match serving.read_confirmed(&self.replica, &key, depth) {
             Ok(found) => {
                 let bytes = found.as_ref().map_or(0, |found| found.value.len());
                 if waiter.try_reserve(bytes) {
-                    serving.on_read(&self.served, &key, self.source);
-                    waiter.answer(Here::confirmed(self.served, found, self.source).into_reply());
+                    serving.on_read(&self.replica, &key, self.source);
+                    waiter.answer(LocalRead::confirmed(self.replica, found, self.source).into_reply());
                 } else {
-                    serving.read_with_room(bytes, waiter, self.deferred(serving, apply, Depth::Memory, key));
+                    serving.read_after_reserving(bytes, waiter, self.deferred(serving, apply, ReadDepth::Memory, key));
                 }
                 return bytes;
             }
-            Err(Unread::Failed(error)) => waiter.answer(failed(&error)),
-            Err(Unread::Barred) => {
+            Err(ReadError::Failed(error)) => waiter.answer(store_error_reply(&error)),
+            Err(ReadError::NotPermitted) => {
                 // Release the reply window: the apply thread may lag, and other reads need the window.
                 waiter.responder().into_iter().for_each(Responder::release);
-                apply.push(Job::Read(self.served.group, self.word, key, waiter));
+                apply.push(Job::Read(self.replica.group, self.gate, key, waiter));
             }
-            Err(Unread::NotInMemory) => serving.read_later(waiter, self.deferred(serving, apply, Depth::Disk, key)),
+            Err(ReadError::NotInMemory) => {
+                serving.read_later(waiter, self.deferred(serving, apply, ReadDepth::Disk, key))
+            }
         }
         0
     }
@@ -163,9 +172,9 @@ impl Permit {
     /// Returns a closure that runs [`Self::read`] on another thread.
     fn deferred(
         self,
-        serving: &Arc<Serving>,
+        serving: &Arc<ServingState>,
         apply: &ApplyHandle,
-        depth: Depth,
+        depth: ReadDepth,
         key: Key,
     ) -> impl FnOnce(Waiter) + use<> {
         let (serving, apply) = (serving.clone(), apply.clone());
@@ -173,8 +182,8 @@ impl Permit {
     }
 
     /// Returns the permit with the replica's current view. A change to any group republishes the views of all groups.
-    fn refreshed(self, serving: &Serving) -> Self {
-        let current = serving.group(self.served.group).filter(|served| Arc::ptr_eq(&served.word, &self.word));
-        Self { served: current.unwrap_or(self.served), ..self }
+    fn refreshed(self, serving: &ServingState) -> Self {
+        let current = serving.group(self.replica.group).filter(|replica| Arc::ptr_eq(&replica.gate, &self.gate));
+        Self { replica: current.unwrap_or(self.replica), ..self }
     }
 }

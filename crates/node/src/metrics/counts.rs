@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The reason why a proposal failed. The discriminant is the counter index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Failed {
+enum ProposalFailure {
     NotLeader,
     NoReplica,
     Overloaded,
@@ -24,7 +24,7 @@ enum Failed {
     Other,
 }
 
-impl Failed {
+impl ProposalFailure {
     const NAMES: [&str; 7] =
         ["not_leader", "no_replica", "overloaded", "disk_full", "draining", "leadership_lost", "other"];
 }
@@ -66,7 +66,7 @@ const SPLIT: usize = 2;
 /// The policy actions and outcomes. The counter index of a pair is `action * OUTCOMES.len() + outcome`. One more
 /// counter, for blocked actions, comes last.
 const ACTIONS: [&str; 5] = ["change_members", "transfer_leader", "split", "merge", "repartition"];
-const ENDINGS: [&str; 3] = ["done", "refused", "failed"];
+const OUTCOMES: [&str; 3] = ["done", "refused", "failed"];
 
 /// The number of snapshot counters: snapshots sent, bytes sent, snapshots installed and bytes received.
 const SNAPSHOT_COUNTS: usize = 4;
@@ -80,7 +80,7 @@ pub struct NodeCounts {
     pages: Counters,
     rows: Counters,
     expired: Counters,
-    longest_turn: Gauge,
+    longest_iteration: Gauge,
     snapshots: [Counters; SNAPSHOT_COUNTS],
     /// The numbers of started, committed and aborted group operations.
     operations: [Counters; 3],
@@ -111,7 +111,7 @@ impl NodeCounts {
                 "scatter_proposals_failed_total",
                 "Commands proposed by this node that were rejected or lost in a leader change, by reason.",
                 "reason",
-                &Failed::NAMES,
+                &ProposalFailure::NAMES,
             )?,
             ballots: plain("scatter_ballots_total", "Times a local replica promised a higher ballot.")?,
             reads: labelled(
@@ -131,7 +131,7 @@ impl NodeCounts {
                 "scatter_reads_expired_total",
                 "Queued reads and scan pages that were dropped because their client had stopped waiting.",
             )?,
-            longest_turn: Gauge::new(
+            longest_iteration: Gauge::new(
                 "scatter_consensus_longest_turn_seconds",
                 "Longest event loop iteration of the consensus thread in the last minute, including any late start.",
             )?,
@@ -167,7 +167,7 @@ impl NodeCounts {
                 "Duration of a merge or repartition until its decision, measured at the target group's leader.",
             )?,
             policies: {
-                let pairs = ACTIONS.iter().flat_map(|action| ENDINGS.map(|ending| vec![*action, ending]));
+                let pairs = ACTIONS.iter().flat_map(|action| OUTCOMES.map(|ending| vec![*action, ending]));
                 Counters::new(
                     "scatter_policy_decisions_total",
                     "Policy decisions by action and outcome; waiting means that an action is due but blocked.",
@@ -175,10 +175,7 @@ impl NodeCounts {
                     &pairs.chain([vec!["nothing", "waiting"]]).collect::<Vec<_>>(),
                 )?
             },
-            entry_commands: Sizes::new(
-                "scatter_entry_commands",
-                "Commands per decided entry proposed by this node.",
-            )?,
+            entry_commands: Sizes::new("scatter_entry_commands", "Commands per decided entry proposed by this node.")?,
             apply_entries: Sizes::new("scatter_apply_entries", "Entries applied in one write to the data store.")?,
             apply_wait: duration(
                 "scatter_apply_wait_seconds",
@@ -205,7 +202,7 @@ impl NodeCounts {
         let sizes = [&self.entry_commands, &self.apply_entries].map(|sizes| boxed(sizes.clone()));
         let durations =
             [&self.apply_wait, &self.apply, &self.operation_seconds].map(|durations| boxed(durations.clone()));
-        registry.register(Box::new(self.longest_turn.clone()))?;
+        registry.register(Box::new(self.longest_iteration.clone()))?;
         counters.chain(sizes).chain(durations).try_for_each(|collector| registry.register(collector))
     }
 
@@ -220,22 +217,22 @@ impl NodeCounts {
     /// Counts a proposal that failed before it reached the state machine.
     pub fn on_failed(&self, reply: &Reply) {
         let reason = match reply {
-            Reply::Lost => Failed::Lost,
-            Reply::Refused(Refused::NotLeader { .. }) => Failed::NotLeader,
-            Reply::Refused(Refused::NoReplica) => Failed::NoReplica,
-            Reply::Refused(Refused::Overloaded) => Failed::Overloaded,
-            Reply::Refused(Refused::DiskFull) => Failed::DiskFull,
+            Reply::Lost => ProposalFailure::Lost,
+            Reply::Refused(Refused::NotLeader { .. }) => ProposalFailure::NotLeader,
+            Reply::Refused(Refused::NoReplica) => ProposalFailure::NoReplica,
+            Reply::Refused(Refused::Overloaded) => ProposalFailure::Overloaded,
+            Reply::Refused(Refused::DiskFull) => ProposalFailure::DiskFull,
             Reply::Refused(Refused::Invalid(_) | Refused::GivenUp(_) | Refused::Later(_))
             | Reply::Done
             | Reply::Born { .. }
-            | Reply::ReadNow { .. } => Failed::Other,
+            | Reply::ReadNow { .. } => ProposalFailure::Other,
         };
         self.failed.raise(reason as usize);
     }
 
     /// Counts a command that was rejected during shutdown.
     pub fn on_draining(&self) {
-        self.failed.raise(Failed::Draining as usize);
+        self.failed.raise(ProposalFailure::Draining as usize);
     }
 
     /// Counts a local replica's promise of a higher ballot.
@@ -244,13 +241,13 @@ impl NodeCounts {
     }
 
     /// Counts a read served by a local replica.
-    pub fn on_read(&self, way: ServedRead) {
-        self.reads.raise(way as usize);
+    pub fn on_read(&self, path: ServedRead) {
+        self.reads.raise(path as usize);
     }
 
     /// Counts a scan page and its rows.
-    pub fn on_page(&self, way: ServedRead, rows: usize) {
-        self.pages.raise(way as usize);
+    pub fn on_page(&self, path: ServedRead, rows: usize) {
+        self.pages.raise(path as usize);
         self.rows.add(0, rows as u64);
     }
 
@@ -260,8 +257,8 @@ impl NodeCounts {
     }
 
     /// Publishes the duration of the longest recent event loop iteration.
-    pub fn set_longest_turn(&self, turn: Duration) {
-        self.longest_turn.set(turn.as_secs_f64());
+    pub fn set_longest_iteration(&self, duration: Duration) {
+        self.longest_iteration.set(duration.as_secs_f64());
     }
 
     /// Sets the number of registered long polls.
@@ -302,13 +299,13 @@ impl NodeCounts {
                 PolicyOutcome::Refused => 1,
                 PolicyOutcome::Failed => 2,
             };
-            self.policies.raise(index * ENDINGS.len() + ending);
+            self.policies.raise(index * OUTCOMES.len() + ending);
         }
     }
 
     /// Counts a policy action that is due but blocked.
-    pub fn on_policy_waits(&self) {
-        self.policies.raise(ACTIONS.len() * ENDINGS.len());
+    pub fn on_policy_blocked(&self) {
+        self.policies.raise(ACTIONS.len() * OUTCOMES.len());
     }
 
     /// Records that a job was queued for the apply thread.
@@ -346,7 +343,7 @@ impl NodeCounts {
     }
 
     /// Counts an incoming snapshot chunk, if `order` contains one.
-    pub fn on_order(&self, order: &MachineOrder, done: &Done) {
+    pub fn on_instruction(&self, order: &MachineOrder, done: &Done) {
         if let MachineOrder::StoreSnapshot { chunk, .. } = order {
             let [_, _, _, received_bytes] = &self.snapshots;
             received_bytes.add(0, chunk.len() as u64);
@@ -385,7 +382,7 @@ mod tests {
         counts.on_draining();
         counts.on_read(ServedRead::Quorum);
         counts.on_policy_ended("split", PolicyOutcome::Failed);
-        counts.on_policy_waits();
+        counts.on_policy_blocked();
         let to = ReplicaName { group, node: NodeId(2), incarnation: Incarnation(1) };
         for (cursor, length) in [(None, 100), (Some(Bytes::from_static(b"a")), 50), (Some(Bytes::from_static(b"b")), 0)]
         {
@@ -395,7 +392,7 @@ mod tests {
         }
         let chunk = Bytes::from_static(b"piece");
         let order = MachineOrder::StoreSnapshot { replica: to, snapshot: 7, from: to, chunk };
-        counts.on_order(&order, &Done::default());
+        counts.on_instruction(&order, &Done::default());
         let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
         for line in [
             "scatter_proposals_decided_total 4\n",

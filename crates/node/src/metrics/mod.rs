@@ -8,9 +8,9 @@ pub use counts::{NodeCounts, ServedRead};
 pub use transport::register as register_transport;
 
 use crate::driver::NodeLoad;
-use crate::serving::{Figures, NodeView, Serving, Table};
+use crate::serving::{NodeView, ReplicaStats, ReplicaTable, ServingState};
+use crate::storage::fsync::LogObserver;
 use crate::storage::rocks::RocksStatistics;
-use crate::storage::sync::LogObserver;
 use prometheus::Registry;
 use scatter_core::node::ReplicaStatus;
 use scatter_gossip::Counters;
@@ -30,9 +30,9 @@ const STATES: [(NodeState, &str); 5] = [
 ];
 
 /// The node's state at one scrape. `view` is refreshed periodically, normally every 250 ms.
-struct Look {
+struct Scrape {
     view: Arc<NodeView>,
-    groups: Arc<Table>,
+    groups: Arc<ReplicaTable>,
     /// The number of local replicas that know their leader.
     with_leader: usize,
     jobs: u64,
@@ -43,13 +43,13 @@ struct Look {
     disk: (u64, u64),
 }
 
-impl Look {
-    fn at(serving: &Serving, inbox: usize) -> Self {
+impl Scrape {
+    fn at(serving: &ServingState, inbox: usize) -> Self {
         let (groups, leadership) = (serving.groups.load_full(), serving.leadership.load());
         let is_led = |group| leadership.get(group).is_some_and(|found| found.leader.is_some());
         Self {
             view: serving.view.load_full(),
-            with_leader: groups.iter().filter(|served| is_led(&served.group)).count(),
+            with_leader: groups.iter().filter(|replica| is_led(&replica.group)).count(),
             groups,
             jobs: serving.counts.jobs(),
             waiters: serving.counts.waiters(),
@@ -63,12 +63,12 @@ impl Look {
         self.view.replicas.iter().map(of)
     }
 
-    fn figures(&self, of: fn(&Figures) -> &AtomicU64) -> impl Iterator<Item = u64> {
-        self.groups.iter().map(move |served| of(&served.figures).load(Ordering::Relaxed))
+    fn stats(&self, of: fn(&ReplicaStats) -> &AtomicU64) -> impl Iterator<Item = u64> {
+        self.groups.iter().map(move |replica| of(&replica.stats).load(Ordering::Relaxed))
     }
 
     fn voters(&self) -> impl Iterator<Item = u64> {
-        self.groups.iter().map(|served| served.configuration.voters().count() as u64)
+        self.groups.iter().map(|replica| replica.configuration.voters().count() as u64)
     }
 
     fn led(&self) -> impl Iterator<Item = &ReplicaStatus> {
@@ -80,18 +80,18 @@ fn sum(values: impl Iterator<Item = u64>) -> f64 {
     values.sum::<u64>() as f64
 }
 
-fn most(values: impl Iterator<Item = u64>) -> f64 {
+fn max(values: impl Iterator<Item = u64>) -> f64 {
     values.max().unwrap_or(0) as f64
 }
 
-fn least(values: impl Iterator<Item = u64>) -> f64 {
+fn min(values: impl Iterator<Item = u64>) -> f64 {
     values.min().unwrap_or(0) as f64
 }
 
 /// Registers all node metrics except those of the transport and the log.
 pub fn register(
     registry: &Registry,
-    serving: Arc<Serving>,
+    serving: Arc<ServingState>,
     inbox: Arc<crate::events::Inbox>,
 ) -> prometheus::Result<()> {
     serving.counts.register(registry)?;
@@ -101,90 +101,88 @@ pub fn register(
     readings.extend(gossip());
     readings.extend(queues());
     readings.extend(store());
-    Sampled::register(registry, readings, move || Look::at(&serving, inbox.len()))
+    Sampled::register(registry, readings, move || Scrape::at(&serving, inbox.len()))
 }
 
 /// Returns the metrics for leaders, leases and proposals.
-fn consensus() -> Vec<Reading<Look>> {
+fn consensus() -> Vec<Reading<Scrape>> {
     vec![
-        Reading::gauge(
-            "scatter_has_leader",
-            "1 if every local replica knows its leader.",
-            |look: &Look| f64::from(u8::from(look.with_leader == look.groups.iter().len())),
-        ),
-        Reading::gauge(
-            "scatter_groups_with_leader",
-            "Local replicas that know their leader.",
-            |look: &Look| look.with_leader as f64,
-        ),
-        Reading::gauge("scatter_groups_led", "Groups led by this node.", |look: &Look| look.led().count() as f64),
+        Reading::gauge("scatter_has_leader", "1 if every local replica knows its leader.", |scrape: &Scrape| {
+            f64::from(u8::from(scrape.with_leader == scrape.groups.iter().len()))
+        }),
+        Reading::gauge("scatter_groups_with_leader", "Local replicas that know their leader.", |scrape: &Scrape| {
+            scrape.with_leader as f64
+        }),
+        Reading::gauge("scatter_groups_led", "Groups led by this node.", |scrape: &Scrape| scrape.led().count() as f64),
         Reading::counter(
             "scatter_leader_changes_total",
             "Leader changes seen by local replicas.",
-            |look: &Look| look.view.leader_changes as f64,
+            |scrape: &Scrape| scrape.view.leader_changes as f64,
         ),
         Reading::counter(
             "scatter_log_held_seconds_total",
             "Time for which backpressure from the data store delayed log writes.",
-            |look: &Look| look.view.log_held.as_secs_f64(),
+            |scrape: &Scrape| scrape.view.log_held.as_secs_f64(),
         ),
         Reading::gauge(
             "scatter_far_links",
             "Routing links that local leaders hold to groups further along the ring, including successors.",
-            |look: &Look| look.view.far_links as f64,
+            |scrape: &Scrape| scrape.view.far_links as f64,
         ),
         Reading::counter(
             "scatter_looks_total",
             "Probes sent by local leaders to other groups for their load and routing links.",
-            |look: &Look| look.view.looked.asked as f64,
+            |scrape: &Scrape| scrape.view.probes.asked as f64,
         ),
         Reading::counter(
             "scatter_looks_unanswered_total",
             "Probes to other groups that got no reply before the next probe was due.",
-            |look: &Look| look.view.looked.unanswered as f64,
+            |scrape: &Scrape| scrape.view.probes.unanswered as f64,
         ),
-        Reading::gauge("scatter_ballot_round", "Highest ballot round promised by a local replica.", |look: &Look| {
-            most(look.replicas(|status| status.ballot.round))
-        }),
+        Reading::gauge(
+            "scatter_ballot_round",
+            "Highest ballot round promised by a local replica.",
+            |scrape: &Scrape| max(scrape.replicas(|status| status.ballot.round)),
+        ),
         Reading::gauge(
             "scatter_lease_margin_seconds",
             "Shortest remaining lease time among local leaders; 0 if there is no lease.",
-            |look: &Look| look.led().map(|status| status.lease).min().unwrap_or_default().as_secs_f64(),
+            |scrape: &Scrape| scrape.led().map(|status| status.lease).min().unwrap_or_default().as_secs_f64(),
         ),
         Reading::gauge(
             "scatter_proposals_pending",
             "Commands proposed by this node that have no outcome yet.",
-            |look: &Look| look.view.proposals as f64,
+            |scrape: &Scrape| scrape.view.proposals as f64,
         ),
-        Reading::gauge("scatter_entries_pending", "Undecided entries proposed by this node.", |look: &Look| {
-            sum(look.replicas(|status| status.pending))
+        Reading::gauge("scatter_entries_pending", "Undecided entries proposed by this node.", |scrape: &Scrape| {
+            sum(scrape.replicas(|status| status.pending))
         }),
         Reading::gauge(
             "scatter_requests_waiting",
             "Commands, reads and admin operations waiting for consensus.",
-            |look: &Look| look.view.waiting as f64,
+            |scrape: &Scrape| scrape.view.waiting as f64,
         ),
         Reading::gauge(
             "scatter_key_waiters",
             "Long polls waiting for a key to change or for their turn to write it.",
-            |look: &Look| look.waiters as f64,
+            |scrape: &Scrape| scrape.waiters as f64,
         ),
         Reading::gauge(
             "scatter_apply_lag_slots",
             "Slots decided but not yet applied, summed over local replicas.",
-            |look: &Look| sum(look.replicas(|status| status.decided.0.saturating_sub(status.applied.0))),
+            |scrape: &Scrape| sum(scrape.replicas(|status| status.decided.0.saturating_sub(status.applied.0))),
         ),
         Reading::gauge(
             "scatter_flush_lag_slots",
             "Slots applied but not yet flushed, summed over local replicas. The log must retain them.",
-            |look: &Look| sum(look.replicas(|status| status.applied.0.saturating_sub(status.flushed.0))),
+            |scrape: &Scrape| sum(scrape.replicas(|status| status.applied.0.saturating_sub(status.flushed.0))),
         ),
     ]
 }
 
-fn load() -> Vec<Reading<Look>> {
-    let ratios = |look: &Look| {
-        let NodeLoad { utilisation, operations_permille, .. } = look.view.load;
+fn load() -> Vec<Reading<Scrape>> {
+    let ratios = |scrape: &Scrape| {
+        let NodeLoad { utilisation, operations_permille, .. } = scrape.view.load;
         let permilles = [
             ("cpu", utilisation.cpu_permille),
             ("disk_time", utilisation.disk_time_permille),
@@ -203,97 +201,97 @@ fn load() -> Vec<Reading<Look>> {
         Reading::gauge(
             "scatter_node_cpu_limit_cores",
             "The CPU against which the node measures its load.",
-            |look: &Look| f64::from(look.view.load.utilisation.cpu_millicores) / 1000.0,
+            |scrape: &Scrape| f64::from(scrape.view.load.utilisation.cpu_millicores) / 1000.0,
         ),
         Reading::gauge(
             "scatter_node_saturated",
             "1 while the node has used at least 85 % of its CPU or its disk's time for several seconds.",
-            |look: &Look| f64::from(u8::from(look.view.load.utilisation.saturated)),
+            |scrape: &Scrape| f64::from(u8::from(scrape.view.load.utilisation.saturated)),
         ),
     ]
 }
 
 /// Returns the metrics for replicas, peers and disk space.
-fn replicas() -> Vec<Reading<Look>> {
+fn replicas() -> Vec<Reading<Scrape>> {
     vec![
-        Reading::gauge(
-            "scatter_replicas",
-            "Replicas on this node.",
-            |look: &Look| look.groups.iter().len() as f64,
-        ),
-        Reading::gauge("scatter_keys", "Keys in local replicas.", |look: &Look| sum(look.figures(|of| &of.keys))),
-        Reading::gauge("scatter_data_bytes", "Bytes of keys and values in local replicas.", |look: &Look| {
-            sum(look.figures(|of| &of.bytes))
+        Reading::gauge("scatter_replicas", "Replicas on this node.", |scrape: &Scrape| {
+            scrape.groups.iter().len() as f64
         }),
-        Reading::gauge("scatter_largest_group_keys", "Highest key count of any local replica.", |look: &Look| {
-            most(look.figures(|of| &of.keys))
+        Reading::gauge("scatter_keys", "Keys in local replicas.", |scrape: &Scrape| sum(scrape.stats(|of| &of.keys))),
+        Reading::gauge("scatter_data_bytes", "Bytes of keys and values in local replicas.", |scrape: &Scrape| {
+            sum(scrape.stats(|of| &of.bytes))
+        }),
+        Reading::gauge("scatter_largest_group_keys", "Highest key count of any local replica.", |scrape: &Scrape| {
+            max(scrape.stats(|of| &of.keys))
         }),
         Reading::gauge(
             "scatter_largest_group_bytes",
             "Bytes of keys and values in the largest local replica.",
-            |look: &Look| most(look.figures(|of| &of.bytes)),
+            |scrape: &Scrape| max(scrape.stats(|of| &of.bytes)),
         ),
-        Reading::gauge("scatter_most_group_voters", "Highest voter count of any local group.", |look: &Look| {
-            most(look.voters())
+        Reading::gauge("scatter_most_group_voters", "Highest voter count of any local group.", |scrape: &Scrape| {
+            max(scrape.voters())
         }),
-        Reading::gauge("scatter_fewest_group_voters", "Lowest voter count of any local group.", |look: &Look| {
-            least(look.voters())
+        Reading::gauge("scatter_fewest_group_voters", "Lowest voter count of any local group.", |scrape: &Scrape| {
+            min(scrape.voters())
         }),
         Reading::gauge(
             "scatter_lanes",
             "Client lanes (deduplication slots) stored by local replicas to make write retries safe.",
-            |look: &Look| sum(look.figures(|of| &of.lanes)),
+            |scrape: &Scrape| sum(scrape.stats(|of| &of.lanes)),
         ),
         Reading::gauge(
             "scatter_group_operation_oldest_pending_seconds",
             "Age of the oldest pending group operation on this node; 0 if there is none.",
-            |look: &Look| {
-                let held = look.groups.iter().filter_map(|served| served.held.as_ref());
+            |scrape: &Scrape| {
+                let held = scrape.groups.iter().filter_map(|replica| replica.pending.as_ref());
                 held.map(|held| held.since.elapsed()).max().unwrap_or_default().as_secs_f64()
             },
         ),
         Reading::gauge(
             "scatter_ring_gaps",
             "Local range boundaries with no known adjacent group: a gap in the ring, or an outdated link.",
-            |look: &Look| look.groups.iter().map(|served| served.gaps()).sum::<usize>() as f64,
+            |scrape: &Scrape| scrape.groups.iter().map(|replica| replica.gaps()).sum::<usize>() as f64,
         ),
-        Reading::gauge("scatter_peers_known", "Peers with which this node has completed a handshake.", |look: &Look| {
-            look.view.spoken_to as f64
-        }),
+        Reading::gauge(
+            "scatter_peers_known",
+            "Peers with which this node has completed a handshake.",
+            |scrape: &Scrape| scrape.view.known_peers as f64,
+        ),
         Reading::gauges(
             "scatter_peer_round_trip_seconds",
             "The kernel's smoothed round-trip time to each connected peer.",
             "peer",
-            |look: &Look| {
-                let trips = look.view.round_trips.iter();
+            |scrape: &Scrape| {
+                let trips = scrape.view.round_trips.iter();
                 trips.map(|(node, trip)| (node.to_string(), trip.as_secs_f64())).collect()
             },
         ),
-        Reading::gauge("scatter_disk_bytes", "Size of the data disk in bytes.", |look: &Look| {
-            look.disk.0 as f64
-        }),
+        Reading::gauge("scatter_disk_bytes", "Size of the data disk in bytes.", |scrape: &Scrape| scrape.disk.0 as f64),
         Reading::gauge(
             "scatter_disk_available_bytes",
             "Free bytes on the data disk that are available to the node.",
-            |look: &Look| look.disk.1 as f64,
+            |scrape: &Scrape| scrape.disk.1 as f64,
         ),
-        Reading::gauge("scatter_disk_full", "1 while writes are rejected for lack of disk space.", |look: &Look| {
-            f64::from(u8::from(look.view.disk_full))
-        }),
+        Reading::gauge(
+            "scatter_disk_full",
+            "1 while writes are rejected for lack of disk space.",
+            |scrape: &Scrape| f64::from(u8::from(scrape.view.disk_full)),
+        ),
     ]
 }
 
-fn gossip() -> Vec<Reading<Look>> {
+fn gossip() -> Vec<Reading<Scrape>> {
     let counter = |name: &str, help, read: fn(&Counters) -> u64| {
-        Reading::counter(name, help, move |look: &Look| read(&look.view.gossiped) as f64)
+        Reading::counter(name, help, move |scrape: &Scrape| read(&scrape.view.gossip_counters) as f64)
     };
     vec![
         Reading::gauges(
             "scatter_gossip_members",
             "Nodes known through gossip, including this node, by state.",
             "state",
-            |look: &Look| {
-                let count = |state| look.view.nodes.iter().filter(|node| node.state == state).count() as f64;
+            |scrape: &Scrape| {
+                let count = |state| scrape.view.nodes.iter().filter(|node| node.state == state).count() as f64;
                 STATES.map(|(state, name)| (name.to_owned(), count(state))).into()
             },
         ),
@@ -310,7 +308,7 @@ fn gossip() -> Vec<Reading<Look>> {
         Reading::gauge(
             "scatter_gossip_oversized_groups",
             "Groups that are not gossiped because their descriptor does not fit in a datagram.",
-            |look: &Look| look.view.gossiped.oversized as f64,
+            |scrape: &Scrape| scrape.view.gossip_counters.oversized as f64,
         ),
         counter("scatter_gossip_rejoined_total", "Times this node rejoined after being declared dead.", |of| {
             of.rejoined
@@ -319,55 +317,60 @@ fn gossip() -> Vec<Reading<Look>> {
     ]
 }
 
-fn queues() -> Vec<Reading<Look>> {
+fn queues() -> Vec<Reading<Scrape>> {
     vec![
         Reading::gauges(
             "scatter_queue_length",
             "Queued items: driver events, log batches, apply jobs and frames for peers.",
             "queue",
-            |look: &Look| {
-                let queues = &look.view.queues;
+            |scrape: &Scrape| {
+                let queues = &scrape.view.queues;
                 let lengths = [
-                    ("driver", look.inbox),
+                    ("driver", scrape.inbox),
                     ("log", queues.log_batches),
-                    ("apply", usize::try_from(look.jobs).unwrap_or(usize::MAX)),
+                    ("apply", usize::try_from(scrape.jobs).unwrap_or(usize::MAX)),
                     ("peers", queues.peer_frames),
                 ];
                 lengths.into_iter().map(|(queue, length)| (queue.to_owned(), length as f64)).collect()
             },
         ),
-        Reading::gauges("scatter_queue_bytes", "Bytes queued for the log and for peers.", "queue", |look: &Look| {
-            let queues = &look.view.queues;
-            let sizes = [("log", queues.log_bytes), ("peers", queues.peer_bytes)];
-            sizes.into_iter().map(|(queue, bytes)| (queue.to_owned(), bytes as f64)).collect()
-        }),
+        Reading::gauges(
+            "scatter_queue_bytes",
+            "Bytes queued for the log and for peers.",
+            "queue",
+            |scrape: &Scrape| {
+                let queues = &scrape.view.queues;
+                let sizes = [("log", queues.log_bytes), ("peers", queues.peer_bytes)];
+                sizes.into_iter().map(|(queue, bytes)| (queue.to_owned(), bytes as f64)).collect()
+            },
+        ),
     ]
 }
 
 /// Returns the metrics for RocksDB and the store's caches.
-fn store() -> Vec<Reading<Look>> {
+fn store() -> Vec<Reading<Scrape>> {
     let gauge = |name: &str, help, read: fn(&RocksStatistics) -> u64| {
-        Reading::gauge(name, help, move |look: &Look| read(&look.store) as f64)
+        Reading::gauge(name, help, move |scrape: &Scrape| read(&scrape.store) as f64)
     };
     let counter = |name: &str, help, read: fn(&RocksStatistics) -> u64| {
-        Reading::counter(name, help, move |look: &Look| read(&look.store) as f64)
+        Reading::counter(name, help, move |scrape: &Scrape| read(&scrape.store) as f64)
     };
     let seconds = |name: &str, help, read: fn(&RocksStatistics) -> u64| {
-        Reading::counter(name, help, move |look: &Look| read(&look.store) as f64 / 1e6)
+        Reading::counter(name, help, move |scrape: &Scrape| read(&scrape.store) as f64 / 1e6)
     };
     vec![
-        Reading::gauges("scatter_rocksdb_level_files", "RocksDB SST files, by level.", "level", |look: &Look| {
-            let levels = look.store.files_per_level.iter().enumerate();
+        Reading::gauges("scatter_rocksdb_level_files", "RocksDB SST files, by level.", "level", |scrape: &Scrape| {
+            let levels = scrape.store.files_per_level.iter().enumerate();
             levels.map(|(level, files)| (level.to_string(), *files as f64)).collect()
         }),
         gauge("scatter_rocksdb_file_bytes", "Bytes in RocksDB's SST files.", |of| of.file_bytes),
         gauge(
             "scatter_rocksdb_drop_waiting_bytes",
             "Bytes of SST files in dropped ranges that await deletion, as of the last check.",
-            |of| of.waiting_bytes,
+            |of| of.reclaimable_bytes,
         ),
         counter("scatter_rocksdb_dropped_bytes_total", "Bytes of SST files deleted from dropped ranges.", |of| {
-            of.given_back_bytes
+            of.reclaimed_bytes
         }),
         gauge("scatter_rocksdb_live_data_bytes", "RocksDB's estimate of the live data size in bytes.", |of| {
             of.live_data_bytes
@@ -382,9 +385,7 @@ fn store() -> Vec<Reading<Look>> {
         }),
         counter("scatter_rocksdb_cache_hits_total", "Block cache hits.", |of| of.cache_hits),
         counter("scatter_rocksdb_cache_misses_total", "Block cache misses.", |of| of.cache_misses),
-        gauge("scatter_row_cache_bytes", "Bytes in the row cache.", |of| {
-            of.row_cache_bytes
-        }),
+        gauge("scatter_row_cache_bytes", "Bytes in the row cache.", |of| of.row_cache_bytes),
         counter("scatter_row_cache_hits_total", "Row cache hits.", |of| of.row_cache_hits),
         counter("scatter_row_cache_misses_total", "Row cache misses.", |of| of.row_cache_misses),
         gauge("scatter_key_index_bytes", "Bytes used by the in-memory index of key versions and sizes.", |of| {
@@ -396,13 +397,9 @@ fn store() -> Vec<Reading<Look>> {
             "Writes that missed the key index and read RocksDB, including all writes of new keys.",
             |of| of.index_misses,
         ),
-        counter("scatter_rocksdb_bloom_useful_total", "SST file reads avoided by Bloom filters.", |of| {
-            of.bloom_useful
-        }),
+        counter("scatter_rocksdb_bloom_useful_total", "SST file reads avoided by Bloom filters.", |of| of.bloom_useful),
         counter("scatter_rocksdb_memtable_hits_total", "Memtable hits.", |of| of.memtable_hits),
-        counter("scatter_rocksdb_memtable_misses_total", "Memtable misses.", |of| {
-            of.memtable_misses
-        }),
+        counter("scatter_rocksdb_memtable_misses_total", "Memtable misses.", |of| of.memtable_misses),
         counter("scatter_rocksdb_flush_bytes_total", "Bytes written by flushes.", |of| of.flushed_bytes),
         counter("scatter_rocksdb_compaction_read_bytes_total", "Bytes read by compactions.", |of| {
             of.compaction_read_bytes
@@ -431,7 +428,9 @@ fn store() -> Vec<Reading<Look>> {
             "RocksDB's delayed write rate; 0 if writes are not delayed.",
             |of| of.delayed_write_rate,
         ),
-        gauge("scatter_rocksdb_write_stopped", "1 while RocksDB has stopped writes.", |of| u64::from(of.is_write_stopped)),
+        gauge("scatter_rocksdb_write_stopped", "1 while RocksDB has stopped writes.", |of| {
+            u64::from(of.is_write_stopped)
+        }),
         counter("scatter_rocksdb_background_errors_total", "Flushes and compactions that failed.", |of| {
             of.background_errors
         }),

@@ -5,37 +5,37 @@ use prometheus::Registry;
 use scatter_service::metrics::{Reading, Sampled};
 use std::sync::Arc;
 
-type Look = Arc<TransportMetrics>;
+type Scrape = Arc<TransportMetrics>;
 
 /// Registers all metrics of the peer port.
-pub fn register(registry: &Registry, metrics: Look) -> prometheus::Result<()> {
+pub fn register(registry: &Registry, metrics: Scrape) -> prometheus::Result<()> {
     let mut readings = peers();
     readings.extend(accepted());
     readings.extend(clients());
     Sampled::register(registry, readings, move || metrics.clone())
 }
 
-fn counter(name: &str, help: &'static str, pick: fn(&TransportMetrics) -> &Counter) -> Reading<Look> {
-    Reading::counter(name, help, move |metrics: &Look| pick(metrics).get() as f64)
+fn counter(name: &str, help: &'static str, pick: fn(&TransportMetrics) -> &Counter) -> Reading<Scrape> {
+    Reading::counter(name, help, move |metrics: &Scrape| pick(metrics).get() as f64)
 }
 
-fn gauge(name: &str, help: &'static str, pick: fn(&TransportMetrics) -> &Counter) -> Reading<Look> {
-    Reading::gauge(name, help, move |metrics: &Look| pick(metrics).get() as f64)
+fn gauge(name: &str, help: &'static str, pick: fn(&TransportMetrics) -> &Counter) -> Reading<Scrape> {
+    Reading::gauge(name, help, move |metrics: &Scrape| pick(metrics).get() as f64)
 }
 
 /// Returns the metrics for peer traffic and outgoing connections.
-fn peers() -> Vec<Reading<Look>> {
+fn peers() -> Vec<Reading<Scrape>> {
     vec![
         counter("scatter_peer_sent_frames_total", "Frames written to peers.", |of| &of.frames_sent),
         counter("scatter_peer_sent_bytes_total", "Bytes written to peers.", |of| &of.bytes_sent),
-        counter("scatter_peer_writes_total", "Socket writes to peers; each carries a batch of frames.", |of| &of.writes),
+        counter("scatter_peer_writes_total", "Socket writes to peers; each carries a batch of frames.", |of| {
+            &of.writes
+        }),
         counter("scatter_peer_received_frames_total", "Frames read from peers.", |of| &of.frames_received),
         counter("scatter_peer_received_bytes_total", "Bytes read from peers.", |of| &of.bytes_received),
-        counter(
-            "scatter_peer_dropped_overflow_total",
-            "Frames dropped because a send queue was full.",
-            |of| &of.dropped_overflow,
-        ),
+        counter("scatter_peer_dropped_overflow_total", "Frames dropped because a send queue was full.", |of| {
+            &of.dropped_overflow
+        }),
         counter(
             "scatter_peer_dropped_disconnected_total",
             "Frames dropped because a connection broke or could not be established.",
@@ -53,25 +53,27 @@ fn peers() -> Vec<Reading<Look>> {
         ),
         gauge("scatter_peer_connections", "Open outgoing peer connections.", |of| &of.peers_connected),
         counter("scatter_peer_connections_opened_total", "Outgoing peer connections established.", |of| &of.connected),
-        counter("scatter_peer_connections_broken_total", "Outgoing peer connections that broke.", |of| &of.disconnected),
+        counter("scatter_peer_connections_broken_total", "Outgoing peer connections that broke.", |of| {
+            &of.disconnected
+        }),
         counter("scatter_peer_connect_failures_total", "Failed attempts to connect to a peer.", |of| {
             &of.connect_failures
         }),
-        counter("scatter_peer_refusals_heard_total", "Outgoing handshakes rejected by peers.", |of| &of.refused_by_peers),
+        counter("scatter_peer_refusals_heard_total", "Outgoing handshakes rejected by peers.", |of| {
+            &of.refused_by_peers
+        }),
     ]
 }
 
 /// Returns the metrics for incoming connections.
-fn accepted() -> Vec<Reading<Look>> {
+fn accepted() -> Vec<Reading<Scrape>> {
     vec![
         gauge(
             "scatter_connections_accepted_open",
             "Open incoming connections on the peer port, including those in the handshake.",
             |of| &of.accepted_open,
         ),
-        counter("scatter_connections_accepted_total", "Connections accepted on the peer port.", |of| {
-            &of.accepted
-        }),
+        counter("scatter_connections_accepted_total", "Connections accepted on the peer port.", |of| &of.accepted),
         counter(
             "scatter_accept_overflow_total",
             "Connections closed at the connection limit: the oldest unfinished handshake, or else the new one.",
@@ -92,11 +94,9 @@ fn accepted() -> Vec<Reading<Look>> {
 }
 
 /// Returns the metrics for clients on the peer port: gateways, other nodes' embedded clients and `scatterctl`.
-fn clients() -> Vec<Reading<Look>> {
+fn clients() -> Vec<Reading<Scrape>> {
     vec![
-        gauge("scatter_native_connections", "Open client connections on the peer port.", |of| {
-            &of.clients_connected
-        }),
+        gauge("scatter_native_connections", "Open client connections on the peer port.", |of| &of.clients_connected),
         counter("scatter_native_requests_total", "Requests read from clients on the peer port.", |of| {
             &of.client_requests
         }),

@@ -1,9 +1,9 @@
 //! Serves scan pages. A page has the same consistency checks as a key read, but is read on a low-priority thread.
 
-use super::{NodeService, failed, whole_milliseconds};
+use super::{NodeService, store_error_reply, whole_milliseconds};
 use crate::events::{Event, ReadAt, Reader, Waiter};
-use crate::follow::Step;
-use crate::serving::{Served, Serving, Unread};
+use crate::request_trace::Step;
+use crate::serving::{ReadError, ReplicaView, ServingState};
 use parking_lot::Mutex;
 use scatter_core::group::read_gate::Glance;
 use scatter_core::group::read_page;
@@ -17,35 +17,35 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
 /// The maximum number of pages that are being read or queued.
-pub(crate) const MOST_PAGES: usize = 1024;
+pub(crate) const MAX_PAGES: usize = 1024;
 
 /// The maximum number of scan threads. Below this limit there is one thread per CPU.
-const MOST_THREADS: usize = 4;
+const MAX_THREADS: usize = 4;
 
 type Reading = Box<dyn FnOnce() + Send>;
 
 /// The pool of scan threads. Dropping it stops the threads.
 pub(super) struct PageReaders {
     readings: Sender<Reading>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     /// Admits two pages per thread. Further pages wait on this semaphore, so that expired ones can still be dropped.
-    turns: Semaphore,
+    admission: Semaphore,
 }
 
 impl PageReaders {
     pub(super) fn start() -> std::io::Result<Self> {
         let (readings, work) = channel::<Reading>();
         let work = Arc::new(Mutex::new(work));
-        let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MOST_THREADS);
+        let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
         for _ in 0..threads {
             let work = work.clone();
             std::thread::Builder::new().name("scan".to_owned()).spawn(move || {
-                crate::priority::give_way();
+                crate::priority::lower_thread_priority();
                 // The lock is released before the page is read.
                 std::iter::from_fn(|| work.lock().recv().ok()).for_each(|reading| reading());
             })?;
         }
-        Ok(Self { readings, room: Arc::new(Semaphore::new(MOST_PAGES)), turns: Semaphore::new(2 * threads) })
+        Ok(Self { readings, capacity: Arc::new(Semaphore::new(MAX_PAGES)), admission: Semaphore::new(2 * threads) })
     }
 
     /// Runs `read` on a scan thread. The calling task sends the reply, because a low-priority thread must not hold a
@@ -59,18 +59,18 @@ impl PageReaders {
 
 /// The reason why a replica may serve a page.
 #[derive(Clone, Copy)]
-enum Right {
+enum ReadBasis {
     /// The leader holds a valid lease.
     Lease(Glance),
     /// A majority has confirmed the leader since the request arrived.
     Confirmed(ReadSource),
     /// The client accepts stale data up to this age, or of any age if `None`.
-    Aged(Option<Duration>),
+    Stale(Option<Duration>),
 }
 
 impl NodeService {
     /// Scans the local replica, and returns a page or a rejection.
-    pub async fn page_here(&self, scan: Scan, limits: PageLimits, consistency: Consistency) -> Option<ReplyBody> {
+    pub async fn scan_local(&self, scan: Scan, limits: PageLimits, consistency: Consistency) -> Option<ReplyBody> {
         let (answer, answered) = oneshot::channel();
         let at = if consistency == Consistency::Linearizable { ReadAt::Voter } else { ReadAt::Leader };
         self.scan(scan, limits, consistency, at, Waiter::Task(answer));
@@ -86,15 +86,15 @@ impl NodeService {
         at: ReadAt,
         mut waiter: Waiter,
     ) {
-        let Ok(place) = self.page_readers.room.clone().try_acquire_owned() else {
+        let Ok(permit) = self.page_readers.capacity.clone().try_acquire_owned() else {
             return waiter.answer(ReplyBody::refused(Refusal::Overloaded));
         };
         let service = self.clone();
         tokio::spawn(async move {
-            waiter.reach(Step::Handed);
+            waiter.record_step(Step::Submitted);
             let reply = service.page(&scan, limits, consistency, at, &mut waiter).await;
             waiter.answer(reply.unwrap_or_else(|refused| refused));
-            drop(place);
+            drop(permit);
         });
     }
 
@@ -108,96 +108,102 @@ impl NodeService {
     ) -> Result<ReplyBody, ReplyBody> {
         let edge = scan.edge();
         let not_owner = || self.not_owner_of(&edge);
-        let served = self.serving.groups.load().owner_at(&edge).cloned().ok_or_else(not_owner)?;
-        let (group, word) = (served.group, served.word.clone());
-        let at_once = served.word.admit(crate::clock::instant).map(Right::Lease).or(match consistency {
+        let replica = self.serving.groups.load().owner_at(&edge).cloned().ok_or_else(not_owner)?;
+        let (group, gate) = (replica.group, replica.gate.clone());
+        let at_once = replica.gate.admit(crate::clock::instant).map(ReadBasis::Lease).or(match consistency {
             Consistency::Linearizable => None,
             Consistency::Bounded { max_staleness_ms } => {
-                Some(Right::Aged(Some(Duration::from_millis(max_staleness_ms))))
+                Some(ReadBasis::Stale(Some(Duration::from_millis(max_staleness_ms))))
             }
-            Consistency::Any => Some(Right::Aged(None)),
+            Consistency::Any => Some(ReadBasis::Stale(None)),
         });
-        if let Some(right) = at_once
-            && let Some(page) = self.read_by(right, served, scan, limits, waiter).await?
+        if let Some(basis) = at_once
+            && let Some(page) = self.read_page(basis, replica, scan, limits, waiter).await?
         {
             return Ok(page);
         }
         let source = self.confirm(group, at).await?;
-        waiter.reach(Step::Decided);
+        waiter.record_step(Step::Decided);
         // During confirmation the range may have changed, or the replica may have been re-added with older data.
-        let is_same = |served: &Arc<Served>| Arc::ptr_eq(&served.word, &word) && served.range.contains(&edge);
-        let served = self.serving.group(group).filter(is_same).ok_or_else(not_owner)?;
+        let is_same = |replica: &Arc<ReplicaView>| Arc::ptr_eq(&replica.gate, &gate) && replica.range.contains(&edge);
+        let replica = self.serving.group(group).filter(is_same).ok_or_else(not_owner)?;
         // The page's start is sealed or the data moved during the read. The client retries shortly.
-        self.read_by(Right::Confirmed(source), served, scan, limits, waiter)
+        self.read_page(ReadBasis::Confirmed(source), replica, scan, limits, waiter)
             .await?
             .ok_or_else(|| ReplyBody::refused(Refusal::Sealed))
     }
 
     /// Waits until a majority has confirmed the group's leader, and this replica may read.
     async fn confirm(&self, group: GroupId, at: ReadAt) -> Result<ReadSource, ReplyBody> {
-        let (reader, told) = oneshot::channel();
-        self.inbox.push(Event::Read { group, at, reader: Reader::Lists(reader) });
-        told.await.unwrap_or_else(|_| Err(ReplyBody::refused(Refusal::Draining)))
+        let (reader, confirmation) = oneshot::channel();
+        self.inbox.push(Event::Read { group, at, reader: Reader::Scan(reader) });
+        confirmation.await.unwrap_or_else(|_| Err(ReplyBody::refused(Refusal::Draining)))
     }
 
     /// Reads a page on a scan thread. Returns `None` if `basis` does not permit the read.
-    async fn read_by(
+    async fn read_page(
         &self,
-        right: Right,
-        served: Arc<Served>,
+        basis: ReadBasis,
+        replica: Arc<ReplicaView>,
         scan: &Scan,
         limits: PageLimits,
         waiter: &Waiter,
     ) -> Result<Option<ReplyBody>, ReplyBody> {
-        let _turn = self.page_readers.turns.acquire().await;
+        let _permit = self.page_readers.admission.acquire().await;
         if waiter.is_expired() {
             return Err(self.serving.drop_expired());
         }
         let edge = scan.edge();
-        let (serving, read, scan) = (self.serving.clone(), served.clone(), scan.clone());
-        let (page, age) = match self.page_readers.read(move || serving.page(&read, &scan, limits, right)).await {
+        let (serving, read, scan) = (self.serving.clone(), replica.clone(), scan.clone());
+        let (page, age) = match self.page_readers.read(move || serving.page(&read, &scan, limits, basis)).await {
             Some(Ok(found)) => found,
-            Some(Err(Unread::Failed(error))) => return Err(failed(&error)),
-            Some(Err(Unread::Barred | Unread::NotInMemory)) | None => return Ok(None),
+            Some(Err(ReadError::Failed(error))) => return Err(store_error_reply(&error)),
+            Some(Err(ReadError::NotPermitted | ReadError::NotInMemory)) | None => return Ok(None),
         };
-        let path = served.marked(match right {
-            Right::Lease(_) => ReadSource::Lease,
-            Right::Confirmed(source) => source,
-            Right::Aged(_) => ReadSource::Stale,
+        let path = replica.marked(match basis {
+            ReadBasis::Lease(_) => ReadSource::Lease,
+            ReadBasis::Confirmed(source) => source,
+            ReadBasis::Stale(_) => ReadSource::Stale,
         });
-        served.figures.on_page(&edge, page.rows.len());
+        replica.stats.on_page(&edge, page.rows.len());
         self.serving.counts.on_page(path.into(), page.rows.len());
-        let (group, epoch, staleness_ms) = (served.group, served.epoch(), age.map(whole_milliseconds));
+        let (group, epoch, staleness_ms) = (replica.group, replica.epoch(), age.map(whole_milliseconds));
         Ok(Some(ReplyBody::Page { page, group, epoch, path, staleness_ms }))
     }
 }
 
-impl Serving {
+impl ServingState {
     /// Reads a page from a pinned view and returns it with its maximum staleness. The read gate is checked before and
     /// after the read. The view is released before the reply is sent.
     fn page(
         &self,
-        served: &Served,
+        replica: &ReplicaView,
         scan: &Scan,
         limits: PageLimits,
-        right: Right,
-    ) -> Result<(Page, Option<Duration>), Unread> {
-        let glance = match right {
-            Right::Lease(glance) => glance,
-            Right::Confirmed(_) | Right::Aged(_) => served.word.glance_at_rest().ok_or(Unread::Barred)?,
-        };
-        let fresh = served.word.fresh();
-        let age = || match right {
-            Right::Lease(_) | Right::Confirmed(_) => Ok(Some(Duration::ZERO)),
-            Right::Aged(most) => {
-                let age = fresh.map(|at| crate::clock::instant().since(at));
-                if most.is_some_and(|most| age.is_none_or(|age| age > most)) { Err(Unread::Barred) } else { Ok(age) }
+        basis: ReadBasis,
+    ) -> Result<(Page, Option<Duration>), ReadError> {
+        let permit = match basis {
+            ReadBasis::Lease(permit) => permit,
+            ReadBasis::Confirmed(_) | ReadBasis::Stale(_) => {
+                replica.gate.glance_at_rest().ok_or(ReadError::NotPermitted)?
             }
         };
-        if age().is_err() || !self.is_current(served) {
-            return Err(Unread::Barred);
+        let fresh = replica.gate.fresh();
+        let age = || match basis {
+            ReadBasis::Lease(_) | ReadBasis::Confirmed(_) => Ok(Some(Duration::ZERO)),
+            ReadBasis::Stale(max_age) => {
+                let age = fresh.map(|at| crate::clock::instant().since(at));
+                if max_age.is_some_and(|max_age| age.is_none_or(|age| age > max_age)) {
+                    Err(ReadError::NotPermitted)
+                } else {
+                    Ok(age)
+                }
+            }
+        };
+        if age().is_err() || !self.is_current(replica) {
+            return Err(ReadError::NotPermitted);
         }
-        let page = read_page(&self.store.view(), &served.tablets, scan, limits, served.figures.log_time())?;
-        Ok((page.filter(|_| served.word.confirms(glance)).ok_or(Unread::Barred)?, age()?))
+        let page = read_page(&self.store.view(), &replica.tablets, scan, limits, replica.stats.log_time())?;
+        Ok((page.filter(|_| replica.gate.confirms(permit)).ok_or(ReadError::NotPermitted)?, age()?))
     }
 }

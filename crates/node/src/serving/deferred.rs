@@ -1,11 +1,11 @@
 //! Moves reads off the consensus thread when they must wait for the disk or for the connection's reply window.
 
-use super::Serving;
+use super::ServingState;
 use crate::events::Waiter;
 use scatter_wire::{Refusal, ReplyBody};
 use std::sync::Arc;
 
-impl Serving {
+impl ServingState {
     /// Calls `read` on a reader thread, unless the request has expired by then.
     pub(crate) fn read_later(self: &Arc<Self>, waiter: Waiter, read: impl FnOnce(Waiter) + Send + 'static) {
         let serving = self.clone();
@@ -17,7 +17,7 @@ impl Serving {
     }
 
     /// Like [`Self::read_later`], but first reserves `bytes` in the connection's reply window.
-    pub(crate) fn read_with_room(
+    pub(crate) fn read_after_reserving(
         self: &Arc<Self>,
         bytes: usize,
         mut waiter: Waiter,

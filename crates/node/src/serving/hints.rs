@@ -1,6 +1,6 @@
 //! Routing hints: the descriptors that a node returns when a client looks for the owner of a position.
 
-use super::{Served, Serving, Table, descriptor};
+use super::{ReplicaTable, ReplicaView, ServingState, descriptor};
 use scatter_core::group::Descriptor;
 use scatter_core::ring::Position;
 use scatter_core::ring::routing::{around, best_hints, newest_per_group};
@@ -8,28 +8,28 @@ use scatter_core::types::GroupId;
 use std::sync::Arc;
 
 /// The maximum number of routes in the cluster description sent to a new client.
-const MOST_TOLD: usize = 4096;
+const MAX_DESCRIBED_ROUTES: usize = 4096;
 
-impl Table {
+impl ReplicaTable {
     /// Returns the replicas whose range contains `position`, and the nearest replicas on either side.
-    fn around(&self, position: &Position) -> impl Iterator<Item = &Arc<Served>> {
+    fn around(&self, position: &Position) -> impl Iterator<Item = &Arc<ReplicaView>> {
         let overlapping = if self.overlaps { &self.by_start[..] } else { &[] };
-        let claims = overlapping.iter().filter(move |served| served.range.contains(position));
-        claims.chain(around(&self.by_start, position, |served| served.range.start.clone()))
+        let claims = overlapping.iter().filter(move |replica| replica.range.contains(position));
+        claims.chain(around(&self.by_start, position, |replica| replica.range.start.clone()))
     }
 
     /// Returns the local replica of the group into which `group` was merged.
-    fn heir(&self, group: GroupId) -> Option<&Arc<Served>> {
-        self.by_start.iter().find(|served| served.absorbed.contains(&group))
+    fn merge_target(&self, group: GroupId) -> Option<&Arc<ReplicaView>> {
+        self.by_start.iter().find(|replica| replica.absorbed.contains(&group))
     }
 }
 
-impl Serving {
+impl ServingState {
     /// Returns the descriptors of the hosted groups, their neighbours and the groups in the routing table.
     #[must_use]
     pub fn known_descriptors(&self) -> Vec<Descriptor> {
         let mut found = self.with_neighbours(self.groups.load().iter());
-        found.extend(self.routes.read().routes().take(MOST_TOLD).map(|route| Descriptor::clone(route)));
+        found.extend(self.routes.read().routes().take(MAX_DESCRIBED_ROUTES).map(|route| Descriptor::clone(route)));
         newest_per_group(found)
     }
 
@@ -45,17 +45,17 @@ impl Serving {
     #[must_use]
     pub fn hints_of(&self, group: GroupId) -> Vec<Descriptor> {
         let groups = self.groups.load();
-        let mut found = self.with_neighbours(groups.group(group).or_else(|| groups.heir(group)).into_iter());
+        let mut found = self.with_neighbours(groups.group(group).or_else(|| groups.merge_target(group)).into_iter());
         found.extend(self.routes.read().group(group).map(|route| Descriptor::clone(route)));
         newest_per_group(found)
     }
 
     /// Returns the descriptors of `groups` and their neighbours, possibly with duplicates.
-    fn with_neighbours<'a>(&self, groups: impl Iterator<Item = &'a Arc<Served>>) -> Vec<Descriptor> {
+    fn with_neighbours<'a>(&self, groups: impl Iterator<Item = &'a Arc<ReplicaView>>) -> Vec<Descriptor> {
         let leadership = self.leadership.load();
-        let described = groups.flat_map(|served| {
-            let own = descriptor(served, leadership.get(&served.group));
-            [own, served.links.predecessor.descriptor(), served.links.successor.descriptor()]
+        let described = groups.flat_map(|replica| {
+            let own = descriptor(replica, leadership.get(&replica.group));
+            [own, replica.links.predecessor.descriptor(), replica.links.successor.descriptor()]
         });
         described.collect()
     }

@@ -6,44 +6,49 @@ use std::io::{Error, Result};
 use std::path::Path;
 
 /// Open SST files may use the process's file descriptor limit divided by this value.
-const TABLE_FILES_SHARE: u64 = 4;
+const TABLE_FILES_DIVISOR: u64 = 4;
 
 /// Returns `wanted`, capped to the store's share of the file descriptor limit.
 pub fn table_files(wanted: i32) -> i32 {
     // Use the hard limit, because the HTTP server raises the soft limit.
     let Ok((_, allowed)) = rlimit::Resource::NOFILE.get() else { return wanted };
-    let most = i32::try_from(allowed / TABLE_FILES_SHARE).unwrap_or(i32::MAX);
-    if wanted > most {
-        tracing::warn!(wanted, most, allowed, "the file descriptor limit is low; keeping fewer SST files open");
+    let capacity = i32::try_from(allowed / TABLE_FILES_DIVISOR).unwrap_or(i32::MAX);
+    if wanted > capacity {
+        tracing::warn!(
+            wanted,
+            most = capacity,
+            allowed,
+            "the file descriptor limit is low; keeping fewer SST files open"
+        );
     }
-    wanted.min(most)
+    wanted.min(capacity)
 }
 
 /// Returns true if `error` is a temporary shortage of file descriptors or kernel memory.
-pub fn are_used_up(error: &Error) -> bool {
+pub fn are_exhausted(error: &Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
 }
 
 /// A reserve of file descriptors. One is released when an essential file cannot be opened otherwise.
 #[derive(Debug)]
-pub struct Kept {
+pub struct DescriptorReserve {
     files: Mutex<Vec<File>>,
-    most: usize,
+    capacity: usize,
 }
 
-impl Kept {
+impl DescriptorReserve {
     /// Reserves up to `capacity` descriptors.
-    pub fn new(most: usize) -> Self {
-        let kept = Self { files: Mutex::default(), most };
-        kept.refill();
-        kept
+    pub fn new(capacity: usize) -> Self {
+        let reserve = Self { files: Mutex::default(), capacity };
+        reserve.refill();
+        reserve
     }
 
     /// Opens a file, releasing a reserved descriptor if necessary.
     pub fn open(&self, options: &OpenOptions, path: &Path) -> Result<File> {
         let opened = options.open(path);
         match &opened {
-            Err(error) if are_used_up(error) && self.files.lock().pop().is_some() => options.open(path),
+            Err(error) if are_exhausted(error) && self.files.lock().pop().is_some() => options.open(path),
             Ok(_) | Err(_) => opened,
         }
     }
@@ -51,7 +56,7 @@ impl Kept {
     /// Refills the reserve as far as descriptors are available.
     pub fn refill(&self) {
         let mut files = self.files.lock();
-        while files.len() < self.most
+        while files.len() < self.capacity
             && let Ok(file) = File::open("/dev/null")
         {
             files.push(file);

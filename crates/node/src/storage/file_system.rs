@@ -12,7 +12,7 @@ const NFS: u32 = 0x6969;
 
 /// A file system on which preallocation or file locking may not work as usual.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Special {
+pub enum SpecialFileSystem {
     /// Btrfs, which uses copy-on-write unless a file has the `NOCOW` flag.
     Btrfs,
     /// The named file system always uses copy-on-write.
@@ -21,7 +21,7 @@ pub enum Special {
     Nfs,
 }
 
-impl Special {
+impl SpecialFileSystem {
     /// Returns the file system of `path` if it is known to need special handling.
     #[must_use]
     pub fn of(path: &Path) -> Option<Self> {
@@ -41,22 +41,22 @@ impl Special {
 }
 
 /// Sets the `NOCOW` flag on a directory, so that new files in it are overwritten in place.
-pub fn change_in_place(folder: &File) -> std::io::Result<()> {
-    let flags = ioctl_getflags(folder)?;
+pub fn set_nocow(dir: &File) -> std::io::Result<()> {
+    let flags = ioctl_getflags(dir)?;
     if !flags.contains(IFlags::NOCOW) {
-        ioctl_setflags(folder, flags | IFlags::NOCOW)?;
+        ioctl_setflags(dir, flags | IFlags::NOCOW)?;
     }
     Ok(())
 }
 
 /// Returns true if `file` has the `NOCOW` flag.
-pub fn is_changed_in_place(file: &File) -> bool {
+pub fn has_nocow(file: &File) -> bool {
     ioctl_getflags(file).is_ok_and(|flags| flags.contains(IFlags::NOCOW))
 }
 
 /// Logs a warning if the data directory is on NFS.
-pub fn warn(path: &Path) {
-    if Special::of(path) == Some(Special::Nfs) {
+pub fn warn_if_nfs(path: &Path) {
+    if SpecialFileSystem::of(path) == Some(SpecialFileSystem::Nfs) {
         tracing::warn!(
             path = %path.display(),
             "the data directory is on NFS: its lock excludes other hosts only if the mount uses server-side locks"

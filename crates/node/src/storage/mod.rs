@@ -4,8 +4,8 @@
 //! [`rocks`] is the data store, whose unflushed writes are replayed from the log after a crash.
 
 pub mod descriptors;
+mod directories;
 pub mod file_system;
-mod folders;
+pub mod fsync;
 pub mod log;
 pub mod rocks;
-pub mod sync;

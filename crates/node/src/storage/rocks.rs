@@ -10,45 +10,44 @@
 //! while its memtables have space, and then rejects them.
 
 mod background;
-mod browsing;
-mod damage;
-pub mod drops;
+mod corruption;
 mod failed_reads;
 #[cfg(test)]
 pub(crate) mod faults;
 mod format;
-mod gate;
 mod key_index;
 mod memory;
 mod opening;
-mod removals;
+mod page_scans;
+pub mod reclaim;
 mod row_cache;
-mod shape;
+mod sizing;
+mod tombstones;
 mod trash;
+mod write_throttle;
 
 use background::Background;
-use browsing::RecentPages;
 use bytes::Bytes;
-use drops::Waiting;
 use failed_reads::FailedReads;
-pub use format::{is_unknown, refuse_newer, too_new};
-use gate::{Gate, UNFLUSHED};
+pub use format::{check_format, is_unsupported_format, too_new};
 use key_index::{Change, KeyIndex};
-pub use memory::InMemory;
+pub use memory::CacheReader;
 use opening::LEVELS;
+use page_scans::RecentPages;
 use parking_lot::Mutex;
+use reclaim::ReclaimQueue;
 use rocksdb::properties as property;
 use rocksdb::statistics::Ticker;
 use rocksdb::{
     Cache, DB, DBRawIterator, IngestExternalFileOptions, Options, ReadOptions, SnapshotWithThreadMode, SstFileWriter,
     WriteBatch, WriteOptions,
 };
-use row_cache::{RowCache, Written};
+use row_cache::{RowCache, WriteSet};
 use scatter_core::group::StoreSpan;
 use scatter_core::store::{Batch, Loading, Read, Store, StoreError, Summary, Visit};
-pub(crate) use shape::LEAST_MEMTABLE_BYTES;
-pub use shape::Memtables;
-use shape::{Shape, Sizing};
+pub(crate) use sizing::MIN_MEMTABLE_BYTES;
+pub use sizing::Memtables;
+use sizing::{Shape, Sizing};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -56,20 +55,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use trash::Trash;
 pub use trash::clear_trash;
+use write_throttle::{UNFLUSHED, WriteThrottle};
 
 /// The subdirectory and file name of the SST file being ingested.
-const LOAD_FOLDER: &str = "loading";
-const LOADED: &str = "table";
+const INGEST_DIRECTORY: &str = "loading";
+const INGEST_FILE: &str = "table";
 /// The number of full memtables, including the active one, at which writes are held back.
-pub(crate) const MOST_MEMTABLES: usize = 3;
+pub(crate) const MAX_MEMTABLES: usize = 3;
 /// An SST file is written back in steps of this many bytes, so that log fsyncs never queue behind a whole file.
-const SYNC_EVERY: usize = 1 << 20;
+const WRITEBACK_BYTES: usize = 1 << 20;
 /// The row cache gets the cache budget divided by this value.
-const ROWS_SHARE: usize = 8;
+const ROW_CACHE_DIVISOR: usize = 8;
 /// The interval at which a running flush is polled if RocksDB reports no event.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before a failed flush is retried. RocksDB's flush thread sleeps equally long.
-const FLUSH_PAUSE: Duration = Duration::from_secs(1);
+const FLUSH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The store's sizes and limits. Memory is allocated only on use.
 #[derive(Clone, Debug)]
@@ -81,7 +81,7 @@ pub struct RocksSettings {
     /// The size of one memtable. Up to three memtables fill up while flushes lag.
     pub memtables: Memtables,
     /// The maximum number of open SST files.
-    pub most_open_files: i32,
+    pub max_open_files: i32,
     /// The total number of flush and compaction threads.
     pub background_jobs: i32,
 }
@@ -91,8 +91,8 @@ impl Default for RocksSettings {
         Self {
             cache_bytes: 128 << 20,
             index_bytes: 64 << 20,
-            memtables: Memtables::Fixed(LEAST_MEMTABLE_BYTES),
-            most_open_files: 512,
+            memtables: Memtables::Fixed(MIN_MEMTABLE_BYTES),
+            max_open_files: 512,
             background_jobs: 2,
         }
     }
@@ -123,16 +123,16 @@ struct Inner {
     failed_reads: FailedReads,
     /// The time and error of the last flush, if it failed. The lock also serialises flushes.
     failed_flush: Mutex<Option<(Instant, StoreError)>>,
-    gate: Mutex<Gate>,
+    throttle: Mutex<WriteThrottle>,
     /// The dropped ranges whose disk space has not been reclaimed yet.
-    waiting: Waiting,
+    reclaim_queue: ReclaimQueue,
     trash: Trash,
     /// Serialises SST ingestions.
     loading: Mutex<()>,
     /// True if the last ingestion failed but the manifest may list its file. Changed only while `loading` is held.
     is_load_in_doubt: AtomicBool,
     /// Called whenever a background ingestion finishes or fails.
-    on_loaded: Mutex<Option<Box<dyn Fn() + Send>>>,
+    on_ingested: Mutex<Option<Box<dyn Fn() + Send>>>,
     /// Microseconds for which writes were held back.
     held_micros: AtomicU64,
     sizing: Mutex<Sizing>,
@@ -143,12 +143,12 @@ struct Inner {
 impl RocksStore {
     /// Opens the store in `path`, creating it if there is none.
     pub fn open(path: &Path, settings: &RocksSettings) -> Result<Self, StoreError> {
-        let row_bytes = settings.cache_bytes / ROWS_SHARE;
+        let row_bytes = settings.cache_bytes / ROW_CACHE_DIVISOR;
         let cache = Cache::new_hyper_clock_cache(settings.cache_bytes - row_bytes, 0);
-        let shape = settings.memtables.shape(shape::stored_bytes(path), disk_bytes(path).map(|(_, free)| free));
+        let shape = settings.memtables.shape(sizing::stored_bytes(path), disk_bytes(path).map(|(_, free)| free));
         let mut options = opening::options(settings, &shape, &cache);
         let background = Background::listen(&mut options, path);
-        let trash = Trash::of(&mut options);
+        let trash = Trash::install(&mut options);
         let db = opening::open(&options, path)?;
         background.opened(&db);
         let mut write_options = WriteOptions::default();
@@ -169,25 +169,25 @@ impl RocksStore {
             background,
             failed_reads: FailedReads::default(),
             failed_flush: Mutex::new(None),
-            gate: Mutex::new(Gate::default()),
-            waiting: Waiting::default(),
+            throttle: Mutex::new(WriteThrottle::default()),
+            reclaim_queue: ReclaimQueue::default(),
             trash,
             loading: Mutex::new(()),
             is_load_in_doubt: AtomicBool::new(false),
-            on_loaded: Mutex::new(None),
+            on_ingested: Mutex::new(None),
             held_micros: AtomicU64::new(0),
             sizing: Mutex::new(Sizing::new(settings.memtables, shape)),
             #[cfg(test)]
             faults: faults::Faults::default(),
         };
         let store = Self { inner: Arc::new(inner) };
-        store.weigh_first_level();
+        store.measure_level0();
         Ok(store)
     }
 
     /// Sets the callback that runs whenever a [`Store::load_beside`] finishes.
-    pub fn on_loaded(&self, tell: impl Fn() + Send + 'static) {
-        *self.inner.on_loaded.lock() = Some(Box::new(tell));
+    pub fn on_ingested(&self, callback: impl Fn() + Send + 'static) {
+        *self.inner.on_ingested.lock() = Some(Box::new(callback));
     }
 
     /// Returns the free disk space needed to flush the memtables, apply the decided entries and run a compaction.
@@ -197,14 +197,14 @@ impl RocksStore {
     }
 
     /// Lifts the rate limit on deleting obsolete SST files, until [`Self::adapt_sizing`] finds ample free space.
-    pub fn hurry_trash(&self) {
-        self.inner.trash.fit(0, 0);
+    pub fn unthrottle_trash(&self) {
+        self.inner.trash.adapt_rate(0, 0);
     }
 
     /// Marks the store as corrupt, so that it is not reopened. This is for undecodable records, which RocksDB cannot
     /// detect.
-    pub fn note_damage(&self, what: &str) {
-        damage::note(self.inner.db.path(), what);
+    pub fn mark_corrupt(&self, what: &str) {
+        corruption::mark(self.inner.db.path(), what);
     }
 
     /// Compacts the whole store to reclaim the space of deleted keys. Each step needs little free space, but a large
@@ -221,14 +221,14 @@ impl RocksStore {
         // A failed flush is harmless, because unflushed entries are replayed from the log.
         let _ = self.inner.flush();
         self.inner.db.cancel_all_background_work(true);
-        self.inner.background.end();
+        self.inner.background.mark_stopped();
         self.inner.trash.empty();
     }
 
     /// Returns the fatal error, if any, after which the store rejects writes until it is reopened.
     #[must_use]
-    pub fn final_error(&self) -> Option<StoreError> {
-        self.inner.background.told().final_error
+    pub fn fatal_error(&self) -> Option<StoreError> {
+        self.inner.background.status().fatal_error
     }
 
     /// Returns true if a disk read has failed with an I/O error within the last `time`.
@@ -239,8 +239,8 @@ impl RocksStore {
 
     /// Returns true if disk reads have been failing for minutes, which means that the disk must be replaced.
     #[must_use]
-    pub fn is_disk_worn(&self) -> bool {
-        self.inner.failed_reads.are_lasting(Instant::now())
+    pub fn is_disk_failing(&self) -> bool {
+        self.inner.failed_reads.are_persistent(Instant::now())
     }
 
     /// Returns the free bytes on the disk, or `None` if unknown.
@@ -262,11 +262,11 @@ impl RocksStore {
         let level = |level| self.inner.db.property_int_value(property::num_files_at_level(level)).ok().flatten();
         RocksStatistics {
             files_per_level: std::array::from_fn(|number| level(number).unwrap_or(0)),
-            file_bytes: self.integer("rocksdb.live-sst-files-size"),
-            live_data_bytes: self.integer("rocksdb.estimate-live-data-size"),
-            keys: self.integer("rocksdb.estimate-num-keys"),
-            memtable_bytes: self.integer("rocksdb.size-all-mem-tables"),
-            table_reader_bytes: self.integer("rocksdb.estimate-table-readers-mem"),
+            file_bytes: self.int_property("rocksdb.live-sst-files-size"),
+            live_data_bytes: self.int_property("rocksdb.estimate-live-data-size"),
+            keys: self.int_property("rocksdb.estimate-num-keys"),
+            memtable_bytes: self.int_property("rocksdb.size-all-mem-tables"),
+            table_reader_bytes: self.int_property("rocksdb.estimate-table-readers-mem"),
             cache_bytes: self.inner.cache.get_usage() as u64,
             cache_pinned_bytes: self.inner.cache.get_pinned_usage() as u64,
             cache_hits: ticker(Ticker::BlockCacheHit),
@@ -283,27 +283,27 @@ impl RocksStore {
             flushed_bytes: ticker(Ticker::FlushWriteBytes),
             compaction_read_bytes: ticker(Ticker::CompactReadBytes),
             compaction_written_bytes: ticker(Ticker::CompactWriteBytes),
-            pending_compaction_bytes: self.integer("rocksdb.estimate-pending-compaction-bytes"),
-            running_compactions: self.integer("rocksdb.num-running-compactions"),
-            running_flushes: self.integer("rocksdb.num-running-flushes"),
-            views: self.integer("rocksdb.num-snapshots"),
+            pending_compaction_bytes: self.int_property("rocksdb.estimate-pending-compaction-bytes"),
+            running_compactions: self.int_property("rocksdb.num-running-compactions"),
+            running_flushes: self.int_property("rocksdb.num-running-flushes"),
+            views: self.int_property("rocksdb.num-snapshots"),
             stall_micros: ticker(Ticker::StallMicros),
             held_micros: self.inner.held_micros.load(Ordering::Relaxed),
-            waiting_bytes: self.inner.waiting.bytes(),
-            given_back_bytes: self.inner.waiting.given_back_bytes(),
-            delayed_write_rate: self.integer("rocksdb.actual-delayed-write-rate"),
-            is_write_stopped: self.integer("rocksdb.is-write-stopped") != 0,
-            background_errors: self.integer("rocksdb.background-errors"),
+            reclaimable_bytes: self.inner.reclaim_queue.bytes(),
+            reclaimed_bytes: self.inner.reclaim_queue.reclaimed_bytes(),
+            delayed_write_rate: self.int_property("rocksdb.actual-delayed-write-rate"),
+            is_write_stopped: self.int_property("rocksdb.is-write-stopped") != 0,
+            background_errors: self.int_property("rocksdb.background-errors"),
         }
     }
 
-    fn integer(&self, name: &str) -> u64 {
-        self.inner.integer(name)
+    fn int_property(&self, name: &str) -> u64 {
+        self.inner.int_property(name)
     }
 
     /// Rewrites a manifest that may list the file of a failed ingestion, and then deletes that file. The caller must
     /// hold the `loading` lock.
-    fn settle_failed_load(&self) -> Result<(), StoreError> {
+    fn clean_up_failed_ingestion(&self) -> Result<(), StoreError> {
         if !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -314,7 +314,7 @@ impl RocksStore {
         self.inner.flush()?;
         self.inner.is_load_in_doubt.store(false, Ordering::Relaxed);
         // If the deletion fails, the next ingestion retries it.
-        let _ = std::fs::remove_file(self.inner.db.path().join(LOAD_FOLDER).join(LOADED));
+        let _ = std::fs::remove_file(self.inner.db.path().join(INGEST_DIRECTORY).join(INGEST_FILE));
         Ok(())
     }
 
@@ -326,14 +326,14 @@ impl RocksStore {
 
     /// Enables the rate limit on file deletion. Returns a closure that reports whether the limit is still active.
     #[cfg(test)]
-    pub(crate) fn pace_trash(&self) -> impl Fn() -> bool + use<> {
-        self.inner.trash.fit(1 << 30, u64::MAX);
+    pub(crate) fn throttle_trash(&self) -> impl Fn() -> bool + use<> {
+        self.inner.trash.adapt_rate(1 << 30, u64::MAX);
         let inner = self.inner.clone();
-        move || inner.trash.told() > 0
+        move || inner.trash.current_rate() > 0
     }
 
     /// Returns an injected error if a test has planned one. Does nothing outside tests.
-    fn call(&self) -> Result<(), StoreError> {
+    fn inject_fault(&self) -> Result<(), StoreError> {
         #[cfg(test)]
         self.inner.faults.call()?;
         Ok(())
@@ -347,13 +347,13 @@ impl Inner {
 
     /// Makes all previous writes durable. The caller must retry a failed flush, because RocksDB does not.
     fn flush(&self) -> Result<(), StoreError> {
-        if let Some(error) = self.background.told().final_error {
+        if let Some(error) = self.background.status().fatal_error {
             return Err(error);
         }
         let mut failed = self.failed_flush.lock();
         if let Some((at, error)) = &*failed
-            && at.elapsed() < FLUSH_PAUSE
-            && self.background.told().is_flush_due
+            && at.elapsed() < FLUSH_RETRY_DELAY
+            && self.background.status().is_flush_due
         {
             return Err(error.clone());
         }
@@ -364,25 +364,25 @@ impl Inner {
 
     fn flush_once(&self) -> Result<(), StoreError> {
         let written = self.db.latest_sequence_number();
-        let mut told = self.background.told();
-        let failed_before = told.failed_flushes;
+        let mut status = self.background.status();
+        let failed_before = status.failed_flushes;
         background::request_flush(&self.db)?;
         loop {
             let waiting = self.db.property_int_value(UNFLUSHED);
-            if told.flushed >= written || waiting == Ok(Some(0)) {
-                self.background.flushed(&told, written);
+            if status.flushed >= written || waiting == Ok(Some(0)) {
+                self.background.flushed(&status, written);
                 return Ok(());
             }
-            let failed = if told.failed_flushes > failed_before { &told.last_error } else { &told.final_error };
+            let failed = if status.failed_flushes > failed_before { &status.last_error } else { &status.fatal_error };
             if let Some(error) = failed {
                 return Err(error.clone());
             }
-            self.background.wait(&told, LOOK_INTERVAL);
-            told = self.background.told();
+            self.background.wait(&status, POLL_INTERVAL);
+            status = self.background.status();
         }
     }
 
-    fn integer(&self, name: &str) -> u64 {
+    fn int_property(&self, name: &str) -> u64 {
         self.db.property_int_value(name).ok().flatten().unwrap_or(0)
     }
 
@@ -404,8 +404,8 @@ impl Inner {
     /// Converts and records a read error. Corruption is fatal for the whole store.
     fn read_error(&self, error: rocksdb::Error) -> StoreError {
         let error = store_error(error);
-        self.background.met(&error);
-        self.failed_reads.note(&error, Instant::now());
+        self.background.record_if_corrupt(&error);
+        self.failed_reads.record(&error, Instant::now());
         error
     }
 }
@@ -451,9 +451,9 @@ pub struct RocksStatistics {
     /// Microseconds for which writes were held back before they reached RocksDB.
     pub held_micros: u64,
     /// The size of the files in dropped ranges that still await deletion, as of the last check.
-    pub waiting_bytes: u64,
+    pub reclaimable_bytes: u64,
     /// The total size of the files deleted because their range was dropped.
-    pub given_back_bytes: u64,
+    pub reclaimed_bytes: u64,
     /// The rate to which RocksDB limits writes in bytes per second, or zero if there is no limit.
     pub delayed_write_rate: u64,
     pub is_write_stopped: bool,
@@ -463,7 +463,7 @@ pub struct RocksStatistics {
 
 impl Read for RocksStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.call()?;
+        self.inject_fault()?;
         let found = self
             .inner
             .db
@@ -480,7 +480,7 @@ impl Read for RocksStore {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
-        self.call()?;
+        self.inject_fault()?;
         self.inner.walk(self.inner.db.raw_iterator_opt(range(start, end)), visit)
     }
 }
@@ -490,34 +490,34 @@ impl Store for RocksStore {
     type View = RocksView;
 
     fn write(&self, batch: RocksBatch) -> Result<(), StoreError> {
-        self.call()?;
+        self.inject_fault()?;
         let RocksBatch { changes, written, indexed, dropped } = batch;
-        self.pass_gate(changes.size_in_bytes())?;
-        let alone = self.inner.writing.lock();
+        self.wait_for_capacity(changes.size_in_bytes())?;
+        let guard = self.inner.writing.lock();
         let writing = self.inner.rows.begin(written);
         let result = self.inner.db.write_opt(changes, &self.inner.write_options);
-        self.inner.index.lock().note(indexed, result.is_ok());
-        drop((writing, alone));
+        self.inner.index.lock().apply(indexed, result.is_ok());
+        drop((writing, guard));
         result.map_err(store_error)?;
-        self.give_back_later(dropped);
+        self.reclaim_later(dropped);
         Ok(())
     }
 
     fn load(&self, pairs: &[(Vec<u8>, Bytes)]) -> Result<(), StoreError> {
-        self.call()?;
-        let _alone = self.inner.loading.lock();
+        self.inject_fault()?;
+        let _guard = self.inner.loading.lock();
         // After a fatal error, keep the last ingested file: it may have to be restored when the store is reopened.
-        self.final_error().map_or(Ok(()), Err)?;
-        self.settle_failed_load()?;
+        self.fatal_error().map_or(Ok(()), Err)?;
+        self.clean_up_failed_ingestion()?;
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
         // Snapshots must leave space for flushes, because no space can be freed without a flush.
         if self.free_bytes().is_some_and(|free| free < self.needed_bytes() + bytes as u64) {
             return Err(StoreError::NoSpace);
         }
-        let folder = self.inner.db.path().join(LOAD_FOLDER);
-        let path = folder.join(LOADED);
-        let loaded = load_table(&self.inner, &folder, &path, pairs);
-        if loaded.is_err() && self.final_error().is_none() && !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {
+        let dir = self.inner.db.path().join(INGEST_DIRECTORY);
+        let path = dir.join(INGEST_FILE);
+        let loaded = ingest_table(&self.inner, &dir, &path, pairs);
+        if loaded.is_err() && self.fatal_error().is_none() && !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {
             // On a full disk, the leftover file could block the flushes that free space.
             let _ = std::fs::remove_file(&path);
         }
@@ -526,10 +526,10 @@ impl Store for RocksStore {
 
     fn load_beside(&self, pairs: Arc<[(Vec<u8>, Bytes)]>) -> Loading {
         let has_ended = Arc::new(AtomicBool::new(false));
-        let end = LoadEnd { store: self.clone(), has_ended: has_ended.clone() };
+        let end = IngestionGuard { store: self.clone(), has_ended: has_ended.clone() };
         let shared = pairs.clone();
         let loads = move || {
-            crate::priority::give_way();
+            crate::priority::lower_thread_priority();
             end.store.load(&shared)
         };
         match std::thread::Builder::new().name("load".to_owned()).spawn(loads) {
@@ -546,37 +546,37 @@ impl Store for RocksStore {
     }
 
     fn flush(&self) -> Result<(), StoreError> {
-        self.call()?;
-        if let Some(_alone) = self.inner.loading.try_lock() {
-            self.settle_failed_load()?;
+        self.inject_fault()?;
+        if let Some(_guard) = self.inner.loading.try_lock() {
+            self.clean_up_failed_ingestion()?;
         }
         self.inner.flush()
     }
 }
 
 /// Signals the end of an ingestion when dropped, even after a panic.
-struct LoadEnd {
+struct IngestionGuard {
     store: RocksStore,
     has_ended: Arc<AtomicBool>,
 }
 
-impl Drop for LoadEnd {
+impl Drop for IngestionGuard {
     fn drop(&mut self) {
         self.has_ended.store(true, Ordering::Release);
-        if let Some(tell) = &*self.store.inner.on_loaded.lock() {
-            tell();
+        if let Some(callback) = &*self.store.inner.on_ingested.lock() {
+            callback();
         }
     }
 }
 
 /// Writes `pairs` to an SST file and ingests it. RocksDB places the file on the deepest level without an overlap, so
 /// the data needs no memtable, flush or compaction.
-fn load_table(inner: &Inner, folder: &Path, path: &Path, pairs: &[(Vec<u8>, Bytes)]) -> Result<(), StoreError> {
+fn ingest_table(inner: &Inner, dir: &Path, path: &Path, pairs: &[(Vec<u8>, Bytes)]) -> Result<(), StoreError> {
     let failed = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => StoreError::NoSpace,
         _ => StoreError::Failed(format!("cannot prepare {}: {error}", path.display())),
     };
-    std::fs::create_dir_all(folder).map_err(failed)?;
+    std::fs::create_dir_all(dir).map_err(failed)?;
     // After a crash, `path` may be a hard link to a live SST file. Unlink it instead of overwriting it.
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
@@ -585,13 +585,13 @@ fn load_table(inner: &Inner, folder: &Path, path: &Path, pairs: &[(Vec<u8>, Byte
     let mut writer = SstFileWriter::create(&inner.options);
     writer.open(path).map_err(store_error)?;
     let file = std::fs::File::open(path).map_err(failed)?;
-    let (mut written, mut due) = (0, SYNC_EVERY);
+    let (mut written, mut due) = (0, WRITEBACK_BYTES);
     for (key, value) in pairs {
         writer.put(key, value).map_err(store_error)?;
         written += key.len() + value.len();
         if written >= due {
-            await_written(&file, due - SYNC_EVERY);
-            due = written + SYNC_EVERY;
+            await_writeback(&file, due - WRITEBACK_BYTES);
+            due = written + WRITEBACK_BYTES;
         }
     }
     writer.finish().map_err(store_error)?;
@@ -600,7 +600,7 @@ fn load_table(inner: &Inner, folder: &Path, path: &Path, pairs: &[(Vec<u8>, Byte
     // A failing flush inside the ingestion would block all writes and all other flushes.
     how.set_allow_blocking_flush(false);
     let ingest = || {
-        let _writing = inner.rows.begin(Written { keys: Vec::new(), ranges: true });
+        let _writing = inner.rows.begin(WriteSet { keys: Vec::new(), ranges: true });
         inner.db.ingest_external_file_opts(&how, vec![path])
     };
     let taken = match ingest() {
@@ -624,7 +624,7 @@ fn load_table(inner: &Inner, folder: &Path, path: &Path, pairs: &[(Vec<u8>, Byte
 
 /// Waits for the writeback of the first `bytes` of a file. Errors are ignored: this call only paces the writes, and the
 /// final fsync reports disk failures.
-fn await_written(file: &std::fs::File, bytes: usize) {
+fn await_writeback(file: &std::fs::File, bytes: usize) {
     let how = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
     // A length of zero would mean the whole file.
     let bytes = libc::off64_t::try_from(bytes.max(1)).unwrap_or(libc::off64_t::MAX);
@@ -636,7 +636,7 @@ fn await_written(file: &std::fs::File, bytes: usize) {
 #[derive(Default)]
 pub struct RocksBatch {
     changes: WriteBatch,
-    written: Written,
+    written: WriteSet,
     indexed: Vec<Change>,
     /// The ranges that the batch drops permanently.
     dropped: Vec<StoreSpan>,
@@ -708,9 +708,9 @@ impl Read for RocksView {
 }
 
 fn disk_bytes(path: &Path) -> Option<(u64, u64)> {
-    let figures = rustix::fs::statvfs(path).ok()?;
-    let bytes = |blocks: u64| blocks.saturating_mul(figures.f_frsize);
-    Some((bytes(figures.f_blocks), bytes(figures.f_bavail)))
+    let stats = rustix::fs::statvfs(path).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+    Some((bytes(stats.f_blocks), bytes(stats.f_bavail)))
 }
 
 fn range(start: &[u8], end: &[u8]) -> ReadOptions {

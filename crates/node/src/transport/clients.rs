@@ -5,8 +5,8 @@
 //! read its replies.
 
 use super::Inner;
-use super::responder::{Client, Incoming};
-use super::turns::Turn;
+use super::responder::{Client, IncomingRequest};
+use super::time_slices::Turn;
 use futures::FutureExt as _;
 use scatter_auth::Caller;
 use scatter_tls::Stream;
@@ -19,12 +19,12 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 /// The maximum number of requests served between two checks of the time slice.
-const REQUESTS_AT_ONCE: usize = 32;
+const MAX_DISPATCH_BATCH: usize = 32;
 
 /// Serves client requests. It is called on the transport's thread and must not block, but may answer from any thread.
 pub trait ClientService {
     /// Handles a batch of requests from one connection.
-    fn serve(&self, batch: Vec<Incoming>);
+    fn serve(&self, batch: Vec<IncomingRequest>);
 }
 
 /// Serves a connection until it ends.
@@ -36,33 +36,35 @@ pub(super) async fn serve(
     from: IpAddr,
 ) -> io::Result<()> {
     let client = &Arc::new(Client::new(&inner.config, version, Arc::clone(&inner.metrics)));
-    let _open = Open::new(client, inner);
+    let _open = OpenGuard::new(client, inner);
     let caller = inner.config.guard.auth().peer(stream.peer(), Some(from));
     let (decoded, received_at) = (VecDeque::new(), Instant::now());
-    Session { inner, client, stream, caller, buffer, decoded, received_at, writing: None, held_until: None }.run().await
+    ClientConnection { inner, client, stream, caller, buffer, decoded, received_at, writing: None, held_until: None }
+        .run()
+        .await
 }
 
 /// Counts a connection as open, and closes its reply state when dropped.
-struct Open<'a> {
+struct OpenGuard<'a> {
     client: &'a Client,
     inner: &'a Inner,
 }
 
-impl<'a> Open<'a> {
+impl<'a> OpenGuard<'a> {
     fn new(client: &'a Client, inner: &'a Inner) -> Self {
         inner.metrics.clients_connected.add(1);
         Self { client, inner }
     }
 }
 
-impl Drop for Open<'_> {
+impl Drop for OpenGuard<'_> {
     fn drop(&mut self) {
         self.client.close();
         self.inner.metrics.clients_connected.subtract(1);
     }
 }
 
-struct Session<'a> {
+struct ClientConnection<'a> {
     inner: &'a Inner,
     client: &'a Arc<Client>,
     stream: Stream,
@@ -77,23 +79,23 @@ struct Session<'a> {
     held_until: Option<Instant>,
 }
 
-impl Session<'_> {
+impl ClientConnection<'_> {
     async fn run(&mut self) -> io::Result<()> {
         let stall_timeout = self.inner.config.stall_timeout;
         let mut stalled_at = Instant::now() + stall_timeout;
         loop {
-            let turn = self.inner.turns.next().await;
+            let turn = self.inner.time_slices.next().await;
             if self.held_until.take_if(|until| *until <= Instant::now()).is_some() {
                 self.receive_rest(&turn)?;
             } else if self.held_until.is_none() {
-                self.hand_over(&turn)?;
+                self.dispatch(&turn)?;
             }
             if self.write(&turn)? {
                 stalled_at = Instant::now() + stall_timeout;
             }
             drop(turn);
-            let left = self.left();
-            let may_read = self.client.may_ask(left, &self.inner.config);
+            let left = self.unsent_bytes();
+            let may_read = self.client.may_read(left, &self.inner.config);
             if !may_read {
                 self.inner.metrics.client_pauses.add(1);
             } else if self.held_until.is_none() && (self.buffer.has_frame() || !self.decoded.is_empty()) {
@@ -135,8 +137,8 @@ impl Session<'_> {
     /// Reads and dispatches the requests that arrived while the connection was held.
     fn receive_rest(&mut self, turn: &Turn<'_>) -> io::Result<()> {
         loop {
-            self.hand_over(turn)?;
-            if turn.is_over() || !self.client.may_ask(self.left(), &self.inner.config) {
+            self.dispatch(turn)?;
+            if turn.is_over() || !self.client.may_read(self.unsent_bytes(), &self.inner.config) {
                 break;
             }
             match self.stream.receive(self.buffer.space()).now_or_never().transpose()? {
@@ -148,21 +150,21 @@ impl Session<'_> {
     }
 
     /// Returns the unsent bytes of the current write. Data buffered inside TLS counts as one byte.
-    fn left(&self) -> usize {
+    fn unsent_bytes(&self) -> usize {
         self.writing.as_ref().map_or(0, |unsent| unsent.bytes().max(1))
     }
 
     /// Passes complete requests to the service, up to the connection's in-flight limit.
-    fn hand_over(&mut self, turn: &Turn<'_>) -> io::Result<()> {
-        let left = self.left();
-        while self.client.may_ask(left, &self.inner.config) {
+    fn dispatch(&mut self, turn: &Turn<'_>) -> io::Result<()> {
+        let left = self.unsent_bytes();
+        while self.client.may_read(left, &self.inner.config) {
             if self.decoded.is_empty() {
                 let Some(frame) = self.buffer.next_frame()? else { break };
                 self.decoded = decode_batch(frame)?.into();
             }
             let requests: Vec<_> = match self.decoded.len() {
-                0..=REQUESTS_AT_ONCE => std::mem::take(&mut self.decoded).into(),
-                _ => self.decoded.drain(..REQUESTS_AT_ONCE).collect(),
+                0..=MAX_DISPATCH_BATCH => std::mem::take(&mut self.decoded).into(),
+                _ => self.decoded.drain(..MAX_DISPATCH_BATCH).collect(),
             };
             self.inner.metrics.client_requests.add(requests.len());
             self.caller = self.caller.renewed();

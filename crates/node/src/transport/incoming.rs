@@ -21,18 +21,18 @@ use tokio::task::JoinSet;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The maximum number of bytes read from an HTTP request that was sent to the peer port by mistake.
-const HEARD_OUT_BYTES: u64 = 64 << 10;
+const MAX_HTTP_DRAIN_BYTES: u64 = 64 << 10;
 
 /// The close signal of the newest connection for each peer and channel. A new connection closes its predecessor.
 type Readers = RefCell<HashMap<(NodeId, Channel), Rc<Notify>>>;
 
 /// The close signals of the connections that are still in the handshake, oldest first.
-type Greeting = RefCell<BTreeMap<u64, Rc<Notify>>>;
+type Handshakes = RefCell<BTreeMap<u64, Rc<Notify>>>;
 
 /// Accepts connections. Dropping the future closes all accepted connections.
 pub(super) async fn accept(inner: Rc<Inner>, listeners: Vec<TcpListener>) {
     let readers = Rc::<Readers>::default();
-    let (mut connections, greeting) = (JoinSet::new(), Rc::<Greeting>::default());
+    let (mut connections, handshakes) = (JoinSet::new(), Rc::<Handshakes>::default());
     for number in 0.. {
         let accepted = tokio::select! {
             accepted = listen::accept(&listeners) => accepted,
@@ -43,12 +43,12 @@ pub(super) async fn accept(inner: Rc<Inner>, listeners: Vec<TcpListener>) {
                 if connections.len() >= inner.config.max_connections {
                     inner.metrics.accept_overflow.add(1);
                     // Evict the oldest unfinished handshake, so that silent connections cannot lock peers out.
-                    let Some((_, oldest)) = greeting.borrow_mut().pop_first() else { continue };
+                    let Some((_, oldest)) = handshakes.borrow_mut().pop_first() else { continue };
                     oldest.notify_one();
                     tokio::task::yield_now().await;
                 }
                 inner.metrics.accepted.add(1);
-                let place = (Rc::clone(&greeting), number);
+                let place = (Rc::clone(&handshakes), number);
                 connections.spawn_local(connection(Rc::clone(&inner), Rc::clone(&readers), place, stream, from));
             }
             Err(error) => {
@@ -62,18 +62,18 @@ pub(super) async fn accept(inner: Rc<Inner>, listeners: Vec<TcpListener>) {
 async fn connection(
     inner: Rc<Inner>,
     readers: Rc<Readers>,
-    (greeting, number): (Rc<Greeting>, u64),
+    (handshakes, number): (Rc<Handshakes>, u64),
     socket: TcpStream,
     from: SocketAddr,
 ) {
     inner.metrics.accepted_open.add(1);
     let limit = inner.config.handshake_timeout;
-    let gives_way = Rc::clone(greeting.borrow_mut().entry(number).or_default());
+    let evicted = Rc::clone(handshakes.borrow_mut().entry(number).or_default());
     let result = tokio::select! {
-        result = tokio::time::timeout(limit, greet(&inner, socket, from)) => result,
-        () = gives_way.notified() => Ok(Ok(None)),
+        result = tokio::time::timeout(limit, accept_handshake(&inner, socket, from)) => result,
+        () = evicted.notified() => Ok(Ok(None)),
     };
-    greeting.borrow_mut().remove(&number);
+    handshakes.borrow_mut().remove(&number);
     match result {
         Ok(Ok(Some((stream, introduced)))) => established(&inner, &readers, stream, introduced, from).await,
         Ok(Ok(None)) => {}
@@ -90,7 +90,7 @@ async fn connection(
 }
 
 /// Performs the server side of the handshake. Returns `None` if this node rejected the connection.
-async fn greet(
+async fn accept_handshake(
     inner: &Inner,
     socket: TcpStream,
     from: SocketAddr,
@@ -102,7 +102,7 @@ async fn greet(
             guard.auth().turned_away(Some(from.ip()), &format!("no TLS handshake on the peer port: {error}"));
         }
     })?;
-    send_browsers_away(&mut stream).await?;
+    reject_http(&mut stream).await?;
     let introduced = handshake::accept(&mut stream).await?;
     let identity = inner.gatekeeper.identity();
     let decision = check_certificate(inner, &stream, &introduced.hello, from).and_then(|()| match &introduced.hello {
@@ -117,7 +117,7 @@ async fn greet(
         Err(refused) => {
             inner.metrics.refused_here.add(1);
             let what = format!("{:?} {:?}", introduced.hello, refused.reason);
-            if inner.refusals.borrow_mut().is_news(what, std::time::Instant::now()) {
+            if inner.log_limiter.borrow_mut().should_log(what, std::time::Instant::now()) {
                 tracing::info!(hello = ?introduced.hello, reason = ?refused.reason, %refused, "rejected a connection");
             }
             handshake::refuse(&mut stream, refused).await?;
@@ -127,7 +127,7 @@ async fn greet(
 }
 
 /// If the connection starts with an HTTP GET, sends an explanatory 400 response and returns an error.
-async fn send_browsers_away(stream: &mut Stream) -> io::Result<()> {
+async fn reject_http(stream: &mut Stream) -> io::Result<()> {
     const ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n\r\n\
         This is the peer port of a Scatter node (`peer.listen`). Send HTTP requests to `http.listen`.\n";
     let mut first = [0; 4];
@@ -137,7 +137,7 @@ async fn send_browsers_away(stream: &mut Stream) -> io::Result<()> {
     stream.write_all(ANSWER).await?;
     stream.shutdown().await?;
     // Closing with unread data would reset the connection and discard the response.
-    tokio::io::copy(&mut stream.take(HEARD_OUT_BYTES), &mut tokio::io::sink()).await?;
+    tokio::io::copy(&mut stream.take(MAX_HTTP_DRAIN_BYTES), &mut tokio::io::sink()).await?;
     Err(io::Error::other("received an HTTP request on the peer port"))
 }
 
@@ -182,10 +182,10 @@ async fn established(inner: &Rc<Inner>, readers: &Readers, stream: Stream, intro
     let mut buffer = introduced.buffer;
     buffer.set_limit(inner.config.frame_limit);
     let result = match introduced.hello {
-        Hello::Peer { hello } if hello.to.is_some() => peer(inner, readers, stream, buffer, &hello, from).await,
+        Hello::Peer { hello } if hello.to.is_some() => serve_peer(inner, readers, stream, buffer, &hello, from).await,
         // A probe sends no frames, but its handshake reveals the sender's address.
         Hello::Peer { hello } => {
-            remember(inner, &hello, from);
+            record_address(inner, &hello, from);
             Ok(())
         }
         Hello::Client { .. } => clients::serve(inner, stream, buffer, introduced.version, from.ip()).await,
@@ -201,23 +201,23 @@ async fn established(inner: &Rc<Inner>, readers: &Readers, stream: Stream, intro
 }
 
 /// Records a peer's advertised address. A wildcard IP address is replaced by the connection's source address.
-fn remember(inner: &Inner, hello: &PeerHello, from: SocketAddr) {
-    let told = &hello.from.peer_address;
-    let everywhere = told.parse().ok().filter(|told: &SocketAddr| told.ip().is_unspecified());
-    let address = match everywhere {
-        Some(told) => SocketAddr::new(from.ip().to_canonical(), told.port()).to_string(),
-        None => told.clone(),
+fn record_address(inner: &Inner, hello: &PeerHello, from: SocketAddr) {
+    let advertised = &hello.from.peer_address;
+    let wildcard = advertised.parse().ok().filter(|advertised: &SocketAddr| advertised.ip().is_unspecified());
+    let address = match wildcard {
+        Some(advertised) => SocketAddr::new(from.ip().to_canonical(), advertised.port()).to_string(),
+        None => advertised.clone(),
     };
     if !address.is_empty() {
         inner.set_address(hello.from.node, address);
     }
-    if inner.sources.borrow_mut().record(hello.from.node, told, from) {
+    if inner.sources.borrow_mut().record(hello.from.node, advertised, from) {
         inner.for_links(hello.from.node, Link::readdress);
     }
 }
 
 /// Reads a peer's frames until the peer closes the connection or opens a newer one for the same channel.
-async fn peer(
+async fn serve_peer(
     inner: &Inner,
     readers: &Readers,
     stream: Stream,
@@ -230,13 +230,13 @@ async fn peer(
     if let Some(older) = readers.borrow_mut().insert(key, Rc::clone(&superseded)) {
         older.notify_one();
     }
-    remember(inner, hello, from);
+    record_address(inner, hello, from);
     // The peer is probably reachable again, so reconnect without waiting for the backoff.
-    inner.hurry(hello.from.node);
+    inner.skip_backoff(hello.from.node);
     let reads = async {
         match hello.channel {
             Channel::Control => read_peer(inner, stream, buffer, hello.from.node).await,
-            Channel::Bulk => hear_mover(inner, stream, buffer, hello.from.node).await,
+            Channel::Bulk => read_bulk_peer(inner, stream, buffer, hello.from.node).await,
         }
     };
     let result = tokio::select! {
@@ -264,14 +264,14 @@ async fn read_peer(inner: &Inner, mut stream: Stream, mut buffer: FrameBuffer, f
             }
         }
         let space = buffer.space();
-        let room = space.capacity() - space.len();
+        let capacity = space.capacity() - space.len();
         let read = stream.read_buf(space).await?;
         if read == 0 {
             return Ok(());
         }
         buffer.filled(read);
         inner.metrics.bytes_received.add(read);
-        if read == room {
+        if read == capacity {
             // More data is waiting. Let the driver run first, so that a fast sender cannot exhaust memory.
             tokio::task::yield_now().await;
         }
@@ -279,8 +279,8 @@ async fn read_peer(inner: &Inner, mut stream: Stream, mut buffer: FrameBuffer, f
 }
 
 /// Like [`read_peer`], but the bulk thread reads the socket.
-async fn hear_mover(inner: &Inner, stream: Stream, buffer: FrameBuffer, from: NodeId) -> io::Result<()> {
-    let mut frames = inner.mover.read(stream, buffer)?;
+async fn read_bulk_peer(inner: &Inner, stream: Stream, buffer: FrameBuffer, from: NodeId) -> io::Result<()> {
+    let mut frames = inner.bulk_io.read(stream, buffer)?;
     while let Some(frame) = frames.recv().await {
         inner.sink.frame(from, Channel::Bulk, frame?);
         inner.metrics.frames_received.add(1);

@@ -4,7 +4,7 @@
 //! blocks or fails. Bulk frames are passed to the [bulk thread](super::bulk_io) in the same way.
 
 use super::Inner;
-use super::mover::Written;
+use super::bulk_io::BulkWriter;
 use super::queue::FrameQueue;
 use scatter_core::types::NodeId;
 use scatter_tls::Stream;
@@ -19,13 +19,13 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 
 /// A link to an unreachable node is removed after this long without a frame to send.
-const UNWANTED_AFTER: Duration = Duration::from_secs(300);
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The result of passing a frame to the transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sent {
+pub enum SendResult {
     /// The frame was written or queued. It may still be lost.
-    Taken,
+    Accepted,
     /// The frame was dropped because the bulk queue is full, the address is unknown or the frame is too large.
     Dropped,
 }
@@ -44,11 +44,11 @@ pub(super) struct Link {
     /// True if the last connection attempt failed or reached the wrong node.
     failed: Cell<bool>,
     /// The time of the last attempt to send a frame.
-    wanted_at: Cell<Instant>,
+    last_send: Cell<Instant>,
     /// Ends the backoff before the next connection attempt.
-    hurry: Notify,
+    skip_backoff: Notify,
     /// Cancels a connection attempt to an outdated address.
-    moved: Notify,
+    address_changed: Notify,
     task: RefCell<Option<AbortHandle>>,
 }
 
@@ -56,13 +56,13 @@ pub(super) struct Link {
 enum Writer {
     Socket(Rc<Stream>),
     /// The [bulk thread](super::bulk_io) writes the frames.
-    Mover(Written),
+    Bulk(BulkWriter),
 }
 
 /// Detects that a connection has closed.
-enum OtherEnd {
+enum CloseWatcher {
     Socket(Rc<Stream>),
-    Mover(mpsc::Sender<Frame>),
+    Bulk(mpsc::Sender<Frame>),
 }
 
 impl Link {
@@ -81,9 +81,9 @@ impl Link {
             blocked: Cell::new(false),
             wake: Notify::new(),
             failed: Cell::new(false),
-            wanted_at: Cell::new(Instant::now()),
-            hurry: Notify::new(),
-            moved: Notify::new(),
+            last_send: Cell::new(Instant::now()),
+            skip_backoff: Notify::new(),
+            address_changed: Notify::new(),
             task: RefCell::new(None),
         });
         let task = tokio::task::spawn_local(Rc::clone(&link).run());
@@ -99,16 +99,16 @@ impl Link {
         self.disconnected();
     }
 
-    pub(super) fn hurry(&self) {
-        self.hurry.notify_waiters();
+    pub(super) fn skip_backoff(&self) {
+        self.skip_backoff.notify_waiters();
     }
 
     /// Reconnects immediately after an address change. This cancels the backoff and any attempt at the old address,
     /// whose DNS lookup may be slow.
     pub(super) fn readdress(&self) {
         self.failed.set(false);
-        self.hurry();
-        self.moved.notify_waiters();
+        self.skip_backoff();
+        self.address_changed.notify_waiters();
     }
 
     /// Returns true if the node was not reachable at its known address.
@@ -127,7 +127,7 @@ impl Link {
     pub(super) fn round_trip(&self) -> Option<Duration> {
         match &**self.writer.borrow().as_ref()? {
             Writer::Socket(stream) => socket::round_trip(stream.socket()),
-            Writer::Mover(_) => None,
+            Writer::Bulk(_) => None,
         }
     }
 
@@ -138,23 +138,23 @@ impl Link {
     }
 
     /// Queues a frame.
-    pub(super) fn push(&self, frame: Frame) -> Sent {
-        self.wanted_at.set(Instant::now());
+    pub(super) fn push(&self, frame: Frame) -> SendResult {
+        self.last_send.set(Instant::now());
         let metrics = &self.inner.metrics;
         if frame.payload_len() > self.inner.config.frame_limit {
             metrics.dropped_oversized.add(1);
-            return Sent::Dropped;
+            return SendResult::Dropped;
         }
         let mut queue = self.queue.borrow_mut();
         match self.channel {
             Channel::Control => {
                 metrics.dropped_overflow.add(queue.push_newest(frame));
-                Sent::Taken
+                SendResult::Accepted
             }
-            Channel::Bulk if queue.push(frame) => Sent::Taken,
+            Channel::Bulk if queue.push(frame) => SendResult::Accepted,
             Channel::Bulk => {
                 metrics.dropped_overflow.add(1);
-                Sent::Dropped
+                SendResult::Dropped
             }
         }
     }
@@ -185,13 +185,13 @@ impl Link {
                     metrics.bytes_sent.add(written);
                     metrics.frames_sent.add(queue.advance(written));
                 }
-                Writer::Mover(Written { frames, .. }) => {
-                    let room = frames.try_reserve().map_err(|error| match error {
+                Writer::Bulk(BulkWriter { frames, .. }) => {
+                    let permit = frames.try_reserve().map_err(|error| match error {
                         TrySendError::Full(()) => io::ErrorKind::WouldBlock.into(),
-                        TrySendError::Closed(()) => ended(),
+                        TrySendError::Closed(()) => bulk_closed(),
                     })?;
                     if let Some(frame) = queue.pop() {
-                        room.send(frame);
+                        permit.send(frame);
                     }
                 }
             }
@@ -199,7 +199,7 @@ impl Link {
         match writer {
             // TLS may have buffered data that the socket has not accepted yet.
             Writer::Socket(stream) => stream.try_flush(),
-            Writer::Mover(_) => Ok(()),
+            Writer::Bulk(_) => Ok(()),
         }
     }
 
@@ -208,13 +208,13 @@ impl Link {
         loop {
             let connected = tokio::select! {
                 connected = self.connect() => connected,
-                () = self.moved.notified() => continue,
+                () = self.address_changed.notified() => continue,
             };
             match connected {
                 Ok(stream) => {
                     self.failed.set(false);
                     failures = 0;
-                    let error = self.keep(stream).await;
+                    let error = self.serve(stream).await;
                     self.disconnected();
                     tracing::debug!(node = %self.node, channel = ?self.channel, %error, "connection to a peer ended");
                 }
@@ -223,11 +223,12 @@ impl Link {
                     self.inner.metrics.connect_failures.add(1);
                     self.drop_queue();
                     let what = format!("{} {:?} {error}", self.node, self.channel);
-                    if failures == 0 && self.inner.refusals.borrow_mut().is_news(what, std::time::Instant::now()) {
+                    if failures == 0 && self.inner.log_limiter.borrow_mut().should_log(what, std::time::Instant::now())
+                    {
                         tracing::info!(node = %self.node, channel = ?self.channel, %error, "cannot connect to a peer");
                     }
                     failures += 1;
-                    if self.wanted_at.get().elapsed() > UNWANTED_AFTER {
+                    if self.last_send.get().elapsed() > UNUSED_TIMEOUT {
                         // The node may be gone permanently. The next frame creates a new link.
                         self.inner.links.borrow_mut().remove(&(self.node, self.channel));
                         return;
@@ -239,11 +240,11 @@ impl Link {
                 if self.channel == Channel::Control && failures.is_power_of_two() {
                     super::referral::find(&self.inner, self.node).await;
                 }
-                tokio::time::sleep(self.inner.pause(failures)).await;
+                tokio::time::sleep(self.inner.backoff(failures)).await;
             };
             tokio::select! {
                 () = pause => {}
-                () = self.hurry.notified() => {}
+                () = self.skip_backoff.notified() => {}
             }
         }
     }
@@ -258,9 +259,9 @@ impl Link {
     }
 
     /// Serves a connection until it breaks, and returns the error.
-    async fn keep(&self, stream: Stream) -> io::Error {
+    async fn serve(&self, stream: Stream) -> io::Error {
         self.remote_address.set(stream.socket().peer_addr().ok());
-        let (writer, mut other_end) = match self.take(stream) {
+        let (writer, mut other_end) = match self.split(stream) {
             Ok(halves) => halves,
             Err(error) => return error,
         };
@@ -285,16 +286,16 @@ impl Link {
     }
 
     /// Splits a connection into a writer and a close watcher. A bulk connection moves to the bulk thread.
-    fn take(&self, stream: Stream) -> io::Result<(Rc<Writer>, OtherEnd)> {
+    fn split(&self, stream: Stream) -> io::Result<(Rc<Writer>, CloseWatcher)> {
         Ok(match self.channel {
             Channel::Control => {
                 let stream = Rc::new(stream);
-                (Rc::new(Writer::Socket(Rc::clone(&stream))), OtherEnd::Socket(stream))
+                (Rc::new(Writer::Socket(Rc::clone(&stream))), CloseWatcher::Socket(stream))
             }
             Channel::Bulk => {
-                let written = self.inner.mover.write(stream)?;
+                let written = self.inner.bulk_io.write(stream)?;
                 let frames = written.frames.clone();
-                (Rc::new(Writer::Mover(written)), OtherEnd::Mover(frames))
+                (Rc::new(Writer::Bulk(written)), CloseWatcher::Bulk(frames))
             }
         })
     }
@@ -310,7 +311,7 @@ impl Link {
                     }
                 }
                 // No timeout is needed, because the bulk thread disconnects a stalled peer.
-                Writer::Mover(Written { frames, .. }) => drop(frames.reserve().await.map_err(|_| ended())?),
+                Writer::Bulk(BulkWriter { frames, .. }) => drop(frames.reserve().await.map_err(|_| bulk_closed())?),
             }
             match self.write(writer) {
                 Ok(()) => break,
@@ -337,25 +338,25 @@ impl Link {
     }
 }
 
-impl OtherEnd {
+impl CloseWatcher {
     /// Waits until the connection ends.
     async fn broken(&mut self) -> io::Error {
         match self {
-            Self::Socket(stream) => silence(stream).await,
-            Self::Mover(frames) => {
+            Self::Socket(stream) => wait_for_close(stream).await,
+            Self::Bulk(frames) => {
                 frames.closed().await;
-                ended()
+                bulk_closed()
             }
         }
     }
 }
 
-fn ended() -> io::Error {
+fn bulk_closed() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the bulk thread closed the connection")
 }
 
 /// Waits until the connection closes. Any received data is an error, because peer connections are one-way.
-pub(super) async fn silence(stream: &Stream) -> io::Error {
+pub(super) async fn wait_for_close(stream: &Stream) -> io::Error {
     match stream.receive(&mut bytes::BytesMut::with_capacity(16)).await {
         Ok(0) => io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the connection"),
         Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the peer sent data on a one-way connection"),

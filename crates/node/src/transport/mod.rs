@@ -10,38 +10,38 @@
 //! Whole messages may be lost when a queue overflows, a peer is down or a connection breaks. Messages on one connection
 //! arrive intact and in order. The consensus protocol needs no stronger guarantee.
 
+mod bulk_io;
 mod clients;
 mod gatekeeper;
 mod incoming;
 mod intake;
 mod link;
 mod listen;
+mod log_limiter;
 mod metrics;
-mod mover;
+mod permissions;
 mod queue;
 mod referral;
-mod repeats;
 mod responder;
-mod rights;
 mod sources;
-mod turns;
+mod time_slices;
 
 pub use clients::ClientService;
 pub use gatekeeper::{Gatekeeper, check_introduction, check_target};
 pub use intake::Pressure;
-pub use link::Sent;
+pub use link::SendResult;
 pub use metrics::{Counter, TransportMetrics};
+pub use permissions::PeerPortRequest;
 pub use queue::QueueLimits;
-pub use responder::{Incoming, Responder};
-pub use rights::Asked;
+pub use responder::{IncomingRequest, Responder};
 
+use bulk_io::BulkThread;
 use bytes::Bytes;
 use intake::Intake;
 use link::Link;
-use mover::Mover;
+use log_limiter::LogLimiter;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use repeats::Repeats;
 use scatter_core::message::HelloError;
 use scatter_core::types::NodeId;
 use scatter_tls::Stream;
@@ -58,8 +58,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use time_slices::TimeSlices;
 use tokio::task::AbortHandle;
-use turns::Turns;
 
 /// The transport's limits and timeouts.
 #[derive(Clone, Debug)]
@@ -81,9 +81,9 @@ pub struct TransportConfig {
     /// How long a write may make no progress before the connection counts as dead.
     pub stall_timeout: Duration,
     /// The initial reconnect backoff. It doubles with each failure, and jitter shortens each delay.
-    pub first_pause: Duration,
+    pub min_backoff: Duration,
     /// The maximum reconnect backoff.
-    pub longest_pause: Duration,
+    pub max_backoff: Duration,
     /// The limits of each peer's control queue. On overflow, the oldest frames are dropped.
     pub control_queue: QueueLimits,
     /// The limits of each peer's bulk queue. On overflow, the new frame is dropped.
@@ -112,8 +112,8 @@ impl Default for TransportConfig {
             connect_timeout: Duration::from_secs(1),
             dead_after: Duration::from_secs(5),
             stall_timeout: Duration::from_secs(5),
-            first_pause: Duration::from_millis(20),
-            longest_pause: Duration::from_secs(1),
+            min_backoff: Duration::from_millis(20),
+            max_backoff: Duration::from_secs(1),
             control_queue: QueueLimits { frames: 4096, bytes: 64 << 20 },
             bulk_queue: QueueLimits { frames: 64, bytes: 8 << 20 },
             max_connections: 4096,
@@ -140,7 +140,7 @@ pub trait PeerSink {
 #[derive(Clone)]
 pub struct Transport {
     inner: Rc<Inner>,
-    guard: Rc<Guard>,
+    guard: Rc<StopOnDrop>,
 }
 
 /// The state shared by all transport tasks.
@@ -150,24 +150,24 @@ struct Inner {
     sink: Rc<dyn PeerSink>,
     service: Rc<dyn ClientService>,
     metrics: Arc<TransportMetrics>,
-    mover: Mover,
+    bulk_io: BulkThread,
     intake: Intake,
-    turns: Turns,
+    time_slices: TimeSlices,
     addresses: RefCell<HashMap<NodeId, String>>,
     sources: RefCell<Sources>,
     links: RefCell<HashMap<(NodeId, Channel), Rc<Link>>>,
     random: RefCell<SmallRng>,
-    refusals: RefCell<Repeats>,
+    log_limiter: RefCell<LogLimiter>,
 }
 
 /// Stops all tasks when the last [`Transport`] is dropped.
-struct Guard {
+struct StopOnDrop {
     inner: Rc<Inner>,
     accepting: AbortHandle,
     local_address: SocketAddr,
 }
 
-impl Drop for Guard {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.accepting.abort();
         let links = std::mem::take(&mut *self.inner.links.borrow_mut());
@@ -186,24 +186,24 @@ impl Transport {
         let listeners = listen::listen(&config.listen)?;
         let local_address = listeners.first().ok_or(io::ErrorKind::AddrNotAvailable)?.local_addr()?;
         let metrics = Arc::<TransportMetrics>::default();
-        let mover = Mover::start(Arc::clone(&metrics), config.stall_timeout)?;
+        let bulk_io = BulkThread::start(Arc::clone(&metrics), config.stall_timeout)?;
         let inner = Rc::new(Inner {
             config,
             gatekeeper,
             sink,
             service,
             metrics,
-            mover,
+            bulk_io,
             intake: Intake::default(),
-            turns: Turns::default(),
+            time_slices: TimeSlices::default(),
             addresses: RefCell::default(),
             sources: RefCell::default(),
             links: RefCell::default(),
             random: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
-            refusals: RefCell::default(),
+            log_limiter: RefCell::default(),
         });
         let accepting = tokio::task::spawn_local(incoming::accept(Rc::clone(&inner), listeners)).abort_handle();
-        Ok(Self { guard: Rc::new(Guard { inner: Rc::clone(&inner), accepting, local_address }), inner })
+        Ok(Self { guard: Rc::new(StopOnDrop { inner: Rc::clone(&inner), accepting, local_address }), inner })
     }
 
     /// Returns the first listener's address, with the actual port if port 0 was configured.
@@ -255,7 +255,7 @@ impl Transport {
     }
 
     /// Sends a frame to a node. The frame is queued if it cannot be written immediately.
-    pub fn send(&self, to: NodeId, channel: Channel, frame: Frame) -> Sent {
+    pub fn send(&self, to: NodeId, channel: Channel, frame: Frame) -> SendResult {
         self.with_link(to, channel, |link| {
             let sent = link.push(frame);
             link.flush();
@@ -265,7 +265,7 @@ impl Transport {
 
     /// Queues a frame until the next [`Transport::flush`], or the next [`Transport::send`] on the same connection. Use
     /// this to batch frames.
-    pub fn queue(&self, to: NodeId, channel: Channel, frame: Frame) -> Sent {
+    pub fn queue(&self, to: NodeId, channel: Channel, frame: Frame) -> SendResult {
         self.with_link(to, channel, |link| link.push(frame))
     }
 
@@ -307,13 +307,13 @@ impl Transport {
         self.inner.connect(address, None, Channel::Control).await.map(|(_, identity)| identity)
     }
 
-    fn with_link(&self, to: NodeId, channel: Channel, act: impl FnOnce(&Link) -> Sent) -> Sent {
+    fn with_link(&self, to: NodeId, channel: Channel, act: impl FnOnce(&Link) -> SendResult) -> SendResult {
         if let Some(link) = self.inner.links.borrow().get(&(to, channel)) {
             return act(link);
         }
         if !self.inner.addresses.borrow().contains_key(&to) {
             self.inner.metrics.dropped_unaddressed.add(1);
-            return Sent::Dropped;
+            return SendResult::Dropped;
         }
         let link = Link::start(Rc::clone(&self.inner), to, channel);
         let sent = act(&link);
@@ -331,14 +331,14 @@ impl Inner {
     }
 
     /// Ends the reconnect backoff of the links to `node`.
-    fn hurry(&self, node: NodeId) {
-        self.for_links(node, Link::hurry);
+    fn skip_backoff(&self, node: NodeId) {
+        self.for_links(node, Link::skip_backoff);
     }
 
-    fn for_links(&self, node: NodeId, tell: impl Fn(&Link)) {
+    fn for_links(&self, node: NodeId, action: impl Fn(&Link)) {
         for channel in [Channel::Control, Channel::Bulk] {
             if let Some(link) = self.links.borrow().get(&(node, channel)) {
-                tell(link);
+                action(link);
             }
         }
     }
@@ -350,7 +350,7 @@ impl Inner {
         to: Option<NodeId>,
         channel: Channel,
     ) -> Result<(Stream, Identity), ConnectError> {
-        let greet = |stream| self.greet(stream, address, to, channel);
+        let greet = |stream| self.start_handshake(stream, address, to, channel);
         let (dialler, limit) = (&self.config.dialler, self.config.connect_timeout);
         let hint = self.sources.borrow().hint(to, address);
         if let Some((node, socket)) = hint {
@@ -368,7 +368,7 @@ impl Inner {
         dialler.connect(address, limit, greet).await
     }
 
-    async fn greet(
+    async fn start_handshake(
         &self,
         mut stream: Stream,
         address: &str,
@@ -388,7 +388,7 @@ impl Inner {
         let welcomed = handshake::connect(&mut stream, &hello).await.map_err(|error| {
             if let HandshakeError::Refused(refused) = &error {
                 self.metrics.refused_by_peers.add(1);
-                if self.refusals.borrow_mut().is_news(format!("{address} {refused}"), std::time::Instant::now()) {
+                if self.log_limiter.borrow_mut().should_log(format!("{address} {refused}"), std::time::Instant::now()) {
                     tracing::warn!(address, reason = %refused, "a peer rejected this node's handshake");
                 }
                 self.gatekeeper.refused(address, refused);
@@ -409,8 +409,8 @@ impl Inner {
 
     /// Returns the delay after `failures` failed attempts: capped exponential backoff, with jitter between 50 and 100
     /// %. The jitter keeps peers from reconnecting to a restarted node all at once.
-    fn pause(&self, failures: u32) -> Duration {
-        let pause = self.config.first_pause.saturating_mul(1 << failures.min(16)).min(self.config.longest_pause);
+    fn backoff(&self, failures: u32) -> Duration {
+        let pause = self.config.min_backoff.saturating_mul(1 << failures.min(16)).min(self.config.max_backoff);
         pause.mul_f64(self.random.borrow_mut().random_range(0.5..1.0))
     }
 }

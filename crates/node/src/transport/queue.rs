@@ -43,7 +43,7 @@ impl FrameQueue {
         self.bytes
     }
 
-    fn has_room(&self, length: usize) -> bool {
+    fn has_space(&self, length: usize) -> bool {
         self.frames.is_empty()
             || (self.frames.len() < self.limits.frames && self.bytes.saturating_add(length) <= self.limits.bytes)
     }
@@ -51,12 +51,12 @@ impl FrameQueue {
     /// Adds a frame. Returns false if the queue is full.
     #[must_use]
     pub(super) fn push(&mut self, frame: Frame) -> bool {
-        let room = self.has_room(frame.len());
-        if room {
+        let fits = self.has_space(frame.len());
+        if fits {
             self.bytes += frame.len();
             self.frames.push_back(frame);
         }
-        room
+        fits
     }
 
     /// Adds a frame, dropping the oldest frames to make space. A partly written frame is kept. Returns the number of
@@ -64,7 +64,7 @@ impl FrameQueue {
     pub(super) fn push_newest(&mut self, frame: Frame) -> usize {
         let mut dropped = 0;
         let kept = usize::from(self.begun);
-        while !self.has_room(frame.len()) {
+        while !self.has_space(frame.len()) {
             let Some(oldest) = self.frames.remove(kept) else { break };
             self.bytes -= oldest.len();
             dropped += 1;

@@ -3,7 +3,7 @@
 //! A gateway multiplexes all its users over one connection. Large values therefore pass through a flow control window:
 //! a read waits, without holding its value, until earlier values have been written. Small replies bypass the window.
 
-use super::{Asked, TransportConfig, TransportMetrics};
+use super::{PeerPortRequest, TransportConfig, TransportMetrics};
 use parking_lot::Mutex;
 use scatter_auth::{Allowed, Caller};
 use scatter_core::types::RequestId;
@@ -29,9 +29,9 @@ const REQUEST_WEIGHT: usize = 64;
 
 /// A request and its responder.
 #[derive(Debug)]
-pub struct Incoming {
+pub struct IncomingRequest {
     /// The authorized request. Its ID is meaningful only to its client.
-    pub request: Allowed<Asked>,
+    pub request: Allowed<PeerPortRequest>,
     /// The handle for sending the reply.
     pub responder: Responder,
 }
@@ -74,8 +74,8 @@ impl Responder {
             return false;
         };
         // Round up, so that a value that grows during the wait does not requeue its read every time.
-        let room = client.window(bytes).acquire_many_owned(bytes.next_power_of_two().min(WINDOW_BYTES) as u32);
-        self.reserved = tokio::time::timeout_at(self.deadline.into(), room).await.ok().and_then(Result::ok);
+        let reservation = client.window(bytes).acquire_many_owned(bytes.next_power_of_two().min(WINDOW_BYTES) as u32);
+        self.reserved = tokio::time::timeout_at(self.deadline.into(), reservation).await.ok().and_then(Result::ok);
         self.reserved.is_some()
     }
 
@@ -152,7 +152,7 @@ impl Client {
             wake: Notify::new(),
             windows: [WINDOW_BYTES; 2].map(Semaphore::new).map(Arc::new),
             large_waiters: Semaphore::new(config.max_client_requests / 2),
-            pages: Arc::new(Semaphore::new(crate::service::MOST_PAGES / 2)),
+            pages: Arc::new(Semaphore::new(crate::service::MAX_PAGES / 2)),
             waits: Arc::new(Semaphore::new(scatter_core::wait::MAX_WAITERS / 2)),
             version,
             max_reply_bytes: config.max_client_reply_bytes,
@@ -218,7 +218,7 @@ impl Client {
     }
 
     /// Returns true if more requests may be read. `left` is the number of unsent bytes in the current write.
-    pub(super) fn may_ask(&self, left: usize, config: &TransportConfig) -> bool {
+    pub(super) fn may_read(&self, left: usize, config: &TransportConfig) -> bool {
         let mut state = self.state.lock();
         state.writing = left;
         state.requests < config.max_client_requests
@@ -233,7 +233,7 @@ impl Client {
         requests: Vec<ClientRequest>,
         arrived: Instant,
         caller: &Caller,
-    ) -> Vec<Incoming> {
+    ) -> Vec<IncomingRequest> {
         let mut state = self.state.lock();
         for weight in requests.iter().map(weight) {
             state.requests += usize::from(weight > 0);
@@ -248,13 +248,13 @@ impl Client {
             let deadline = arrived + Duration::from_millis(u64::from(request.budget_ms) + 1);
             let (client, weight) = (Some(Arc::clone(self)), weight(&request));
             let mut responder = Responder { client, id: request.id, weight, deadline, reserved: None };
-            let Ok(place) = self.take_place(&request.body) else {
+            let Ok(permit) = self.acquire_quota(&request.body) else {
                 responder.send(ReplyBody::refused(Refusal::Overloaded));
                 continue;
             };
-            responder.reserved = place;
-            match caller.allow(Asked(request)) {
-                Ok(request) => batch.push(Incoming { request, responder }),
+            responder.reserved = permit;
+            match caller.allow(PeerPortRequest(request)) {
+                Ok(request) => batch.push(IncomingRequest { request, responder }),
                 Err(refusal) => {
                     responder.send(ReplyBody::refused(Refusal::Malformed { text: format!("{FORBIDDEN}{refusal}") }))
                 }
@@ -276,9 +276,9 @@ impl Client {
     }
 
     /// Acquires a permit from the connection's quota if the request is a scan or a long poll.
-    fn take_place(&self, body: &ClientBody) -> Result<Option<OwnedSemaphorePermit>, TryAcquireError> {
+    fn acquire_quota(&self, body: &ClientBody) -> Result<Option<OwnedSemaphorePermit>, TryAcquireError> {
         match body {
-            ClientBody::Traced { request } => self.take_place(&request.body),
+            ClientBody::Traced { request } => self.acquire_quota(&request.body),
             ClientBody::Scan { .. } | ClientBody::MemberScan { .. } => self.pages.clone().try_acquire_owned().map(Some),
             ClientBody::Wait { .. } => self.waits.clone().try_acquire_owned().map(Some),
             _ => Ok(None),

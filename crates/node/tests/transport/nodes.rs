@@ -4,7 +4,7 @@ use bytes::Bytes;
 use scatter_core::codec::Decode;
 use scatter_core::types::{ClusterId, NodeId, RequestId};
 use scatter_node::transport::{
-    ClientService, Gatekeeper, Incoming, PeerSink, Transport, TransportConfig, check_introduction, check_target,
+    ClientService, Gatekeeper, IncomingRequest, PeerSink, Transport, TransportConfig, check_introduction, check_target,
 };
 use scatter_wire::handshake;
 use scatter_wire::{
@@ -48,8 +48,8 @@ pub(crate) fn config() -> TransportConfig {
         connect_timeout: Duration::from_secs(60),
         dead_after: Duration::from_secs(60),
         stall_timeout: Duration::from_secs(60),
-        first_pause: Duration::from_millis(2),
-        longest_pause: Duration::from_millis(50),
+        min_backoff: Duration::from_millis(2),
+        max_backoff: Duration::from_millis(50),
         ..TransportConfig::default()
     }
 }
@@ -91,7 +91,7 @@ pub(crate) fn bytes(id: u64, length: usize) -> ClientRequest {
 }
 
 /// Replies to a write with its own command bytes.
-pub(crate) fn echo(incoming: Incoming) {
+pub(crate) fn echo(incoming: IncomingRequest) {
     let ClientBody::Write { command } = incoming.request.into_inner().0.body else { panic!("tests only write") };
     let json = String::from_utf8(command.to_vec()).expect("text");
     incoming.responder.send(ReplyBody::Administered { json });
@@ -100,7 +100,7 @@ pub(crate) fn echo(incoming: Incoming) {
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) transport: Transport,
-    pub(crate) gatekeeper: Rc<Guard>,
+    pub(crate) gatekeeper: Rc<MockGatekeeper>,
     pub(crate) sink: Rc<Sink>,
     pub(crate) service: Rc<Service>,
 }
@@ -116,7 +116,7 @@ impl Node {
 
     pub(crate) fn try_start(identity: Identity, config: TransportConfig) -> io::Result<Self> {
         let id = identity.node;
-        let gatekeeper = Rc::new(Guard {
+        let gatekeeper = Rc::new(MockGatekeeper {
             identity: RefCell::new(identity),
             boots: RefCell::default(),
             refusals: RefCell::default(),
@@ -157,20 +157,20 @@ impl Node {
 }
 
 /// Admits nodes of the same cluster and keeps their boot counters in memory.
-pub(crate) struct Guard {
+pub(crate) struct MockGatekeeper {
     identity: RefCell<Identity>,
     boots: RefCell<HashMap<NodeId, (u64, u64)>>,
     refusals: RefCell<Vec<Refused>>,
     changed: Notify,
 }
 
-impl Guard {
+impl MockGatekeeper {
     pub(crate) fn identity(&self) -> Identity {
         self.identity.borrow().clone()
     }
 
     /// Waits for the first rejection from a peer and returns it.
-    pub(crate) async fn heard_refusal(&self) -> Refused {
+    pub(crate) async fn first_rejection(&self) -> Refused {
         loop {
             if let Some(refused) = self.refusals.borrow().first() {
                 return refused.clone();
@@ -194,9 +194,9 @@ impl Guard {
     }
 }
 
-impl Gatekeeper for Guard {
+impl Gatekeeper for MockGatekeeper {
     fn identity(&self) -> Identity {
-        Guard::identity(self)
+        MockGatekeeper::identity(self)
     }
 
     fn check(&self, hello: &PeerHello) -> Result<(), Refused> {
@@ -254,7 +254,7 @@ impl PeerSink for Sink {
 #[derive(Default)]
 pub(crate) struct Service {
     holding: Cell<bool>,
-    held: RefCell<Vec<Incoming>>,
+    held: RefCell<Vec<IncomingRequest>>,
 }
 
 impl Service {
@@ -270,13 +270,13 @@ impl Service {
         self.held.borrow().len()
     }
 
-    pub(crate) fn release(&self) -> Vec<Incoming> {
+    pub(crate) fn release(&self) -> Vec<IncomingRequest> {
         self.held.take()
     }
 }
 
 impl ClientService for Service {
-    fn serve(&self, batch: Vec<Incoming>) {
+    fn serve(&self, batch: Vec<IncomingRequest>) {
         if self.holding.get() {
             self.held.borrow_mut().extend(batch);
         } else {

@@ -2,9 +2,9 @@
 
 use super::format::{MARK_BYTES, Mark};
 use super::{LogError, LogSettings};
-use crate::storage::descriptors::Kept;
-use crate::storage::file_system::{self, Special};
-use crate::storage::folders;
+use crate::storage::descriptors::DescriptorReserve;
+use crate::storage::directories;
+use crate::storage::file_system::{self, SpecialFileSystem};
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
@@ -25,7 +25,7 @@ pub(super) const PAGE_BYTES: usize = 4096;
 pub(super) const FILL_STEP_BYTES: u64 = 1 << 20;
 
 /// The number of file descriptors reserved for segments, in case connections exhaust the limit.
-const KEPT_DESCRIPTORS: usize = 16;
+const RESERVED_DESCRIPTORS: usize = 16;
 
 /// A preallocated segment file. Only its header identifies the segment, so a recycled file keeps its name.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl SegmentFile {
     }
 
     /// Calls `fdatasync`. This system call makes promises and accepted entries durable.
-    pub(super) fn sync(&self) -> Result<(), LogError> {
+    pub(super) fn fsync(&self) -> Result<(), LogError> {
         self.file.sync_data().map_err(|error| LogError::from_io("sync", &self.path, &error))
     }
 
@@ -58,7 +58,7 @@ impl SegmentFile {
 
 fn unreadable(path: &Path, error: &std::io::Error) -> LogError {
     let text = format!("cannot read {}: {error}", path.display());
-    if error.kind() == ErrorKind::UnexpectedEof { LogError::Damaged(text) } else { LogError::Passing(text) }
+    if error.kind() == ErrorKind::UnexpectedEof { LogError::Corrupt(text) } else { LogError::Transient(text) }
 }
 
 /// The log directory, exclusively locked by this process.
@@ -68,19 +68,19 @@ pub(super) struct Directory {
     handle: File,
     /// Dropping the file releases the lock.
     _lock: File,
-    pub(super) kept: Kept,
+    pub(super) descriptors: DescriptorReserve,
     /// True on Btrfs, where files created before the directory got its `NOCOW` flag still use copy-on-write.
     may_copy: bool,
-    most_bytes: u64,
+    max_bytes: u64,
     /// The total size of all segment files, including those being preallocated.
-    taken_bytes: AtomicU64,
+    total_bytes: AtomicU64,
     next_number: AtomicU64,
 }
 
 impl Directory {
     /// Creates the directory if necessary and locks it.
     pub(super) fn open(path: &Path, settings: &LogSettings) -> Result<Arc<Self>, LogError> {
-        folders::create(path).map_err(|error| LogError::from_io("create", path, &error))?;
+        directories::create(path).map_err(|error| LogError::from_io("create", path, &error))?;
         let lock_path = path.join(LOCK_NAME);
         let lock = OpenOptions::new()
             .read(true)
@@ -95,15 +95,16 @@ impl Directory {
             Err(TryLockError::Error(error)) => return Err(LogError::from_io("lock", &lock_path, &error)),
         }
         let handle = File::open(path).map_err(|error| LogError::from_io("open", path, &error))?;
-        let may_copy = holds_space(path, &handle) && Special::of(path) == Some(Special::Btrfs);
+        let may_copy =
+            disable_copy_on_write(path, &handle) && SpecialFileSystem::of(path) == Some(SpecialFileSystem::Btrfs);
         Ok(Arc::new(Self {
             path: path.to_owned(),
             handle,
             _lock: lock,
-            kept: Kept::new(KEPT_DESCRIPTORS),
+            descriptors: DescriptorReserve::new(RESERVED_DESCRIPTORS),
             may_copy,
-            most_bytes: settings.most_bytes,
-            taken_bytes: AtomicU64::new(0),
+            max_bytes: settings.max_bytes,
+            total_bytes: AtomicU64::new(0),
             next_number: AtomicU64::new(1),
         }))
     }
@@ -122,8 +123,8 @@ impl Directory {
                 let file = OpenOptions::new().read(true).write(true).open(&path);
                 let file = file.map_err(|error| LogError::from_io("open", &path, &error))?;
                 let capacity = file.metadata().map_err(|error| LogError::from_io("inspect", &path, &error))?.len();
-                self.taken_bytes.fetch_add(capacity, Ordering::Relaxed);
-                let is_copied = self.may_copy && !file_system::is_changed_in_place(&file);
+                self.total_bytes.fetch_add(capacity, Ordering::Relaxed);
+                let is_copied = self.may_copy && !file_system::has_nocow(&file);
                 files.push(SegmentFile { file, path, capacity, is_copied });
             }
         }
@@ -139,15 +140,15 @@ impl Directory {
 
     /// Like [`Self::create_segment`], but calls `pause` after every [`FILL_STEP_BYTES`].
     pub(super) fn create_segment_pausing(&self, capacity: u64, pause: &dyn Fn()) -> Result<SegmentFile, LogError> {
-        let within = |taken: u64| taken.checked_add(capacity).filter(|taken| *taken <= self.most_bytes);
-        if self.taken_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
+        let within = |taken: u64| taken.checked_add(capacity).filter(|taken| *taken <= self.max_bytes);
+        if self.total_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, within).is_err() {
             return Err(LogError::NoSpace);
         }
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let unfinished = self.path.join(format!("{number:08}{UNFINISHED_SUFFIX}"));
         let path = self.path.join(format!("{number:08}{SEGMENT_SUFFIX}"));
         self.fill_segment(&unfinished, path.clone(), capacity, pause).inspect_err(|_| {
-            self.taken_bytes.fetch_sub(capacity, Ordering::Relaxed);
+            self.total_bytes.fetch_sub(capacity, Ordering::Relaxed);
             // Best effort: a leftover file is deleted or reused at the next startup.
             let _ = std::fs::remove_file(&unfinished).or_else(|_| std::fs::remove_file(&path));
         })
@@ -163,7 +164,7 @@ impl Directory {
         let failed = |error: std::io::Error| LogError::from_io("prepare", unfinished, &error);
         let mut how = OpenOptions::new();
         how.read(true).write(true).create(true).truncate(true);
-        let file = self.kept.open(&how, unfinished).map_err(failed)?;
+        let file = self.descriptors.open(&how, unfinished).map_err(failed)?;
         let zeroes = [0; PAGE_BYTES];
         let mut offset = 0;
         while offset < capacity {
@@ -177,7 +178,7 @@ impl Directory {
         }
         file.sync_all().map_err(failed)?;
         std::fs::rename(unfinished, &path).map_err(failed)?;
-        self.sync()?;
+        self.fsync()?;
         Ok(SegmentFile { file, path, capacity, is_copied: false })
     }
 
@@ -185,30 +186,30 @@ impl Directory {
     pub(super) fn remove_segment(&self, segment: &SegmentFile) {
         // A file that cannot be deleted stays in the total, and is recycled after the next startup.
         if std::fs::remove_file(&segment.path).is_ok() {
-            self.taken_bytes.fetch_sub(segment.capacity, Ordering::Relaxed);
+            self.total_bytes.fetch_sub(segment.capacity, Ordering::Relaxed);
             // A torn segment's ID is reused, so its file must not reappear after a crash. An error can be ignored here,
             // because the next log write would fail too.
-            let _ = self.sync();
+            let _ = self.fsync();
         }
     }
 
     /// Returns the total size of all segment files.
-    pub(super) fn taken_bytes(&self) -> u64 {
-        self.taken_bytes.load(Ordering::Relaxed)
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.total_bytes.load(Ordering::Relaxed)
     }
 
-    fn sync(&self) -> Result<(), LogError> {
+    fn fsync(&self) -> Result<(), LogError> {
         self.handle.sync_all().map_err(|error| LogError::from_io("sync", &self.path, &error))
     }
 }
 
 /// Disables copy-on-write where possible. Warns and returns false if preallocation cannot reserve disk space.
-fn holds_space(path: &Path, folder: &File) -> bool {
-    let name = match Special::of(path) {
-        None | Some(Special::Nfs) => return true,
-        Some(Special::CopiesOnWrite(name)) => name,
-        Some(Special::Btrfs) if file_system::change_in_place(folder).is_ok() => return true,
-        Some(Special::Btrfs) => "btrfs",
+fn disable_copy_on_write(path: &Path, dir: &File) -> bool {
+    let name = match SpecialFileSystem::of(path) {
+        None | Some(SpecialFileSystem::Nfs) => return true,
+        Some(SpecialFileSystem::CopiesOnWrite(name)) => name,
+        Some(SpecialFileSystem::Btrfs) if file_system::set_nocow(dir).is_ok() => return true,
+        Some(SpecialFileSystem::Btrfs) => "btrfs",
     };
     tracing::warn!(
         path = %path.display(),
@@ -235,7 +236,7 @@ impl MarkFile {
             Err(error) => return Err(LogError::from_io("open", &path, &error)),
         };
         let mut newest: Option<Mark> = None;
-        let mut why = LogError::Damaged(format!("both copies in {} are invalid", path.display()));
+        let mut why = LogError::Corrupt(format!("both copies in {} are invalid", path.display()));
         for copy in 0..2 {
             let mut bytes = [0; MARK_BYTES];
             if let Err(error) = file.read_exact_at(&mut bytes, copy * MARK_SPACING) {
@@ -266,12 +267,12 @@ impl MarkFile {
         }
         file.sync_all().map_err(failed)?;
         std::fs::rename(&unfinished, &path).map_err(failed)?;
-        directory.sync()?;
+        directory.fsync()?;
         Ok(Self { file, path, mark })
     }
 
     /// Durably records that all records through `durable` are on disk. Does nothing if the mark is already that high.
-    pub(super) fn raise(&mut self, durable: u64) -> Result<(), LogError> {
+    pub(super) fn advance(&mut self, durable: u64) -> Result<(), LogError> {
         if durable <= self.mark.durable {
             return Ok(());
         }

@@ -24,7 +24,7 @@
 mod directory;
 mod format;
 mod pool;
-mod preparing;
+mod preallocation;
 mod reader;
 mod recovery;
 mod segments;
@@ -49,7 +49,7 @@ pub enum LogError {
     NoSpace,
     /// A file temporarily cannot be opened or read. Nothing has changed, and the log remains usable.
     #[error("transient log error: {0}")]
-    Passing(String),
+    Transient(String),
     /// Another process has locked the log directory.
     #[error("{path} is in use by another process")]
     Locked {
@@ -68,7 +68,7 @@ pub enum LogError {
     },
     /// Fsynced data is missing or corrupt. The node must take a new ID.
     #[error("the log is corrupt: {0}")]
-    Damaged(String),
+    Corrupt(String),
     /// The files were written by a later release.
     #[error("the log has format {found}; this release reads up to {known}")]
     Version {
@@ -79,7 +79,7 @@ pub enum LogError {
     },
     /// A record has a valid checksum but cannot be decoded, so a newer release must have written it.
     #[error("the log was written by a newer release and cannot be read: {0}")]
-    Unknown(String),
+    UnknownRecord(String),
     /// The batch refers to a replica that is not in the log, which is a bug in the caller. Nothing was appended.
     #[error("the log holds no replica of group {group}")]
     NoReplica {
@@ -97,14 +97,14 @@ pub enum LogError {
 impl LogError {
     /// Returns true if the operation had no effect and the log remains usable.
     #[must_use]
-    pub const fn is_refusal(&self) -> bool {
+    pub const fn is_rejection(&self) -> bool {
         match self {
-            Self::NoSpace | Self::Passing(_) | Self::NoReplica { .. } | Self::TooLarge(_) => true,
+            Self::NoSpace | Self::Transient(_) | Self::NoReplica { .. } | Self::TooLarge(_) => true,
             Self::Locked { .. }
             | Self::Unwritable { .. }
-            | Self::Damaged(_)
+            | Self::Corrupt(_)
             | Self::Version { .. }
-            | Self::Unknown(_)
+            | Self::UnknownRecord(_)
             | Self::Failed(_) => false,
         }
     }
@@ -116,8 +116,8 @@ impl LogError {
             | ErrorKind::ReadOnlyFilesystem
             | ErrorKind::NotADirectory
             | ErrorKind::AlreadyExists => Self::Unwritable { action, path: path.to_owned(), reason: error.to_string() },
-            _ if descriptors::are_used_up(error) => {
-                Self::Passing(format!("cannot {action} {}: {error}", path.display()))
+            _ if descriptors::are_exhausted(error) => {
+                Self::Transient(format!("cannot {action} {}: {error}", path.display()))
             }
             _ => Self::Failed(format!("cannot {action} {}: {error}", path.display())),
         }
@@ -145,7 +145,7 @@ pub struct LogSettings {
     /// The size of each of the two files reserved for a full disk.
     pub reserve_bytes: u64,
     /// The maximum total size of all segment files.
-    pub most_bytes: u64,
+    pub max_bytes: u64,
     /// The number of free files kept for reuse. Additional free files are deleted.
     pub spare_files: usize,
     /// A segment's live entries are rewritten once they occupy at most this percentage of `segment_bytes`.
@@ -162,7 +162,7 @@ impl Default for LogSettings {
             segment_bytes: 64 << 20,
             first_segment_bytes: 4 << 20,
             reserve_bytes: 4 << 20,
-            most_bytes: u64::MAX,
+            max_bytes: u64::MAX,
             spare_files: 2,
             rewrite_percent: 25,
             rewrite_after: 2,
@@ -188,12 +188,12 @@ pub trait Log: Send + 'static {
     fn sync(&mut self) -> Result<(), LogError>;
 
     /// Performs a bounded amount of background maintenance. Called after an fsync has been reported.
-    fn tidy(&mut self) -> Result<(), LogError> {
+    fn maintain(&mut self) -> Result<(), LogError> {
         Ok(())
     }
 
     /// Called when nothing has been appended for a while.
-    fn settle(&mut self) -> Result<(), LogError> {
+    fn on_idle(&mut self) -> Result<(), LogError> {
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! The pool of free segment files, including the reserves for a full disk.
 
 use super::directory::{Directory, SegmentFile};
-use super::preparing::Preparing;
+use super::preallocation::Preallocation;
 use super::{LogError, LogSettings, Space};
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -16,13 +16,13 @@ const RESERVES: usize = 2;
 
 /// The reserves that a new segment may use if no other file is available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Claim {
+pub(super) enum ReserveAccess {
     /// No reserves.
-    Usual,
+    None,
     /// All reserves but the last.
-    Reserve,
+    AllButLast,
     /// All reserves, because starting this segment frees other segments.
-    Last,
+    All,
 }
 
 /// The free files of a log.
@@ -37,15 +37,15 @@ pub(super) struct Pool {
     reserves: Vec<Arc<SegmentFile>>,
     /// The required size of each reserve. It is at least twice the size of a checkpoint.
     reserve_bytes: u64,
-    preparing: Option<Preparing>,
+    preallocation: Option<Preallocation>,
     /// The threads that are deleting files. A deletion takes milliseconds.
     removing: Vec<JoinHandle<()>>,
     /// The time of the last failed allocation, and the size that was needed.
-    refused: Option<(Instant, u64)>,
+    last_failure: Option<(Instant, u64)>,
     /// The size of the next new file. It doubles up to `segment_bytes`, so an idle node uses little disk space.
     next_bytes: u64,
     /// The time of the last request for a file, and how long the previous file lasted.
-    taken: Option<(Instant, Duration)>,
+    last_take: Option<(Instant, Duration)>,
 }
 
 impl Pool {
@@ -59,19 +59,19 @@ impl Pool {
             free: Vec::new(),
             pinned: Vec::new(),
             reserves: Vec::new(),
-            preparing: None,
+            preallocation: None,
             removing: Vec::new(),
-            refused: None,
-            taken: None,
+            last_failure: None,
+            last_take: None,
         };
         for file in files {
-            pool.give_back(Arc::new(file));
+            pool.release(Arc::new(file));
         }
         pool
     }
 
     /// Returns a free file to the pool. Missing reserves are refilled first.
-    pub(super) fn give_back(&mut self, file: Arc<SegmentFile>) {
+    pub(super) fn release(&mut self, file: Arc<SegmentFile>) {
         if Arc::strong_count(&file) > 1 {
             self.pinned.push(file);
         } else if file.is_copied {
@@ -81,7 +81,7 @@ impl Pool {
             // An undersized reserve is kept until its replacement arrives.
             if self.reserves.len() > RESERVES {
                 let small = self.smallest_reserve(0).map(|smallest| self.reserves.swap_remove(smallest));
-                small.into_iter().for_each(|small| self.give_back(small));
+                small.into_iter().for_each(|small| self.release(small));
             }
         } else if self.free.len() < self.settings.spare_files {
             self.free.push(file);
@@ -124,33 +124,33 @@ impl Pool {
     }
 
     /// Returns a file of at least `bytes`, allocating one if necessary.
-    pub(super) fn take(&mut self, bytes: u64, claim: Claim) -> Result<Arc<SegmentFile>, LogError> {
-        self.taken = Some((Instant::now(), self.taken.map_or(Duration::ZERO, |(at, _)| at.elapsed())));
-        self.collect();
+    pub(super) fn take(&mut self, bytes: u64, access: ReserveAccess) -> Result<Arc<SegmentFile>, LogError> {
+        self.last_take = Some((Instant::now(), self.last_take.map_or(Duration::ZERO, |(at, _)| at.elapsed())));
+        self.release_unpinned();
         if !self.free.iter().any(|file| file.capacity >= bytes) {
-            self.finish_preparing();
+            self.finish_preallocation();
         }
         let fitting = self.free.iter().enumerate().filter(|(_, file)| file.capacity >= bytes);
         if let Some((index, _)) = fitting.max_by_key(|(_, file)| file.capacity) {
             return Ok(self.free.swap_remove(index));
         }
-        if self.may_ask() {
+        if self.may_allocate() {
             // A nearly full disk may still have space for a small file.
             for capacity in [self.next_bytes.max(bytes), self.settings.first_segment_bytes.max(bytes)] {
                 match self.directory.create_segment(capacity) {
                     Ok(file) => {
-                        self.grew(&file);
+                        self.on_allocated(&file);
                         return Ok(Arc::new(file));
                     }
-                    Err(error) if error.is_refusal() => self.refuse(&error, bytes),
+                    Err(error) if error.is_rejection() => self.record_failure(&error, bytes),
                     Err(error) => return Err(error),
                 }
             }
         }
-        let kept = match claim {
-            Claim::Usual => RESERVES,
-            Claim::Reserve => 1,
-            Claim::Last => 0,
+        let kept = match access {
+            ReserveAccess::None => RESERVES,
+            ReserveAccess::AllButLast => 1,
+            ReserveAccess::All => 0,
         };
         if self.reserves.len() > kept
             && let Some(reserve) = self.smallest_reserve(bytes)
@@ -158,68 +158,68 @@ impl Pool {
             return Ok(self.reserves.swap_remove(reserve));
         }
         // Even a minimal file is useful here, because its checkpoint frees other segments.
-        if claim == Claim::Last {
+        if access == ReserveAccess::All {
             match self.directory.create_segment(bytes) {
                 Ok(file) => return Ok(Arc::new(file)),
-                Err(error) if error.is_refusal() => {}
+                Err(error) if error.is_rejection() => {}
                 Err(error) => return Err(error),
             }
         }
         // Any free files are too small. Record the needed size, so that `space` reports the shortage.
-        self.refused = self.refused.map(|(at, _)| (at, bytes));
+        self.last_failure = self.last_failure.map(|(at, _)| (at, bytes));
         Err(LogError::NoSpace)
     }
 
     /// Records that a file of `bytes` could not be allocated.
-    fn refuse(&mut self, error: &LogError, bytes: u64) {
-        if self.refused.is_none() {
+    fn record_failure(&mut self, error: &LogError, bytes: u64) {
+        if self.last_failure.is_none() {
             tracing::warn!(%error, "cannot allocate a log segment; retrying");
         }
-        self.refused = Some((Instant::now(), bytes));
+        self.last_failure = Some((Instant::now(), bytes));
     }
 
     /// Collects preallocated files and starts preallocating a missing one. This is cheap if there is nothing to do.
     pub(super) fn refill(&mut self) {
-        self.collect();
-        self.directory.kept.refill();
-        if self.preparing.as_ref().is_some_and(Preparing::is_finished) {
-            self.finish_preparing();
+        self.release_unpinned();
+        self.directory.descriptors.refill();
+        if self.preallocation.as_ref().is_some_and(Preallocation::is_finished) {
+            self.finish_preallocation();
         }
         while self.lacks_reserve()
             && let Some(fitting) = self.free.iter().position(|file| file.capacity >= self.reserve_bytes)
         {
             let fitting = self.free.swap_remove(fitting);
-            self.give_back(fitting);
+            self.release(fitting);
         }
         // After a large record was rejected, there may still be space for normal records.
         let lacking = self.lacks_reserve() || self.free.is_empty() || self.space() < Space::Enough;
-        if !lacking || self.preparing.is_some() || !self.may_ask() {
+        if !lacking || self.preallocation.is_some() || !self.may_allocate() {
             return;
         }
-        let bytes = match self.refused {
+        let bytes = match self.last_failure {
             _ if self.lacks_reserve() => self.reserve_bytes,
             Some((_, bytes)) if !self.free.is_empty() => bytes,
             _ => self.next_bytes,
         };
         // Spread the work over a third of the previous segment's lifetime. Do not pause if space is low, because writes
         // are waiting.
-        let is_short = self.lacks_reserve() || self.refused.is_some();
-        let leisure = self.taken.filter(|_| !is_short).map_or(Duration::ZERO, |(_, lasted)| lasted / 3);
+        let is_low = self.lacks_reserve() || self.last_failure.is_some();
+        let throttle = self.last_take.filter(|_| !is_low).map_or(Duration::ZERO, |(_, lasted)| lasted / 3);
         // If the thread cannot be spawned, the file is created on demand.
-        self.preparing = Preparing::begin(self.directory.clone(), bytes, leisure);
+        self.preallocation = Preallocation::begin(self.directory.clone(), bytes, throttle);
     }
 
     /// Speeds up preallocation, because the next file is needed soon.
-    pub(super) fn hurry(&mut self) {
-        self.preparing.iter_mut().for_each(Preparing::hurry);
+    pub(super) fn unthrottle(&mut self) {
+        self.preallocation.iter_mut().for_each(Preallocation::unthrottle);
     }
 
     /// Allocates any missing reserves synchronously, as far as disk space allows.
     pub(super) fn fill_reserves(&mut self) -> Result<(), LogError> {
-        while self.lacks_reserve() && self.may_ask() {
+        while self.lacks_reserve() && self.may_allocate() {
             match self.directory.create_segment(self.reserve_bytes) {
-                Ok(file) => self.give_back(Arc::new(file)),
-                Err(error) if error.is_refusal() => self.refuse(&error, 0),
+                Ok(file) => self.release(Arc::new(file)),
+                Err(error) if error.is_rejection() => self.record_failure(&error, 0),
                 Err(error) => return Err(error),
             }
         }
@@ -228,7 +228,7 @@ impl Pool {
 
     /// Returns the free space level, not counting the active segment.
     pub(super) fn space(&self) -> Space {
-        match self.refused {
+        match self.last_failure {
             _ if !self.has_reserves() => Space::Full,
             Some((_, bytes)) if !self.free.iter().any(|file| file.capacity >= bytes) => Space::Low,
             _ => Space::Enough,
@@ -240,34 +240,34 @@ impl Pool {
         self.reserves.len() >= RESERVES
     }
 
-    fn may_ask(&self) -> bool {
-        self.refused.is_none_or(|(at, _)| at.elapsed() >= RETRY_AFTER)
+    fn may_allocate(&self) -> bool {
+        self.last_failure.is_none_or(|(at, _)| at.elapsed() >= RETRY_AFTER)
     }
 
-    fn finish_preparing(&mut self) {
-        let Some(preparing) = self.preparing.take() else { return };
-        match preparing.finish() {
+    fn finish_preallocation(&mut self) {
+        let Some(preallocation) = self.preallocation.take() else { return };
+        match preallocation.finish() {
             Some(Ok(file)) => {
-                self.grew(&file);
-                self.give_back(Arc::new(file));
+                self.on_allocated(&file);
+                self.release(Arc::new(file));
             }
             // Treat any error as a failed allocation. If it is fatal, `take` reports it when a file is needed.
-            Some(Err(error)) => self.refuse(&error, 0),
-            None => self.refused = Some((Instant::now(), 0)),
+            Some(Err(error)) => self.record_failure(&error, 0),
+            None => self.last_failure = Some((Instant::now(), 0)),
         }
     }
 
-    fn grew(&mut self, file: &SegmentFile) {
-        self.refused = None;
+    fn on_allocated(&mut self, file: &SegmentFile) {
+        self.last_failure = None;
         if file.capacity >= self.next_bytes {
             self.next_bytes = self.next_bytes.saturating_mul(2).min(self.settings.segment_bytes);
         }
     }
 
-    fn collect(&mut self) {
+    fn release_unpinned(&mut self) {
         if !self.pinned.is_empty() {
             for file in std::mem::take(&mut self.pinned) {
-                self.give_back(file);
+                self.release(file);
             }
         }
     }
@@ -276,7 +276,7 @@ impl Pool {
 impl Drop for Pool {
     fn drop(&mut self) {
         // The directory must stay locked until no file is being created or deleted.
-        drop(self.preparing.take().map(Preparing::finish));
+        drop(self.preallocation.take().map(Preallocation::finish));
         for removing in self.removing.drain(..) {
             let _ = removing.join();
         }

@@ -62,8 +62,8 @@ impl LogReader {
 
     /// Returns the slot through which `group` must be truncated to keep at most `bytes`, or `None` if it already fits.
     #[must_use]
-    pub fn beyond(&self, group: GroupId, bytes: u64) -> Option<Slot> {
-        self.state.lock().replicas.get(&group)?.beyond(bytes)
+    pub fn truncation_point(&self, group: GroupId, bytes: u64) -> Option<Slot> {
+        self.state.lock().replicas.get(&group)?.truncation_point(bytes)
     }
 
     /// Returns the runs to read and their files. Holding a file prevents it from being recycled.
@@ -87,16 +87,15 @@ impl LogReader {
 
 /// Reads the entries of one run.
 pub(super) fn read_run(run: &Run, file: &SegmentFile) -> Result<Vec<(Slot, Ballot, Entry)>, LogError> {
-    let damaged =
-        || LogError::Damaged(format!("{} at {}: invalid entry", file.path.display(), run.offset));
+    let corrupt = || LogError::Corrupt(format!("{} at {}: invalid entry", file.path.display(), run.offset));
     let frame = file.read_at(u64::from(run.offset), run.length as usize)?;
-    let body = frame_body(&frame).ok_or_else(damaged)?;
+    let body = frame_body(&frame).ok_or_else(corrupt)?;
     let (start, length) = (frame.len() - body.len(), body.len());
     let body = Bytes::from(frame).slice(start..start + length);
-    let Ok(Write::Accept { ballot, first, entries, .. }) = Write::from_all(body) else { return Err(damaged()) };
-    let skip = run.first.checked_sub(first.0).and_then(|skip| usize::try_from(skip).ok()).ok_or_else(damaged)?;
+    let Ok(Write::Accept { ballot, first, entries, .. }) = Write::from_all(body) else { return Err(corrupt()) };
+    let skip = run.first.checked_sub(first.0).and_then(|skip| usize::try_from(skip).ok()).ok_or_else(corrupt)?;
     if entries.len() < skip.saturating_add(run.count as usize) {
-        return Err(damaged());
+        return Err(corrupt());
     }
     let live = entries.into_iter().skip(skip).take(run.count as usize);
     Ok(live.zip(run.first..).map(|(entry, slot)| (Slot(slot), ballot, entry)).collect())

@@ -7,8 +7,8 @@ use super::format::{
     looks_like_record, record_at,
 };
 use super::pool::Pool;
-use super::segments::{Active, SegmentLog};
-use super::state::{Checkpoint, Extent, Place, Replica, Segment, State, decode_checkpoint};
+use super::segments::{ActiveSegment, SegmentLog};
+use super::state::{Checkpoint, Extent, FrameLocation, Replica, Segment, State, decode_checkpoint};
 use super::{Log, LogError, LogSettings};
 use bytes::Bytes;
 use rand::RngCore;
@@ -40,28 +40,32 @@ struct End {
 }
 
 /// A callback that receives the number of files read so far and the total.
-type Tell<'a> = &'a dyn Fn(usize, usize);
+type Progress<'a> = &'a dyn Fn(usize, usize);
 
-pub(super) fn recover(path: &Path, settings: LogSettings, tell: Tell<'_>) -> Result<(SegmentLog, Recovered), LogError> {
+pub(super) fn recover(
+    path: &Path,
+    settings: LogSettings,
+    progress: Progress<'_>,
+) -> Result<(SegmentLog, Recovered), LogError> {
     let directory = Directory::open(path, &settings)?;
     let mark = MarkFile::open(&directory)?;
     let (mut candidates, mut free) = sort_files(directory.segment_files()?, mark.as_ref())?;
     let mark = match mark {
         Some(mark) => mark,
         None if candidates.is_empty() => MarkFile::create(&directory, rand::rng().next_u64())?,
-        None => return Err(LogError::Damaged(format!("{} has segments but no mark file", path.display()))),
+        None => return Err(LogError::Corrupt(format!("{} has segments but no mark file", path.display()))),
     };
     let last_id = candidates.keys().next_back().copied().unwrap_or(0);
     let (head, begun_later) = find_head(&mut candidates, &mut free)?;
     let proven = mark.mark.durable.max(begun_later.map_or(0, |first_sequence| first_sequence - 1));
     let Some(head) = head else {
         if proven > 0 {
-            return Err(LogError::Damaged(format!("all {proven} fsynced records are missing")));
+            return Err(LogError::Corrupt(format!("all {proven} fsynced records are missing")));
         }
         free.extend(candidates.into_values().map(|candidate| candidate.file));
-        return found(settings, directory, mark, free, last_id);
+        return create_empty(settings, directory, mark, free, last_id);
     };
-    reopen(settings, directory, mark, head, candidates, free, proven, last_id, tell)
+    reopen(settings, directory, mark, head, candidates, free, proven, last_id, progress)
 }
 
 /// Separates the files with a valid header, keyed by segment ID, from the free files.
@@ -73,12 +77,12 @@ fn sort_files(
     for file in files {
         match read_header(&file)? {
             Some(header) if mark.is_some_and(|mark| mark.mark.log != header.log) => {
-                return Err(LogError::Damaged(format!("{} belongs to another log", file.path.display())));
+                return Err(LogError::Corrupt(format!("{} belongs to another log", file.path.display())));
             }
             Some(header) => {
                 if let Some(other) = candidates.insert(header.id, Candidate { header, file }) {
                     let path = other.file.path.display();
-                    return Err(LogError::Damaged(format!("duplicate segment {}: {path}", header.id)));
+                    return Err(LogError::Corrupt(format!("duplicate segment {}: {path}", header.id)));
                 }
             }
             None => free.push(file),
@@ -105,7 +109,7 @@ fn find_head(
                 && record.header.chain == header.chain
         });
         if let Some(record) = first {
-            let unknown = || LogError::Unknown(format!("a checkpoint in {}", file.path.display()));
+            let unknown = || LogError::UnknownRecord(format!("a checkpoint in {}", file.path.display()));
             let checkpoint = decode_checkpoint(record.body).ok_or_else(unknown)?;
             return Ok((Some(Head { header, file, bytes, checkpoint }), begun_later));
         }
@@ -116,7 +120,7 @@ fn find_head(
 }
 
 /// Creates an empty log.
-fn found(
+fn create_empty(
     settings: LogSettings,
     directory: Arc<Directory>,
     mark: MarkFile,
@@ -142,21 +146,21 @@ fn reopen(
     mut free: Vec<SegmentFile>,
     proven: u64,
     last_id: u32,
-    tell: Tell<'_>,
+    progress: Progress<'_>,
 ) -> Result<(SegmentLog, Recovered), LogError> {
     let extents = head.checkpoint.segments.clone();
     let mut state = State::from_checkpoint(head.checkpoint);
     let all = extents.len() + 1;
     for (read, extent) in extents.into_iter().enumerate() {
-        tell(read, all);
+        progress(read, all);
         let Some(Candidate { header, file }) = candidates.remove(&extent.id) else {
-            return Err(LogError::Damaged(format!("segment {} is missing", extent.id)));
+            return Err(LogError::Corrupt(format!("segment {} is missing", extent.id)));
         };
-        take_closed(&mut state, extent, header, file)?;
+        replay_closed(&mut state, extent, header, file)?;
     }
     free.extend(candidates.into_values().map(|candidate| candidate.file));
 
-    tell(all - 1, all);
+    progress(all - 1, all);
     let file = Arc::new(head.file);
     let extent = Extent {
         id: head.header.id,
@@ -171,18 +175,18 @@ fn reopen(
         if record.header.sequence > proven && unproven.is_none() {
             unproven = Some(record.body_offset - 1 - super::format::RECORD_HEADER_BYTES);
         }
-        take_record(&mut state, &head.bytes, head.header.id, record, State::apply)
+        apply_record(&mut state, &head.bytes, head.header.id, record, State::apply)
     })?;
     check_end(&head.bytes, &head.header, &end, proven)?;
     if let Some(from) = unproven {
         // After a failed fsync, these bytes may exist only in the page cache and be marked clean, so rewrite them. They
         // may declare older segments free, and must be durable before those segments are reused.
         file.write_at(&head.bytes[from..end.offset], from as u64)?;
-        file.sync()?;
+        file.fsync()?;
     }
     state.written = (head.header.id, u32::try_from(end.offset).unwrap_or(u32::MAX));
     drop(head.bytes);
-    free.iter().try_for_each(|file| disown_if_torn(file, head.header.id))?;
+    free.iter().try_for_each(|file| erase_header_if_torn(file, head.header.id))?;
 
     let pool = Pool::new(directory.clone(), settings.clone(), free);
     let mut log = SegmentLog::new(settings, directory, mark, pool, state);
@@ -190,7 +194,7 @@ fn reopen(
     log.sequence = end.sequence;
     log.chain = end.chain;
     log.durable = proven;
-    log.active = Some(Active { file, header: head.header, written: end.offset });
+    log.active = Some(ActiveSegment { file, header: head.header, written: end.offset });
     let recovered = open_for_appending(&mut log)?;
     Ok((log, recovered))
 }
@@ -199,14 +203,14 @@ fn reopen(
 ///
 /// Appending continues in the head. A later torn write to this file could otherwise complete its old checkpoint, which
 /// would hide all newer records.
-fn disown_if_torn(file: &SegmentFile, head: u32) -> Result<(), LogError> {
+fn erase_header_if_torn(file: &SegmentFile, head: u32) -> Result<(), LogError> {
     if read_header(file)?.is_none_or(|header| header.id <= head) {
         return Ok(());
     }
     match file.write_at(&[0; SEGMENT_HEADER_BYTES], 0) {
         // This is safe to skip: a full copy-on-write file system cannot append records either.
         Err(LogError::NoSpace) => Ok(()),
-        written => written.and_then(|()| file.sync()),
+        written => written.and_then(|()| file.fsync()),
     }
 }
 
@@ -224,29 +228,26 @@ fn open_for_appending(log: &mut SegmentLog) -> Result<Recovered, LogError> {
         Err(error) => return Err(error),
     }
     log.sync()?;
-    log.settle()?;
+    log.on_idle()?;
     log.pool.fit_reserve(log.state.lock().checkpoint().len());
     log.pool.fill_reserves()?;
     Ok(collect(&log.state.lock()))
 }
 
 /// Replays a closed segment. It was fully fsynced before its successor started, so every record must be valid.
-fn take_closed(state: &mut State, extent: Extent, header: SegmentHeader, file: SegmentFile) -> Result<(), LogError> {
-    let damaged = |what: &str| LogError::Damaged(format!("{}: {what}", file.path.display()));
+fn replay_closed(state: &mut State, extent: Extent, header: SegmentHeader, file: SegmentFile) -> Result<(), LogError> {
+    let corrupt = |what: &str| LogError::Corrupt(format!("{}: {what}", file.path.display()));
     if u64::from(extent.end) > file.capacity || header.first_sequence != extent.first_sequence {
-        return Err(damaged("the segment does not match the checkpoint"));
+        return Err(corrupt("the segment does not match the checkpoint"));
     }
     let bytes = Bytes::from(file.read_at(0, extent.end as usize)?);
     let file = Arc::new(file);
     state.segments.insert(extent.id, Segment { file: file.clone(), extent, live_bytes: 0 });
-    let end =
-        replay(&bytes, &header, bytes.len(), |record| take_record(state, &bytes, extent.id, record, State::apply_old))?;
+    let end = replay(&bytes, &header, bytes.len(), |record| {
+        apply_record(state, &bytes, extent.id, record, State::apply_old)
+    })?;
     if end.sequence != extent.last_sequence || end.chain != extent.chain {
-        return Err(LogError::Damaged(format!(
-            "{}: record {} is invalid",
-            file.path.display(),
-            end.sequence + 1
-        )));
+        return Err(LogError::Corrupt(format!("{}: record {} is invalid", file.path.display(), end.sequence + 1)));
     }
     Ok(())
 }
@@ -271,28 +272,28 @@ fn replay(
 }
 
 /// Applies the writes of one record to `state`.
-fn take_record(
+fn apply_record(
     state: &mut State,
     segment: &Bytes,
     id: u32,
     record: &FoundRecord<'_>,
-    apply: fn(&mut State, &Write, Place),
+    apply: fn(&mut State, &Write, FrameLocation),
 ) -> Result<(), LogError> {
     match record.kind {
         RecordKind::Checkpoint | RecordKind::Opening => return Ok(()),
         RecordKind::Writes => {}
     }
     let sequence = record.header.sequence;
-    let damaged = |why: String| LogError::Damaged(format!("record {sequence}: {why}"));
+    let corrupt = |why: String| LogError::Corrupt(format!("record {sequence}: {why}"));
     let (mut offset, end) = (record.body_offset, record.body_offset + record.body.len());
     while offset < end {
-        let body = frame_body(&segment[offset..end]).ok_or_else(|| damaged("invalid frame".to_owned()))?;
+        let body = frame_body(&segment[offset..end]).ok_or_else(|| corrupt("invalid frame".to_owned()))?;
         let (start, length) = (offset + FRAME_HEADER_BYTES, body.len());
-        let unknown = |why| LogError::Unknown(format!("record {sequence}: {why}"));
+        let unknown = |why| LogError::UnknownRecord(format!("record {sequence}: {why}"));
         let write = Write::from_all(segment.slice(start..start + length)).map_err(unknown)?;
         let length = FRAME_HEADER_BYTES + length;
         let small = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-        apply(state, &write, Place { sequence, segment: id, offset: small(offset), length: small(length) });
+        apply(state, &write, FrameLocation { sequence, segment: id, offset: small(offset), length: small(length) });
         offset += length;
     }
     Ok(())
@@ -300,14 +301,14 @@ fn take_record(
 
 /// Fails if the log ends before a record that is known to have been fsynced.
 fn check_end(bytes: &[u8], header: &SegmentHeader, end: &End, proven: u64) -> Result<(), LogError> {
-    let damaged = |synced: u64| {
-        Err(LogError::Damaged(format!(
+    let corrupt = |synced: u64| {
+        Err(LogError::Corrupt(format!(
             "record {} is invalid, but records up to {synced} had been fsynced",
             end.sequence + 1
         )))
     };
     if end.sequence < proven {
-        return damaged(proven);
+        return corrupt(proven);
     }
     // Records of one fsync may reach the disk out of order. So a later valid record proves corruption only if its mark
     // covers the missing record.
@@ -318,7 +319,7 @@ fn check_end(bytes: &[u8], header: &SegmentHeader, end: &End, proven: u64) -> Re
             && later.header.sequence > end.sequence
             && later.header.mark > end.sequence
         {
-            return damaged(later.header.mark);
+            return corrupt(later.header.mark);
         }
     }
     Ok(())

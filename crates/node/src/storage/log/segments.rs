@@ -5,9 +5,9 @@ use super::format::{
     FRAME_HEADER_BYTES, MAX_RECORD_BYTES, RECORD_HEADER_BYTES, RecordHeader, RecordKind, SEGMENT_HEADER_BYTES,
     SegmentHeader, aligned, frame_crc,
 };
-use super::pool::{Claim, Pool};
+use super::pool::{Pool, ReserveAccess};
 use super::reader::{LogReader, read_run};
-use super::state::{Extent, Place, Segment, State};
+use super::state::{Extent, FrameLocation, Segment, State};
 use super::{Log, LogError, LogSettings, Space, recovery};
 use bytes::{BufMut, BytesMut};
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ const KEEP_BUFFER_BYTES: usize = 1 << 20;
 
 /// The segment being appended to.
 #[derive(Debug)]
-pub(super) struct Active {
+pub(super) struct ActiveSegment {
     pub(super) file: Arc<SegmentFile>,
     pub(super) header: SegmentHeader,
     /// The number of bytes written to the file. Later records are still in the pending buffer.
@@ -47,7 +47,7 @@ pub struct SegmentLog {
     pub(super) pool: Pool,
     pub(super) mark: MarkFile,
     /// The active segment. It is `None` only until the first segment starts.
-    pub(super) active: Option<Active>,
+    pub(super) active: Option<ActiveSegment>,
     /// The highest segment id ever seen.
     pub(super) last_id: u32,
     /// The last record's sequence number and checksum.
@@ -72,16 +72,16 @@ impl SegmentLog {
     /// Opens or creates the log in `path`, and returns its recovered state, all of which is durable. The state has no
     /// entries; read those with [`LogReader::unapplied`].
     pub fn recover(path: &Path, settings: LogSettings) -> Result<(Self, Recovered), LogError> {
-        Self::recover_telling(path, settings, |_, _| {})
+        Self::recover_with_progress(path, settings, |_, _| {})
     }
 
     /// Like [`Self::recover`], but passes the number of files read and their total to `progress`.
-    pub fn recover_telling(
+    pub fn recover_with_progress(
         path: &Path,
         settings: LogSettings,
-        tell: impl Fn(usize, usize),
+        progress: impl Fn(usize, usize),
     ) -> Result<(Self, Recovered), LogError> {
-        recovery::recover(path, settings, &tell)
+        recovery::recover(path, settings, &progress)
     }
 
     pub(super) fn new(
@@ -119,7 +119,7 @@ impl SegmentLog {
     /// Returns the total size of all segment files.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
-        self.directory.taken_bytes()
+        self.directory.total_bytes()
     }
 
     fn append_writes(&mut self, writes: &[Write], may_use_reserve: bool) -> Result<(), LogError> {
@@ -147,7 +147,7 @@ impl SegmentLog {
         let active = self.active.as_ref().map_or(0, |active| active.header.id);
         let mut state = self.state.lock();
         for (write, (offset, length)) in writes.iter().zip(&self.frames) {
-            let place = Place {
+            let place = FrameLocation {
                 sequence: self.sequence,
                 segment: active,
                 offset: to_u32(base + offset),
@@ -215,7 +215,7 @@ impl SegmentLog {
             return Err(LogError::TooLarge(length));
         }
         self.pending.resize(start + length, 0);
-        let fits = |active: &Active| (active.written + start + length) as u64 <= active.file.capacity;
+        let fits = |active: &ActiveSegment| (active.written + start + length) as u64 <= active.file.capacity;
         let start = if self.active.as_ref().is_some_and(fits) {
             start
         } else {
@@ -290,15 +290,15 @@ impl SegmentLog {
         if bytes > u64::from(u32::MAX) {
             return Err(LogError::TooLarge(length));
         }
-        let claim = match may_use_reserve {
+        let access = match may_use_reserve {
             // The segments freed by this checkpoint will replace the reserve.
-            _ if some_are_dead => Claim::Last,
-            true => Claim::Reserve,
-            false => Claim::Usual,
+            _ if some_are_dead => ReserveAccess::All,
+            true => ReserveAccess::AllButLast,
+            false => ReserveAccess::None,
         };
-        let file = self.pool.take(bytes, claim)?;
+        let file = self.pool.take(bytes, access)?;
         if let Err(error) = self.close_active() {
-            self.pool.give_back(file);
+            self.pool.release(file);
             return Err(error);
         }
         // Encode the checkpoint again, now that the closed segment's extent is final.
@@ -327,7 +327,7 @@ impl SegmentLog {
         drop(state);
         self.pending.put_slice(&header.encode());
         self.pending.unsplit(record);
-        self.active = Some(Active { file, header, written: 0 });
+        self.active = Some(ActiveSegment { file, header, written: 0 });
         self.complete(SEGMENT_HEADER_BYTES, payload);
         self.choose_rewrites();
         Ok(())
@@ -338,7 +338,7 @@ impl SegmentLog {
         self.write_pending()?;
         let Some(active) = &self.active else { return Ok(()) };
         if self.durable < self.sequence {
-            active.file.sync().map_err(|error| fatal(&mut self.failed, error))?;
+            active.file.fsync().map_err(|error| fatal(&mut self.failed, error))?;
             self.durable = self.sequence;
         }
         let mut state = self.state.lock();
@@ -428,25 +428,25 @@ impl Log for SegmentLog {
         self.write_pending()?;
         let Some(active) = &self.active else { return Ok(()) };
         if self.durable < self.sequence {
-            active.file.sync().map_err(|error| fatal(&mut self.failed, error))?;
+            active.file.fsync().map_err(|error| fatal(&mut self.failed, error))?;
             self.durable = self.sequence;
         }
         // Update the mark file on a segment's first fsync, so that recovery can detect the loss of that segment.
         if self.mark.mark.durable < active.header.first_sequence {
-            raise(&mut self.mark, self.durable, &mut self.failed)?;
+            advance_mark(&mut self.mark, self.durable, &mut self.failed)?;
         }
         for file in self.freeing.drain(..) {
-            self.pool.give_back(file);
+            self.pool.release(file);
         }
         Ok(())
     }
 
-    fn tidy(&mut self) -> Result<(), LogError> {
+    fn maintain(&mut self) -> Result<(), LogError> {
         self.pool.refill();
         if self.active.as_ref().is_some_and(|active| active.written as u64 > active.file.capacity / 2) {
-            self.pool.hurry();
+            self.pool.unthrottle();
         }
-        unless_refused(self.restore_reserves())?;
+        ignore_rejection(self.restore_reserves())?;
         let mut rewritten = 0;
         while rewritten < self.settings.rewrite_step_bytes
             && let Some(rewrite) = self.rewrites.pop_front()
@@ -454,8 +454,8 @@ impl Log for SegmentLog {
             match self.rewrite(rewrite) {
                 Ok(bytes) => rewritten += bytes,
                 // The segment is chosen again later.
-                Err(error @ LogError::Passing(_)) => tracing::warn!(%error, "cannot rewrite old log entries"),
-                Err(error) if error.is_refusal() => {
+                Err(error @ LogError::Transient(_)) => tracing::warn!(%error, "cannot rewrite old log entries"),
+                Err(error) if error.is_rejection() => {
                     self.rewrites.push_front(rewrite);
                     break;
                 }
@@ -463,11 +463,11 @@ impl Log for SegmentLog {
             }
         }
         // Make the rewritten entries readable. They need no fsync yet.
-        unless_refused(self.write_pending())
+        ignore_rejection(self.write_pending())
     }
 
-    fn settle(&mut self) -> Result<(), LogError> {
-        unless_refused(raise(&mut self.mark, self.durable, &mut self.failed))
+    fn on_idle(&mut self) -> Result<(), LogError> {
+        ignore_rejection(advance_mark(&mut self.mark, self.durable, &mut self.failed))
     }
 
     fn space(&self) -> Space {
@@ -476,13 +476,13 @@ impl Log for SegmentLog {
 }
 
 /// Advances the durable mark. A rejection, such as a full disk, is not fatal.
-fn raise(mark: &mut MarkFile, durable: u64, failed: &mut bool) -> Result<(), LogError> {
-    mark.raise(durable).map_err(|error| if error.is_refusal() { error } else { fatal(failed, error) })
+fn advance_mark(mark: &mut MarkFile, durable: u64, failed: &mut bool) -> Result<(), LogError> {
+    mark.advance(durable).map_err(|error| if error.is_rejection() { error } else { fatal(failed, error) })
 }
 
 /// Ignores a rejection of an operation that can be retried later.
-fn unless_refused(result: Result<(), LogError>) -> Result<(), LogError> {
-    result.or_else(|error| if error.is_refusal() { Ok(()) } else { Err(error) })
+fn ignore_rejection(result: Result<(), LogError>) -> Result<(), LogError> {
+    result.or_else(|error| if error.is_rejection() { Ok(()) } else { Err(error) })
 }
 
 /// Marks the log as failed. In the middle of a write or fsync, even `NoSpace` and transient errors are fatal.
@@ -490,7 +490,7 @@ fn fatal(failed: &mut bool, error: LogError) -> LogError {
     *failed = true;
     match error {
         LogError::NoSpace => LogError::Failed("the disk has no space for a preallocated file".to_owned()),
-        LogError::Passing(why) => LogError::Failed(why),
+        LogError::Transient(why) => LogError::Failed(why),
         other => other,
     }
 }

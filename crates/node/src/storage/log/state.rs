@@ -48,7 +48,7 @@ pub(super) struct Replica {
     pub(super) truncated: Slot,
     /// The sequence number and file offset of the write that created the replica. Earlier entries belong to a previous
     /// incarnation.
-    pub(super) born: (u64, u32),
+    pub(super) created_at: (u64, u32),
     /// The live runs in slot order, without overlaps.
     pub(super) runs: VecDeque<Run>,
 }
@@ -65,7 +65,7 @@ impl Replica {
     }
 
     /// Returns the slot through which to truncate to keep at most `bytes`, or `None` if all runs fit.
-    pub(super) fn beyond(&self, bytes: u64) -> Option<Slot> {
+    pub(super) fn truncation_point(&self, bytes: u64) -> Option<Slot> {
         let mut left = bytes;
         for run in self.runs.iter().rev() {
             match left.checked_sub(run.length.into()) {
@@ -107,22 +107,22 @@ pub(super) struct CheckpointReplica {
     inviter: Option<ReplicaName>,
     hard: HardState,
     truncated: Slot,
-    born: (u64, u32),
+    created_at: (u64, u32),
 }
 
-codec_struct!(CheckpointReplica { name, inviter, hard, truncated, born });
+codec_struct!(CheckpointReplica { name, inviter, hard, truncated, created_at });
 
 /// A list that is exempt from the codec's length limit. A node must be able to decode any checkpoint that it wrote.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Long<T>(Vec<T>);
+pub(super) struct UnboundedList<T>(Vec<T>);
 
-impl<T: Encode> Encode for Long<T> {
+impl<T: Encode> Encode for UnboundedList<T> {
     fn encode(&self, out: &mut BytesMut) {
         self.0.encode(out);
     }
 }
 
-impl<T: Decode> Decode for Long<T> {
+impl<T: Decode> Decode for UnboundedList<T> {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         let length = u32::decode(from)?;
         (0..length).map(|_| T::decode(from)).collect::<Result<_, _>>().map(Self)
@@ -135,7 +135,7 @@ pub(super) struct Checkpoint {
     node: Option<NodeRecord>,
     peers: Vec<PeerRecord>,
     replicas: Vec<CheckpointReplica>,
-    tombstones: Long<Tombstone>,
+    tombstones: UnboundedList<Tombstone>,
     /// The older segments that are still needed.
     pub(super) segments: Vec<Extent>,
 }
@@ -156,7 +156,7 @@ pub(super) struct State {
 
 /// The location of a write's frame.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct FrameLocation {
     pub(super) sequence: u64,
     pub(super) segment: u32,
     pub(super) offset: u32,
@@ -171,7 +171,7 @@ impl State {
             inviter: from.inviter,
             hard: from.hard,
             truncated: from.truncated,
-            born: from.born,
+            created_at: from.created_at,
             runs: VecDeque::new(),
         };
         Self {
@@ -197,10 +197,10 @@ impl State {
                     inviter: replica.inviter,
                     hard: replica.hard,
                     truncated: replica.truncated,
-                    born: replica.born,
+                    created_at: replica.created_at,
                 })
                 .collect(),
-            tombstones: Long(self.tombstones.iter().cloned().collect()),
+            tombstones: UnboundedList(self.tombstones.iter().cloned().collect()),
             segments: self.segments.values().filter(|old| old.live_bytes > 0).map(|old| old.extent).collect(),
         };
         let mut out = BytesMut::new();
@@ -240,7 +240,7 @@ impl State {
     }
 
     /// Applies a write whose frame is at `place`.
-    pub(super) fn apply(&mut self, write: &Write, place: Place) {
+    pub(super) fn apply(&mut self, write: &Write, place: FrameLocation) {
         match write {
             Write::Node { record } => self.node = Some(record.clone()),
             Write::Peer { record } => {
@@ -248,15 +248,15 @@ impl State {
             }
             Write::Create { replica, after, inviter } => {
                 self.drop_replica(replica.group);
-                let born = Replica {
+                let created_at = Replica {
                     name: *replica,
                     inviter: *inviter,
                     hard: HardState::default(),
                     truncated: *after,
-                    born: (place.sequence, place.offset),
+                    created_at: (place.sequence, place.offset),
                     runs: VecDeque::new(),
                 };
-                self.replicas.insert(replica.group, born);
+                self.replicas.insert(replica.group, created_at);
             }
             Write::Hard { group, state } => {
                 if let Some(replica) = self.replicas.get_mut(group) {
@@ -276,15 +276,15 @@ impl State {
     }
 
     /// Indexes the entries of a write in a closed segment. The checkpoint already covers all other kinds of write.
-    pub(super) fn apply_old(&mut self, write: &Write, place: Place) {
+    pub(super) fn apply_old(&mut self, write: &Write, place: FrameLocation) {
         if let Write::Accept { group, first, entries, .. } = write
-            && self.replicas.get(group).is_some_and(|replica| replica.born < (place.sequence, place.offset))
+            && self.replicas.get(group).is_some_and(|replica| replica.created_at < (place.sequence, place.offset))
         {
             self.accept(*group, *first, entries.len(), place);
         }
     }
 
-    fn accept(&mut self, group: GroupId, first: Slot, count: usize, place: Place) {
+    fn accept(&mut self, group: GroupId, first: Slot, count: usize, place: FrameLocation) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let whole = Run {
             first: first.0,

@@ -29,7 +29,7 @@
 //! A manifest write that fails for lack of space or descriptors is not fatal. Its first records may still be complete,
 //! so the hard link is kept until a later manifest write succeeds.
 
-use super::{damage, store_error};
+use super::{corruption, store_error};
 use librocksdb_sys as ffi;
 use parking_lot::{Condvar, Mutex};
 use rocksdb::{AsRawPtr, DB, Options};
@@ -49,16 +49,16 @@ const FLUSH_WITHOUT_LOG: u32 = 5;
 const MANIFEST_WITHOUT_LOG: u32 = 6;
 
 /// The texts with which RocksDB reports a failed fsync of a file or directory.
-const SYNCS: [&str; 2] = ["While fdatasync", "While fsync"];
+const FSYNC_ERRORS: [&str; 2] = ["While fdatasync", "While fsync"];
 /// The error texts of temporary resource shortages.
-const WANTS: [&str; 4] =
+const SHORTAGE_ERRORS: [&str; 4] =
     ["No space left on device", "Disk quota exceeded", "Too many open files", "Cannot allocate memory"];
 
 /// The state accumulated from RocksDB's background events.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Told {
+pub(super) struct BackgroundStatus {
     /// Incremented on every update.
-    turn: u64,
+    generation: u64,
     /// The highest sequence number that a flush has made durable.
     pub(super) flushed: u64,
     /// The number of failed flushes and manifest writes.
@@ -74,7 +74,7 @@ pub(super) struct Told {
     /// The most recent background error.
     pub(super) last_error: Option<StoreError>,
     /// The fatal error, after which the store rejects all writes.
-    pub(super) final_error: Option<StoreError>,
+    pub(super) fatal_error: Option<StoreError>,
 }
 
 /// A RocksDB event listener.
@@ -82,10 +82,10 @@ pub(super) struct Told {
 pub(super) struct Background {
     /// The store's directory.
     path: PathBuf,
-    told: Mutex<Told>,
+    status: Mutex<BackgroundStatus>,
     changed: Condvar,
     /// A lock-free copy of [`BackgroundStatus::is_flush_due`] for the write path.
-    owes_flush: AtomicBool,
+    is_flush_due: AtomicBool,
     /// The database, once it is open.
     db: AtomicPtr<ffi::rocksdb_t>,
 }
@@ -126,54 +126,56 @@ impl Background {
     }
 
     /// Returns true if a failed flush must be retried.
-    pub(super) fn owes_flush(&self) -> bool {
-        self.owes_flush.load(Ordering::Relaxed)
+    pub(super) fn is_flush_due(&self) -> bool {
+        self.is_flush_due.load(Ordering::Relaxed)
     }
 
     /// Returns a copy of the current status.
-    pub(super) fn told(&self) -> Told {
-        self.told.lock().clone()
+    pub(super) fn status(&self) -> BackgroundStatus {
+        self.status.lock().clone()
     }
 
     /// Waits until the status is newer than `status`, or until `timeout` expires.
-    pub(super) fn wait(&self, told: &Told, patience: Duration) {
-        let mut now = self.told.lock();
-        if now.turn == told.turn {
-            self.changed.wait_for(&mut now, patience);
+    pub(super) fn wait(&self, status: &BackgroundStatus, timeout: Duration) {
+        let mut now = self.status.lock();
+        if now.generation == status.generation {
+            self.changed.wait_for(&mut now, timeout);
         }
     }
 
     /// Records that all writes through `sequence` are durable. Failures newer than `status` still need a retry.
-    pub(super) fn flushed(&self, told: &Told, sequence: u64) {
-        let failed_flushes = told.failed_flushes;
-        self.tell(|told| {
-            told.flushed = told.flushed.max(sequence);
-            told.is_flush_due &= told.failed_flushes > failed_flushes;
+    pub(super) fn flushed(&self, status: &BackgroundStatus, sequence: u64) {
+        let failed_flushes = status.failed_flushes;
+        self.update(|status| {
+            status.flushed = status.flushed.max(sequence);
+            status.is_flush_due &= status.failed_flushes > failed_flushes;
         });
     }
 
     /// Records an error if it indicates corruption. Corruption is persisted in the marker file and is fatal.
-    pub(super) fn met(&self, error: &StoreError) {
+    pub(super) fn record_if_corrupt(&self, error: &StoreError) {
         if let StoreError::Damaged(what) = error {
-            damage::note(&self.path, what);
-            self.tell(|told| {
-                told.final_error.get_or_insert_with(|| error.clone());
+            corruption::mark(&self.path, what);
+            self.update(|status| {
+                status.fatal_error.get_or_insert_with(|| error.clone());
             });
         }
     }
 
     /// Records that the background threads have stopped, so that later flushes fail immediately.
-    pub(super) fn end(&self) {
-        self.tell(|told| {
-            told.final_error.get_or_insert_with(|| StoreError::Failed("the background threads have stopped".to_owned()));
+    pub(super) fn mark_stopped(&self) {
+        self.update(|status| {
+            status
+                .fatal_error
+                .get_or_insert_with(|| StoreError::Failed("the background threads have stopped".to_owned()));
         });
     }
 
-    fn tell(&self, tell: impl FnOnce(&mut Told)) {
-        let mut told = self.told.lock();
-        told.turn += 1;
-        tell(&mut told);
-        self.owes_flush.store(told.is_flush_due, Ordering::Relaxed);
+    fn update(&self, update: impl FnOnce(&mut BackgroundStatus)) {
+        let mut status = self.status.lock();
+        status.generation += 1;
+        update(&mut status);
+        self.is_flush_due.store(status.is_flush_due, Ordering::Relaxed);
         self.changed.notify_all();
     }
 
@@ -184,29 +186,29 @@ impl Background {
 
     /// Records a background error. Returns true if the error should be cleared in RocksDB.
     fn failed(&self, reason: u32, text: String) -> bool {
-        let fate = Fate::of(reason, &text);
-        if fate == Fate::Final {
-            self.keep_files();
+        let handling = ErrorHandling::of(reason, &text);
+        if handling == ErrorHandling::Fatal {
+            self.disable_file_deletions();
         }
         let error = store_error(text);
-        self.met(&error);
-        self.tell(|told| {
+        self.record_if_corrupt(&error);
+        self.update(|status| {
             if reason == COMPACTION {
-                told.failed_compactions += 1;
+                status.failed_compactions += 1;
             } else {
-                told.failed_flushes += 1;
-                (told.is_flush_due, told.is_manifest_in_doubt) = (true, true);
+                status.failed_flushes += 1;
+                (status.is_flush_due, status.is_manifest_in_doubt) = (true, true);
             }
-            told.last_error = Some(error.clone());
-            if fate == Fate::Final {
-                told.final_error.get_or_insert(error);
+            status.last_error = Some(error.clone());
+            if handling == ErrorHandling::Fatal {
+                status.fatal_error.get_or_insert(error);
             }
         });
-        fate == Fate::TakenBack
+        handling == ErrorHandling::Clear
     }
 
     /// Disables file deletion until the store is reopened.
-    fn keep_files(&self) {
+    fn disable_file_deletions(&self) {
         let db = self.db.load(Ordering::Acquire);
         if !db.is_null() {
             let mut error = null_mut();
@@ -220,36 +222,36 @@ impl Background {
 
 /// How a background error is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Fate {
+enum ErrorHandling {
     /// The error is cleared and the work is retried.
-    TakenBack,
+    Clear,
     /// RocksDB recovers without help.
-    LeftAlone,
+    LeaveToRocksDb,
     /// The store rejects all further writes.
-    Final,
+    Fatal,
 }
 
-impl Fate {
+impl ErrorHandling {
     fn of(reason: u32, text: &str) -> Self {
         let is_known = [FLUSH, COMPACTION, MANIFEST, FLUSH_WITHOUT_LOG, MANIFEST_WITHOUT_LOG].contains(&reason);
         let is_missing = text.contains("No such file or directory");
-        if !is_known || !text.starts_with("IO error") || is_missing || unsettles_manifest(text) {
-            Self::Final
+        if !is_known || !text.starts_with("IO error") || is_missing || leaves_manifest_in_doubt(text) {
+            Self::Fatal
         } else if reason == COMPACTION && text.contains("No space left on device") {
             // After this error, RocksDB checks for free space before each compaction.
-            Self::LeftAlone
+            Self::LeaveToRocksDb
         } else {
-            Self::TakenBack
+            Self::Clear
         }
     }
 }
 
 /// Returns true if the manifest on disk may contain a change that RocksDB considers failed.
-fn unsettles_manifest(text: &str) -> bool {
+fn leaves_manifest_in_doubt(text: &str) -> bool {
     let says = |signs: &[&str]| signs.iter().any(|sign| text.contains(sign));
     // RocksDB's reason codes are ambiguous. An error that names no SST file concerns the manifest or its directory.
     let is_of_manifest = !says(&[".sst"]);
-    is_of_manifest && (says(&SYNCS) || !says(&WANTS))
+    is_of_manifest && (says(&FSYNC_ERRORS) || !says(&SHORTAGE_ERRORS))
 }
 
 /// Starts a flush of all previous writes without waiting for it.
@@ -296,19 +298,19 @@ unsafe extern "C" fn forget(state: *mut c_void) {
 
 unsafe extern "C" fn on_flushing(state: *mut c_void, _: *mut ffi::rocksdb_t, _: *const ffi::rocksdb_flushjobinfo_t) {
     // SAFETY: the pointer is valid for the duration of the callback.
-    unsafe { background(state) }.tell(|told| told.failed_before_flush = told.failed_flushes);
+    unsafe { background(state) }.update(|status| status.failed_before_flush = status.failed_flushes);
 }
 
 unsafe extern "C" fn on_flushed(state: *mut c_void, _: *mut ffi::rocksdb_t, info: *const ffi::rocksdb_flushjobinfo_t) {
     // SAFETY: both pointers are valid for the duration of the callback.
     let (background, flushed) = unsafe { (background(state), ffi::rocksdb_flushjobinfo_largest_seqno(info)) };
-    background.flushed(&background.told(), flushed);
-    background.tell(|told| told.is_manifest_in_doubt = told.failed_flushes > told.failed_before_flush);
+    background.flushed(&background.status(), flushed);
+    background.update(|status| status.is_manifest_in_doubt = status.failed_flushes > status.failed_before_flush);
 }
 
 /// Lowers the priority of a thread that is about to compact. A compaction only has to finish before level 0 fills up.
 unsafe extern "C" fn on_compacting(_: *mut c_void, _: *mut ffi::rocksdb_t, _: *const ffi::rocksdb_compactionjobinfo_t) {
-    crate::priority::give_way();
+    crate::priority::lower_thread_priority();
 }
 
 unsafe extern "C" fn on_error(state: *mut c_void, reason: u32, status: *mut ffi::rocksdb_status_ptr_t) {
@@ -336,33 +338,36 @@ mod tests {
 
     #[test]
     fn transient_errors_are_cleared_and_data_loss_is_fatal() {
-        let flush = |text| Fate::of(FLUSH_WITHOUT_LOG, text);
+        let flush = |text| ErrorHandling::of(FLUSH_WITHOUT_LOG, text);
         for cause in ["Too many open files", "Input/output error", "Disk quota exceeded", "Cannot allocate memory"] {
             let text = format!("IO error: While open a file for appending: 12.sst: {cause}");
             for reason in [FLUSH, COMPACTION, MANIFEST, FLUSH_WITHOUT_LOG, MANIFEST_WITHOUT_LOG] {
-                assert_eq!(Fate::of(reason, &text), Fate::TakenBack, "{reason}: {text}");
+                assert_eq!(ErrorHandling::of(reason, &text), ErrorHandling::Clear, "{reason}: {text}");
             }
             // Reason 3 is a memtable error. It is fatal, because a batch may be only partly inserted.
-            assert_eq!(Fate::of(3, &text), Fate::Final);
+            assert_eq!(ErrorHandling::of(3, &text), ErrorHandling::Fatal);
         }
         let full = "IO error: No space left on device: While appending to file: 12.sst";
-        assert_eq!((flush(full), Fate::of(COMPACTION, full)), (Fate::TakenBack, Fate::LeftAlone));
-        assert_eq!(flush("Corruption: block checksum mismatch"), Fate::Final);
-        assert_eq!(flush("IO error: No such file or directory: While open a file: 12.sst"), Fate::Final);
+        assert_eq!(
+            (flush(full), ErrorHandling::of(COMPACTION, full)),
+            (ErrorHandling::Clear, ErrorHandling::LeaveToRocksDb)
+        );
+        assert_eq!(flush("Corruption: block checksum mismatch"), ErrorHandling::Fatal);
+        assert_eq!(flush("IO error: No such file or directory: While open a file: 12.sst"), ErrorHandling::Fatal);
     }
     #[test]
     fn uncertain_manifest_write_is_fatal() {
         for reason in [MANIFEST, MANIFEST_WITHOUT_LOG] {
-            for (text, fate) in [
-                ("While fdatasync: /data/MANIFEST-000005: Input/output error", Fate::Final),
-                ("No space left on device: While fdatasync: /data/MANIFEST-000005", Fate::Final),
-                ("While fsync: a directory: Input/output error", Fate::Final),
-                ("While appending to file: /data/MANIFEST-000005: Input/output error", Fate::Final),
-                ("No space left on device: While appending to file: /data/MANIFEST-000005", Fate::TakenBack),
-                ("While open a file for appending: /data/MANIFEST-000007: Too many open files", Fate::TakenBack),
-                ("While fdatasync: /data/000012.sst: Input/output error", Fate::TakenBack),
+            for (text, handling) in [
+                ("While fdatasync: /data/MANIFEST-000005: Input/output error", ErrorHandling::Fatal),
+                ("No space left on device: While fdatasync: /data/MANIFEST-000005", ErrorHandling::Fatal),
+                ("While fsync: a directory: Input/output error", ErrorHandling::Fatal),
+                ("While appending to file: /data/MANIFEST-000005: Input/output error", ErrorHandling::Fatal),
+                ("No space left on device: While appending to file: /data/MANIFEST-000005", ErrorHandling::Clear),
+                ("While open a file for appending: /data/MANIFEST-000007: Too many open files", ErrorHandling::Clear),
+                ("While fdatasync: /data/000012.sst: Input/output error", ErrorHandling::Clear),
             ] {
-                assert_eq!(Fate::of(reason, &format!("IO error: {text}")), fate, "{text}");
+                assert_eq!(ErrorHandling::of(reason, &format!("IO error: {text}")), handling, "{text}");
             }
         }
     }

@@ -8,9 +8,9 @@ use scatter_core::store::StoreError;
 use std::time::{Duration, Instant};
 
 /// How long read errors must recur before the disk is considered to be failing.
-const WORN_AFTER: Duration = Duration::from_secs(120);
+const FAILING_AFTER: Duration = Duration::from_secs(120);
 /// How long after the last read error the history is cleared.
-const REMEMBERED: Duration = Duration::from_secs(600);
+const RESET_AFTER: Duration = Duration::from_secs(600);
 /// The text of `EIO` in RocksDB's error messages.
 const UNREADABLE: &str = "Input/output error";
 
@@ -20,12 +20,12 @@ pub(super) struct FailedReads(Mutex<Option<(Instant, Instant)>>);
 
 impl FailedReads {
     /// Records a failed read if it was caused by an I/O error.
-    pub(super) fn note(&self, error: &StoreError, now: Instant) {
+    pub(super) fn record(&self, error: &StoreError, now: Instant) {
         if !matches!(error, StoreError::Failed(text) if text.contains(UNREADABLE)) {
             return;
         }
         let mut failed = self.0.lock();
-        let first = failed.filter(|(_, last)| now.duration_since(*last) < REMEMBERED).map_or(now, |(first, _)| first);
+        let first = failed.filter(|(_, last)| now.duration_since(*last) < RESET_AFTER).map_or(now, |(first, _)| first);
         *failed = Some((first, now));
     }
 
@@ -35,9 +35,9 @@ impl FailedReads {
     }
 
     /// Returns true if read errors have recurred for long enough to indicate a failing disk.
-    pub(super) fn are_lasting(&self, now: Instant) -> bool {
+    pub(super) fn are_persistent(&self, now: Instant) -> bool {
         self.0.lock().is_some_and(|(first, last)| {
-            last.duration_since(first) >= WORN_AFTER && now.duration_since(last) < REMEMBERED
+            last.duration_since(first) >= FAILING_AFTER && now.duration_since(last) < RESET_AFTER
         })
     }
 }
@@ -51,19 +51,19 @@ mod tests {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let failed = FailedReads::default();
-        let note = |text: &str, seconds| failed.note(&StoreError::Failed(text.to_owned()), after(seconds));
+        let note = |text: &str, seconds| failed.record(&StoreError::Failed(text.to_owned()), after(seconds));
         note("IO error: Too many open files", 0);
-        assert!(!failed.within(REMEMBERED, after(0)));
+        assert!(!failed.within(RESET_AFTER, after(0)));
         let unreadable = "IO error: While pread: 12.sst: Input/output error";
         note(unreadable, 0);
         assert!(failed.within(Duration::from_secs(10), after(9)) && !failed.within(Duration::from_secs(10), after(10)));
         note(unreadable, 119);
-        assert!(!failed.are_lasting(after(119)));
+        assert!(!failed.are_persistent(after(119)));
         note(unreadable, 121);
-        assert!(failed.are_lasting(after(121)) && failed.are_lasting(after(720)));
-        assert!(!failed.are_lasting(after(721)));
+        assert!(failed.are_persistent(after(121)) && failed.are_persistent(after(720)));
+        assert!(!failed.are_persistent(after(721)));
         // A new series of errors starts.
         note(unreadable, 800);
-        assert!(!failed.are_lasting(after(800)));
+        assert!(!failed.are_persistent(after(800)));
     }
 }

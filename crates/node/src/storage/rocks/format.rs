@@ -3,7 +3,7 @@
 //! RocksDB reports files from a newer version as corrupt, and a corrupt store is set aside. The version is therefore
 //! checked before RocksDB opens the store.
 
-use crate::storage::folders;
+use crate::storage::directories;
 use scatter_core::store::StoreError;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -16,7 +16,7 @@ const NAME: &str = "FORMAT";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Fails if a newer release wrote the store. Otherwise returns the recorded format version, if any.
-pub fn refuse_newer(path: &Path) -> Result<Option<u32>, StoreError> {
+pub fn check_format(path: &Path) -> Result<Option<u32>, StoreError> {
     let found = match std::fs::read(path.join(NAME)) {
         Ok(found) => String::from_utf8_lossy(&found).trim().to_owned(),
         // The store is new, or predates the format file.
@@ -30,12 +30,12 @@ pub fn refuse_newer(path: &Path) -> Result<Option<u32>, StoreError> {
 }
 
 /// Records this release's format version. This must precede any other write to the store.
-pub(super) fn claim(path: &Path) -> Result<(), StoreError> {
-    if refuse_newer(path)? == Some(FORMAT) {
+pub(super) fn record_format(path: &Path) -> Result<(), StoreError> {
+    if check_format(path)? == Some(FORMAT) {
         return Ok(());
     }
     let text = format!("{FORMAT} of scatter-node {VERSION}\n");
-    folders::write(path, NAME, text.as_bytes()).map_err(|error| failed("write", path, &error))
+    directories::write(path, NAME, text.as_bytes()).map_err(|error| failed("write", path, &error))
 }
 
 fn failed(what: &str, path: &Path, error: &std::io::Error) -> StoreError {
@@ -46,7 +46,7 @@ fn failed(what: &str, path: &Path, error: &std::io::Error) -> StoreError {
 }
 
 /// Returns true if a RocksDB corruption message actually describes an unsupported format.
-pub fn is_unknown(text: &str) -> bool {
+pub fn is_unsupported_format(text: &str) -> bool {
     let text = text.to_lowercase();
     ["unsupported", "unknown tag", "unknown footer version", "not of a version"].iter().any(|sign| text.contains(sign))
 }
@@ -69,7 +69,7 @@ mod tests {
     use scatter_core::store::{Batch, Read, Store};
 
     /// The RocksDB version for which [`FORMAT`] was last reviewed.
-    const CONSIDERED_FOR: &str = "11.8.1";
+    const REVIEWED_FOR: &str = "11.8.1";
 
     fn open(path: &Path) -> Result<RocksStore, StoreError> {
         RocksStore::open(path, &RocksSettings::default())
@@ -115,6 +115,6 @@ mod tests {
         let options = names(directory.path()).into_iter().find(|name| name.starts_with("OPTIONS-")).unwrap();
         let options = std::fs::read_to_string(directory.path().join(options)).unwrap();
         let version = options.lines().find_map(|line| line.trim().strip_prefix("rocksdb_version=")).unwrap();
-        assert_eq!(version, CONSIDERED_FOR, "increment FORMAT if the last release cannot read this version's files");
+        assert_eq!(version, REVIEWED_FOR, "increment FORMAT if the last release cannot read this version's files");
     }
 }

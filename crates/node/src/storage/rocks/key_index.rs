@@ -20,19 +20,19 @@ const SHARDS: usize = 256;
 /// The length of the key prefix that selects the salt: a type letter and a tablet or group number.
 const PREFIX_BYTES: usize = 9;
 /// The maximum number of salts. Reaching it invalidates the whole index.
-const MOST_SALTS: usize = 1 << 17;
+const MAX_SALTS: usize = 1 << 17;
 /// The number of hash bytes stored per entry.
-const NAME_BYTES: usize = 12;
+const FINGERPRINT_BYTES: usize = 12;
 /// The size of the stored value length. Values whose length does not fit are not indexed.
 const LENGTH_BYTES: usize = 3;
 /// The memory used by one hash table bucket, occupied or not.
-const PLACE_BYTES: usize = NAME_BYTES + SUMMARY_BYTES + LENGTH_BYTES + 1;
+const BUCKET_BYTES: usize = FINGERPRINT_BYTES + SUMMARY_BYTES + LENGTH_BYTES + 1;
 
 static SECRETS: LazyLock<[RandomState; 2]> = LazyLock::new(Default::default);
 
 /// A key prefix. Short keys are padded with zeroes, which preserves their order.
 type Prefix = [u8; PREFIX_BYTES];
-type Packed = ([u8; SUMMARY_BYTES], [u8; LENGTH_BYTES]);
+type PackedSummary = ([u8; SUMMARY_BYTES], [u8; LENGTH_BYTES]);
 
 fn prefix(key: &[u8]) -> Prefix {
     std::array::from_fn(|index| key.get(index).copied().unwrap_or(0))
@@ -45,7 +45,7 @@ fn hash(key: &[u8]) -> u128 {
 /// One change of a batch.
 pub(super) enum Change {
     /// A key's new summary, or `None` if the key was deleted or its value is not indexed.
-    Key(Prefix, u128, Option<Packed>),
+    Key(Prefix, u128, Option<PackedSummary>),
     /// Keys with a prefix in this inclusive range may have been deleted.
     Range(Prefix, Prefix),
 }
@@ -73,9 +73,9 @@ impl Change {
 }
 
 #[derive(PartialEq, Eq)]
-struct Name([u8; NAME_BYTES]);
+struct Fingerprint([u8; FINGERPRINT_BYTES]);
 
-impl Hash for Name {
+impl Hash for Fingerprint {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write(&self.0);
     }
@@ -83,9 +83,9 @@ impl Hash for Name {
 
 /// A pass-through hasher, because a fingerprint is already a hash.
 #[derive(Default)]
-struct AsItIs(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for AsItIs {
+impl Hasher for IdentityHasher {
     fn write(&mut self, bytes: &[u8]) {
         self.0 = bytes.first_chunk().copied().map_or(0, u64::from_le_bytes);
     }
@@ -95,45 +95,49 @@ impl Hasher for AsItIs {
     }
 }
 
-type Shard = HashMap<Name, Packed, BuildHasherDefault<AsItIs>>;
+type Shard = HashMap<Fingerprint, PackedSummary, BuildHasherDefault<IdentityHasher>>;
 
 /// The key index. It allocates memory as it fills.
 pub(super) struct KeyIndex {
     shards: Box<[Shard]>,
     salts: BTreeMap<Prefix, u128>,
     /// The maximum number of entries per shard.
-    most: usize,
+    shard_capacity: usize,
 }
 
 impl KeyIndex {
     /// Creates an index limited to `bytes`, but with at least 8 buckets per shard.
     pub(super) fn new(bytes: usize) -> Self {
-        let places = 1 << (bytes / SHARDS / PLACE_BYTES).max(8).ilog2();
-        Self { shards: (0..SHARDS).map(|_| Shard::default()).collect(), salts: BTreeMap::new(), most: places / 8 * 7 }
+        let buckets = 1 << (bytes / SHARDS / BUCKET_BYTES).max(8).ilog2();
+        Self {
+            shards: (0..SHARDS).map(|_| Shard::default()).collect(),
+            salts: BTreeMap::new(),
+            shard_capacity: buckets / 8 * 7,
+        }
     }
 
     /// Returns the approximate memory use in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        self.shards.iter().map(|shard| (shard.capacity() * PLACE_BYTES * 8 / 7) as u64).sum()
+        self.shards.iter().map(|shard| (shard.capacity() * BUCKET_BYTES * 8 / 7) as u64).sum()
     }
 
     /// Returns the summary of the value of `key`, if it is indexed.
     pub(super) fn get(&self, key: &[u8]) -> Option<Summary> {
-        let (shard, name) = place(hash(key) ^ self.salts.get(&prefix(key))?);
-        let (head, length) = self.shards[shard].get(&name)?;
+        let (shard, fingerprint) = locate(hash(key) ^ self.salts.get(&prefix(key))?);
+        let (head, length) = self.shards[shard].get(&fingerprint)?;
         let length = length.iter().rev().fold(0, |all, byte| all << 8 | usize::from(*byte));
         Some(Summary { head: *head, length })
     }
 
     /// Applies a batch's changes. If `is_written` is false, the outcome is unknown and the keys are removed.
-    pub(super) fn note(&mut self, changes: Vec<Change>, is_written: bool) {
+    pub(super) fn apply(&mut self, changes: Vec<Change>, is_written: bool) {
         for change in changes {
             match change {
                 Change::Key(prefix, hash, Some(packed)) if is_written => self.set(prefix, hash, packed),
                 Change::Key(prefix, hash, _) => {
                     if let Some(salt) = self.salts.get(&prefix) {
-                        let (shard, name) = place(hash ^ salt);
-                        self.shards[shard].remove(&name);
+                        let (shard, fingerprint) = locate(hash ^ salt);
+                        self.shards[shard].remove(&fingerprint);
                     }
                 }
                 Change::Range(first, last) => self.salts.extract_if(first..=last, |_, _| true).for_each(drop),
@@ -141,30 +145,31 @@ impl KeyIndex {
         }
     }
 
-    fn set(&mut self, prefix: Prefix, hash: u128, packed: Packed) {
-        if self.salts.len() >= MOST_SALTS {
+    fn set(&mut self, prefix: Prefix, hash: u128, packed: PackedSummary) {
+        if self.salts.len() >= MAX_SALTS {
             self.salts.clear();
         }
-        let (shard, name) = place(hash ^ *self.salts.entry(prefix).or_insert_with(rand::random));
+        let (shard, fingerprint) = locate(hash ^ *self.salts.entry(prefix).or_insert_with(rand::random));
         let shard = &mut self.shards[shard];
-        if let Some(known) = shard.get_mut(&name) {
+        if let Some(known) = shard.get_mut(&fingerprint) {
             *known = packed;
             return;
         }
         // A `HashMap` that runs out of unused buckets grows unless it is half empty. Rebuild it to keep the limit.
-        if shard.len() == shard.capacity() && shard.len() >= self.most / 2 {
-            let is_roomy = shard.len() < self.most * 3 / 4;
-            let mut largest = Shard::with_capacity_and_hasher(self.most, BuildHasherDefault::default());
-            largest.extend(shard.drain().filter(|_| is_roomy || rand::random_ratio(3, 4)).take(self.most - 1));
+        if shard.len() == shard.capacity() && shard.len() >= self.shard_capacity / 2 {
+            let is_roomy = shard.len() < self.shard_capacity * 3 / 4;
+            let mut largest = Shard::with_capacity_and_hasher(self.shard_capacity, BuildHasherDefault::default());
+            largest
+                .extend(shard.drain().filter(|_| is_roomy || rand::random_ratio(3, 4)).take(self.shard_capacity - 1));
             *shard = largest;
         }
-        shard.insert(name, packed);
+        shard.insert(fingerprint, packed);
     }
 }
 
-fn place(hash: u128) -> (usize, Name) {
+fn locate(hash: u128) -> (usize, Fingerprint) {
     let bytes = hash.to_le_bytes();
-    (usize::from(bytes[NAME_BYTES]) % SHARDS, Name(std::array::from_fn(|index| bytes[index])))
+    (usize::from(bytes[FINGERPRINT_BYTES]) % SHARDS, Fingerprint(std::array::from_fn(|index| bytes[index])))
 }
 
 #[cfg(test)]
@@ -195,26 +200,26 @@ mod tests {
                 match kind {
                     0 => {
                         store.remove(key);
-                        index.note(vec![Change::delete(key)], true);
+                        index.apply(vec![Change::delete(key)], true);
                     }
                     1 if key < end => {
                         store.retain(|other, _| other < key || other >= end);
-                        index.note(vec![Change::delete_range(key, end)], true);
+                        index.apply(vec![Change::delete_range(key, end)], true);
                     }
-                    2 => index.note(vec![Change::put(key, value)], false),
+                    2 => index.apply(vec![Change::put(key, value)], false),
                     3 => {
                         store.insert(key.clone(), value.clone());
-                        index.note(vec![Change::put(key, value)], false);
+                        index.apply(vec![Change::put(key, value)], false);
                     }
                     _ => {
                         store.insert(key.clone(), value.clone());
-                        index.note(vec![Change::put(key, value)], true);
+                        index.apply(vec![Change::put(key, value)], true);
                         prop_assert_eq!(index.get(key), summary(value));
                     }
                 }
                 for (_, key, ..) in &steps {
                     let held = store.get(key).and_then(|value| summary(value));
-                    prop_assert!(index.get(key).is_none_or(|told| Some(told) == held), "{:?}", key);
+                    prop_assert!(index.get(key).is_none_or(|indexed| Some(indexed) == held), "{:?}", key);
                 }
             }
         }
@@ -223,28 +228,28 @@ mod tests {
     #[test]
     fn deleting_tablet_keeps_neighbours_indexed() {
         let mut index = KeyIndex::new(1 << 20);
-        index.note((1..=3).map(|tablet| Change::put(&in_tablet(tablet, b"key"), &[1; 20])).collect(), true);
-        index.note(vec![Change::delete_range(&in_tablet(2, b""), &in_tablet(3, b""))], true);
+        index.apply((1..=3).map(|tablet| Change::put(&in_tablet(tablet, b"key"), &[1; 20])).collect(), true);
+        index.apply(vec![Change::delete_range(&in_tablet(2, b""), &in_tablet(3, b""))], true);
         assert_eq!([1, 2, 3].map(|tablet| index.get(&in_tablet(tablet, b"key")).is_some()), [true, false, true]);
     }
 
     #[test]
     fn oversized_values_are_not_indexed() {
         let mut index = KeyIndex::new(0);
-        for (length, told) in [((1 << 24) - 1, Some((1 << 24) - 1)), (1 << 24, None)] {
-            index.note(vec![Change::put(b"key", &vec![0; length])], true);
-            assert_eq!(index.get(b"key").map(|summary| summary.length), told);
+        for (length, indexed) in [((1 << 24) - 1, Some((1 << 24) - 1)), (1 << 24, None)] {
+            index.apply(vec![Change::put(b"key", &vec![0; length])], true);
+            assert_eq!(index.get(b"key").map(|summary| summary.length), indexed);
         }
     }
 
     #[test]
     fn index_fills_but_respects_memory_limit() {
-        let bytes = SHARDS * PLACE_BYTES * 128;
+        let bytes = SHARDS * BUCKET_BYTES * 128;
         let mut index = KeyIndex::new(bytes);
         let key = |number: u64| in_tablet(1, &number.to_be_bytes());
         for number in 0..300_000 {
             // Removed entries leave tombstones in the hash table, which can also make it grow.
-            index.note(
+            index.apply(
                 vec![Change::put(&key(number), &[1; 20]), Change::delete(&key(number.wrapping_sub(50_000)))],
                 true,
             );

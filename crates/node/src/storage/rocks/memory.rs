@@ -7,7 +7,7 @@ use scatter_core::store::{Read, StoreError, Visit};
 use std::cell::Cell;
 
 /// Looks up keys in memory only. After a `None` result, check [`Self::has_missed`].
-pub struct InMemory<'a> {
+pub struct CacheReader<'a> {
     store: &'a RocksStore,
     missed: Cell<bool>,
 }
@@ -19,7 +19,7 @@ pub(super) fn options() -> ReadOptions {
     options
 }
 
-impl<'a> InMemory<'a> {
+impl<'a> CacheReader<'a> {
     /// Creates a cache-only reader for `store`.
     #[must_use]
     pub fn of(store: &'a RocksStore) -> Self {
@@ -33,16 +33,16 @@ impl<'a> InMemory<'a> {
     }
 }
 
-impl Read for InMemory<'_> {
+impl Read for CacheReader<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.store.call()?;
+        self.store.inject_fault()?;
         let inner = &self.store.inner;
         let ticket = match inner.rows.get(key) {
             Ok(value) => return Ok(Some(value)),
             Err(ticket) => ticket,
         };
         match inner.db.get_pinned_opt(key, &inner.memory_options) {
-            Ok(found) => Ok(found.map(|value| inner.rows.keep(&ticket, key, &value))),
+            Ok(found) => Ok(found.map(|value| inner.rows.insert(&ticket, key, &value))),
             Err(error) if error.kind() == ErrorKind::Incomplete => {
                 self.missed.set(true);
                 Ok(None)

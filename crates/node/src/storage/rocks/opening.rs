@@ -1,8 +1,8 @@
 //! Opens RocksDB: its tuning options, and the integrity checks at startup.
 
-use super::shape::Shape;
-use super::{LOAD_FOLDER, LOADED, RocksSettings, damage, format, store_error};
-use crate::storage::folders;
+use super::sizing::Shape;
+use super::{INGEST_DIRECTORY, INGEST_FILE, RocksSettings, corruption, format, store_error};
+use crate::storage::directories;
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{BlockBasedOptions, Cache, DB, DBCompressionType, DataBlockIndexType, LogLevel, Options};
 use scatter_core::store::StoreError;
@@ -18,12 +18,13 @@ pub(super) const MIN_OPEN_FILES: i32 = 20;
 
 /// Opens or creates the database in `path`.
 pub(super) fn open(options: &Options, path: &Path) -> Result<DB, StoreError> {
-    folders::create(path).map_err(|error| StoreError::Failed(format!("cannot create {}: {error}", path.display())))?;
-    format::claim(path)?;
-    damage::refuse(path)?;
-    refuse_headless(path)?;
+    directories::create(path)
+        .map_err(|error| StoreError::Failed(format!("cannot create {}: {error}", path.display())))?;
+    format::record_format(path)?;
+    corruption::check(path)?;
+    check_current_file(path)?;
     let attempt = || check_tables(path).and_then(|()| Ok(DB::open(options, path)?));
-    let opened = attempt().or_else(|error| match put_back(path, &error) {
+    let opened = attempt().or_else(|error| match restore_table(path, &error) {
         // The restored file may be a different table. Its size is checked now, and its unique ID on the first read.
         Some(table) => attempt().inspect_err(|_| drop(std::fs::remove_file(table))),
         None => Err(error),
@@ -58,12 +59,12 @@ fn check_tables(path: &Path) -> Result<(), String> {
 /// Restores the missing table named in `error` from the ingestion's hard link, and returns its path.
 ///
 /// If the manifest fsync fails during an ingestion, RocksDB deletes the table although the manifest may list it.
-fn put_back(path: &Path, error: &str) -> Option<PathBuf> {
+fn restore_table(path: &Path, error: &str) -> Option<PathBuf> {
     let names = error.match_indices(".sst").filter_map(|(end, _)| error[..end].rsplit('/').next());
     let mut numbers = names.filter(|name| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit()));
     let missing =
         numbers.find_map(|number| Some(path.join(format!("{number}.sst"))).filter(|table| !table.exists()))?;
-    std::fs::hard_link(path.join(LOAD_FOLDER).join(LOADED), &missing).ok()?;
+    std::fs::hard_link(path.join(INGEST_DIRECTORY).join(INGEST_FILE), &missing).ok()?;
     tracing::warn!(table = %missing.display(), "restored an SST file whose ingestion was interrupted");
     Some(missing)
 }
@@ -102,7 +103,7 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
         options.set_max_background_flushes(1);
         options.set_max_background_compactions(settings.background_jobs.saturating_sub(1).max(1));
     }
-    options.set_max_open_files(settings.most_open_files);
+    options.set_max_open_files(settings.max_open_files);
     options.set_level_compaction_dynamic_level_bytes(true);
     // Level 0 is not compressed, because its files are soon read and rewritten.
     let levels: [DBCompressionType; LEVELS] =
@@ -122,7 +123,7 @@ pub(super) fn options(settings: &RocksSettings, shape: &Shape, cache: &Cache) ->
 
 /// Fails if the directory has SST files but no `CURRENT` file, because RocksDB would create an empty database there.
 /// Without SST files, the store's creation was merely interrupted.
-fn refuse_headless(path: &Path) -> Result<(), StoreError> {
+fn check_current_file(path: &Path) -> Result<(), StoreError> {
     let failed = |error: std::io::Error| StoreError::Failed(format!("cannot list {}: {error}", path.display()));
     if path.join("CURRENT").exists() {
         return Ok(());

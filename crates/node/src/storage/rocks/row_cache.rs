@@ -27,11 +27,11 @@ use std::sync::{Arc, LazyLock, Weak};
 /// The number of lock stripes.
 const STRIPES: u64 = 1 << 12;
 /// The maximum size of a cached value. For larger values, the lookup is a small part of the read's cost.
-const MOST_VALUE_BYTES: usize = 4 << 10;
+const MAX_VALUE_BYTES: usize = 4 << 10;
 /// The memory overhead per entry.
 const ENTRY_BYTES: usize = 96;
 /// The expected entry size, used to estimate the cache's capacity.
-const USUAL_ENTRY_BYTES: usize = 512;
+const TYPICAL_ENTRY_BYTES: usize = 512;
 
 static HASHER: LazyLock<DefaultHashBuilder> = LazyLock::new(DefaultHashBuilder::default);
 
@@ -105,7 +105,7 @@ pub(super) struct Ticket {
 
 /// The keys that a batch modifies.
 #[derive(Default)]
-pub(super) struct Written {
+pub(super) struct WriteSet {
     /// The hashes of single keys.
     pub(super) keys: Vec<u64>,
     /// True if the batch modifies ranges, which invalidates all keys.
@@ -113,14 +113,14 @@ pub(super) struct Written {
 }
 
 /// Marks a write as in progress until it is dropped.
-pub(super) struct Writing<'a> {
+pub(super) struct WriteGuard<'a> {
     cache: &'a RowCache,
-    written: Written,
+    written: WriteSet,
 }
 
 impl RowCache {
     pub(super) fn new(bytes: usize) -> Self {
-        let entries = Cache::with_weighter(bytes / USUAL_ENTRY_BYTES, bytes as u64, ByBytes);
+        let entries = Cache::with_weighter(bytes / TYPICAL_ENTRY_BYTES, bytes as u64, ByBytes);
         Self { entries, stripes: (0..STRIPES).map(|_| Mutex::default()).collect() }
     }
 
@@ -153,11 +153,11 @@ impl RowCache {
     }
 
     /// Returns a copy of a value read from the store, and caches it if the ticket is still valid.
-    pub(super) fn keep(&self, ticket: &Ticket, key: &[u8], value: &[u8]) -> Bytes {
+    pub(super) fn insert(&self, ticket: &Ticket, key: &[u8], value: &[u8]) -> Bytes {
         if ticket.changes.is_none() {
             return Bytes::copy_from_slice(value);
         }
-        if value.len() > MOST_VALUE_BYTES {
+        if value.len() > MAX_VALUE_BYTES {
             let large = Arc::new((key.into(), value.into()));
             if let Some(mut stripe) = self.unchanged_stripe(ticket) {
                 stripe.large = Arc::downgrade(&large);
@@ -174,7 +174,7 @@ impl RowCache {
     }
 
     /// Invalidates the keys of a write. Call this before the write, and hold the guard until it succeeds or fails.
-    pub(super) fn begin(&self, written: Written) -> Writing<'_> {
+    pub(super) fn begin(&self, written: WriteSet) -> WriteGuard<'_> {
         for hash in &written.keys {
             let mut stripe = self.stripe(*hash).lock();
             stripe.begin_write();
@@ -184,7 +184,7 @@ impl RowCache {
             self.stripes.iter().for_each(|stripe| stripe.lock().begin_write());
             self.entries.clear();
         }
-        Writing { cache: self, written }
+        WriteGuard { cache: self, written }
     }
 
     /// Locks the ticket's stripe if no write has begun there since the ticket was issued.
@@ -198,7 +198,7 @@ impl RowCache {
     }
 }
 
-impl Drop for Writing<'_> {
+impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         let end = |stripe: &Mutex<Stripe>| {
             let mut stripe = stripe.lock();
@@ -220,16 +220,16 @@ mod tests {
         RowCache::new(1 << 20)
     }
 
-    fn single(key: &[u8]) -> Written {
-        Written { keys: vec![hash(key)], ranges: false }
+    fn single(key: &[u8]) -> WriteSet {
+        WriteSet { keys: vec![hash(key)], ranges: false }
     }
 
     /// Reads through the cache as if the store contained `value`.
     fn read(cache: &RowCache, key: &[u8], value: &[u8]) -> Bytes {
-        cache.get(key).unwrap_or_else(|ticket| cache.keep(&ticket, key, value))
+        cache.get(key).unwrap_or_else(|ticket| cache.insert(&ticket, key, value))
     }
 
-    fn is_kept(cache: &RowCache, key: &[u8]) -> bool {
+    fn is_cached(cache: &RowCache, key: &[u8]) -> bool {
         cache.get(key).is_ok()
     }
 
@@ -240,55 +240,55 @@ mod tests {
         assert_eq!(read(&cache, b"b", b"x"), "x");
         assert_eq!(read(&cache, b"a", b"ignored"), "1");
         drop(cache.begin(single(b"a")));
-        assert!(!is_kept(&cache, b"a") && is_kept(&cache, b"b"));
+        assert!(!is_cached(&cache, b"a") && is_cached(&cache, b"b"));
         assert_eq!(read(&cache, b"a", b"2"), "2");
-        drop(cache.begin(Written { keys: Vec::new(), ranges: true }));
-        assert!(!is_kept(&cache, b"a") && !is_kept(&cache, b"b"));
+        drop(cache.begin(WriteSet { keys: Vec::new(), ranges: true }));
+        assert!(!is_cached(&cache, b"a") && !is_cached(&cache, b"b"));
     }
 
     #[test]
     fn read_overlapping_a_write_is_not_cached() {
-        for written in [|| single(b"a"), || Written { keys: Vec::new(), ranges: true }] {
+        for written in [|| single(b"a"), || WriteSet { keys: Vec::new(), ranges: true }] {
             let cache = cache();
             let early = cache.get(b"a").expect_err("a cache miss");
             let writing = cache.begin(written());
-            assert_eq!(cache.keep(&early, b"a", b"old"), "old");
-            assert!(!is_kept(&cache, b"a"), "during the write");
+            assert_eq!(cache.insert(&early, b"a", b"old"), "old");
+            assert!(!is_cached(&cache, b"a"), "during the write");
             let meanwhile = cache.get(b"a").expect_err("a cache miss");
             drop(writing);
-            assert_eq!(cache.keep(&early, b"a", b"old"), "old");
-            assert_eq!(cache.keep(&meanwhile, b"a", b"old"), "old");
-            assert!(!is_kept(&cache, b"a"), "after the write");
+            assert_eq!(cache.insert(&early, b"a", b"old"), "old");
+            assert_eq!(cache.insert(&meanwhile, b"a", b"old"), "old");
+            assert!(!is_cached(&cache, b"a"), "after the write");
             assert_eq!(read(&cache, b"a", b"new"), "new");
-            assert!(is_kept(&cache, b"a"));
+            assert!(is_cached(&cache, b"a"));
         }
     }
 
     #[test]
     fn readers_share_a_large_value_until_it_is_written() {
-        for written in [|| single(b"a"), || Written { keys: Vec::new(), ranges: true }] {
+        for written in [|| single(b"a"), || WriteSet { keys: Vec::new(), ranges: true }] {
             let (cache, value) = (cache(), vec![7; 1 << 20]);
             let overtaken = cache.get(b"a").expect_err("a cache miss");
             let first = read(&cache, b"a", &value);
             assert_eq!(read(&cache, b"a", &value).as_ptr(), first.as_ptr());
             drop(cache.begin(written()));
-            let _old = cache.keep(&overtaken, b"a", &value);
-            assert!(!is_kept(&cache, b"a"));
+            let _old = cache.insert(&overtaken, b"a", &value);
+            assert!(!is_cached(&cache, b"a"));
         }
     }
 
     #[test]
     fn size_is_bounded_and_large_values_are_not_cached() {
         let cache = cache();
-        let value = vec![7; MOST_VALUE_BYTES];
+        let value = vec![7; MAX_VALUE_BYTES];
         for number in 0..4096_u32 {
             read(&cache, &number.to_be_bytes(), &value);
         }
         assert!(cache.entries.weight() <= 1 << 20);
-        assert!((0..4096_u32).any(|number| is_kept(&cache, &number.to_be_bytes())));
-        let large = vec![7; MOST_VALUE_BYTES + 1];
+        assert!((0..4096_u32).any(|number| is_cached(&cache, &number.to_be_bytes())));
+        let large = vec![7; MAX_VALUE_BYTES + 1];
         assert_eq!(read(&cache, b"large", &large), large);
-        assert!(!is_kept(&cache, b"large"));
+        assert!(!is_cached(&cache, b"large"));
     }
 
     #[test]
@@ -296,6 +296,6 @@ mod tests {
         let cache = cache();
         let entry = Entry { bytes: Arc::new(*b"b1"), key_bytes: 1 };
         cache.entries.insert(hash(b"a"), entry);
-        assert!(!is_kept(&cache, b"a"));
+        assert!(!is_cached(&cache, b"a"));
     }
 }

@@ -1,4 +1,4 @@
-mod damaged;
+mod corrupt_files;
 
 use super::*;
 
@@ -145,21 +145,21 @@ fn copy_files(from: &Path, to: &Path) {
     }
 }
 
-fn compacted(store: &RocksStore) {
+fn compact_all(store: &RocksStore) {
     store.flush().unwrap();
     // Move all files out of level 0, where they cannot be deleted by range.
     store.inner.db.compact_range(None::<&[u8]>, None::<&[u8]>);
 }
 
 /// Waits for running compactions, whose input files cannot be deleted.
-fn quiet(store: &RocksStore) {
+fn wait_for_compactions(store: &RocksStore) {
     store.inner.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
 }
 
 /// Disables automatic compactions, which would pin their input files.
-fn without_compactions(store: &RocksStore) {
+fn disable_compactions(store: &RocksStore) {
     store.inner.db.set_options(&[("disable_auto_compactions", "true")]).unwrap();
-    quiet(store);
+    wait_for_compactions(store);
 }
 
 fn drop_all(store: &RocksStore, start: &str, end: &str) {
@@ -216,26 +216,26 @@ fn dropped_range_is_hidden_at_once_and_reclaimed_after_last_view() {
     let store = open(directory.path());
     fill(&store, "t1/", 3000);
     fill(&store, "t2/", 100);
-    compacted(&store);
-    without_compactions(&store);
+    compact_all(&store);
+    disable_compactions(&store);
     let before = store.statistics().file_bytes;
     assert!(before > 3 << 20, "{before}");
     let view = store.view();
     drop_all(&store, "t1/", "t10");
     assert_eq!(keys(&store, "t1/", "t10"), Vec::<String>::new());
-    store.give_back(1 << 20, &mut |_| panic!("a view still pins the range")).unwrap();
+    store.reclaim(1 << 20, &mut |_| panic!("a view still pins the range")).unwrap();
     assert_eq!(keys(&view, "t1/", "t10").len(), 3000);
     drop(view);
 
     let mut slices = Vec::new();
-    store.give_back(1 << 20, &mut |bytes| slices.push(bytes)).unwrap();
+    store.reclaim(1 << 20, &mut |bytes| slices.push(bytes)).unwrap();
     assert!(slices.len() > 2 && slices.iter().all(|bytes| *bytes <= 1 << 20), "{slices:?}");
     let statistics = store.statistics();
-    assert_eq!((statistics.waiting_bytes, statistics.given_back_bytes), (0, slices.iter().sum()));
+    assert_eq!((statistics.reclaimable_bytes, statistics.reclaimed_bytes), (0, slices.iter().sum()));
     assert!(statistics.file_bytes < before / 3, "{} of {before}", statistics.file_bytes);
     assert_eq!(keys(&store, "t1/", "t10"), Vec::<String>::new());
     assert_eq!(keys(&store, "t2/", "t20").len(), 100);
-    store.give_back(1 << 20, &mut |_| panic!("nothing is left to reclaim")).unwrap();
+    store.reclaim(1 << 20, &mut |_| panic!("nothing is left to reclaim")).unwrap();
 }
 
 #[test]
@@ -244,16 +244,16 @@ fn reclamation_resumes_after_crash() {
     let store = open(directory.path());
     fill(&store, "t1/", 3000);
     put(&store, &[("t10", "kept"), ("t0", "kept")]);
-    compacted(&store);
+    compact_all(&store);
     let before = store.statistics().file_bytes;
     // A compaction could delete files that the copied manifest lists.
-    without_compactions(&store);
+    disable_compactions(&store);
     drop_all(&store, "t1/", "t10");
     // Simulate a crash after the first slice.
     let crashed = tempfile::tempdir().unwrap();
     let mut slices = 0;
     store
-        .give_back(512 << 10, &mut |_| {
+        .reclaim(512 << 10, &mut |_| {
             slices += 1;
             if slices == 1 {
                 copy_files(directory.path(), crashed.path());
@@ -267,9 +267,9 @@ fn reclamation_resumes_after_crash() {
     assert_eq!(keys(&store, "t", "u"), ["t0", "t10"], "the tombstone was flushed before any file was deleted");
     let left = store.statistics().file_bytes;
     assert!(left > before / 2, "{left} of {before}");
-    store.give_back_later(vec![(b"t1/".to_vec(), b"t10".to_vec())]);
-    quiet(&store);
-    store.give_back(1 << 20, &mut |_| {}).unwrap();
+    store.reclaim_later(vec![(b"t1/".to_vec(), b"t10".to_vec())]);
+    wait_for_compactions(&store);
+    store.reclaim(1 << 20, &mut |_| {}).unwrap();
     assert!(store.statistics().file_bytes < before / 3);
     assert_eq!(keys(&store, "t", "u"), ["t0", "t10"]);
 }
@@ -279,13 +279,13 @@ fn reclamation_respects_rate_limit() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     fill(&store, "t1/", 2000);
-    compacted(&store);
+    compact_all(&store);
     drop_all(&store, "t1/", "t10");
-    quiet(&store);
+    wait_for_compactions(&store);
     let begun = Instant::now();
-    drops::start(store.clone(), 1 << 20).unwrap();
+    reclaim::start(store.clone(), 1 << 20).unwrap();
     let wanted = 1 << 20;
-    while store.statistics().given_back_bytes <= wanted {
+    while store.statistics().reclaimed_bytes <= wanted {
         assert!(begun.elapsed() < Duration::from_secs(60));
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -321,7 +321,7 @@ fn transient_and_format_errors_are_not_corruption() {
     for text in
         ["IO error: While pread: 12.sst: Input/output error", "Corruption: Corrupt or unsupported format_version 99"]
     {
-        store.inner.background.met(&store_error(text));
+        store.inner.background.record_if_corrupt(&store_error(text));
     }
     drop(store);
     open(directory.path());
@@ -379,12 +379,12 @@ fn ingested_tables_survive_crash_and_need_no_compaction() {
     let store = open(copy.path());
     assert_eq!(keys(&store, "t", "u").len(), 2000);
     assert_eq!(get(&store, "s"), None, "a batch that was never flushed");
-    without_compactions(&store);
+    disable_compactions(&store);
     let mut batch = RocksBatch::default();
     batch.drop_range(b"t", b"u");
     store.write(batch).unwrap();
     assert_eq!(keys(&store, "t", "u"), Vec::<String>::new());
-    store.give_back(1 << 20, &mut |_| {}).unwrap();
+    store.reclaim(1 << 20, &mut |_| {}).unwrap();
     assert!(store.statistics().file_bytes < 100 << 10);
 }
 
@@ -404,7 +404,7 @@ fn leftover_hard_link_does_not_corrupt_ingested_table() {
     let store = open(directory.path());
     store.load(&pairs(0..500)).unwrap();
     let table = files(directory.path(), ".sst").pop().unwrap();
-    std::fs::hard_link(table, directory.path().join(LOAD_FOLDER).join(LOADED)).unwrap();
+    std::fs::hard_link(table, directory.path().join(INGEST_DIRECTORY).join(INGEST_FILE)).unwrap();
     store.load(&pairs(500..1000)).unwrap();
     drop(store);
     let store = open(directory.path());
@@ -413,7 +413,7 @@ fn leftover_hard_link_does_not_corrupt_ingested_table() {
 }
 
 /// Creates directories with the names of the next SST files, so that flushes fail until they are removed.
-fn without_tables(path: &Path, numbers: std::ops::Range<u32>) -> Vec<std::path::PathBuf> {
+fn block_table_names(path: &Path, numbers: std::ops::Range<u32>) -> Vec<std::path::PathBuf> {
     let names = numbers.map(|number| path.join(format!("{number:06}.sst"))).filter(|table| !table.exists());
     names.inspect(|table| std::fs::create_dir(table).unwrap()).collect()
 }
@@ -422,7 +422,7 @@ fn without_tables(path: &Path, numbers: std::ops::Range<u32>) -> Vec<std::path::
 fn writes_are_rejected_before_failed_flushes_deadlock_store() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
-    let in_the_way = without_tables(directory.path(), 1..1000);
+    let in_the_way = block_table_names(directory.path(), 1..1000);
     let write = |number: u32| {
         let mut batch = RocksBatch::default();
         batch.put(format!("k{number:04}").as_bytes(), b"1");
@@ -433,7 +433,7 @@ fn writes_are_rejected_before_failed_flushes_deadlock_store() {
     let taken = (0..400).take_while(|number| write(*number).is_ok() && flush().is_err()).count();
     assert!((3..10).contains(&taken), "{taken} writes were accepted");
     assert!(matches!(write(1000), Err(StoreError::Failed(_))));
-    assert_eq!(store.final_error(), None);
+    assert_eq!(store.fatal_error(), None);
     in_the_way.iter().for_each(|table| std::fs::remove_dir(table).unwrap());
     flush().unwrap();
     write(1000).unwrap();
@@ -445,7 +445,7 @@ fn writes_continue_when_compactions_are_skipped() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     // Simulate a disk that has no space for compactions.
-    without_compactions(&store);
+    disable_compactions(&store);
     for number in 0..40 {
         put(&store, &[("k", &number.to_string())]);
         store.flush().unwrap();
@@ -477,7 +477,7 @@ fn cache_miss_differs_from_missing_key() {
     let store = open(directory.path());
     put(&store, &[("there", "1")]);
     let look = |store: &RocksStore, key: &str| {
-        let memory = InMemory::of(store);
+        let memory = CacheReader::of(store);
         (get(&memory, key), memory.has_missed())
     };
     assert_eq!(look(&store, "there"), (Some("1".to_owned()), false));
@@ -508,8 +508,8 @@ fn cached_reads_are_monotonic_during_writes() {
     let read = || {
         loop {
             // Once a value has been read or acknowledged, no reader may see an older one.
-            let least = seen.load(Ordering::SeqCst).max(written.load(Ordering::SeqCst));
-            let memory = InMemory::of(&store);
+            let min = seen.load(Ordering::SeqCst).max(written.load(Ordering::SeqCst));
+            let memory = CacheReader::of(&store);
             let Some(found) = memory.get(b"key").unwrap() else {
                 // Right after a flush, the value is only on disk.
                 assert!(memory.has_missed(), "the key exists");
@@ -517,7 +517,7 @@ fn cached_reads_are_monotonic_during_writes() {
                 continue;
             };
             let number = u64::from_be_bytes(found[..].try_into().unwrap());
-            assert!(number >= least, "{number} after {least}");
+            assert!(number >= min, "{number} after {min}");
             seen.fetch_max(number, Ordering::SeqCst);
             if number == WRITES {
                 return;
@@ -557,17 +557,17 @@ fn memtables_grow_while_the_store_is_open_but_not_after_a_failed_manifest() {
     let directory = tempfile::tempdir().unwrap();
     let store =
         RocksStore::open(directory.path(), &RocksSettings { memtables: Memtables::UpTo(32 << 20), ..small() }).unwrap();
-    let least = store.needed_bytes();
+    let min = store.needed_bytes();
     store
         .inner
         .background
         .load_failed("IO error: No space left on device: While appending to file: MANIFEST-000005".into());
-    store.fit_shape_to(1 << 30, 1 << 40);
-    assert_eq!(store.needed_bytes(), least);
+    store.adapt_sizing_to(1 << 30, 1 << 40);
+    assert_eq!(store.needed_bytes(), min);
     put(&store, &[("a", "1")]);
     store.flush().unwrap();
-    while store.needed_bytes() == least {
-        store.fit_shape_to(1 << 30, 1 << 40);
+    while store.needed_bytes() == min {
+        store.adapt_sizing_to(1 << 30, 1 << 40);
         std::thread::yield_now();
     }
     // The new size applies only from the next memtable on.
@@ -586,8 +586,8 @@ fn only_many_deletes_trigger_compaction() {
     let settings = RocksSettings { memtables: Memtables::Fixed(16 << 20), ..small() };
     let store = RocksStore::open(directory.path(), &settings).unwrap();
     fill(&store, "k", 8000);
-    compacted(&store);
-    quiet(&store);
+    compact_all(&store);
+    wait_for_compactions(&store);
     let remove = |numbers: std::ops::Range<u64>| {
         let mut batch = RocksBatch::default();
         numbers.for_each(|number| batch.delete(format!("k{number:06}").as_bytes()));
@@ -596,17 +596,17 @@ fn only_many_deletes_trigger_compaction() {
     };
     let before = store.statistics();
     remove(0..600);
-    store.heed_removals();
-    quiet(&store);
+    store.compact_if_many_tombstones();
+    wait_for_compactions(&store);
     assert_eq!(store.statistics().compaction_written_bytes, before.compaction_written_bytes);
     remove(600..8000);
     drop(store);
     let store = RocksStore::open(directory.path(), &settings).unwrap();
-    let patience = Instant::now() + Duration::from_secs(120);
+    let deadline = Instant::now() + Duration::from_secs(120);
     while store.statistics().file_bytes > before.file_bytes / 2 {
-        assert!(Instant::now() < patience, "{:?}", store.statistics());
-        store.heed_removals();
-        quiet(&store);
+        assert!(Instant::now() < deadline, "{:?}", store.statistics());
+        store.compact_if_many_tombstones();
+        wait_for_compactions(&store);
     }
 }
 
@@ -628,14 +628,14 @@ fn obsolete_tables_stay_in_trash_until_reopen() {
     let trashed = || files(directory.path(), ".sst.trash").len();
     let store = open(directory.path());
     fill(&store, "k", 8000);
-    compacted(&store);
-    quiet(&store);
+    compact_all(&store);
+    wait_for_compactions(&store);
     assert_eq!(trashed(), 0);
     // At 1 byte per second, deletion pauses for days after the first file.
-    store.inner.trash.tell(1);
+    store.inner.trash.set_rate(1);
     fill(&store, "k", 8000);
-    compacted(&store);
-    quiet(&store);
+    compact_all(&store);
+    wait_for_compactions(&store);
     assert!(store.inner.trash.bytes() > 0);
     drop(store);
     assert!(trashed() > 0);

@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 /// The deletion rate, which roughly matches the read rate of one low-priority compaction.
 const BYTES_PER_SECOND: i64 = 64 << 20;
 /// Files are deleted immediately once the trash exceeds this share of all SST files, trash included.
-const MOST_SHARE: f64 = 1.0 / 3.0;
+const MAX_SHARE: f64 = 1.0 / 3.0;
 /// The store size from which deletions are limited. A smaller store deletes too little at once to affect latency.
-const LEAST_STORED_BYTES: u64 = 256 << 20;
+const MIN_STORED_BYTES: u64 = 256 << 20;
 /// How long shutdown waits for the trash to be deleted, and the polling interval.
-const EMPTYING: Duration = Duration::from_millis(500);
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const EMPTY_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Deletes the trash files of an earlier process. RocksDB would do so only after opening the store, which needs free
 /// space.
@@ -45,37 +45,37 @@ unsafe impl Sync for Trash {}
 
 impl Trash {
     /// Creates a manager and installs it in `options`.
-    pub(super) fn of(options: &mut Options) -> Self {
+    pub(super) fn install(options: &mut Options) -> Self {
         // SAFETY: the default environment lives as long as the process, even after this handle is destroyed. The
         // options and the database each hold their own reference to the manager.
         let manager = unsafe {
             let environment = ffi::rocksdb_create_default_env();
             let manager = ffi::rocksdb_sst_file_manager_create(environment);
             ffi::rocksdb_env_destroy(environment);
-            ffi::rocksdb_sst_file_manager_set_max_trash_db_ratio(manager, MOST_SHARE);
+            ffi::rocksdb_sst_file_manager_set_max_trash_db_ratio(manager, MAX_SHARE);
             ffi::rocksdb_options_set_sst_file_manager(options.as_raw_ptr(), manager);
             manager
         };
         let trash = Self { manager: NonNull::new(manager).expect("RocksDB allocates or throws"), rate: Mutex::new(0) };
         // The first non-zero rate spawns a thread, and RocksDB aborts if that fails. Trigger this at startup.
-        trash.tell(BYTES_PER_SECOND);
-        trash.tell(0);
+        trash.set_rate(BYTES_PER_SECOND);
+        trash.set_rate(0);
         trash
     }
 
     /// Sets the rate limit for a store of `stored` bytes that has `spare` bytes of surplus disk space.
-    pub(super) fn fit(&self, stored: u64, spare: u64) {
+    pub(super) fn adapt_rate(&self, stored: u64, spare: u64) {
         let mut rate = self.rate.lock();
-        *rate = if stored >= LEAST_STORED_BYTES && spare / 2 >= stored { BYTES_PER_SECOND } else { 0 };
-        self.tell(*rate);
+        *rate = if stored >= MIN_STORED_BYTES && spare / 2 >= stored { BYTES_PER_SECOND } else { 0 };
+        self.set_rate(*rate);
     }
 
     /// Lifts the rate limit while `remove` runs. This is for callers with their own rate limit.
     pub(super) fn bypass<T>(&self, remove: impl FnOnce() -> T) -> T {
         let rate = self.rate.lock();
-        self.tell(0);
+        self.set_rate(0);
         let result = remove();
-        self.tell(*rate);
+        self.set_rate(*rate);
         result
     }
 
@@ -83,8 +83,8 @@ impl Trash {
     pub(super) fn empty(&self) {
         let begun = Instant::now();
         self.bypass(|| {
-            while self.bytes() > 0 && begun.elapsed() < EMPTYING {
-                std::thread::sleep(LOOK_INTERVAL);
+            while self.bytes() > 0 && begun.elapsed() < EMPTY_TIMEOUT {
+                std::thread::sleep(POLL_INTERVAL);
             }
         });
     }
@@ -97,13 +97,13 @@ impl Trash {
 
     /// Returns RocksDB's current rate limit.
     #[cfg(test)]
-    pub(super) fn told(&self) -> i64 {
+    pub(super) fn current_rate(&self) -> i64 {
         // SAFETY: the manager lives until `self` is dropped.
         unsafe { ffi::rocksdb_sst_file_manager_get_delete_rate_bytes_per_second(self.manager.as_ptr()) }
     }
 
     /// Sets RocksDB's rate limit. Zero means no limit.
-    pub(super) fn tell(&self, bytes_per_second: i64) {
+    pub(super) fn set_rate(&self, bytes_per_second: i64) {
         // SAFETY: the manager lives until `self` is dropped.
         unsafe {
             ffi::rocksdb_sst_file_manager_set_delete_rate_bytes_per_second(self.manager.as_ptr(), bytes_per_second)
@@ -124,23 +124,23 @@ mod tests {
 
     #[test]
     fn trash_is_cleared_and_tables_stay() {
-        let folder = tempfile::tempdir().unwrap();
-        let files = ["000007.sst.trash", "000008.sst"].map(|name| folder.path().join(name));
+        let dir = tempfile::tempdir().unwrap();
+        let files = ["000007.sst.trash", "000008.sst"].map(|name| dir.path().join(name));
         files.iter().for_each(|file| std::fs::write(file, "rows").unwrap());
-        clear_trash(folder.path());
+        clear_trash(dir.path());
         assert_eq!(files.map(|file| file.exists()), [false, true]);
     }
 
     #[test]
     fn rate_limit_needs_large_store_and_free_space_and_survives_bypass() {
-        let trash = Trash::of(&mut Options::default());
-        let told = || trash.told();
-        assert_eq!(told(), 0);
+        let trash = Trash::install(&mut Options::default());
+        let current_rate = || trash.current_rate();
+        assert_eq!(current_rate(), 0);
         for (stored, spare, rate) in
             [(1 << 20, 1 << 40, 0), (1 << 30, 1 << 31, BYTES_PER_SECOND), (1 << 30, 1 << 30, 0)]
         {
-            trash.fit(stored, spare);
-            assert_eq!((trash.bypass(told), told()), (0, rate), "{stored} stored, {spare} to spare");
+            trash.adapt_rate(stored, spare);
+            assert_eq!((trash.bypass(current_rate), current_rate()), (0, rate), "{stored} stored, {spare} to spare");
         }
     }
 }

@@ -7,7 +7,7 @@ use super::*;
 
 /// A single-segment log with `synced` batches below the durable mark, followed by batches that were written but not
 /// fsynced.
-struct Torn {
+struct TornLog {
     directory: tempfile::TempDir,
     /// The model after each batch, starting with the empty model.
     models: Vec<Model>,
@@ -16,11 +16,11 @@ struct Torn {
     synced: usize,
 }
 
-fn torn(synced: usize, loose: usize) -> Torn {
+fn torn(synced: usize, unsynced: usize) -> TornLog {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let (mut models, mut ends) = (vec![Model::default()], vec![written(&log)]);
-    for batch in 0..synced + loose {
+    for batch in 0..synced + unsynced {
         let number = batch as u64;
         let mut writes = vec![accept(1, number, 1 + number, 2, 20), hard(1, number, number)];
         if batch == 0 {
@@ -31,9 +31,9 @@ fn torn(synced: usize, loose: usize) -> Torn {
         log.append(&writes).unwrap();
         if batch < synced {
             log.sync().unwrap();
-            log.settle().unwrap();
+            log.on_idle().unwrap();
         } else {
-            log.tidy().unwrap();
+            log.maintain().unwrap();
         }
         models.push(model);
         ends.push(written(&log));
@@ -41,7 +41,7 @@ fn torn(synced: usize, loose: usize) -> Torn {
     assert_eq!(log.active.as_ref().unwrap().header.id, 1, "all in one segment");
     let copied = scratch();
     copy(directory.path(), copied.path());
-    Torn { directory: copied, models, ends, synced }
+    TornLog { directory: copied, models, ends, synced }
 }
 
 fn written(log: &SegmentLog) -> usize {
@@ -57,12 +57,12 @@ fn segment_path(directory: &Path, id: u32) -> PathBuf {
 }
 
 /// Recovers a copy of the log in `from` after `corrupt` has modified its first segment.
-fn reopen(from: &Path, hurt: impl FnOnce(&mut Vec<u8>)) -> Result<Recovered, LogError> {
+fn reopen(from: &Path, corrupt: impl FnOnce(&mut Vec<u8>)) -> Result<Recovered, LogError> {
     let copied = scratch();
     copy(from, copied.path());
     let path = segment_path(copied.path(), 1);
     let mut bytes = std::fs::read(&path).unwrap();
-    hurt(&mut bytes);
+    corrupt(&mut bytes);
     std::fs::write(&path, bytes).unwrap();
     let (mut log, recovered) = recover(copied.path(), small())?;
     // The recovered state must survive further appends and another restart.
@@ -87,8 +87,9 @@ fn torn_tail_keeps_complete_records() {
         // A cut in a record's padding leaves the record valid.
         let expected = |batches: usize| torn.models[batches].recovered();
         let fill: fn(&mut Vec<u8>, usize) = |bytes, cut| bytes[cut..].fill(0xEE);
-        for hurt in [fill, Vec::truncate] {
-            let recovered = reopen(torn.directory.path(), |bytes| hurt(bytes, cut)).expect("a torn tail is recoverable");
+        for corrupt in [fill, Vec::truncate] {
+            let recovered =
+                reopen(torn.directory.path(), |bytes| corrupt(bytes, cut)).expect("a torn tail is recoverable");
             let nearly = (whole + 1).min(torn.models.len() - 1);
             let padding_only = recovered == expected(nearly) && torn.ends[nearly] - cut < 8;
             assert!(recovered == expected(whole) || padding_only, "cut at {cut} with {whole} whole batches");
@@ -111,16 +112,16 @@ fn corrupt_tail_keeps_earlier_records() {
 #[test]
 fn changed_byte_below_mark_is_corruption() {
     let torn = torn(3, 1);
-    let mut damaged = 0;
+    let mut detected = 0;
     for at in 0..torn.ends[torn.synced] {
         match reopen(torn.directory.path(), |bytes| bytes[at] ^= 0x41) {
-            Err(LogError::Damaged(_)) => damaged += 1,
+            Err(LogError::Corrupt(_)) => detected += 1,
             // Checksums cover every byte except the padding between records.
             Ok(recovered) => assert_eq!(recovered, torn.models.last().unwrap().recovered(), "byte {at}"),
             Err(error) => panic!("byte {at}: {error}"),
         }
     }
-    assert!(damaged > torn.ends[torn.synced] - 64, "{damaged} of {}", torn.ends[torn.synced]);
+    assert!(detected > torn.ends[torn.synced] - 64, "{detected} of {}", torn.ends[torn.synced]);
 }
 
 #[test]
@@ -129,7 +130,7 @@ fn truncation_below_mark_is_corruption() {
     // Skip the last record's padding, where a cut loses nothing.
     for cut in 0..torn.ends[torn.synced] - 8 {
         let result = reopen(torn.directory.path(), |bytes| bytes.truncate(cut));
-        assert!(matches!(result, Err(LogError::Damaged(_))), "cut at {cut}: {result:?}");
+        assert!(matches!(result, Err(LogError::Corrupt(_))), "cut at {cut}: {result:?}");
     }
 }
 
@@ -155,7 +156,7 @@ fn hole_below_mark_of_later_record_is_corruption() {
     log.sync().unwrap();
     assert!(log.mark.mark.durable < log.durable, "the file's mark is older");
     let result = reopen(directory.path(), |bytes| bytes[from..to].fill(0));
-    assert!(matches!(result, Err(LogError::Damaged(_))), "{result:?}");
+    assert!(matches!(result, Err(LogError::Corrupt(_))), "{result:?}");
 }
 
 #[test]
@@ -164,17 +165,17 @@ fn missing_or_invalid_mark_file_is_corruption() {
     let mark = torn.directory.path().join("mark");
     let bytes = std::fs::read(&mark).unwrap();
     std::fs::remove_file(&mark).unwrap();
-    assert!(matches!(recover(torn.directory.path(), small()), Err(LogError::Damaged(_))));
+    assert!(matches!(recover(torn.directory.path(), small()), Err(LogError::Corrupt(_))));
     // One corrupt copy is tolerated, but not two.
-    let mut hurt = bytes.clone();
-    hurt[20] ^= 1;
-    std::fs::write(&mark, &hurt).unwrap();
+    let mut corrupt = bytes.clone();
+    corrupt[20] ^= 1;
+    std::fs::write(&mark, &corrupt).unwrap();
     let directory = super::super::directory::Directory::open(torn.directory.path(), &small()).unwrap();
     assert!(MarkFile::open(&directory).unwrap().is_some());
     drop(directory);
-    hurt[4096 + 20] ^= 1;
-    std::fs::write(&mark, &hurt).unwrap();
-    assert!(matches!(recover(torn.directory.path(), small()), Err(LogError::Damaged(_))));
+    corrupt[4096 + 20] ^= 1;
+    std::fs::write(&mark, &corrupt).unwrap();
+    assert!(matches!(recover(torn.directory.path(), small()), Err(LogError::Corrupt(_))));
 }
 
 #[test]
@@ -182,9 +183,9 @@ fn missing_or_invalid_older_segment_is_corruption() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
-    both(&mut log, &mut model, &[create(1, 1, 0)]);
+    append_to_both(&mut log, &mut model, &[create(1, 1, 0)]);
     for slot in 1..100 {
-        both(&mut log, &mut model, &[accept(1, 1, slot, 1, 200)]);
+        append_to_both(&mut log, &mut model, &[accept(1, 1, slot, 1, 200)]);
     }
     let ids: Vec<u32> = log.state.lock().segments.keys().copied().collect();
     assert!(ids.len() > 3, "{ids:?}");
@@ -193,7 +194,7 @@ fn missing_or_invalid_older_segment_is_corruption() {
         let copied = scratch();
         copy(directory.path(), copied.path());
         std::fs::remove_file(segment_path(copied.path(), *id)).unwrap();
-        assert!(matches!(recover(copied.path(), small()), Err(LogError::Damaged(_))), "missing {id}");
+        assert!(matches!(recover(copied.path(), small()), Err(LogError::Corrupt(_))), "missing {id}");
         for at in [3, 70, 400, 900] {
             let copied = scratch();
             copy(directory.path(), copied.path());
@@ -202,7 +203,7 @@ fn missing_or_invalid_older_segment_is_corruption() {
             bytes[at] ^= 0x10;
             std::fs::write(&path, bytes).unwrap();
             let result = recover(copied.path(), small());
-            assert!(matches!(result, Err(LogError::Damaged(_))), "segment {id} byte {at}: {result:?}");
+            assert!(matches!(result, Err(LogError::Corrupt(_))), "segment {id} byte {at}: {result:?}");
         }
     }
     assert_eq!(open(directory.path()).1, model.recovered());
@@ -213,7 +214,7 @@ fn segment_that_was_never_fsynced_is_discarded() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
-    both(&mut log, &mut model, &[create(1, 1, 0)]);
+    append_to_both(&mut log, &mut model, &[create(1, 1, 0)]);
     let mut slot = 1;
     while log.active.as_ref().unwrap().header.id == 1 {
         let writes = [accept(1, 1, slot, 1, 100)];
@@ -224,7 +225,7 @@ fn segment_that_was_never_fsynced_is_discarded() {
         }
         slot += 1;
     }
-    log.tidy().unwrap();
+    log.maintain().unwrap();
     let bytes = std::fs::read(segment_path(directory.path(), 2)).unwrap();
     let written = written(&log);
     for cut in 0..written {
@@ -242,7 +243,7 @@ fn segment_that_was_never_fsynced_is_discarded() {
         assert_eq!(recovered, again.recovered(), "cut {cut} of {written}");
         // The log must keep working across several segments that overwrite the torn one.
         for slot in 200..230 {
-            both(&mut log, &mut again, &[accept(1, 2, slot, 1, 100)]);
+            append_to_both(&mut log, &mut again, &[accept(1, 2, slot, 1, 100)]);
         }
         drop(log);
         assert_eq!(open(copied.path()).1, again.recovered());
@@ -254,9 +255,9 @@ fn torn_segment_completed_later_hides_no_records() {
     let directory = scratch();
     let (mut log, _) = open(directory.path());
     let mut model = Model::default();
-    both(&mut log, &mut model, &[create(1, 1, 0)]);
+    append_to_both(&mut log, &mut model, &[create(1, 1, 0)]);
     log.append(&[accept(1, 1, 1, 1, small().segment_bytes as usize)]).unwrap();
-    log.tidy().unwrap();
+    log.maintain().unwrap();
     let copied = scratch();
     copy(directory.path(), copied.path());
     let path = segment_path(copied.path(), 2);

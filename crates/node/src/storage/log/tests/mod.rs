@@ -1,7 +1,7 @@
 //! Shared helpers for the log tests, which compare the log with an in-memory model.
 
 mod crash;
-mod life;
+mod lifecycle;
 mod model;
 
 use super::{Log, LogError, LogSettings, SegmentLog};
@@ -101,11 +101,11 @@ fn peer(id: u64, boot: u64) -> Write {
 }
 
 /// Appends `writes` to the log and the model, and fsyncs the log.
-fn both(log: &mut SegmentLog, model: &mut Model, writes: &[Write]) {
+fn append_to_both(log: &mut SegmentLog, model: &mut Model, writes: &[Write]) {
     log.append(writes).expect("appended");
     model.apply(writes);
     log.sync().expect("synced");
-    log.tidy().expect("tidied");
+    log.maintain().expect("tidied");
 }
 
 /// Returns the log's files and their contents. An open log renames and deletes free files in the background. Files that

@@ -94,8 +94,8 @@ impl Model {
 enum Step {
     Write(Kind),
     Sync,
-    Tidy,
-    Settle,
+    Maintain,
+    Idle,
     Reopen,
 }
 
@@ -129,8 +129,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         12 => kinds().prop_map(Step::Write),
         4 => Just(Step::Sync),
-        3 => Just(Step::Tidy),
-        1 => Just(Step::Settle),
+        3 => Just(Step::Maintain),
+        1 => Just(Step::Idle),
         1 => Just(Step::Reopen),
     ];
     proptest::collection::vec(step, 1..250)
@@ -192,8 +192,8 @@ proptest! {
                     model.apply(&writes);
                 }
                 Step::Sync => log.sync().unwrap(),
-                Step::Tidy => log.tidy().unwrap(),
-                Step::Settle => log.settle().unwrap(),
+                Step::Maintain => log.maintain().unwrap(),
+                Step::Idle => log.on_idle().unwrap(),
                 Step::Reopen => {
                     log.sync().unwrap();
                     drop(log);

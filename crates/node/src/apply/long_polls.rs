@@ -1,0 +1,76 @@
+//! Registers, cancels and wakes long polls on the apply thread.
+
+use super::{Worker, refused};
+use crate::events::Waiter;
+use scatter_core::types::GroupId;
+use scatter_core::wait::{Ask, Unwaited};
+use scatter_wire::{Refusal, ReplyBody};
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// The reply handle of a long poll.
+#[derive(Debug)]
+pub struct LongPollWaiter {
+    /// The recipient of the reply.
+    pub waiter: Waiter,
+    /// A permit from the node's long poll limit. It is also held while the request is queued.
+    pub permit: OwnedSemaphorePermit,
+}
+
+/// A long poll job for the apply thread.
+#[derive(Debug)]
+pub enum LongPollJob {
+    /// Registers a long poll with a group.
+    Register(GroupId, Ask, LongPollWaiter),
+    /// Cancels the long poll with this ID.
+    Cancel(u64, Waiter),
+    /// Ends a group's long polls because this node is no longer its leader.
+    Deposed(GroupId),
+}
+
+impl Worker {
+    pub(super) fn handle_long_poll(&mut self, job: LongPollJob) {
+        let now = crate::clock::now();
+        match job {
+            // `Deposed` is queued after the leader change is published, so it ends every poll admitted earlier.
+            LongPollJob::Register(group, ask, poller) if self.leads(group) => {
+                self.waits.ask(&self.applier, group, ask, poller, now)
+            }
+            LongPollJob::Register(group, _, poller) => {
+                let descriptors = self.serving.hints_of(group);
+                let refusal =
+                    if self.applier.machine(group).is_some() { Refusal::NotLeader } else { Refusal::NotOwner };
+                let stamp = Default::default();
+                poller.waiter.answer(ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors, stamp });
+            }
+            LongPollJob::Cancel(waiter, poller) => {
+                self.waits.leave(waiter, now.instant);
+                poller.answer(ReplyBody::Left);
+            }
+            LongPollJob::Deposed(group) => self.waits.on_deposed(group),
+        }
+        self.wake_long_polls();
+    }
+
+    /// Returns the time until the next long poll times out.
+    pub(super) fn next_long_poll_timeout(&self) -> Option<Duration> {
+        self.waits.deadline().map(|at| at.since(crate::clock::instant()))
+    }
+
+    /// Replies to the long polls whose key has changed or whose timeout has expired.
+    pub(super) fn wake_long_polls(&mut self) {
+        if !self.waits.is_empty() {
+            self.waits.tick(crate::clock::instant());
+        }
+        for (poller, woken) in self.waits.take_answers() {
+            poller.waiter.answer(match woken {
+                Ok(woken) => ReplyBody::Woken { woken },
+                // If the key has moved to another group, the client's retry is redirected there.
+                Err(Unwaited::Elsewhere) => refused(Refusal::Sealed),
+                Err(Unwaited::Full) => refused(Refusal::Overloaded),
+                Err(Unwaited::Failed(error)) => crate::service::store_error_reply(&error),
+            });
+        }
+        self.serving.counts.set_waiters(self.waits.len());
+    }
+}

@@ -1,0 +1,136 @@
+//! Graceful shutdown and the leadership transfers that precede it. A node that is low on disk space or cannot read its
+//! disk transfers its leaderships in the same way.
+//!
+//! ```text
+//!   SIGTERM ──► transfer leaderships, keep serving ──► HTTP has drained ──► reject new writes ──► exit
+//! ```
+
+use super::Driver;
+use scatter_core::Input;
+use scatter_core::entry::Room;
+use scatter_core::policy::Busy;
+use scatter_core::time::Instant;
+use scatter_core::types::{Ballot, GroupId, NodeId, RequestId};
+use scatter_service::process::GRACE;
+use std::time::Duration;
+
+/// How long a stopping node waits for its leadership transfers after it has begun to reject writes.
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time left for the final writes of the log and the store.
+const FINAL_WRITES_TIME: Duration = Duration::from_secs(1);
+
+const _: () = assert!(TRANSFER_TIMEOUT.as_millis() + FINAL_WRITES_TIME.as_millis() < GRACE.as_millis());
+
+/// The minimum interval between two leadership transfers of a group. Without it, nodes that stop together would pass
+/// leadership around continuously.
+const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The interval between leadership transfers of an unhealthy node. The transferee may be unhealthy too and transfer
+/// leadership back.
+const UNHEALTHY_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The progress of a graceful shutdown.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Phase {
+    /// No shutdown has been requested.
+    Running,
+    /// The node is transferring its leaderships. It still serves or redirects client requests.
+    TransferringLeadership,
+    /// The HTTP server has drained, and new writes are rejected.
+    Stopping,
+}
+
+/// A leadership transfer that this node started.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LeadershipTransfer {
+    /// The ballot in which this node led the group.
+    ballot: Ballot,
+    /// The last time at which the transfer was in progress.
+    at: Instant,
+}
+
+impl Driver {
+    /// Transfers all leaderships if this node is low on disk space or cannot read its disk. Such a leader would reject
+    /// requests that other members can serve.
+    pub(super) fn transfer_if_unhealthy(&mut self) {
+        let now = crate::clock::instant();
+        let is_unhealthy =
+            self.disk_space() < Room::Enough || self.serving.store.failed_to_read(UNHEALTHY_TRANSFER_INTERVAL);
+        if is_unhealthy && self.phase == Phase::Running && self.next_unhealthy_transfer.is_none_or(|at| at <= now) {
+            self.transfers.clear();
+            self.transfer_leaderships();
+            if !self.transfers.is_empty() {
+                tracing::info!("transferring leaderships: disk space is low or disk reads are failing");
+                self.next_unhealthy_transfer = Some(now.after(UNHEALTHY_TRANSFER_INTERVAL));
+            }
+        }
+    }
+
+    /// Chooses the next leader of a group. Prefers nodes that are alive, have free space and are not draining.
+    pub(super) fn transferee(&self, group: GroupId) -> Option<NodeId> {
+        self.node.successor(group, |node| self.gossip.as_ref().is_none_or(|gossip| gossip.is_usable(node)))
+    }
+
+    /// Like [`Self::transferee`], but after a failed transfer accepts any member that has caught up. This avoids
+    /// waiting again for a preferred member that cannot catch up.
+    fn next_transferee(&self, group: GroupId) -> Option<NodeId> {
+        match self.transfers.contains_key(&group) {
+            true => self.node.successor(group, |_| true),
+            false => self.transferee(group),
+        }
+    }
+
+    /// Starts a leadership transfer for each group that this node leads.
+    ///
+    /// A transfer can fail because the group is busy, or because the transferee has just restarted and may not vote
+    /// yet. This node then remains or becomes leader, and a later call retries.
+    pub(super) fn transfer_leaderships(&mut self) {
+        let now = crate::clock::instant();
+        // A group accepts no writes while the transferee catches up, so the retry interval starts after that.
+        for (group, transfer) in &mut self.transfers {
+            if self.node.busy(*group) == Some(Busy::HandingOver) {
+                transfer.at = now;
+            }
+        }
+        let is_recent = |group: &GroupId| {
+            self.transfers.get(group).is_some_and(|transfer| now.since(transfer.at) < TRANSFER_RETRY_INTERVAL)
+        };
+        let led: Vec<(GroupId, NodeId, Ballot)> = self
+            .node
+            .groups()
+            .filter(|group| !is_recent(group))
+            .filter_map(|group| Some((group, self.next_transferee(group)?, self.node.leadership(group)?.1)))
+            .collect();
+        for (group, to, ballot) in led {
+            self.transfers.insert(group, LeadershipTransfer { ballot, at: now });
+            self.next_request += 1;
+            self.step(Input::HandOver { request: RequestId(self.next_request), group, to });
+        }
+    }
+
+    /// Returns true once other nodes lead all transferred groups. This requires a higher ballot, because this node
+    /// steps down before its message to the transferee has been sent.
+    pub(super) fn transfers_completed(&self) -> bool {
+        self.transfers.iter().all(|(group, led)| match self.node.leadership(*group) {
+            Some((leader, ballot)) => leader.is_some_and(|leader| leader != self.node.id()) && ballot > led.ballot,
+            None => true,
+        })
+    }
+
+    /// Announces through gossip that this node is leaving, so that peers need not wait for failure detection.
+    pub(super) fn leave_gossip(&mut self) {
+        if let Some(gossip) = &mut self.gossip {
+            gossip.leave(crate::clock::instant());
+        }
+        self.send_gossip();
+    }
+
+    /// Submits the final log writes before exit.
+    pub(super) fn submit_final_writes(&mut self) {
+        self.node.settle(crate::clock::now(), &mut self.effects);
+        self.execute_effects();
+        self.release_deferred();
+        self.submit_backlog();
+    }
+}

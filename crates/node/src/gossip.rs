@@ -1,0 +1,315 @@
+//! The node's gossip state: liveness, group placement and load of all nodes. These are hints; safety does not depend
+//! on them. The driver owns the state and sends its datagrams over the peer connections.
+
+use crate::serving::{Leadership, ReplicaTable, ServingState};
+use bytes::Bytes;
+use scatter_core::policy::{NodeHint, Usage};
+use scatter_core::time::Instant;
+use scatter_core::types::{FeatureLevel, GroupId, NodeId};
+use scatter_gossip::{
+    Counters, Flags, Gossip, Load, MAX_ZONES, Outgoing, Profile, Settings, StartError, State, ZoneTrip,
+};
+use scatter_wire::{Identity, NodeInfo, NodeState};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The interval at which this node publishes its load.
+const LOAD_INTERVAL: Duration = Duration::from_millis(900);
+
+/// A zone's round-trip time is republished when it changes by more than both 500 µs and a quarter of the published
+/// value.
+const TRIP_CHANGE_MICROS: u32 = 500;
+const TRIP_CHANGE_DIVISOR: u32 = 4;
+
+/// The part of the node's gossiped status that only the driver knows.
+#[derive(Clone, Copy, Debug)]
+pub struct LocalStatus {
+    /// True if the node is draining.
+    pub draining: bool,
+    /// True if the node has no disk space for client writes.
+    pub full: bool,
+    /// The number of local replicas that are still catching up.
+    pub incoming: u32,
+    /// The number of incoming replicas that have no data yet.
+    pub joining: u32,
+    /// The number of groups that this node leads.
+    pub leaders: u32,
+    /// The highest feature level that this binary supports.
+    pub level: FeatureLevel,
+    /// The node's measured resource usage.
+    pub usage: Usage,
+}
+
+/// The local replicas and their leaders.
+type Tables = (Arc<ReplicaTable>, Arc<BTreeMap<GroupId, Leadership>>);
+
+/// This node's gossip instance and the state that it last published.
+pub struct GossipState {
+    gossip: Gossip,
+    max_groups: usize,
+    started: Instant,
+    profile: Profile,
+    load_at: Instant,
+    /// The tables from which group descriptors were last published.
+    published: Option<Tables>,
+    /// The last descriptor revision copied into the routing table.
+    revision: u64,
+    /// The highest feature level that all known nodes support, and the time of its last change.
+    level: (FeatureLevel, Instant),
+}
+
+/// How long the common feature level must be stable before groups use it. A node that has just started knows only a few
+/// peers.
+const LEVEL_STABLE_TIME: Duration = Duration::from_secs(30);
+
+impl GossipState {
+    /// Starts gossip for the node with `identity`.
+    pub fn start(identity: &Identity, settings: Settings, seed: u64, now: Instant) -> Result<Self, StartError> {
+        let profile = Profile {
+            http_address: identity.http_address.clone(),
+            zone: identity.zone.clone(),
+            flags: Flags::default(),
+            trips: Vec::new(),
+        };
+        let own = scatter_gossip::Identity::new(identity.node, identity.boot, &identity.peer_address);
+        let max_groups = settings.max_groups;
+        let gossip = Gossip::new(own, profile.clone(), settings, seed, now)?;
+        Ok(Self {
+            gossip,
+            max_groups,
+            started: now,
+            profile,
+            load_at: now,
+            published: None,
+            revision: 0,
+            level: (FeatureLevel::FIRST, now),
+        })
+    }
+
+    /// Records a peer that has completed a handshake.
+    pub fn on_handshake(&mut self, now: Instant, node: NodeId, address: &str) {
+        self.gossip.meet(now, node, address);
+    }
+
+    /// Handles a datagram from a peer.
+    pub fn on_datagram(&mut self, now: Instant, from: NodeId, datagram: Bytes) {
+        if let Err(error) = self.gossip.handle(now, from, datagram) {
+            tracing::debug!(%from, %error, "rejected a gossip datagram");
+        }
+    }
+
+    /// Runs the gossip timers that are due.
+    pub fn tick(&mut self, now: Instant) {
+        self.gossip.tick(now);
+        self.gossip.events().for_each(drop);
+    }
+
+    /// Returns the time at which [`Self::tick`] must next be called.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Instant> {
+        self.gossip.next_deadline()
+    }
+
+    /// Takes the datagrams that are ready to send.
+    pub fn outgoing(&mut self) -> Vec<Outgoing> {
+        self.gossip.outgoing().collect()
+    }
+
+    /// Announces that this node is leaving, so that peers need not wait for failure detection.
+    pub fn leave(&mut self, now: Instant) {
+        self.gossip.leave(now);
+    }
+
+    /// Publishes changes to this node's status and groups, and copies newly received descriptors into the routing
+    /// table. `round_trips` holds the measured round-trip time to each peer.
+    pub fn exchange(
+        &mut self,
+        now: Instant,
+        serving: &ServingState,
+        own: LocalStatus,
+        round_trips: &BTreeMap<NodeId, Duration>,
+    ) {
+        let mut flags = Flags::USAGE.with_level(own.level);
+        for (flag, set) in [(Flags::DRAINING, own.draining), (Flags::FULL, own.full)] {
+            flags = if set { flags.with(flag) } else { flags };
+        }
+        let mut is_changed = flags != self.profile.flags;
+        self.profile.flags = flags;
+        if now >= self.load_at {
+            let trips = self.trips(round_trips);
+            if have_changed(&self.profile.trips, &trips) {
+                self.profile.trips = trips;
+                is_changed = true;
+            }
+        }
+        if is_changed && let Err(error) = self.gossip.set_profile(now, self.profile.clone()) {
+            tracing::warn!(%error, "cannot publish the node's gossip profile");
+        }
+        let tables = (serving.groups.load_full(), serving.leadership.load_full());
+        let is_published = self
+            .published
+            .as_ref()
+            .is_some_and(|(groups, leaders)| Arc::ptr_eq(groups, &tables.0) && Arc::ptr_eq(leaders, &tables.1));
+        if !is_published {
+            self.gossip.learn_descriptors(now, &serving.descriptors());
+            self.published = Some(tables);
+        }
+        if now >= self.load_at {
+            self.load_at = now.after(LOAD_INTERVAL);
+            self.gossip.set_load(now, load(serving, own, now.since(self.started)));
+            self.gossip.set_usage(own.usage);
+        }
+        let revision = self.gossip.descriptors_revision();
+        if revision != self.revision {
+            serving.learn_routes(self.gossip.descriptors_changed_since(self.revision));
+            self.revision = revision;
+        }
+    }
+
+    /// Returns the mean round-trip time to each zone.
+    fn trips(&self, round_trips: &BTreeMap<NodeId, Duration>) -> Vec<ZoneTrip> {
+        let mut zones: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
+        for node in self.gossip.nodes() {
+            let zone = node.profile().map(|profile| profile.zone.as_str()).filter(|zone| !zone.is_empty());
+            if let (Some(zone), Some(round_trip)) = (zone, round_trips.get(&node.identity().node)) {
+                zones.entry(zone).or_default().push(*round_trip);
+            }
+        }
+        let trip = |(zone, trips): (&str, Vec<Duration>)| {
+            let mean = trips.iter().sum::<Duration>() / u32::try_from(trips.len()).unwrap_or(u32::MAX).max(1);
+            ZoneTrip { zone: zone.to_owned(), micros: u32::try_from(mean.as_micros()).unwrap_or(u32::MAX) }
+        };
+        zones.into_iter().take(MAX_ZONES).map(trip).collect()
+    }
+
+    /// Returns the highest feature level that all known nodes support, including nodes that are down.
+    pub fn common_level(&mut self, now: Instant) -> FeatureLevel {
+        let published = |node: &scatter_gossip::Node| {
+            node.profile().map_or(FeatureLevel::FIRST, |published| published.flags.level())
+        };
+        let min = self.gossip.nodes().map(published).min().unwrap_or(FeatureLevel::FIRST);
+        if self.level.0 != min {
+            self.level = (min, now);
+        }
+        if now.since(self.level.1) < LEVEL_STABLE_TIME { FeatureLevel::FIRST } else { min }
+    }
+
+    /// Returns true if the group table is half full, so that gossip may soon be unable to track all groups.
+    #[must_use]
+    pub fn is_half_full(&self) -> bool {
+        self.gossip.group_count() >= self.max_groups.div_ceil(2)
+    }
+
+    /// Returns the gossip counters.
+    #[must_use]
+    pub fn counters(&self) -> Counters {
+        self.gossip.counters()
+    }
+
+    /// Returns the status of all known nodes in the form that the policies use.
+    #[must_use]
+    pub fn node_hints(&self, capacity: u64) -> Vec<NodeHint> {
+        self.gossip.node_hints(capacity)
+    }
+
+    /// Returns the members of each group known through gossip.
+    #[must_use]
+    pub fn member_sets(&self) -> Vec<Vec<NodeId>> {
+        self.gossip.member_sets()
+    }
+
+    /// Returns true if gossip reports `node` as alive, not full and not draining.
+    #[must_use]
+    pub fn is_usable(&self, node: NodeId) -> bool {
+        self.gossip.node(node).is_some_and(|known| {
+            let full = known.profile().is_some_and(|profile| profile.flags.has(Flags::FULL));
+            info(known).state == NodeState::Alive && !full
+        })
+    }
+
+    /// Returns the nodes that were draining when they stopped.
+    #[must_use]
+    pub fn departed(&self) -> Vec<NodeId> {
+        let down = self.gossip.nodes().filter(|node| node.state() == State::Down);
+        let drained = down.filter(|node| node.profile().is_some_and(|profile| profile.flags.has(Flags::DRAINING)));
+        drained.map(|node| node.identity().node).collect()
+    }
+
+    /// Returns the status of all known nodes, for clients and status pages.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<NodeInfo> {
+        self.gossip.nodes().map(info).collect()
+    }
+}
+
+/// Returns true if the zone round-trip times have changed enough to be republished.
+fn have_changed(published: &[ZoneTrip], now: &[ZoneTrip]) -> bool {
+    let has_changed = |(published, now): (&ZoneTrip, &ZoneTrip)| {
+        let threshold = TRIP_CHANGE_MICROS.max(published.micros / TRIP_CHANGE_DIVISOR);
+        published.zone != now.zone || published.micros.abs_diff(now.micros) > threshold
+    };
+    published.len() != now.len() || published.iter().zip(now).any(has_changed)
+}
+
+fn info(node: &scatter_gossip::Node) -> NodeInfo {
+    let profile = node.profile();
+    let draining = profile.is_some_and(|profile| profile.flags.has(Flags::DRAINING));
+    let empty = node.load().is_some_and(|(load, _)| load.replicas == 0);
+    NodeInfo {
+        node: node.identity().node,
+        peer_address: node.identity().address.to_string(),
+        http_address: profile.map(|profile| profile.http_address.clone()).unwrap_or_default(),
+        zone: profile.map(|profile| profile.zone.clone()).unwrap_or_default(),
+        state: match node.state() {
+            State::Alive if draining && empty => NodeState::Drained,
+            State::Alive if draining => NodeState::Draining,
+            State::Alive => NodeState::Alive,
+            State::Suspect => NodeState::Suspect,
+            State::Down => NodeState::Dead,
+        },
+        replicas: Vec::new(),
+    }
+}
+
+fn load(serving: &ServingState, own: LocalStatus, uptime: Duration) -> Load {
+    let groups = serving.groups.load();
+    let sum = |read: fn(&crate::serving::ReplicaStats) -> &std::sync::atomic::AtomicU64| {
+        groups.iter().map(|replica| read(&replica.stats).load(Ordering::Relaxed)).sum::<u64>()
+    };
+    let replicas = groups.iter().len() + own.joining as usize;
+    Load {
+        replicas: u32::try_from(replicas).unwrap_or(u32::MAX),
+        incoming: own.incoming,
+        leaders: own.leaders,
+        bytes: sum(|stats| &stats.bytes),
+        operations_per_second: sum(|stats| &stats.per_second),
+        // Unknown free space is reported as 1 byte: the node gets no new replicas, but it may still lead.
+        free_disk_bytes: serving.store.free_bytes().unwrap_or(1),
+        uptime_seconds: uptime.as_secs(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn trips(of: &[(&str, u32)]) -> Vec<ZoneTrip> {
+        of.iter().map(|(zone, micros)| ZoneTrip { zone: (*zone).to_owned(), micros: *micros }).collect()
+    }
+
+    #[test]
+    fn round_trips_are_republished_after_large_change() {
+        let published = trips(&[("a", 300), ("b", 40_000)]);
+        for (now, changed) in [
+            (trips(&[("a", 700), ("b", 49_000)]), false),
+            (trips(&[("a", 900), ("b", 40_000)]), true),
+            (trips(&[("a", 300), ("b", 29_000)]), true),
+            (trips(&[("a", 300)]), true),
+            (trips(&[("a", 300), ("c", 40_000)]), true),
+        ] {
+            assert_eq!(have_changed(&published, &now), changed, "{now:?}");
+        }
+    }
+}

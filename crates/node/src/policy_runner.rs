@@ -1,0 +1,300 @@
+//! Connects the core's policy [`Runner`] to the node: supplies its inputs, records its decisions, and executes them
+//! like admin operations.
+
+use crate::absence_file::AbsenceFile;
+use crate::events::{Event, Inbox, Waiter};
+use crate::gossip::GossipState;
+use crate::serving::{ReplicaView, ServingState};
+use scatter_core::node::Node;
+use scatter_core::ops::admin::{Order, Side};
+use scatter_core::policy::{
+    Absences, Action, Boundary, Command, Decision, Host, LedGroup, NodeHint, Outcome, POLL_INTERVAL, Proposal,
+    RoundTrips, Runner, Sampler, Settings,
+};
+use scatter_core::ring::Position;
+use scatter_core::time::Instant;
+use scatter_core::types::{GroupId, NodeId};
+use scatter_wire::{NewMember, Refusal, ReplyBody};
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
+
+/// The longest mean interval between two decisions about a group.
+const MAX_DECISION_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The number of recent decisions kept for the status page.
+const MAX_RECORDS: usize = 256;
+
+/// The settings of the policies and of the load measurement.
+#[derive(Clone, Debug)]
+pub struct PolicySettings {
+    /// The settings of the core's policies.
+    pub policy: Settings,
+    /// The operations per second at which a node counts as fully loaded.
+    pub capacity: u64,
+    /// The node's CPU capacity in thousandths of a core, or 0 to detect it.
+    pub cpu_millicores: u32,
+    /// The directory in which the absences of members are persisted.
+    pub data_dir: PathBuf,
+}
+
+/// A policy decision, recorded for the status page.
+#[derive(Clone, Debug)]
+pub struct DecisionRecord {
+    /// The affected group.
+    pub group: GroupId,
+    /// The wall clock time of the decision.
+    pub at: SystemTime,
+    /// The chosen action and its reason.
+    pub proposal: Proposal,
+    /// The outcome, or `None` if the action is still running or the decision is only informational.
+    pub outcome: Option<String>,
+}
+
+/// The recent policy decisions for the groups that this node leads.
+#[derive(Debug, Default)]
+pub struct DecisionLog {
+    records: VecDeque<DecisionRecord>,
+}
+
+impl DecisionLog {
+    /// Adds a record and returns true if it is new. A repeated informational decision replaces its previous record.
+    fn add(&mut self, record: DecisionRecord) -> bool {
+        let is_repeat = !record.proposal.action.is_order()
+            && self
+                .records
+                .iter_mut()
+                .rev()
+                .find(|known| known.group == record.group)
+                .filter(|known| known.proposal.reason.name() == record.proposal.reason.name())
+                .map(|known| *known = record.clone())
+                .is_some();
+        if is_repeat {
+            return false;
+        }
+        if self.records.len() == MAX_RECORDS {
+            self.records.pop_front();
+        }
+        self.records.push_back(record);
+        true
+    }
+
+    /// Sets the outcome of the group's running action and returns that action.
+    fn on_finished(&mut self, group: GroupId, outcome: String) -> Option<&Action> {
+        let open = |record: &&mut DecisionRecord| {
+            record.group == group && record.outcome.is_none() && record.proposal.action.is_order()
+        };
+        let record = self.records.iter_mut().rev().find(open)?;
+        record.outcome = Some(outcome);
+        Some(&record.proposal.action)
+    }
+
+    /// Iterates over the records, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = &DecisionRecord> {
+        self.records.iter()
+    }
+}
+
+/// The policy runner's view of this node.
+pub struct LocalHost<'a> {
+    /// The current time.
+    pub now: Instant,
+    /// The protocol state.
+    pub node: &'a Node,
+    /// The applied state.
+    pub serving: &'a ServingState,
+    /// The gossip state.
+    pub gossip: &'a GossipState,
+}
+
+impl LocalHost<'_> {
+    fn leads(&self, group: GroupId) -> bool {
+        self.node.leadership(group).is_some_and(|(leader, _)| leader == Some(self.node.id()))
+    }
+}
+
+impl Host for LocalHost<'_> {
+    fn id(&self) -> NodeId {
+        self.node.id()
+    }
+
+    fn led(&self) -> Vec<GroupId> {
+        self.node.groups().filter(|group| self.leads(*group)).collect()
+    }
+
+    fn group(&self, group: GroupId) -> Option<LedGroup> {
+        let replica = self.serving.group(group).filter(|_| self.leads(group))?;
+        Some(LedGroup {
+            descriptor: self.serving.descriptor(&replica),
+            links: replica.links.clone(),
+            keys: replica.stats.keys.load(Ordering::Relaxed),
+            bytes: replica.stats.bytes.load(Ordering::Relaxed),
+            busy: self.node.busy(group),
+            neighbour_loads: self.node.neighbour_loads(group, self.now),
+        })
+    }
+
+    fn owner(&self, position: &Position) -> Option<GroupId> {
+        self.serving.groups.load().owner_at(position).map(|replica| replica.group)
+    }
+
+    fn sample(&self, group: GroupId) -> Sampler {
+        self.serving.group(group).map(|replica| replica.stats.sampler()).unwrap_or_default()
+    }
+
+    fn member_sets(&self) -> Vec<Vec<NodeId>> {
+        self.gossip.member_sets()
+    }
+}
+
+/// A policy's command for a group.
+pub struct GroupCommand {
+    /// The group.
+    pub group: GroupId,
+    /// The command.
+    pub command: Command,
+}
+
+/// The core's policy runner, with the file that persists member absences.
+pub struct PolicyRunner {
+    /// The policy state.
+    pub runner: Runner,
+    capacity: u64,
+    absence_file: AbsenceFile,
+}
+
+impl PolicyRunner {
+    /// Creates a runner and restores the persisted absences.
+    #[must_use]
+    pub fn new(settings: PolicySettings, seed: u64) -> Self {
+        let interval = (settings.policy.replace_dead_after / 4).clamp(POLL_INTERVAL, MAX_DECISION_INTERVAL);
+        let absence_file = AbsenceFile::open(&settings.data_dir);
+        let mut runner = Runner::new(settings.policy, interval, seed);
+        runner.absences = Absences::restore(absence_file.stored());
+        Self { runner, capacity: settings.capacity, absence_file }
+    }
+
+    /// See [`PolicySettings::capacity`].
+    #[must_use]
+    pub fn capacity(&self) -> u64 {
+        self.capacity
+    }
+
+    /// Makes and records the decisions that are due, and returns their commands.
+    pub fn poll(
+        &mut self,
+        host: &LocalHost<'_>,
+        hints: Vec<NodeHint>,
+        measured_trips: &BTreeMap<NodeId, Duration>,
+    ) -> Vec<GroupCommand> {
+        let mut round_trips = RoundTrips::default();
+        for (node, round_trip) in measured_trips {
+            round_trips.set_between(host.id(), *node, *round_trip);
+        }
+        self.runner.absences.observe(host.now, host.node.members(), &hints);
+        self.absence_file.update(host.now, self.runner.absences.records(&self.runner.settings));
+        let mut orders = Vec::new();
+        for Decision { group, proposal, command } in self.runner.poll(host.now, host, hints, &round_trips) {
+            let record = DecisionRecord { group, at: SystemTime::now(), proposal: proposal.clone(), outcome: None };
+            let is_new = host.serving.policies.lock().add(record);
+            match command {
+                Some(command) => {
+                    tracing::info!(%group, action = ?proposal.action, reason = %proposal.reason, "policy");
+                    orders.push(GroupCommand { group, command });
+                }
+                None if is_new => host.serving.counts.on_policy_blocked(),
+                None => {}
+            }
+        }
+        orders
+    }
+
+    /// Records the result of a group's command.
+    pub fn on_finished(
+        &mut self,
+        now: Instant,
+        group: GroupId,
+        outcome: Outcome,
+        text: String,
+        serving: &ServingState,
+    ) {
+        if let Some(action) = serving.policies.lock().on_finished(group, text) {
+            serving.counts.on_policy_ended(action_name(action), outcome);
+        }
+        self.runner.ended(now, group, outcome);
+    }
+}
+
+/// Executes a policy command like an admin operation. Returns the outcome and its description.
+pub async fn execute(serving: &Arc<ServingState>, inbox: &Inbox, command: GroupCommand) -> (Outcome, String) {
+    let is_change = matches!(command.command, Command::ChangeMembers { .. });
+    let (reply, answer) = tokio::sync::oneshot::channel();
+    let waiter = Waiter::Task(reply);
+    match event(serving, command, waiter).await {
+        Ok(event) => inbox.push(event),
+        Err(why) => return (Outcome::Failed, why),
+    }
+    match answer.await {
+        Ok(Ok(ReplyBody::Administered { .. })) => (Outcome::Done, "done".to_owned()),
+        // A rejected membership change may succeed with another node. Other commands would just fail again.
+        Ok(Ok(ReplyBody::Refused { refusal, .. })) if is_change => (Outcome::Refused, describe(refusal)),
+        Ok(Ok(ReplyBody::Refused { refusal, .. })) => (Outcome::Failed, describe(refusal)),
+        Ok(Ok(_)) | Ok(Err(_)) | Err(_) => (Outcome::Failed, "no reply".to_owned()),
+    }
+}
+
+fn describe(refusal: Refusal) -> String {
+    match refusal {
+        Refusal::Conflict { text } | Refusal::Unavailable { text } | Refusal::Malformed { text } => text,
+        other => format!("{other:?}"),
+    }
+}
+
+/// Converts a policy command to a driver event.
+async fn event(
+    serving: &Arc<ServingState>,
+    GroupCommand { group, command }: GroupCommand,
+    waiter: Waiter,
+) -> Result<Event, String> {
+    let (order, range_version) = match command {
+        Command::ChangeMembers { add, remove, version } => {
+            let add = add.into_iter().map(|(node, address)| NewMember { node, address }).collect();
+            return Ok(Event::ChangeMembers { group, add, remove, version: Some(version), waiter });
+        }
+        Command::TransferLeader { to } => return Ok(Event::TransferLeader { group, to: Some(to), waiter }),
+        Command::Merge => (Order::TakeOver { from: Side::Successor, boundary: None }, None),
+        Command::Cut { boundary, from, range_version } => {
+            let at = match boundary {
+                Boundary::At(at) => at,
+                Boundary::Middle(of) => {
+                    midpoint(serving, serving.group(of).ok_or("this node has no replica of the group")?).await?
+                }
+            };
+            (Command::cut(from, at), Some(range_version))
+        }
+    };
+    Ok(Event::GroupOperation { group, order, range_version, source: None, waiter })
+}
+
+/// Finds the midpoint of a group's data on a blocking thread.
+async fn midpoint(serving: &Arc<ServingState>, replica: Arc<ReplicaView>) -> Result<Position, String> {
+    let serving = serving.clone();
+    let search = tokio::task::spawn_blocking(move || crate::admin_plans::midpoint(&serving, &replica));
+    let found = search.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    found.ok_or_else(|| "the group has fewer than two keys".to_owned())
+}
+
+/// Returns the name of an action, as used in metrics and the status page.
+#[must_use]
+pub fn action_name(action: &Action) -> &'static str {
+    match action {
+        Action::ChangeMembers { .. } => "change_members",
+        Action::TransferLeader { .. } => "transfer_leader",
+        Action::Split { .. } => "split",
+        Action::Merge { .. } => "merge",
+        Action::Repartition { .. } => "repartition",
+        Action::Nothing => "nothing",
+    }
+}

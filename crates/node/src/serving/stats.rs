@@ -1,0 +1,118 @@
+//! Per-replica counters that any thread may update or read.
+
+use parking_lot::Mutex;
+use scatter_core::entry::{Entry, EntryKind};
+use scatter_core::policy::{SAMPLES, Sampler, Traffic};
+use scatter_core::ring::{Key, Position};
+use scatter_core::rng::Rng;
+use scatter_core::time::{Instant, LogTime};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// The statistics of one replica.
+#[derive(Debug, Default)]
+pub struct ReplicaStats {
+    /// The number of user keys.
+    pub keys: AtomicU64,
+    /// The total size of keys and values in bytes.
+    pub bytes: AtomicU64,
+    /// The version of the last operation applied.
+    pub revision: AtomicU64,
+    /// The number of lanes in the deduplication table.
+    pub lanes: AtomicU64,
+    /// Commands applied since the process started, and their bytes.
+    writes: AtomicU64,
+    write_bytes: AtomicU64,
+    /// Reads answered since the process started.
+    reads: AtomicU64,
+    /// Rows returned by scans since the process started.
+    rows: AtomicU64,
+    /// Commands and reads answered in the last full second.
+    pub per_second: AtomicU64,
+    /// This replica's share of the node's measured load, in thousandths of the node's capacity.
+    pub load_permille: AtomicU64,
+    /// True while this node leads the group and the group's reads should be spread over all voters.
+    pub read_hot: AtomicBool,
+    /// The log time of the last applied entry, and the local time at which it was applied.
+    clock: Mutex<(LogTime, Instant)>,
+    /// Write requests received since the process started.
+    write_requests: AtomicU64,
+    /// A sample of accessed positions, used to find the split point that halves the load.
+    sample: Mutex<Sampler>,
+}
+
+/// Once the sample is full, one operation in this many is sampled.
+const SAMPLE_ONE_IN: u64 = 8;
+
+impl ReplicaStats {
+    /// Records the log time of the last applied entry.
+    pub fn set_log_time(&self, log_time: LogTime) {
+        let mut clock = self.clock.lock();
+        if clock.0 != log_time {
+            *clock = (log_time, crate::clock::instant());
+        }
+    }
+
+    /// Estimates the log time that an entry would have if it were proposed now.
+    #[must_use]
+    pub fn log_time(&self) -> LogTime {
+        let (log_time, at) = *self.clock.lock();
+        log_time.after_micros(crate::clock::instant().since(at).as_micros() as u64)
+    }
+
+    /// Counts a served read of `key`.
+    pub fn on_read(&self, key: &Key) {
+        let count = self.reads.fetch_add(1, Ordering::Relaxed);
+        self.sample(key, count);
+    }
+
+    /// Returns the number of reads served since the process started.
+    #[must_use]
+    pub fn reads(&self) -> u64 {
+        self.reads.load(Ordering::Relaxed)
+    }
+
+    /// Counts a page of a scan that began at `position`.
+    pub fn on_page(&self, position: &Position, rows: usize) {
+        let count = self.reads.fetch_add(1, Ordering::Relaxed);
+        self.rows.fetch_add(rows as u64, Ordering::Relaxed);
+        self.sample.lock().record(position, &mut Rng::new(count));
+    }
+
+    /// Counts a write request for `key`.
+    pub fn on_write(&self, key: &Key) {
+        let count = self.write_requests.fetch_add(1, Ordering::Relaxed);
+        self.sample(key, count);
+    }
+
+    /// Counts the commands of an applied entry.
+    pub fn on_applied(&self, entry: &Entry) {
+        // The body of a `Commands` entry starts with the number of commands.
+        if let (EntryKind::Commands, Some(count)) = (entry.kind, entry.body.first_chunk()) {
+            self.writes.fetch_add(u32::from_le_bytes(*count).into(), Ordering::Relaxed);
+            self.write_bytes.fetch_add(entry.body.len() as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the request totals since the process started. `member_reads` is the count reported by the other voters.
+    #[must_use]
+    pub fn traffic(&self, member_reads: u64) -> Traffic {
+        let [writes, write_bytes, reads, rows] =
+            [&self.writes, &self.write_bytes, &self.reads, &self.rows].map(|counter| counter.load(Ordering::Relaxed));
+        Traffic { writes, write_bytes, reads, rows, member_reads }
+    }
+
+    fn sample(&self, key: &Key, count: u64) {
+        // The key is skipped if the sample is locked, so that sampling never blocks a request.
+        if (count < SAMPLES as u64 || count.is_multiple_of(SAMPLE_ONE_IN))
+            && let Some(mut sample) = self.sample.try_lock()
+        {
+            sample.record(&key.position(), &mut Rng::new(count));
+        }
+    }
+
+    /// Returns a copy of the sample of recent operations.
+    #[must_use]
+    pub fn sampler(&self) -> Sampler {
+        self.sample.lock().clone()
+    }
+}

@@ -1,0 +1,38 @@
+//! Persists a marker file when corruption is detected at run time.
+//!
+//! Opening the store does not read data blocks, so it would miss the corruption, and replaying the log would hit it
+//! again. The marker makes the next startup reject the store.
+
+use super::format::is_unsupported_format;
+use crate::storage::directories;
+use scatter_core::store::StoreError;
+use std::io::ErrorKind;
+use std::path::Path;
+
+/// The name of the marker file.
+const NAME: &str = "DAMAGED";
+
+/// Durably marks the store in `path` as corrupt.
+pub(super) fn mark(path: &Path, what: &str) {
+    // Data written by a newer release is not corrupt.
+    if is_unsupported_format(what) || path.join(NAME).exists() {
+        return;
+    }
+    tracing::error!(what, "the data store is corrupt; the node will set it aside at its next startup");
+    if let Err(error) = directories::write(path, NAME, what.as_bytes()) {
+        tracing::error!(%error, "cannot write the corruption marker; retrying when corruption is next detected");
+    }
+}
+
+/// Fails if the store in `path` is marked as corrupt.
+pub(super) fn check(path: &Path) -> Result<(), StoreError> {
+    let note = path.join(NAME);
+    match std::fs::read(&note) {
+        Ok(what) => {
+            let what = String::from_utf8_lossy(&what);
+            Err(StoreError::Damaged(format!("{} records earlier corruption: {what}", note.display())))
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(StoreError::Failed(format!("cannot read {}: {error}", note.display()))),
+    }
+}

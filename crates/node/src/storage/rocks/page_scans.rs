@@ -1,0 +1,79 @@
+//! Iterates over scan pages, and decides which pages may fill the block cache.
+
+use super::{RocksView, range};
+use parking_lot::Mutex;
+use scatter_core::store::{Browse, StoreError, Visit};
+use std::collections::VecDeque;
+
+/// The number of recent pages whose key ranges are remembered.
+const MAX_RECENT_PAGES: usize = 64;
+
+/// The key ranges of recent pages. A page fills the block cache only if it starts inside one of them. Repeatedly listed
+/// ranges are therefore cached, while a one-off export is not.
+#[derive(Default)]
+pub(super) struct RecentPages(Mutex<VecDeque<(Vec<u8>, Vec<u8>)>>);
+
+impl RecentPages {
+    /// Returns true if a page starting at `edge` begins inside a recent page. A page's direct continuation does not.
+    fn has(&self, edge: &[u8], reverse: bool) -> bool {
+        let holds =
+            |low: &[u8], high: &[u8]| if reverse { low < edge && edge <= high } else { low <= edge && edge < high };
+        self.0.lock().iter().any(|(low, high)| holds(low, high))
+    }
+
+    /// Records a page that started at `edge` and whose successor would start at `last`.
+    fn record(&self, edge: &[u8], last: Vec<u8>, reverse: bool) {
+        let span = if reverse { (last, edge.to_vec()) } else { (edge.to_vec(), last) };
+        let mut spans = self.0.lock();
+        spans.truncate(MAX_RECENT_PAGES - 1);
+        spans.push_front(span);
+    }
+}
+
+impl Browse for RocksView {
+    fn browse(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        reverse: bool,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
+    ) -> Result<(), StoreError> {
+        let (mut options, edge) = (range(start, end), if reverse { end } else { start });
+        options.fill_cache(self.inner.recent_pages.has(edge, reverse));
+        let (mut pairs, mut last) = (self.snapshot.raw_iterator_opt(options), edge.to_vec());
+        if reverse {
+            pairs.seek_to_last()
+        } else {
+            pairs.seek_to_first()
+        }
+        while let Some((key, _)) = pairs.item().filter(|(key, value)| visit(key, value) == Visit::Continue) {
+            if reverse {
+                key.clone_into(&mut last);
+                pairs.prev();
+            } else {
+                pairs.next();
+            }
+        }
+        if !reverse {
+            pairs.key().unwrap_or(end).clone_into(&mut last);
+        }
+        self.inner.recent_pages.record(edge, last, reverse);
+        pairs.status().map_err(|error| self.inner.read_error(error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_repeated_pages_fill_cache() {
+        let pages = RecentPages::default();
+        pages.record(b"a", b"c".to_vec(), false);
+        assert!(pages.has(b"a", false) && pages.has(b"b", false) && !pages.has(b"d", false));
+        pages.record(b"z", b"x".to_vec(), true);
+        assert!(pages.has(b"z", true) && pages.has(b"y", true) && !pages.has(b"x", true));
+        (1..MAX_RECENT_PAGES).for_each(|_| pages.record(b"m", b"n".to_vec(), false));
+        assert!(pages.has(b"z", true) && !pages.has(b"a", false));
+    }
+}

@@ -1,0 +1,285 @@
+//! Reclaims the disk space of permanently dropped ranges ([`Batch::drop_range`]) at a limited rate.
+//!
+//! ```text
+//! write(batch with a drop) -> a range tombstone hides the keys; the range is queued here
+//! reclaim()                -> flush, so that a crash cannot restore a partly deleted range
+//!                             delete the files inside the range in slices, with a pause after each
+//! ```
+//!
+//! Keys in level 0, or in files that straddle the range's ends, are left to compactions. The queue is not persisted:
+//! after a restart, [`scatter_core::group::unused_spans`] finds the ranges again. Files can be deleted at any time only
+//! because a dropped range is never written again.
+//!
+//! The deepest level is deleted first. A slice therefore removes little beyond its own files, and the range tombstone
+//! is removed last. The tombstone is then rewritten, because it must still cover the straddling files.
+
+use super::{RocksBatch, RocksStore, store_error};
+use parking_lot::Mutex;
+use rocksdb::LiveFile;
+use scatter_core::group::StoreSpan;
+use scatter_core::store::{Batch, Store, StoreError};
+use std::cmp::Reverse;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+/// The maximum number of queued ranges. Further ranges are left to compactions and the next startup.
+const MAX_WAITING: usize = 1 << 14;
+/// The maximum number of passes over a range whose files a compaction is reading. The files are then left to that
+/// compaction.
+const MAX_PASSES: u32 = 8;
+/// The interval between checks of the queue.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Fewer, larger slices would cause latency spikes. More slices would each cost a manifest write.
+const SLICES_PER_SECOND: u64 = 4;
+
+/// A range that was dropped.
+#[derive(Debug)]
+struct DroppedRange {
+    span: StoreSpan,
+    /// The sequence number of the drop. Older views can still read the range.
+    sequence: u64,
+    /// The number of passes that found files in the range.
+    passes: u32,
+}
+
+/// The dropped ranges whose disk space has not been reclaimed yet.
+#[derive(Default)]
+pub(super) struct ReclaimQueue {
+    ranges: Mutex<Vec<DroppedRange>>,
+    bytes: AtomicU64,
+    reclaimed_bytes: AtomicU64,
+}
+
+impl ReclaimQueue {
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn reclaimed_bytes(&self) -> u64 {
+        self.reclaimed_bytes.load(Ordering::Relaxed)
+    }
+
+    fn add(&self, ranges: impl IntoIterator<Item = DroppedRange>) {
+        let mut waiting = self.ranges.lock();
+        let capacity = MAX_WAITING.saturating_sub(waiting.len());
+        waiting.extend(ranges.into_iter().take(capacity));
+    }
+
+    fn on_deleted(&self, bytes: u64) {
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.reclaimed_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+}
+
+/// Adjacent files of one level that are deleted together.
+#[derive(Debug)]
+struct Slice {
+    level: i32,
+    first: Vec<u8>,
+    last: Vec<u8>,
+    bytes: u64,
+    /// The index of the dropped range that contains the files.
+    range: usize,
+}
+
+/// Starts the thread that deletes at most `bytes_per_second` of dropped files.
+pub fn start(store: RocksStore, bytes_per_second: u64) -> std::io::Result<JoinHandle<()>> {
+    std::thread::Builder::new().name("drop".to_owned()).spawn(move || {
+        let slice_bytes = bytes_per_second / SLICES_PER_SECOND;
+        let mut pause = |bytes| std::thread::sleep(time_for(bytes, bytes_per_second));
+        loop {
+            std::thread::sleep(POLL_INTERVAL);
+            if let Err(error) = store.reclaim(slice_bytes, &mut pause) {
+                tracing::warn!(%error, "cannot reclaim the space of dropped data; retrying");
+            }
+        }
+    })
+}
+
+/// Returns the time that `bytes` take at the given rate.
+fn time_for(bytes: u64, bytes_per_second: u64) -> Duration {
+    Duration::from_secs_f64(bytes as f64 / bytes_per_second.max(1) as f64)
+}
+
+impl RocksStore {
+    /// Queues ranges for reclamation after their tombstones were written. **The ranges must never be written again.**
+    pub fn reclaim_later(&self, dropped: Vec<StoreSpan>) {
+        if dropped.is_empty() {
+            return;
+        }
+        let sequence = self.inner.db.latest_sequence_number();
+        let dropped = dropped.into_iter().filter(|(start, end)| start < end);
+        self.inner.reclaim_queue.add(dropped.map(|span| DroppedRange { span, sequence, passes: 0 }));
+    }
+
+    /// Makes one pass over the queued ranges and deletes the files inside them, in slices of about `slice_bytes`. Calls
+    /// `pause` with the size of each deleted slice.
+    pub fn reclaim(&self, slice_bytes: u64, pause: &mut dyn FnMut(u64)) -> Result<(), StoreError> {
+        // Take the ranges first, so that the query below sees every view pinned before their drop.
+        let all = std::mem::take(&mut *self.inner.reclaim_queue.ranges.lock());
+        let oldest_view = self.int_property("rocksdb.oldest-snapshot-sequence");
+        let is_read = |dropped: &DroppedRange| oldest_view != 0 && oldest_view < dropped.sequence;
+        let (read, ready): (Vec<_>, Vec<_>) = all.into_iter().partition(is_read);
+        self.inner.reclaim_queue.add(read);
+        let mut ready = merged(ready);
+        let result = self.delete_files(&mut ready, slice_bytes, pause);
+        self.inner.reclaim_queue.bytes.store(0, Ordering::Relaxed);
+        self.inner.reclaim_queue.add(ready);
+        result
+    }
+
+    /// Deletes the files inside the `ready` ranges. The ranges that need another pass remain in `ready`.
+    fn delete_files(
+        &self,
+        ready: &mut Vec<DroppedRange>,
+        slice_bytes: u64,
+        pause: &mut dyn FnMut(u64),
+    ) -> Result<(), StoreError> {
+        if ready.is_empty() {
+            return Ok(());
+        }
+        let slices = slices(self.inner.db.live_files().map_err(store_error)?, ready, slice_bytes);
+        let mut found = vec![false; ready.len()];
+        slices.iter().for_each(|slice| found[slice.range] = true);
+        let mut found = found.into_iter();
+        if slices.is_empty() {
+            ready.clear();
+            return Ok(());
+        }
+        let waiting = &self.inner.reclaim_queue;
+        waiting.bytes.store(slices.iter().map(|slice| slice.bytes).sum(), Ordering::Relaxed);
+        self.flush()?;
+        for slice in &slices {
+            self.inner
+                .trash
+                .bypass(|| self.inner.db.delete_file_in_range(&slice.first, &slice.last))
+                .map_err(store_error)?;
+            waiting.on_deleted(slice.bytes);
+            pause(slice.bytes);
+        }
+        ready.retain(|_| found.next().unwrap_or(false));
+        self.rewrite_tombstones(ready)?;
+        ready.iter_mut().for_each(|dropped| dropped.passes += 1);
+        ready.retain(|dropped| dropped.passes < MAX_PASSES);
+        Ok(())
+    }
+
+    /// Rewrites the range tombstones, which may have been deleted with the files but must still hide the remaining
+    /// keys.
+    fn rewrite_tombstones(&self, ranges: &[DroppedRange]) -> Result<(), StoreError> {
+        let mut batch = RocksBatch::default();
+        ranges.iter().for_each(|DroppedRange { span: (start, end), .. }| batch.delete_range(start, end));
+        self.write(batch)
+    }
+}
+
+/// Sorts the ranges and merges those that overlap or touch.
+fn merged(mut ranges: Vec<DroppedRange>) -> Vec<DroppedRange> {
+    ranges.sort_by(|a, b| a.span.cmp(&b.span));
+    let mut merged: Vec<DroppedRange> = Vec::with_capacity(ranges.len());
+    for DroppedRange { span, sequence, passes } in ranges {
+        match merged.last_mut() {
+            Some(last) if span.0 <= last.span.1 => {
+                last.span.1 = span.1.max(std::mem::take(&mut last.span.1));
+                last.sequence = last.sequence.max(sequence);
+                last.passes = last.passes.min(passes);
+            }
+            Some(_) | None => merged.push(DroppedRange { span, sequence, passes }),
+        }
+    }
+    merged
+}
+
+/// Groups the files that are entirely inside the ranges into slices, deepest level first.
+fn slices(files: Vec<LiveFile>, ranges: &[DroppedRange], slice_bytes: u64) -> Vec<Slice> {
+    let mut alone: Vec<Slice> = files.into_iter().filter_map(|file| inside(file, ranges)).collect();
+    alone.sort_by(|a, b| (Reverse(a.level), &a.first).cmp(&(Reverse(b.level), &b.first)));
+    let mut slices: Vec<Slice> = Vec::new();
+    for file in alone {
+        match slices.last_mut() {
+            Some(last)
+                if last.level == file.level
+                    && last.range == file.range
+                    && last.bytes.saturating_add(file.bytes) <= slice_bytes =>
+            {
+                last.last = file.last;
+                last.bytes += file.bytes;
+            }
+            Some(_) | None => slices.push(file),
+        }
+    }
+    slices
+}
+
+/// Returns `file` as a slice if it is entirely inside one range. Level 0 is excluded, because RocksDB does not delete
+/// its files by range.
+fn inside(file: LiveFile, ranges: &[DroppedRange]) -> Option<Slice> {
+    let (first, last) = (file.start_key?, file.end_key?);
+    let range = ranges.partition_point(|range| range.span.0 <= first).checked_sub(1)?;
+    // The range's end is exclusive, while the file's last key is inclusive.
+    let whole = file.level > 0 && last < ranges[range].span.1;
+    whole.then_some(Slice { level: file.level, first, last, bytes: file.size as u64, range })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn dropped(start: &str, end: &str) -> DroppedRange {
+        DroppedRange { span: (start.into(), end.into()), sequence: 1, passes: 0 }
+    }
+
+    fn file(level: i32, first: &str, last: &str) -> LiveFile {
+        LiveFile {
+            column_family_name: String::new(),
+            name: String::new(),
+            size: 10,
+            level,
+            start_key: Some(first.into()),
+            end_key: Some(last.into()),
+            num_entries: 1,
+            num_deletions: 0,
+        }
+    }
+
+    #[test]
+    fn adjacent_ranges_are_merged() {
+        let ranges = merged(vec![dropped("m", "p"), dropped("a", "c"), dropped("b", "bb"), dropped("c", "d")]);
+        let spans: Vec<_> = ranges.into_iter().map(|range| range.span).collect();
+        assert_eq!(spans, [(b"a".to_vec(), b"d".to_vec()), (b"m".to_vec(), b"p".to_vec())]);
+    }
+
+    #[test]
+    fn slices_hold_whole_files_of_one_level_the_deepest_first() {
+        let ranges = merged(vec![dropped("b", "f"), dropped("m", "p")]);
+        let files = vec![
+            file(0, "c", "d"),
+            file(1, "b", "e"),
+            file(6, "d", "dd"),
+            file(6, "c", "cc"),
+            file(6, "e", "ee"),
+            // These files straddle a range's start, straddle its end, and end exactly at its exclusive end.
+            file(6, "a", "bb"),
+            file(6, "o", "q"),
+            file(6, "eee", "f"),
+            file(6, "m", "n"),
+        ];
+        let slices = slices(files, &ranges, 20);
+        let seen: Vec<_> = slices
+            .iter()
+            .map(|slice| (slice.level, str(&slice.first), str(&slice.last), slice.bytes, slice.range))
+            .collect();
+        assert_eq!(seen, [(6, "c", "dd", 20, 0), (6, "e", "ee", 10, 0), (6, "m", "n", 10, 1), (1, "b", "e", 10, 0)]);
+    }
+
+    fn str(bytes: &[u8]) -> &str {
+        std::str::from_utf8(bytes).unwrap()
+    }
+
+    #[test]
+    fn pause_is_proportional_to_bytes() {
+        assert_eq!(time_for(1 << 20, 4 << 20), Duration::from_millis(250));
+        assert_eq!(time_for(0, 1), Duration::ZERO);
+    }
+}

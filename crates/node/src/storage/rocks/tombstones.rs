@@ -1,0 +1,50 @@
+//! Triggers compactions when many keys were deleted. Tombstones delay the release of disk space and slow down scans.
+//!
+//! RocksDB's own trigger works per file. But every flush contains tombstones of old lane records, and compacting one
+//! level 0 file rewrites the whole next level. Tombstones are therefore compared with the size of the whole store.
+
+use super::RocksStore;
+use super::background::take_text;
+use super::opening::LEVELS;
+use librocksdb_sys as ffi;
+use rocksdb::{AsRawPtr, LiveFile};
+use std::ptr::{null, null_mut};
+
+/// A compaction is triggered once more than one record in this many is a tombstone.
+const RECORDS_PER_TOMBSTONE: f64 = 8.0;
+
+/// Returns true if the estimated share of tombstones calls for a compaction.
+///
+/// RocksDB loads the record counts of at most 20 files at a time, upper levels first. The other files are extrapolated
+/// from their level, or else from the deepest level with counts.
+fn has_many_tombstones(files: &[LiveFile]) -> bool {
+    let (mut records, mut removed, mut records_per_byte) = (0.0, 0.0, 0.0);
+    for level in 0..LEVELS as i32 {
+        let files = files.iter().filter(|file| file.level == level);
+        let known = files.clone().filter(|file| file.num_entries > 0);
+        let bytes = files.map(|file| file.size as f64).sum::<f64>();
+        let known_bytes = known.clone().map(|file| file.size as f64).sum::<f64>();
+        if known_bytes > 0.0 {
+            let per_byte = |count: fn(&LiveFile) -> u64| known.clone().map(count).sum::<u64>() as f64 / known_bytes;
+            let removed_per_byte = per_byte(|file| file.num_deletions);
+            records_per_byte = per_byte(|file| file.num_entries) - removed_per_byte;
+            removed += removed_per_byte * bytes;
+        }
+        records += records_per_byte * bytes;
+    }
+    removed * RECORDS_PER_TOMBSTONE > records + removed
+}
+
+impl RocksStore {
+    /// Schedules a compaction of all levels if there are many tombstones. Call this periodically; it does not block.
+    pub fn compact_if_many_tombstones(&self) {
+        if !self.inner.db.live_files().is_ok_and(|files| has_many_tombstones(&files)) {
+            return;
+        }
+        let mut error = null_mut();
+        // SAFETY: the database stays open while it is borrowed. Null keys select the whole key space.
+        unsafe { ffi::rocksdb_suggest_compact_range(self.inner.db.as_raw_ptr(), null(), 0, null(), 0, &raw mut error) };
+        // The call cannot fail, but any message must be freed.
+        drop(take_text(error));
+    }
+}

@@ -1,0 +1,76 @@
+//! Bounds the time for which client connections occupy the consensus thread.
+//!
+//! All connections share one time slice. Once it is spent, they queue in order of arrival, and the driver and the
+//! peers' connections run before the next slice begins.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+use tokio::sync::Mutex;
+
+/// The slice length. It is far below the heartbeat interval, but fits about a thousand small requests.
+const SLICE: Duration = Duration::from_millis(2);
+
+/// The time slice of all client connections.
+#[derive(Debug, Default)]
+pub(super) struct TimeSlices {
+    spent: Cell<Duration>,
+    queue: Mutex<()>,
+}
+
+/// One connection's work between two awaits. Its duration is charged when it is dropped.
+pub(super) struct Turn<'a> {
+    time_slices: &'a TimeSlices,
+    begun: Instant,
+}
+
+impl TimeSlices {
+    /// Waits until a slice has time left.
+    pub(super) async fn next(&self) -> Turn<'_> {
+        if self.spent.get() >= SLICE {
+            let _first_in_queue = self.queue.lock().await;
+            if self.spent.get() >= SLICE {
+                tokio::task::yield_now().await;
+                self.spent.set(Duration::ZERO);
+            }
+        }
+        Turn { time_slices: self, begun: Instant::now() }
+    }
+}
+
+impl Turn<'_> {
+    /// Returns true if the connection must stop and wait for another turn.
+    pub(super) fn is_over(&self) -> bool {
+        self.begun.elapsed() >= SLICE
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.time_slices.spent.update(|spent| spent + self.begun.elapsed());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt as _;
+    use std::cell::RefCell;
+
+    #[tokio::test]
+    async fn busy_connections_alternate_and_yield_after_each_slice() {
+        let (time_slices, order) = (&TimeSlices::default(), &RefCell::new(Vec::new()));
+        let connection = async |number| {
+            for _ in 0..3 {
+                time_slices.next().await.begun -= SLICE;
+                order.borrow_mut().push(number);
+            }
+        };
+        let mut all = futures::future::join_all([0, 1, 2].map(connection));
+        let mut before = 0;
+        while (&mut all).now_or_never().is_none() {
+            let now = order.borrow().len();
+            assert!(now - std::mem::replace(&mut before, now) <= 1, "two slices ran without a yield");
+        }
+        assert_eq!(*order.borrow(), [0, 0, 1, 2, 0, 1, 2, 1, 2]);
+    }
+}
