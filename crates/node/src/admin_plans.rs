@@ -3,12 +3,12 @@
 //! The core validates each operation again when it executes it. These checks reject invalid requests early.
 
 use crate::serving::{ReplicaView, ServingState};
-use scatter_core::group::Link;
+use scatter_core::group::{Link, Role};
 use scatter_core::ops::admin::Side;
 use scatter_core::ring::{KeyRange, Position};
 use scatter_core::store::{Store, StoreError};
 use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
-use scatter_wire::{Refusal, ReplyBody};
+use scatter_wire::{NewMember, Refusal, ReplyBody};
 use serde_json::{Value, json};
 use std::fmt::Display;
 use std::sync::Arc;
@@ -157,11 +157,58 @@ pub fn midpoint(serving: &ServingState, replica: &ReplicaView) -> Result<Option<
     scatter_core::group::middle(&serving.store.view(), &replica.tablets, &replica.range, max)
 }
 
+/// Validates a membership change and returns its plan.
+pub fn plan_members(replica: &ReplicaView, add: &[NewMember], remove: &[NodeId]) -> Result<Value, String> {
+    let configuration = &replica.configuration;
+    for member in add {
+        if configuration.member(member.node).is_some_and(|known| known.role == Role::Voter) {
+            return Err(format!("node {} is already a voter", member.node));
+        }
+    }
+    for node in remove {
+        if configuration.member(*node).is_none() {
+            return Err(format!("node {node} is not a member"));
+        }
+    }
+    let mut voters: Vec<NodeId> = configuration.voters().map(|member| member.node).collect();
+    voters.retain(|node| !remove.contains(node));
+    voters.extend(add.iter().map(|member| member.node));
+    voters.sort_unstable();
+    voters.dedup();
+    if voters.is_empty() {
+        return Err("the change leaves no voter".to_owned());
+    }
+    let named: Vec<String> = voters.iter().map(ToString::to_string).collect();
+    Ok(
+        json!({ "dry_run": true, "group": replica.group.to_string(), "voters": named, "majority": voters.len() / 2 + 1 }),
+    )
+}
+
+/// Validates a leadership transfer and returns its plan.
+pub fn plan_leadership_transfer(serving: &ServingState, group: GroupId, to: Option<NodeId>) -> Result<Value, String> {
+    let replica = serving.group(group).ok_or("this node has no replica of the group")?;
+    if let Some(node) = to
+        && !replica.configuration.voters().any(|member| member.node == node)
+    {
+        return Err(format!("node {node} is not a voter of the group"));
+    }
+    let leader = serving.descriptor(&replica).leader.map(|node| node.to_string());
+    Ok(json!({ "dry_run": true, "group": group.to_string(), "leader": leader, "to": to.map(|node| node.to_string()) }))
+}
+
+/// Converts the result of a dry run to a reply.
+pub(crate) fn plan_reply(answer: Result<Value, String>) -> ReplyBody {
+    match answer {
+        Ok(plan) => ReplyBody::Administered { json: plan.to_string() },
+        Err(text) => ReplyBody::refused(Refusal::Conflict { text }),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use scatter_core::group::{Configuration, Links, Member, Role, TabletMap};
+    use scatter_core::group::{Configuration, Links, Member, TabletMap};
     use scatter_core::types::{ConfigurationVersion, Incarnation, LinksVersion, TabletId};
 
     fn position(byte: u8) -> Position {

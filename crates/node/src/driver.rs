@@ -20,8 +20,7 @@ mod reads;
 mod shutdown;
 mod write_pacer;
 
-pub use load::NodeLoad;
-
+use crate::admin_plans;
 use crate::apply::{ApplyHandle, Job, LongPollJob};
 use crate::events::{Event, Inbox, Reader, Waiter};
 use crate::gossip::GossipState;
@@ -704,8 +703,8 @@ impl Driver {
             Event::TransferLeader { group, to, waiter } => {
                 let own = self.node.id();
                 let to = to.or_else(|| self.transferee(group));
-                if to.is_none() && crate::admin_plans::check_leader(&self.serving, own, group).is_ok() {
-                    return waiter.answer(crate::admin_plans::conflict(NO_TRANSFEREE));
+                if to.is_none() && admin_plans::check_leader(&self.serving, own, group).is_ok() {
+                    return waiter.answer(admin_plans::conflict(NO_TRANSFEREE));
                 }
                 let to = to.unwrap_or(own);
                 let request = self.register_request(PendingRequest::Admin(waiter, group));
@@ -714,9 +713,9 @@ impl Driver {
             Event::PlanTransfer { group, waiter } => {
                 let transferee = self.transferee(group).ok_or_else(|| NO_TRANSFEREE.to_owned());
                 let plan = transferee.and_then(|transferee| {
-                    crate::status::plan_leadership_transfer(&self.serving, group, Some(transferee))
+                    admin_plans::plan_leadership_transfer(&self.serving, group, Some(transferee))
                 });
-                waiter.answer(crate::service::plan_reply(plan));
+                waiter.answer(admin_plans::plan_reply(plan));
             }
             Event::GroupOperation { group, order, range_version, source: loser, waiter } => {
                 tracing::info!(%group, ?order, "group operation requested");

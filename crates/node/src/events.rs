@@ -11,8 +11,9 @@ use scatter_core::ops::admin::Order;
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::policy::Outcome;
 use scatter_core::ring::Key;
+use scatter_core::store::StoreError;
 use scatter_core::types::{ConfigurationVersion, GroupId, NodeId, RangeVersion};
-use scatter_wire::{LocalReply, NewMember, ReadSource, ReplyBody};
+use scatter_wire::{LocalReply, NewMember, ReadSource, Refusal, ReplyBody};
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 
@@ -341,6 +342,11 @@ impl Inbox {
     pub async fn filled(&self) {
         self.filled.notified().await;
     }
+}
+
+/// Returns the rejection for a request that failed in the data store.
+pub(crate) fn store_error_reply(error: &StoreError) -> ReplyBody {
+    ReplyBody::refused(Refusal::Unavailable { text: error.to_string() })
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Measures the node's utilisation of CPU, disk time and disk space.
 
-use scatter_core::policy::Usage;
+use scatter_core::policy::{Blocked, Usage};
 use scatter_core::time::Instant;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -174,6 +174,27 @@ fn thread_time(schedstat: &PathBuf) -> Option<ThreadTimes> {
     let text = std::fs::read_to_string(schedstat).ok()?;
     let mut times = text.split_whitespace().map(|nanos| nanos.parse().ok().map(Duration::from_nanos));
     Some(ThreadTimes { running: times.next()??, waiting: times.next()?? })
+}
+
+/// The node's load, for the status page and the metrics.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct NodeLoad {
+    /// The measured CPU and disk utilisation.
+    pub utilisation: Utilisation,
+    /// Operations per second, in thousandths of `policy.node_operations_per_second`.
+    pub operations_permille: u32,
+    /// The reason why the policies cannot move load off this node, if any.
+    pub blocked: Option<Blocked>,
+}
+
+impl NodeLoad {
+    /// Returns the name of the most heavily used resource, and its utilisation in thousandths.
+    #[must_use]
+    pub fn scarcest(&self) -> (&'static str, u32) {
+        let Utilisation { cpu_permille, disk_time_permille, .. } = self.utilisation;
+        let others = [("disk_time", disk_time_permille), ("operations", self.operations_permille)];
+        others.into_iter().fold(("cpu", cpu_permille), |max, other| if other.1 > max.1 { other } else { max })
+    }
 }
 
 #[cfg(test)]

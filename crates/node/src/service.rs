@@ -11,9 +11,10 @@ pub(crate) use pages::MAX_PAGES;
 pub use reads::LocalRead;
 
 use crate::admin_plans;
+use crate::admin_plans::{self, plan_reply};
 use crate::apply::{LongPollJob, LongPollWaiter};
 use crate::batcher::Batcher;
-use crate::events::{Event, Inbox, ReadAt, Reader, Waiter};
+use crate::events::{Event, Inbox, ReadAt, Reader, Waiter, store_error_reply};
 use crate::request_trace::TracedWaiter;
 use crate::serving::{PendingOperation, ReadDepth, ReplicaView, ServingState};
 use crate::transport::{ClientService, IncomingRequest};
@@ -25,7 +26,6 @@ use scatter_core::command::Command;
 use scatter_core::ops::admin::{Order, Side};
 use scatter_core::ops::claims::RecoveryOrder;
 use scatter_core::ring::{Key, Position};
-use scatter_core::store::StoreError;
 use scatter_core::types::{GroupId, NodeId, RangeVersion};
 use scatter_core::wait::{Ask, MAX_WAITERS};
 use scatter_wire::{
@@ -226,7 +226,7 @@ impl NodeService {
                 match admin_plans::check_configuration(&self.serving, self.identity.node, group, version) {
                     Err(refused) => waiter.answer(refused),
                     Ok(replica) if dry_run => {
-                        waiter.answer(plan_reply(crate::status::plan_members(&replica, &add, &remove)));
+                        waiter.answer(plan_reply(admin_plans::plan_members(&replica, &add, &remove)));
                     }
                     Ok(_) => self.inbox.push(Event::ChangeMembers { group, add, remove, version, waiter }),
                 }
@@ -264,7 +264,7 @@ impl NodeService {
             AdminRequest::TransferLeader { group, to, dry_run: true } => match (self.check_leader(group), to) {
                 (Err(refused), _) => waiter.answer(refused),
                 (Ok(()), Some(_)) => {
-                    waiter.answer(plan_reply(crate::status::plan_leadership_transfer(&self.serving, group, to)))
+                    waiter.answer(plan_reply(admin_plans::plan_leadership_transfer(&self.serving, group, to)))
                 }
                 (Ok(()), None) => self.inbox.push(Event::PlanTransfer { group, waiter }),
             },
@@ -418,17 +418,6 @@ fn spans_groups(replica: &ReplicaView, keys: &[&Key]) -> bool {
 /// Rounds up to milliseconds, so that staleness is never understated.
 fn whole_milliseconds(span: Duration) -> u64 {
     u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
-}
-
-pub(crate) fn plan_reply(answer: Result<serde_json::Value, String>) -> ReplyBody {
-    match answer {
-        Ok(plan) => ReplyBody::Administered { json: plan.to_string() },
-        Err(text) => ReplyBody::refused(Refusal::Conflict { text }),
-    }
-}
-
-pub(crate) fn store_error_reply(error: &StoreError) -> ReplyBody {
-    ReplyBody::refused(Refusal::Unavailable { text: error.to_string() })
 }
 
 impl ClientService for NodeService {

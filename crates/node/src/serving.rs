@@ -285,7 +285,7 @@ pub struct NodeView {
     /// The neighbour probe counters of local leaders.
     pub probes: Looked,
     /// The load of the node.
-    pub load: crate::driver::NodeLoad,
+    pub load: crate::resources::NodeLoad,
     /// The gossip counters.
     pub gossip_counters: Counters,
 }

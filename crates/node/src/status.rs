@@ -1,8 +1,8 @@
 //! The `/v1/status` endpoint and the readiness check.
 
 use crate::admin_plans::range;
-use crate::driver::NodeLoad;
 use crate::policy_runner::{DecisionRecord, action_name};
+use crate::resources::NodeLoad;
 use crate::serving::{PendingOperation, ReplicaView, ServingState};
 use axum::extract::State;
 use axum::response::IntoResponse;
@@ -11,9 +11,9 @@ use scatter_auth::Need;
 use scatter_core::group::{Configuration, Link, Links, Role};
 use scatter_core::ops::Recovered;
 use scatter_core::policy::{Action, BUSY_PERMILLE, HotSpot, Measure, Side};
-use scatter_core::types::{GroupId, NodeId};
+use scatter_core::types::NodeId;
 use scatter_service::http::Routes;
-use scatter_wire::{Identity, NewMember};
+use scatter_wire::Identity;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -261,43 +261,4 @@ pub fn routes(serving: Arc<ServingState>, identity: Identity) -> Routes {
 async fn show(State((serving, identity)): State<(Arc<ServingState>, Arc<Identity>)>) -> impl IntoResponse {
     let body = status(&serving, &identity).to_string();
     ([(axum::http::header::CONTENT_TYPE, "application/json")], body)
-}
-
-/// Validates a membership change and returns its plan.
-pub fn plan_members(replica: &ReplicaView, add: &[NewMember], remove: &[NodeId]) -> Result<Value, String> {
-    let configuration = &replica.configuration;
-    for member in add {
-        if configuration.member(member.node).is_some_and(|known| known.role == Role::Voter) {
-            return Err(format!("node {} is already a voter", member.node));
-        }
-    }
-    for node in remove {
-        if configuration.member(*node).is_none() {
-            return Err(format!("node {node} is not a member"));
-        }
-    }
-    let mut voters: Vec<NodeId> = configuration.voters().map(|member| member.node).collect();
-    voters.retain(|node| !remove.contains(node));
-    voters.extend(add.iter().map(|member| member.node));
-    voters.sort_unstable();
-    voters.dedup();
-    if voters.is_empty() {
-        return Err("the change leaves no voter".to_owned());
-    }
-    let named: Vec<String> = voters.iter().map(ToString::to_string).collect();
-    Ok(
-        json!({ "dry_run": true, "group": replica.group.to_string(), "voters": named, "majority": voters.len() / 2 + 1 }),
-    )
-}
-
-/// Validates a leadership transfer and returns its plan.
-pub fn plan_leadership_transfer(serving: &ServingState, group: GroupId, to: Option<NodeId>) -> Result<Value, String> {
-    let replica = serving.group(group).ok_or("this node has no replica of the group")?;
-    if let Some(node) = to
-        && !replica.configuration.voters().any(|member| member.node == node)
-    {
-        return Err(format!("node {node} is not a voter of the group"));
-    }
-    let leader = serving.descriptor(&replica).leader.map(|node| node.to_string());
-    Ok(json!({ "dry_run": true, "group": group.to_string(), "leader": leader, "to": to.map(|node| node.to_string()) }))
 }

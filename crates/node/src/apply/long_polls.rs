@@ -1,7 +1,7 @@
 //! Registers, cancels and wakes long polls on the apply thread.
 
 use super::{Worker, refused};
-use crate::events::Waiter;
+use crate::events::{Waiter, store_error_reply};
 use scatter_core::types::GroupId;
 use scatter_core::wait::{Ask, Unwaited};
 use scatter_wire::{Refusal, ReplyBody};
@@ -68,7 +68,7 @@ impl Worker {
                 // If the key has moved to another group, the client's retry is redirected there.
                 Err(Unwaited::Elsewhere) => refused(Refusal::Sealed),
                 Err(Unwaited::Full) => refused(Refusal::Overloaded),
-                Err(Unwaited::Failed(error)) => crate::service::store_error_reply(&error),
+                Err(Unwaited::Failed(error)) => store_error_reply(&error),
             });
         }
         self.serving.counts.set_waiters(self.waits.len());

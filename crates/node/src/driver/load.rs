@@ -1,33 +1,12 @@
 //! Measures the load of the node and of each replica, and shares the results with the policies and other threads.
 
 use super::{Driver, Phase};
-use crate::resources::{DiskCounters, Utilisation};
+use crate::resources::{DiskCounters, NodeLoad, Utilisation};
 use crate::transport::Pressure;
-use scatter_core::policy::{Blocked, ReplicaCounters, Usage};
+use scatter_core::policy::{ReplicaCounters, Usage};
 use scatter_core::time::Instant;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// The node's load, for the status page and the metrics.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct NodeLoad {
-    /// The measured CPU and disk utilisation.
-    pub utilisation: Utilisation,
-    /// Operations per second, in thousandths of `policy.node_operations_per_second`.
-    pub operations_permille: u32,
-    /// The reason why the policies cannot move load off this node, if any.
-    pub blocked: Option<Blocked>,
-}
-
-impl NodeLoad {
-    /// Returns the name of the most heavily used resource, and its utilisation in thousandths.
-    #[must_use]
-    pub fn scarcest(&self) -> (&'static str, u32) {
-        let Utilisation { cpu_permille, disk_time_permille, .. } = self.utilisation;
-        let others = [("disk_time", disk_time_permille), ("operations", self.operations_permille)];
-        others.into_iter().fold(("cpu", cpu_permille), |max, other| if other.1 > max.1 { other } else { max })
-    }
-}
 
 impl Driver {
     /// Takes new measurements if they are due.

@@ -16,9 +16,9 @@
 
 use super::{Driver, PendingRequest};
 use crate::apply::{ApplyHandle, Job};
-use crate::events::{ReadAt, ReadGrant, Reader, Waiter};
+use crate::events::{ReadAt, ReadGrant, Reader, Waiter, store_error_reply};
 use crate::request_trace::Step;
-use crate::service::{LocalRead, store_error_reply};
+use crate::service::LocalRead;
 use crate::serving::{ReadDepth, ReadError, ReplicaView, ServingState};
 use crate::transport::Responder;
 use scatter_core::Input;

@@ -7,7 +7,7 @@ mod transport;
 pub use counts::{NodeCounts, ServedRead};
 pub use transport::register as register_transport;
 
-use crate::driver::NodeLoad;
+use crate::resources::NodeLoad;
 use crate::serving::{NodeView, ReplicaStats, ReplicaTable, ServingState};
 use crate::storage::fsync::LogObserver;
 use crate::storage::rocks::RocksStatistics;

@@ -1,7 +1,7 @@
 //! Serves scan pages. A page has the same consistency checks as a key read, but is read on a low-priority thread.
 
-use super::{NodeService, store_error_reply, whole_milliseconds};
-use crate::events::{Event, ReadAt, Reader, Waiter};
+use super::{NodeService, whole_milliseconds};
+use crate::events::{Event, ReadAt, Reader, Waiter, store_error_reply};
 use crate::request_trace::Step;
 use crate::serving::{ReadError, ReplicaView, ServingState};
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! Serves single-key reads for the local HTTP API and for clients on the peer port.
 
-use super::{NodeService, store_error_reply, whole_milliseconds};
-use crate::events::{Event, ReadAt, Reader, Waiter};
+use super::{NodeService, whole_milliseconds};
+use crate::events::{Event, ReadAt, Reader, Waiter, store_error_reply};
 use crate::serving::{ReadDepth, ReadError, ReplicaView};
 use crate::transport::Responder;
 use scatter_core::command::Found;
