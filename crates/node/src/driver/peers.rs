@@ -3,18 +3,93 @@
 use super::Driver;
 use crate::events::Event;
 use crate::gossip::GossipState;
+use bytes::Bytes;
 use rand::seq::IteratorRandom as _;
 use scatter_core::Input;
-use scatter_wire::{Channel, NodeInfo, NodeState};
+use scatter_core::codec::Decode;
+use scatter_core::message::{Hello, HelloError, PeerMessage};
+use scatter_core::types::NodeId;
+use scatter_wire::{Channel, Identity, NodeInfo, NodeState};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// The addresses with a probe in flight.
 pub(super) type Dials = Rc<RefCell<BTreeSet<String>>>;
 
 impl Driver {
+    /// Returns this node's current handshake identity.
+    #[must_use]
+    pub fn identity(&self) -> Identity {
+        Identity { cluster: self.node.cluster(), ..self.identity.clone() }
+    }
+
+    /// See [`Node::is_recorded`].
+    #[must_use]
+    pub fn is_recorded(&self) -> bool {
+        self.node.is_recorded()
+    }
+
+    /// Validates a peer's handshake with the core, and records the peer's identity.
+    pub fn check_hello(&mut self, theirs: &Identity, to: Option<NodeId>) -> Result<(), HelloError> {
+        let Identity { cluster, node: from, boot, nonce, ref earlier, .. } = *theirs;
+        let hello = Hello { cluster, from, to, boot, nonce, earlier: earlier.clone() };
+        self.node.check_hello(&hello, &mut self.effects)?;
+        if !self.effects.writes.is_empty() {
+            self.rearm.notify_one();
+        }
+        if let Some(gossip) = &mut self.gossip {
+            gossip.on_handshake(crate::clock::instant(), theirs.node, &theirs.peer_address);
+        }
+        self.peers.insert(theirs.node, theirs.clone());
+        Ok(())
+    }
+
+    /// Handles a peer's report that this node's disk was rolled back or cloned.
+    pub fn on_rollback_detected(&mut self, by: NodeId) {
+        self.step(Input::RolledBack { by });
+        self.rearm.notify_one();
+    }
+
+    /// Handles a frame from a peer.
+    pub fn on_frame(&mut self, from: NodeId, frame: Bytes) {
+        match PeerMessage::from_all(frame) {
+            Ok(PeerMessage::Gossip { datagram }) => {
+                if let Some(gossip) = &mut self.gossip {
+                    // Copy the datagram: gossip may retain it, which would pin the whole receive buffer.
+                    gossip.on_datagram(crate::clock::instant(), from, Bytes::copy_from_slice(&datagram));
+                }
+            }
+            Ok(message) => {
+                let announced = self.catching_up.listen(&message);
+                self.step(Input::Message { from, message });
+                if let Some((group, decided)) = announced
+                    && self.node.leadership(group).is_some_and(|(leader, _)| leader == Some(from))
+                {
+                    self.catching_up.hear(group, decided, crate::clock::instant());
+                }
+            }
+            Err(error) => tracing::warn!(%from, %error, "cannot decode a peer message"),
+        }
+    }
+
+    /// Wakes the event loop after all frames of one socket read. Other ready connections run before the loop does.
+    pub fn on_batch_end(&self) {
+        self.rearm.notify_one();
+    }
+
+    /// Returns true if `node` has been fenced by an unsafe recovery.
+    pub fn is_fenced(&self, node: NodeId) -> bool {
+        self.node.is_condemned(node)
+    }
+
+    pub(super) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        let Some(transport) = &self.transport else { return BTreeMap::new() };
+        self.peers.keys().filter_map(|node| Some((*node, transport.round_trip(*node)?))).collect()
+    }
+
     /// Reports that an unexpected node answered at `address`. The event is queued, to avoid re-entering the transport.
     pub fn on_wrong_node(&self, address: &str) {
         self.inbox.push(Event::WrongNode { address: address.to_owned() });

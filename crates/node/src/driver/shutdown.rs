@@ -51,6 +51,11 @@ pub(super) struct LeadershipTransfer {
 }
 
 impl Driver {
+    pub(super) fn begin_stopping(&mut self, phase: Phase) {
+        self.phase = self.phase.max(phase);
+        self.adapt_intake();
+    }
+
     /// Transfers all leaderships if this node is low on disk space or cannot read its disk. Such a leader would reject
     /// requests that other members can serve.
     pub(super) fn transfer_if_unhealthy(&mut self) {

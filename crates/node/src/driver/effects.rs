@@ -1,0 +1,177 @@
+//! Executes the core's effects: log writes, messages, decided entries and replies.
+
+use super::shutdown::Phase;
+use super::{Driver, ExitReason, LogBatch};
+use crate::apply::{Job, LongPollJob};
+use crate::serving::Leadership;
+use scatter_core::durable::Write;
+use scatter_core::effects::{Apply, Outgoing};
+use scatter_wire::{Channel, Frame};
+use std::sync::Arc;
+
+impl Driver {
+    /// Flushes the core, which forms entries and messages, and executes the resulting effects.
+    pub(super) fn execute_effects(&mut self) {
+        let now = crate::clock::now();
+        self.node.flush(now, &mut self.effects);
+        if self.inbox.set_eager(self.node.waits_for_machines()) {
+            self.rearm.notify_one();
+        }
+        if self.effects.is_empty() {
+            // A leader can step down without producing any effect.
+            self.attach_read_gates();
+            self.publish_leadership();
+            return self.dispatch_decided(Vec::new());
+        }
+        let effects = std::mem::take(&mut self.effects);
+        if let Some((group, level)) = effects.too_new {
+            let why = format!("group {group} requires feature level {level}: run a newer version of this program");
+            self.exit_reason = Some(ExitReason::Fatal(why));
+        }
+        if let Some(write) = effects.write {
+            if effects.give_up {
+                self.last_write = Some(write);
+            }
+            let may_use_reserve = effects.presses || effects.writes.iter().any(Write::uses_reserve);
+            if !self.unsynced.is_empty() {
+                self.trace_write(write, &effects.writes);
+            }
+            let bytes = effects.writes.iter().map(Write::weight).sum();
+            self.backlog_bytes += bytes;
+            self.backlog.push_back(LogBatch {
+                since: now.instant,
+                bytes,
+                write,
+                writes: effects.writes,
+                may_use_reserve,
+            });
+        }
+        self.attach_read_gates();
+        self.send(effects.messages);
+        self.publish_leadership();
+        self.dispatch_decided(effects.applies);
+        for order in effects.orders {
+            self.push_job(Job::Instruction(order));
+        }
+        for (request, reply) in effects.replies {
+            self.reply(request, reply);
+        }
+        for read in effects.log_reads {
+            self.read_log(read);
+        }
+        for address in effects.dials {
+            self.dial(address);
+        }
+        if effects.seeks {
+            self.dial_random_peer();
+        }
+    }
+
+    fn send(&mut self, messages: Vec<Outgoing>) {
+        let Some(transport) = &self.transport else { return };
+        if messages.is_empty() {
+            return;
+        }
+        for mut out in messages {
+            if let Some(address) = out.address {
+                transport.suggest_address(out.to, address);
+            }
+            let channel = if out.bulk { Channel::Bulk } else { Channel::Control };
+            let frame = match out.message.take_tail() {
+                Some(tail) => Frame::encode_with_tail(&out.message, tail),
+                None => Frame::encode(&out.message),
+            };
+            transport.queue(out.to, channel, frame);
+        }
+        transport.flush();
+    }
+
+    /// Sends decided entries to the apply thread. All groups share one job, because waking the thread costs more than
+    /// applying most entries.
+    fn dispatch_decided(&mut self, applies: Vec<Apply>) {
+        if applies.is_empty() && self.deferred.deadline().is_none() {
+            return;
+        }
+        applies.iter().for_each(|apply| self.serving.counts.on_decided(apply));
+        let (own, serves) = (self.node.id(), self.phase == Phase::Running);
+        let follows = |group| serves && self.leadership.get(&group).is_some_and(|known| known.leader != Some(own));
+        let may_defer = |group| follows(group) && !self.node.awaits_apply_for_read(group);
+        let applies = self.deferred.schedule(applies, may_defer, crate::clock::instant());
+        if applies.is_empty() {
+            return;
+        }
+        let mut waiters = Vec::new();
+        for apply in &applies {
+            let requests = apply.waiting.iter().flat_map(|(_, requests)| requests);
+            let waiting = requests.filter_map(|request| Some((*request, apply.group, self.take_waiter(*request)?)));
+            waiters.extend(waiting);
+        }
+        self.apply.push(Job::Apply(applies, waiters));
+    }
+
+    /// Queues a job for the apply thread behind all decided entries, including deferred ones.
+    pub(super) fn push_job(&mut self, job: Job) {
+        self.release_deferred();
+        self.apply.push(job);
+    }
+
+    /// Sends all deferred entries to the apply thread.
+    pub(super) fn release_deferred(&mut self) {
+        let held = self.deferred.take();
+        if !held.is_empty() {
+            self.apply.push(Job::Apply(held, Vec::new()));
+        }
+    }
+
+    /// Sends the read gates of new replicas to the apply thread. This must precede their first entries.
+    fn attach_read_gates(&mut self) {
+        self.changed = self.node.take_changed();
+        for group in self.changed.clone() {
+            match self.node.read_gate(group) {
+                Some(gate) => {
+                    if self.attached.insert(group) {
+                        self.push_job(Job::Attach(group, gate));
+                    }
+                }
+                None => {
+                    self.attached.remove(&group);
+                }
+            }
+        }
+    }
+
+    /// Publishes leader changes to other threads.
+    fn publish_leadership(&mut self) {
+        let mut changed = false;
+        for group in std::mem::take(&mut self.changed) {
+            let Some((leader, ballot)) = self.node.leadership(group) else {
+                changed |= self.leadership.remove(&group).is_some();
+                continue;
+            };
+            let found = Leadership { leader, ballot };
+            let known = self.leadership.get(&group);
+            if known == Some(&found) {
+                continue;
+            }
+            if known.is_some_and(|known| known.ballot < ballot) {
+                self.serving.counts.on_ballot();
+            }
+            if known.is_none_or(|known| known.leader != leader) && leader.is_some() {
+                self.leader_changes += 1;
+                tracing::info!(%group, leader = ?leader.map(|node| node.to_string()), %ballot, "leader");
+            }
+            self.leadership.insert(group, found);
+            changed = true;
+        }
+        if changed {
+            let before = self.serving.leadership.swap(Arc::new(self.leadership.clone()));
+            let own = self.node.id();
+            let led = before.iter().filter(|(_, known)| known.leader == Some(own)).map(|(group, _)| *group);
+            for group in led.filter(|group| !self.serving.leads(own, *group)) {
+                self.apply.push(Job::LongPoll(Box::new(LongPollJob::Deposed(group))));
+            }
+            // The status must not show an outdated leader.
+            self.publish_view();
+        }
+    }
+}

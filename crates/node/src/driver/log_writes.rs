@@ -1,0 +1,141 @@
+//! The driver's side of the log: submits batches, and reports completed fsyncs and disk space to the core.
+
+use super::shutdown::Phase;
+use super::{Driver, ExitReason, LogBatch, backpressure};
+use crate::events::Event;
+use crate::request_trace::Step;
+use crate::storage::fsync::{LogEvent, SubmitError};
+use crate::storage::log::Space;
+use scatter_core::Input;
+use scatter_core::durable::Write;
+use scatter_core::entry::Room;
+use scatter_core::time::Instant;
+use scatter_core::types::WriteId;
+
+impl Driver {
+    /// Submits the backlog to the log thread in order, until its queue is full.
+    pub(super) fn submit_backlog(&mut self) {
+        let mut entries = 0;
+        while let Some(LogBatch { since, bytes, write, writes, may_use_reserve }) = self.backlog.pop_front() {
+            let accepts = writes.iter().filter(|write| matches!(write, Write::Accept { .. })).count();
+            match self.log.submit(write, writes, may_use_reserve) {
+                Ok(()) => entries += accepts,
+                Err(SubmitError::Full(writes)) => {
+                    self.backlog.push_front(LogBatch { since, bytes, write, writes, may_use_reserve });
+                    break;
+                }
+                Err(SubmitError::Stopped) => break,
+            }
+            self.backlog_bytes -= bytes;
+        }
+        if entries > 0 {
+            self.write_pacer.on_write(crate::clock::instant(), entries);
+        }
+    }
+
+    /// Handles an event from the log thread. After an fsync, `Input::Synced` lets the core acknowledge the writes.
+    pub(super) fn on_log(&mut self, event: LogEvent) {
+        match event {
+            LogEvent::Synced(write) => {
+                self.synced = true;
+                if !self.unsynced.is_empty() {
+                    for request in self.unsynced.synced(write) {
+                        self.record_step(request, Step::Synced);
+                    }
+                }
+                self.step(Input::Synced { write });
+                if self.last_write.is_some_and(|last| last <= write) {
+                    let why = "this node gave up its ID: its disk was rolled back or cloned, or a group was recovered without it";
+                    self.exit_reason = Some(ExitReason::Fatal(why.to_owned()));
+                }
+            }
+            LogEvent::Space(space) => {
+                let room = match space {
+                    Space::Full => Room::Reserve,
+                    Space::Low => Room::Removals,
+                    Space::Enough => Room::Enough,
+                };
+                if room != self.log_space {
+                    tracing::warn!(?room, "the log's disk space level changed");
+                }
+                self.log_space = room;
+                self.report_disk_space();
+            }
+            LogEvent::Failed(error) => self.exit_reason = Some(ExitReason::Fatal(format!("the log failed: {error}"))),
+        }
+    }
+
+    /// Returns true if log writes must wait for the data store. Nothing is held while disk space is low, because the
+    /// log then receives only writes that free space.
+    pub(super) fn is_backpressured(&mut self) -> bool {
+        let since = self.backlog.front().map(|batch| batch.since);
+        let waiting =
+            backpressure::Backlogs { since, log_bytes: self.backlog_bytes, store_bytes: self.apply.unapplied_bytes() };
+        let is_hurried = self.phase > Phase::Running || self.disk_space() < Room::Enough;
+        let is_urgent = || is_hurried || self.backlog.iter().any(|batch| batch.may_use_reserve);
+        self.backpressure.holds(waiting, is_urgent, crate::clock::instant())
+    }
+
+    /// Returns the time at which held commands and batches must be checked again.
+    pub(super) fn write_deadline(&self) -> Option<Instant> {
+        self.is_paced.then(|| self.write_pacer.due()).into_iter().chain(self.backpressure.deadline()).min()
+    }
+
+    /// Records which log write contains each traced command.
+    pub(super) fn trace_write(&mut self, write: WriteId, writes: &[Write]) {
+        let pending = &self.pending;
+        self.unsynced.retain(|request| pending.contains_key(&request));
+        let accepts = |write: &Write, group| matches!(write, Write::Accept { group: of, .. } if *of == group);
+        self.unsynced.written(write, |group| writes.iter().any(|write| accepts(write, group)));
+    }
+
+    pub(super) fn read_log(&self, read: scatter_core::effects::LogRead) {
+        let (reader, inbox) = (self.log_reader.clone(), self.inbox.clone());
+        tokio::task::spawn_blocking(move || {
+            let entries = match reader.read(read.group, read.first, read.bytes) {
+                Ok(found) => found
+                    .into_iter()
+                    .zip(read.first.0..)
+                    .take_while(|((slot, _, _), expected)| slot.0 == *expected && *slot <= read.last)
+                    .map(|((_, _, entry), _)| entry)
+                    .collect(),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read old log entries");
+                    Vec::new()
+                }
+            };
+            inbox.push(Event::Input(Input::LogRead { group: read.group, to: read.to, first: read.first, entries }));
+        });
+    }
+
+    /// Reports the current disk space level to the core.
+    pub(super) fn report_disk_space(&mut self) {
+        self.step(Input::Room { room: self.disk_space() });
+        // A lagging store does not count here, because freeing disk space would not help it.
+        let short = self.log_space.min(self.store_space) < Room::Enough;
+        self.step(Input::Short { short });
+    }
+
+    /// Returns the effective disk space level for client writes. A lagging store counts as low space.
+    pub(super) fn disk_space(&self) -> Room {
+        let lag = if self.store_lags { Room::Removals } else { Room::Enough };
+        self.log_space.min(self.store_space).min(lag)
+    }
+
+    /// Rejects client writes while the apply backlog or the log backlog is over its limit. Both backlogs are held in
+    /// memory.
+    pub(super) fn check_backlogs(&mut self) {
+        let lags = self.apply.lags(2 * self.queue_bytes, self.store_lags) || self.backlog_bytes > self.queue_bytes;
+        if lags != self.store_lags {
+            tracing::warn!(lags, backlog = self.backlog_bytes, "the disk backlog crossed its limit");
+            self.store_lags = lags;
+            self.step(Input::Room { room: self.disk_space() });
+        }
+        let congested = self.apply.is_congested(2 * self.queue_bytes, self.congested);
+        if congested != self.congested {
+            tracing::warn!(congested, "the backlog waiting for a neighbouring group's data crossed its limit");
+            self.congested = congested;
+            self.step(Input::Congested { congested });
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Periodically publishes the driver's state as a [`NodeView`], for status pages, readiness and metrics.
+
+use super::{Driver, PendingRequest};
+use crate::gossip::GossipState;
+use crate::serving::{NodeView, Queues};
+use crate::transport::Transport;
+use scatter_core::entry::Room;
+use scatter_core::node::ReplicaStatus;
+use scatter_core::readiness;
+use scatter_core::time::Instant;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The refresh interval of the status view on a node with few replicas.
+pub(super) const VIEW_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The interval grows by [`VIEW_INTERVAL`] per this many replicas, because the view lists every replica.
+const REPLICAS_PER_INTERVAL: usize = 512;
+
+/// The maximum refresh interval, as a multiple of [`VIEW_INTERVAL`].
+const MAX_INTERVAL_FACTOR: u32 = 8;
+
+/// How long a problem must last before it is logged. This is longer than a normal cluster startup.
+const FIRST_WARNING_DELAY: Duration = Duration::from_secs(3);
+
+/// The interval between repeated warnings about a problem.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Delays the first warning about a problem and rate-limits later warnings.
+#[derive(Debug, Default)]
+pub(super) struct WarningTimer {
+    /// The time of the next warning, or `None` while there is no problem.
+    due: Option<Instant>,
+}
+
+impl WarningTimer {
+    /// Returns true if a warning should be logged now.
+    fn is_due(&mut self, has_problem: bool, now: Instant) -> bool {
+        if !has_problem {
+            self.due = None;
+            return false;
+        }
+        let due = *self.due.get_or_insert(now.after(FIRST_WARNING_DELAY));
+        let is_due = due <= now;
+        if is_due {
+            self.due = Some(now.after(WARNING_INTERVAL));
+        }
+        is_due
+    }
+}
+
+impl Driver {
+    fn queues(&self) -> Queues {
+        let (log_batches, log_bytes) = self.log.waiting();
+        let (peer_frames, peer_bytes) = self.transport.as_ref().map_or((0, 0), Transport::waiting);
+        Queues { log_batches: log_batches + self.backlog.len(), log_bytes, peer_frames, peer_bytes }
+    }
+
+    pub(super) fn publish_view(&mut self) {
+        self.measure(crate::clock::instant());
+        self.refresh_far_links();
+        let replicas = self.node.status(crate::clock::now());
+        let problem = self.problem(&replicas);
+        let nodes = self.gossip.as_ref().map(GossipState::nodes).unwrap_or_default();
+        let view = NodeView {
+            cluster: self.node.cluster(),
+            unready: readiness::unready(&mut self.catching_up, &replicas, crate::clock::instant()),
+            replicas,
+            resolved: self.resolved_peers(&nodes),
+            nodes,
+            departed: self.gossip.as_ref().map(GossipState::departed).unwrap_or_default(),
+            known_peers: self.peers.len(),
+            draining: self.draining || self.is_disk_failing,
+            problem,
+            waiting: self.pending.len(),
+            proposals: self.pending.values().filter(|pending| matches!(pending, PendingRequest::Write(..))).count(),
+            queues: self.queues(),
+            round_trips: self.round_trips(),
+            disk_full: self.disk_space() < Room::Enough,
+            leader_changes: self.leader_changes,
+            log_held: self.backpressure.total(),
+            far_links: self.far_links(),
+            probes: self.node.looked(),
+            load: self.load(),
+            gossip_counters: self.gossip.as_ref().map(GossipState::counters).unwrap_or_default(),
+        };
+        self.publish_gossip(&view);
+        self.serving.view.store(Arc::new(view));
+    }
+
+    pub(super) fn view_interval(&self) -> Duration {
+        let late = 1 + self.serving.view.load().replicas.len() / REPLICAS_PER_INTERVAL;
+        VIEW_INTERVAL * u32::try_from(late).unwrap_or(MAX_INTERVAL_FACTOR).min(MAX_INTERVAL_FACTOR)
+    }
+
+    /// Returns a description if the node has no cluster, cannot reach it, or has leaderless groups. Logs the problem if
+    /// it persists.
+    fn problem(&mut self, replicas: &[ReplicaStatus]) -> Option<String> {
+        let problem = self.node.birth_problem().map(str::to_owned);
+        let awaited = describe_awaited(&self.node.birth_awaits(), &self.node.seeds_awaited());
+        let left_out =
+            self.node.is_left_out().then(|| describe_unlisted(&self.identity.peer_address, awaited.as_deref()));
+        let problem = problem.or(left_out).or(awaited);
+        let problem = problem.or_else(|| readiness::leaderless(replicas));
+        if self.warning_timer.is_due(problem.is_some(), crate::clock::instant())
+            && let Some(problem) = &problem
+        {
+            tracing::warn!("{problem}");
+        }
+        problem
+    }
+
+    fn far_links(&self) -> usize {
+        self.node.groups().filter_map(|group| Some(self.node.far_links(group)?.links().count())).sum()
+    }
+}
+
+/// Describes which addresses a bootstrapping or joining node is waiting for.
+fn describe_awaited(founders: &[String], seeds: &[String]) -> Option<String> {
+    let (waits, addresses) = if founders.is_empty() {
+        ("the node is waiting for one of its seeds to join the cluster; no reply yet at", seeds)
+    } else {
+        ("cluster bootstrap is waiting for all initial members and seeds; no reply yet at", founders)
+    };
+    (!addresses.is_empty()).then(|| format!("{waits} {}", addresses.join(", ")))
+}
+
+/// Describes the problem that `cluster.founders` does not list this node.
+fn describe_unlisted(own: &str, awaited: Option<&str>) -> String {
+    let rest = awaited.map_or_else(String::new, |awaited| format!("; {awaited}"));
+    format!("`cluster.founders` does not list this node ({own}), so it will only join an existing cluster{rest}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_initial_members_are_reported_before_seeds() {
+        let (none, some) = ([], ["a:1".to_owned(), "b:2".to_owned()]);
+        assert_eq!(describe_awaited(&none, &none), None);
+        assert!(
+            describe_awaited(&none, &some).is_some_and(|text| text.contains("seeds") && text.ends_with("at a:1, b:2"))
+        );
+        assert!(describe_awaited(&some, &some).is_some_and(|text| text.contains("bootstrap")));
+        let text = describe_unlisted("c:3", describe_awaited(&none, &some).as_deref());
+        assert!(text.contains("`cluster.founders`") && text.contains("c:3") && text.ends_with("a:1, b:2"), "{text}");
+    }
+
+    #[test]
+    fn persistent_problem_is_logged_periodically() {
+        let mut warning_timer = WarningTimer::default();
+        let begun = Instant::default();
+        let mut logged =
+            |has_problem, seconds| warning_timer.is_due(has_problem, begun.after(Duration::from_secs(seconds)));
+        let logged_at: Vec<u64> = (0..100).filter(|second| logged(true, *second)).collect();
+        assert_eq!(logged_at, [3, 33, 63, 93]);
+        assert!(!logged(false, 100) && !logged(true, 101), "the delay restarts");
+        assert!(logged(true, 104));
+    }
+}
