@@ -6,31 +6,32 @@
 //! for all unapplied entries.
 
 mod count_scheduler;
+mod disk_space;
+mod flusher;
 mod long_polls;
 mod progress;
+mod publish;
+mod replies;
 mod snapshot_reader;
 
+pub use flusher::start_flusher;
 pub use long_polls::{LongPollJob, LongPollWaiter};
 
 use crate::events::{Event, Inbox, Waiter};
-use crate::serving::{PendingOperation, ReplicaStats, ReplicaTable, ReplicaView, ServingState};
+use crate::serving::{PendingOperation, ReplicaStats, ServingState};
 use crate::storage::rocks::RocksStore;
 use count_scheduler::CountScheduler;
 use progress::Progress;
 use scatter_core::Input;
-use scatter_core::applier::{Answered, Done, Stage};
-use scatter_core::command::Outcome;
+use scatter_core::applier::{Done, Stage};
 use scatter_core::effects::{Apply, MachineOrder};
 use scatter_core::entry::{Entry, Room};
-use scatter_core::group::Descriptor;
 use scatter_core::group::read_gate::ReadGate;
-use scatter_core::input::MachineReport;
-use scatter_core::ops::Pending;
 use scatter_core::ring::Key;
-use scatter_core::store::{Store, StoreError};
-use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot, Version};
+use scatter_core::store::StoreError;
+use scatter_core::types::{GroupId, RangeVersion, RequestId, Slot};
 use scatter_core::wait::Waits;
-use scatter_wire::{ReadSource, Refusal, ReplyBody};
+use scatter_wire::{Refusal, ReplyBody};
 use snapshot_reader::SnapshotReader;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -46,17 +47,8 @@ const STORE_RETRY_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1 } el
 /// The number of attempts to store a snapshot chunk before the snapshot is abandoned.
 const MAX_CHUNK_ATTEMPTS: u32 = 10;
 
-/// The interval between checks of free disk space. Far less than the required free space can be written in one
-/// interval.
-const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-
 /// The maximum size of the entries in one store batch. A larger entry gets its own batch.
 const MAX_BATCH_BYTES: usize = 4 << 20;
-
-/// The interval between manual compactions while disk space is low. The retry interval applies if nothing was deleted
-/// since the last compaction.
-const COMPACT_INTERVAL: Duration = Duration::from_secs(2);
-const COMPACT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A unit of work for the apply thread.
 pub enum Job {
@@ -395,51 +387,6 @@ impl Worker {
         }
     }
 
-    /// Checks free disk space, and notifies the driver if the level has changed.
-    fn check_disk_space(&mut self) {
-        self.next_space_check = Instant::now() + SPACE_CHECK_INTERVAL;
-        let needed = self.store.needed_bytes();
-        let was_low = self.reported_space < Room::Enough;
-        // Hysteresis: require 25 % more to leave the low state, so that each deleted file does not flip it.
-        let wanted = if was_low { needed + needed / 4 } else { needed };
-        let room = if self.failing {
-            Room::Reserve
-        } else if self.store.free_bytes().is_some_and(|free| free < wanted) {
-            Room::Removals
-        } else {
-            Room::Enough
-        };
-        if room != self.reported_space {
-            self.reported_space = room;
-            tracing::warn!(?room, needed, "the data store's disk space level changed");
-            self.inbox.push(Event::StoreSpace(room));
-        }
-        if room < Room::Enough {
-            self.store.unthrottle_trash();
-            self.compact_removed();
-        }
-    }
-
-    /// Starts a manual compaction if one is due, so that client deletes free disk space. At most one runs at a time.
-    fn compact_removed(&mut self) {
-        // Retry even without new deletes: files that were in use last time may be compactable now.
-        let interval = if self.has_uncompacted_deletes { COMPACT_INTERVAL } else { COMPACT_RETRY_INTERVAL };
-        let is_due = |(begun, thread): &(Instant, JoinHandle<()>)| thread.is_finished() && begun.elapsed() >= interval;
-        if !self.compacting.as_ref().map_or(self.has_uncompacted_deletes, is_due) {
-            return;
-        }
-        let store = self.store.clone();
-        let compact = move || {
-            crate::priority::lower_thread_priority();
-            if let Err(error) = store.compact_removed() {
-                tracing::warn!(%error, "cannot compact deleted keys");
-            }
-        };
-        let thread = std::thread::Builder::new().name("compact".to_owned()).spawn(compact);
-        self.has_uncompacted_deletes = thread.is_err();
-        self.compacting = thread.ok().map(|thread| (Instant::now(), thread));
-    }
-
     /// Retries `attempt` until it succeeds. After a fatal store error, notifies the driver and never returns.
     fn retry_until_done(
         &mut self,
@@ -513,23 +460,6 @@ impl Worker {
         ended.into_iter().for_each(|group| self.fail_orphaned_waiters(group));
     }
 
-    /// Replies `Unknown` to the waiters of a group whose state machine is gone, for example after a merge.
-    ///
-    /// This node will never apply their commands. A retry on the same lane gets the outcome from the key range's new
-    /// owner.
-    fn fail_orphaned_waiters(&mut self, group: GroupId) {
-        if self.waiters.is_empty() || self.applier.machine(group).is_some() {
-            return;
-        }
-        let left: Vec<RequestId> =
-            self.waiters.iter().filter(|(_, (of, _))| *of == group).map(|(request, _)| *request).collect();
-        for request in left {
-            if let Some((_, waiter)) = self.waiters.remove(&request) {
-                waiter.answer(refused(Refusal::Unknown));
-            }
-        }
-    }
-
     /// Publishes the result of a job and reports it to the driver.
     fn finish(&mut self, done: Done) {
         let mut results = JobResults { quiet: true, ..JobResults::default() };
@@ -537,193 +467,14 @@ impl Worker {
         self.notify_driver(results);
     }
 
-    /// Updates the replica table, then replies to clients, and then collects the inputs for the driver.
-    ///
-    /// This order ensures that a read on another thread cannot contradict a result that was already reported.
-    fn publish_results(&mut self, done: Done, results: &mut JobResults) {
-        let changed =
-            done.inputs.iter().filter_map(machine_report).any(|(group, report)| self.is_view_outdated(group, report));
-        self.track_operations(&done.inputs);
-        if changed || !done.moved.is_empty() {
-            self.publish();
-        }
-        for group in &done.moved {
-            self.applier.published(*group);
-        }
-        if !self.waits.is_empty() {
-            self.waits.on_done(&self.applier, &done, crate::clock::instant());
-            self.wake_long_polls();
-        }
-        for answered in done.outcomes {
-            self.answer(answered);
-        }
-        for group in done.inputs.iter().filter_map(machine_report).map(|(group, _)| group) {
-            self.refresh_stats(group);
-        }
-        // Plain apply progress need not wake the driver, but moved data must.
-        results.quiet &= done.moved.is_empty() && done.quiet;
-        results.inputs.extend(done.inputs);
-    }
-
     fn notify_driver(&self, results: JobResults) {
         let events = results.inputs.into_iter().map(Event::Input);
         if results.quiet { self.inbox.extend_quietly(events) } else { self.inbox.extend(events) }
     }
 
-    /// Returns true if the group's published view is out of date.
-    fn is_view_outdated(&self, group: GroupId, report: &MachineReport) -> bool {
-        let Some(published) = self.serving.group(group) else { return true };
-        let state = &report.state;
-        published.configuration.version != report.state.configuration.version
-            || published.links.version != state.links.version
-            || published.range_version != state.range_version
-            || published.pending.as_ref().map(|held| held.operation) != state.pending.as_ref().map(Pending::operation)
-    }
-
-    /// Updates the metrics of group operations. Only the leader of the target group counts an operation.
-    fn track_operations(&mut self, inputs: &[Input]) {
-        for input in inputs {
-            if let Some((group, report)) = machine_report(input) {
-                self.track_pending_operation(group, report.state.pending.as_ref(), report.state.range_version);
-            }
-            match input {
-                Input::Born { child, leader, .. } if *leader == child.node => self.serving.counts.on_split(),
-                Input::Merged { loser, .. } => drop(self.pending_operations.remove(&loser.group)),
-                _ => {}
-            }
-        }
-    }
-
-    fn track_pending_operation(&mut self, group: GroupId, pending: Option<&Pending>, range_version: RangeVersion) {
-        let known = self.pending_operations.get(&group).map(|(held, _)| held.operation);
-        if known == pending.map(Pending::operation) {
-            return;
-        }
-        let leads = self.leads(group);
-        if let Some((held, before)) = self.pending_operations.remove(&group)
-            && held.is_target
-            && leads
-        {
-            self.serving.counts.on_operation_ended(held.merge, range_version > before, held.since.elapsed());
-        }
-        if let Some(pending) = pending {
-            let held = PendingOperation::new(pending, Instant::now());
-            if held.is_target && leads {
-                self.serving.counts.on_operation_began(held.merge);
-            }
-            self.pending_operations.insert(group, (held, range_version));
-        }
-    }
-
     fn leads(&self, group: GroupId) -> bool {
         let leader = self.serving.leadership.load().get(&group).and_then(|leadership| leadership.leader);
         leader.is_some() && leader == self.applier.machine(group).map(|machine| machine.name().node)
-    }
-
-    fn not_owner(&self, descriptors: Vec<Descriptor>) -> ReplyBody {
-        ReplyBody::Refused { refusal: Refusal::NotOwner, retry_after_ms: 0, descriptors, stamp: Version(0) }
-    }
-
-    fn answer(&mut self, answered: Answered) {
-        let Answered { request, group, outcome, .. } = answered;
-        let Some((_, waiter)) = self.waiters.remove(&request) else { return };
-        let state = self.applier.state(group);
-        let is_sealed = state.and_then(|state| state.pending.as_ref()?.sealed()).is_some();
-        let Some(outcome) = outcome else { return waiter.answer(refused(Refusal::Unknown)) };
-        waiter.answer(match (outcome, state) {
-            (Outcome::NotOwner, _) if is_sealed => refused(Refusal::Sealed),
-            (Outcome::NotOwner, _) => self.not_owner(self.serving.hints_of(group)),
-            (Outcome::Malformed, _) => refused(Refusal::Malformed { text: "cannot decode the command".to_owned() }),
-            (outcome, Some(state)) => {
-                let epoch =
-                    scatter_wire::Epoch { configuration: state.configuration.version, range: state.range_version };
-                ReplyBody::Outcome { outcome, group, epoch, stamp: state.stamp }
-            }
-            // The group was merged away right after the command was applied. The new owner knows the outcome.
-            (_, None) => refused(Refusal::Unknown),
-        });
-    }
-
-    fn refresh_stats(&self, group: GroupId) {
-        let (Some(state), Some(stats)) = (self.applier.state(group), self.stats.get(&group)) else { return };
-        stats.keys.store(state.shown_keys(), Ordering::Relaxed);
-        stats.bytes.store(state.shown_bytes(), Ordering::Relaxed);
-        stats.revision.store(state.stamp.0, Ordering::Relaxed);
-        stats.set_log_time(state.log_time);
-        stats.lanes.store(self.lanes(group), Ordering::Relaxed);
-    }
-
-    fn read(&mut self, group: GroupId, gate: &Arc<ReadGate>, key: &Key, waiter: Waiter) {
-        let position = key.position();
-        // A replica that was removed and re-added since the read was confirmed may hold older data.
-        let is_same_replica = self.gates.get(&group).is_some_and(|current| Arc::ptr_eq(current, gate));
-        let owned = self.applier.state(group).filter(|state| is_same_replica && state.range.contains(&position));
-        let Some(state) = owned else { return waiter.answer(self.not_owner(self.serving.hints(&position))) };
-        if state.pending.as_ref().and_then(|pending| pending.sealed()).is_some_and(|sealed| sealed.contains(&position))
-        {
-            return waiter.answer(refused(Refusal::Sealed));
-        }
-        let epoch = scatter_wire::Epoch { configuration: state.configuration.version, range: state.range_version };
-        let stamp = state.stamp;
-        match self.applier.read(group, key) {
-            Ok(found) => {
-                let path = if self.leads(group) { ReadSource::Quorum } else { ReadSource::Member };
-                self.serving.counts.on_read(path.into());
-                if let Some(stats) = self.stats.get(&group) {
-                    stats.on_read(key);
-                }
-                waiter.answer(ReplyBody::Value { found, group, epoch, path, staleness_ms: Some(0), stamp });
-            }
-            Err(error) => waiter.answer(refused(Refusal::Unavailable { text: error.to_string() })),
-        }
-    }
-
-    fn lanes(&self, group: GroupId) -> u64 {
-        self.applier.machine(group).map_or(0, |machine| machine.lanes() as u64)
-    }
-
-    /// Publishes a new table of the local replicas for other threads.
-    fn publish(&mut self) {
-        let groups: Vec<GroupId> = self.applier.marks().into_iter().map(|(group, _)| group).collect();
-        let mut table = Vec::new();
-        for group in groups {
-            let (Some(state), Some(tablets)) = (self.applier.state(group), self.applier.served(group)) else {
-                continue;
-            };
-            let stats = self.stats.entry(group).or_default().clone();
-            let held = state.pending.as_ref().map(|pending| {
-                let known = self
-                    .pending_operations
-                    .entry(group)
-                    .or_insert_with(|| (PendingOperation::new(pending, Instant::now()), state.range_version));
-                PendingOperation::new(pending, known.0.since)
-            });
-            table.push(Arc::new(ReplicaView {
-                group,
-                range: state.range.clone(),
-                range_version: state.range_version,
-                configuration: state.configuration.clone(),
-                tablets,
-                links: state.links.clone(),
-                pending: held,
-                recovered: state.recovered.clone(),
-                absorbed: state.absorbed.iter().map(|(group, _)| *group).collect(),
-                gate: self.gates.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::shut())),
-                stats,
-            }));
-        }
-        self.serving.groups.store(Arc::new(ReplicaTable::new(table)));
-        self.stats.retain(|group, _| self.applier.state(*group).is_some());
-        let groups: Vec<GroupId> = self.stats.keys().copied().collect();
-        groups.into_iter().for_each(|group| self.refresh_stats(group));
-    }
-}
-
-/// Returns the state machine report in `input`, if any.
-fn machine_report(input: &Input) -> Option<(GroupId, &MachineReport)> {
-    match input {
-        Input::Applied { group, report } | Input::Installed { group, report } => Some((*group, report)),
-        _ => None,
     }
 }
 
@@ -734,40 +485,6 @@ fn fatal_store_message(error: &StoreError) -> String {
 
 fn refused(refusal: Refusal) -> ReplyBody {
     ReplyBody::refused(refusal)
-}
-
-/// Starts the thread that flushes the data store once per `interval`.
-pub fn start_flusher(
-    store: RocksStore,
-    apply: ApplyHandle,
-    inbox: Arc<Inbox>,
-    interval: Duration,
-) -> std::io::Result<JoinHandle<()>> {
-    std::thread::Builder::new().name("flush".to_owned()).spawn(move || {
-        let mut last: Vec<(GroupId, Slot)> = Vec::new();
-        loop {
-            std::thread::park_timeout(interval);
-            store.adapt_sizing();
-            let (answer, marks) = channel();
-            apply.push(Job::AppliedSlots(answer));
-            let Ok(marks) = marks.recv() else { return };
-            let flushed = if marks == last { Ok(()) } else { store.flush() };
-            store.compact_if_many_tombstones();
-            if let Some(error) = store.fatal_error() {
-                // The fatal error may have come from a read, which does not notify the driver.
-                return inbox.push(Event::Fatal(fatal_store_message(&error)));
-            }
-            match flushed {
-                // Report unchanged slots too: a snapshot that blocked log truncation may have finished since.
-                Ok(()) => {
-                    let inputs = marks.iter().map(|(group, slot)| Input::Flushed { group: *group, slot: *slot });
-                    inbox.extend(inputs.map(Event::Input));
-                    last = marks;
-                }
-                Err(error) => tracing::warn!(%error, "cannot flush the data store; retrying"),
-            }
-        }
-    })
 }
 
 #[cfg(test)]

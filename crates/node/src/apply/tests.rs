@@ -5,12 +5,15 @@ use crate::metrics::NodeCounts;
 use crate::storage::rocks::RocksSettings;
 use bytes::Bytes;
 use scatter_core::codec::Encode;
+use scatter_core::command::Outcome;
 use scatter_core::command::{Command, Condition, Operation};
 use scatter_core::entry::{Entry, EntryClock, EntryKind};
 use scatter_core::group::{Configuration, GroupState, Limits, Member, Role};
+use scatter_core::ops::Pending;
 use scatter_core::ops::{Begin, Decide, OperationId, Prepare, Split, Takeover};
 use scatter_core::ring::Position;
 use scatter_core::time::LogTime;
+use scatter_core::types::Version;
 use scatter_core::types::{ClusterId, ConfigurationVersion, Incarnation, NodeId, ReplicaName};
 use tokio::sync::oneshot;
 

@@ -1,0 +1,63 @@
+//! Monitors the data store's free disk space, and compacts deleted keys while space is low.
+
+use super::Worker;
+use crate::events::Event;
+use scatter_core::entry::Room;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// The interval between checks of free disk space. Far less than the required free space can be written in one
+/// interval.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The interval between manual compactions while disk space is low. The retry interval applies if nothing was deleted
+/// since the last compaction.
+const COMPACT_INTERVAL: Duration = Duration::from_secs(2);
+const COMPACT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+impl Worker {
+    /// Checks free disk space, and notifies the driver if the level has changed.
+    pub(super) fn check_disk_space(&mut self) {
+        self.next_space_check = Instant::now() + SPACE_CHECK_INTERVAL;
+        let needed = self.store.needed_bytes();
+        let was_low = self.reported_space < Room::Enough;
+        // Hysteresis: require 25 % more to leave the low state, so that each deleted file does not flip it.
+        let wanted = if was_low { needed + needed / 4 } else { needed };
+        let room = if self.failing {
+            Room::Reserve
+        } else if self.store.free_bytes().is_some_and(|free| free < wanted) {
+            Room::Removals
+        } else {
+            Room::Enough
+        };
+        if room != self.reported_space {
+            self.reported_space = room;
+            tracing::warn!(?room, needed, "the data store's disk space level changed");
+            self.inbox.push(Event::StoreSpace(room));
+        }
+        if room < Room::Enough {
+            self.store.unthrottle_trash();
+            self.compact_removed();
+        }
+    }
+
+    /// Starts a manual compaction if one is due, so that client deletes free disk space. At most one runs at a time.
+    fn compact_removed(&mut self) {
+        // Retry even without new deletes: files that were in use last time may be compactable now.
+        let interval = if self.has_uncompacted_deletes { COMPACT_INTERVAL } else { COMPACT_RETRY_INTERVAL };
+        let is_due = |(begun, thread): &(Instant, JoinHandle<()>)| thread.is_finished() && begun.elapsed() >= interval;
+        if !self.compacting.as_ref().map_or(self.has_uncompacted_deletes, is_due) {
+            return;
+        }
+        let store = self.store.clone();
+        let compact = move || {
+            crate::priority::lower_thread_priority();
+            if let Err(error) = store.compact_removed() {
+                tracing::warn!(%error, "cannot compact deleted keys");
+            }
+        };
+        let thread = std::thread::Builder::new().name("compact".to_owned()).spawn(compact);
+        self.has_uncompacted_deletes = thread.is_err();
+        self.compacting = thread.ok().map(|thread| (Instant::now(), thread));
+    }
+}

@@ -1,0 +1,145 @@
+//! Publishes the applied state to other threads: the replica table, statistics and operation metrics.
+
+use super::{JobResults, Worker};
+use crate::serving::{PendingOperation, ReplicaTable, ReplicaView};
+use scatter_core::Input;
+use scatter_core::applier::Done;
+use scatter_core::group::read_gate::ReadGate;
+use scatter_core::input::MachineReport;
+use scatter_core::ops::Pending;
+use scatter_core::types::{GroupId, RangeVersion};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+impl Worker {
+    /// Updates the replica table, then replies to clients, and then collects the inputs for the driver.
+    ///
+    /// This order ensures that a read on another thread cannot contradict a result that was already reported.
+    pub(super) fn publish_results(&mut self, done: Done, results: &mut JobResults) {
+        let changed =
+            done.inputs.iter().filter_map(machine_report).any(|(group, report)| self.is_view_outdated(group, report));
+        self.track_operations(&done.inputs);
+        if changed || !done.moved.is_empty() {
+            self.publish();
+        }
+        for group in &done.moved {
+            self.applier.published(*group);
+        }
+        if !self.waits.is_empty() {
+            self.waits.on_done(&self.applier, &done, crate::clock::instant());
+            self.wake_long_polls();
+        }
+        for answered in done.outcomes {
+            self.answer(answered);
+        }
+        for group in done.inputs.iter().filter_map(machine_report).map(|(group, _)| group) {
+            self.refresh_stats(group);
+        }
+        // Plain apply progress need not wake the driver, but moved data must.
+        results.quiet &= done.moved.is_empty() && done.quiet;
+        results.inputs.extend(done.inputs);
+    }
+
+    /// Publishes a new table of the local replicas for other threads.
+    pub(super) fn publish(&mut self) {
+        let groups: Vec<GroupId> = self.applier.marks().into_iter().map(|(group, _)| group).collect();
+        let mut table = Vec::new();
+        for group in groups {
+            let (Some(state), Some(tablets)) = (self.applier.state(group), self.applier.served(group)) else {
+                continue;
+            };
+            let stats = self.stats.entry(group).or_default().clone();
+            let held = state.pending.as_ref().map(|pending| {
+                let known = self
+                    .pending_operations
+                    .entry(group)
+                    .or_insert_with(|| (PendingOperation::new(pending, Instant::now()), state.range_version));
+                PendingOperation::new(pending, known.0.since)
+            });
+            table.push(Arc::new(ReplicaView {
+                group,
+                range: state.range.clone(),
+                range_version: state.range_version,
+                configuration: state.configuration.clone(),
+                tablets,
+                links: state.links.clone(),
+                pending: held,
+                recovered: state.recovered.clone(),
+                absorbed: state.absorbed.iter().map(|(group, _)| *group).collect(),
+                gate: self.gates.get(&group).cloned().unwrap_or_else(|| Arc::new(ReadGate::shut())),
+                stats,
+            }));
+        }
+        self.serving.groups.store(Arc::new(ReplicaTable::new(table)));
+        self.stats.retain(|group, _| self.applier.state(*group).is_some());
+        let groups: Vec<GroupId> = self.stats.keys().copied().collect();
+        groups.into_iter().for_each(|group| self.refresh_stats(group));
+    }
+
+    /// Returns true if the group's published view is out of date.
+    fn is_view_outdated(&self, group: GroupId, report: &MachineReport) -> bool {
+        let Some(published) = self.serving.group(group) else { return true };
+        let state = &report.state;
+        published.configuration.version != report.state.configuration.version
+            || published.links.version != state.links.version
+            || published.range_version != state.range_version
+            || published.pending.as_ref().map(|held| held.operation) != state.pending.as_ref().map(Pending::operation)
+    }
+
+    fn refresh_stats(&self, group: GroupId) {
+        let (Some(state), Some(stats)) = (self.applier.state(group), self.stats.get(&group)) else { return };
+        stats.keys.store(state.shown_keys(), Ordering::Relaxed);
+        stats.bytes.store(state.shown_bytes(), Ordering::Relaxed);
+        stats.revision.store(state.stamp.0, Ordering::Relaxed);
+        stats.set_log_time(state.log_time);
+        stats.lanes.store(self.lanes(group), Ordering::Relaxed);
+    }
+
+    fn lanes(&self, group: GroupId) -> u64 {
+        self.applier.machine(group).map_or(0, |machine| machine.lanes() as u64)
+    }
+
+    /// Updates the metrics of group operations. Only the leader of the target group counts an operation.
+    fn track_operations(&mut self, inputs: &[Input]) {
+        for input in inputs {
+            if let Some((group, report)) = machine_report(input) {
+                self.track_pending_operation(group, report.state.pending.as_ref(), report.state.range_version);
+            }
+            match input {
+                Input::Born { child, leader, .. } if *leader == child.node => self.serving.counts.on_split(),
+                Input::Merged { loser, .. } => drop(self.pending_operations.remove(&loser.group)),
+                _ => {}
+            }
+        }
+    }
+
+    fn track_pending_operation(&mut self, group: GroupId, pending: Option<&Pending>, range_version: RangeVersion) {
+        let known = self.pending_operations.get(&group).map(|(held, _)| held.operation);
+        if known == pending.map(Pending::operation) {
+            return;
+        }
+        let leads = self.leads(group);
+        if let Some((held, before)) = self.pending_operations.remove(&group)
+            && held.is_target
+            && leads
+        {
+            self.serving.counts.on_operation_ended(held.merge, range_version > before, held.since.elapsed());
+        }
+        if let Some(pending) = pending {
+            let held = PendingOperation::new(pending, Instant::now());
+            if held.is_target && leads {
+                self.serving.counts.on_operation_began(held.merge);
+            }
+            self.pending_operations.insert(group, (held, range_version));
+        }
+    }
+}
+
+/// Returns the state machine report in `input`, if any.
+fn machine_report(input: &Input) -> Option<(GroupId, &MachineReport)> {
+    match input {
+        Input::Applied { group, report } | Input::Installed { group, report } => Some((*group, report)),
+        _ => None,
+    }
+}

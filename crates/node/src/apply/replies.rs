@@ -1,0 +1,80 @@
+//! Replies to applied writes, and to the reads that were queued for the apply thread.
+
+use super::{Worker, refused};
+use crate::events::Waiter;
+use scatter_core::applier::Answered;
+use scatter_core::command::Outcome;
+use scatter_core::group::Descriptor;
+use scatter_core::group::read_gate::ReadGate;
+use scatter_core::ring::Key;
+use scatter_core::types::{GroupId, RequestId, Version};
+use scatter_wire::{ReadSource, Refusal, ReplyBody};
+use std::sync::Arc;
+
+impl Worker {
+    pub(super) fn answer(&mut self, answered: Answered) {
+        let Answered { request, group, outcome, .. } = answered;
+        let Some((_, waiter)) = self.waiters.remove(&request) else { return };
+        let state = self.applier.state(group);
+        let is_sealed = state.and_then(|state| state.pending.as_ref()?.sealed()).is_some();
+        let Some(outcome) = outcome else { return waiter.answer(refused(Refusal::Unknown)) };
+        waiter.answer(match (outcome, state) {
+            (Outcome::NotOwner, _) if is_sealed => refused(Refusal::Sealed),
+            (Outcome::NotOwner, _) => self.not_owner(self.serving.hints_of(group)),
+            (Outcome::Malformed, _) => refused(Refusal::Malformed { text: "cannot decode the command".to_owned() }),
+            (outcome, Some(state)) => {
+                let epoch =
+                    scatter_wire::Epoch { configuration: state.configuration.version, range: state.range_version };
+                ReplyBody::Outcome { outcome, group, epoch, stamp: state.stamp }
+            }
+            // The group was merged away right after the command was applied. The new owner knows the outcome.
+            (_, None) => refused(Refusal::Unknown),
+        });
+    }
+
+    pub(super) fn read(&mut self, group: GroupId, gate: &Arc<ReadGate>, key: &Key, waiter: Waiter) {
+        let position = key.position();
+        // A replica that was removed and re-added since the read was confirmed may hold older data.
+        let is_same_replica = self.gates.get(&group).is_some_and(|current| Arc::ptr_eq(current, gate));
+        let owned = self.applier.state(group).filter(|state| is_same_replica && state.range.contains(&position));
+        let Some(state) = owned else { return waiter.answer(self.not_owner(self.serving.hints(&position))) };
+        if state.pending.as_ref().and_then(|pending| pending.sealed()).is_some_and(|sealed| sealed.contains(&position))
+        {
+            return waiter.answer(refused(Refusal::Sealed));
+        }
+        let epoch = scatter_wire::Epoch { configuration: state.configuration.version, range: state.range_version };
+        let stamp = state.stamp;
+        match self.applier.read(group, key) {
+            Ok(found) => {
+                let path = if self.leads(group) { ReadSource::Quorum } else { ReadSource::Member };
+                self.serving.counts.on_read(path.into());
+                if let Some(stats) = self.stats.get(&group) {
+                    stats.on_read(key);
+                }
+                waiter.answer(ReplyBody::Value { found, group, epoch, path, staleness_ms: Some(0), stamp });
+            }
+            Err(error) => waiter.answer(refused(Refusal::Unavailable { text: error.to_string() })),
+        }
+    }
+
+    /// Replies `Unknown` to the waiters of a group whose state machine is gone, for example after a merge.
+    ///
+    /// This node will never apply their commands. A retry on the same lane gets the outcome from the key range's new
+    /// owner.
+    pub(super) fn fail_orphaned_waiters(&mut self, group: GroupId) {
+        if self.waiters.is_empty() || self.applier.machine(group).is_some() {
+            return;
+        }
+        let left: Vec<RequestId> =
+            self.waiters.iter().filter(|(_, (of, _))| *of == group).map(|(request, _)| *request).collect();
+        for request in left {
+            if let Some((_, waiter)) = self.waiters.remove(&request) {
+                waiter.answer(refused(Refusal::Unknown));
+            }
+        }
+    }
+
+    fn not_owner(&self, descriptors: Vec<Descriptor>) -> ReplyBody {
+        ReplyBody::Refused { refusal: Refusal::NotOwner, retry_after_ms: 0, descriptors, stamp: Version(0) }
+    }
+}
