@@ -15,6 +15,7 @@ mod failed_reads;
 #[cfg(test)]
 pub(crate) mod faults;
 mod format;
+mod ingest;
 mod key_index;
 mod memory;
 mod opening;
@@ -22,39 +23,36 @@ mod page_scans;
 pub mod reclaim;
 mod row_cache;
 mod sizing;
+mod statistics;
 mod tombstones;
 mod trash;
 mod write_throttle;
 
+pub use format::{check_format, is_unsupported_format, too_new};
+pub use memory::CacheReader;
+pub(crate) use sizing::MIN_MEMTABLE_BYTES;
+pub use sizing::Memtables;
+pub use statistics::RocksStatistics;
+pub use trash::clear_trash;
+
 use background::Background;
 use bytes::Bytes;
 use failed_reads::FailedReads;
-pub use format::{check_format, is_unsupported_format, too_new};
+use ingest::ingest_table;
 use key_index::{Change, KeyIndex};
-pub use memory::CacheReader;
-use opening::LEVELS;
 use page_scans::RecentPages;
 use parking_lot::Mutex;
 use reclaim::ReclaimQueue;
-use rocksdb::properties as property;
-use rocksdb::statistics::Ticker;
-use rocksdb::{
-    Cache, DB, DBRawIterator, IngestExternalFileOptions, Options, ReadOptions, SnapshotWithThreadMode, SstFileWriter,
-    WriteBatch, WriteOptions,
-};
+use rocksdb::{Cache, DB, DBRawIterator, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteOptions};
 use row_cache::{RowCache, WriteSet};
 use scatter_core::group::StoreSpan;
 use scatter_core::store::{Batch, Loading, Read, Store, StoreError, Summary, Visit};
-pub(crate) use sizing::MIN_MEMTABLE_BYTES;
-pub use sizing::Memtables;
 use sizing::{Shape, Sizing};
-use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use trash::Trash;
-pub use trash::clear_trash;
 use write_throttle::{UNFLUSHED, WriteThrottle};
 
 /// The subdirectory and file name of the SST file being ingested.
@@ -62,8 +60,6 @@ const INGEST_DIRECTORY: &str = "loading";
 const INGEST_FILE: &str = "table";
 /// The number of full memtables, including the active one, at which writes are held back.
 pub(crate) const MAX_MEMTABLES: usize = 3;
-/// An SST file is written back in steps of this many bytes, so that log fsyncs never queue behind a whole file.
-const WRITEBACK_BYTES: usize = 1 << 20;
 /// The row cache gets the cache budget divided by this value.
 const ROW_CACHE_DIVISOR: usize = 8;
 /// The interval at which a running flush is polled if RocksDB reports no event.
@@ -255,67 +251,8 @@ impl RocksStore {
         disk_bytes(self.inner.db.path())
     }
 
-    /// Returns the current statistics of RocksDB and the caches.
-    #[must_use]
-    pub fn statistics(&self) -> RocksStatistics {
-        let ticker = |ticker| self.inner.options.get_ticker_count(ticker);
-        let level = |level| self.inner.db.property_int_value(property::num_files_at_level(level)).ok().flatten();
-        RocksStatistics {
-            files_per_level: std::array::from_fn(|number| level(number).unwrap_or(0)),
-            file_bytes: self.int_property("rocksdb.live-sst-files-size"),
-            live_data_bytes: self.int_property("rocksdb.estimate-live-data-size"),
-            keys: self.int_property("rocksdb.estimate-num-keys"),
-            memtable_bytes: self.int_property("rocksdb.size-all-mem-tables"),
-            table_reader_bytes: self.int_property("rocksdb.estimate-table-readers-mem"),
-            cache_bytes: self.inner.cache.get_usage() as u64,
-            cache_pinned_bytes: self.inner.cache.get_pinned_usage() as u64,
-            cache_hits: ticker(Ticker::BlockCacheHit),
-            cache_misses: ticker(Ticker::BlockCacheMiss),
-            row_cache_bytes: self.inner.rows.bytes(),
-            row_cache_hits: self.inner.rows.hits(),
-            row_cache_misses: self.inner.rows.misses(),
-            index_bytes: self.inner.index.lock().bytes(),
-            index_hits: self.inner.index_hits.load(Ordering::Relaxed),
-            index_misses: self.inner.index_misses.load(Ordering::Relaxed),
-            bloom_useful: ticker(Ticker::BloomFilterUseful),
-            memtable_hits: ticker(Ticker::MemtableHit),
-            memtable_misses: ticker(Ticker::MemtableMiss),
-            flushed_bytes: ticker(Ticker::FlushWriteBytes),
-            compaction_read_bytes: ticker(Ticker::CompactReadBytes),
-            compaction_written_bytes: ticker(Ticker::CompactWriteBytes),
-            pending_compaction_bytes: self.int_property("rocksdb.estimate-pending-compaction-bytes"),
-            running_compactions: self.int_property("rocksdb.num-running-compactions"),
-            running_flushes: self.int_property("rocksdb.num-running-flushes"),
-            views: self.int_property("rocksdb.num-snapshots"),
-            stall_micros: ticker(Ticker::StallMicros),
-            held_micros: self.inner.held_micros.load(Ordering::Relaxed),
-            reclaimable_bytes: self.inner.reclaim_queue.bytes(),
-            reclaimed_bytes: self.inner.reclaim_queue.reclaimed_bytes(),
-            delayed_write_rate: self.int_property("rocksdb.actual-delayed-write-rate"),
-            is_write_stopped: self.int_property("rocksdb.is-write-stopped") != 0,
-            background_errors: self.int_property("rocksdb.background-errors"),
-        }
-    }
-
     fn int_property(&self, name: &str) -> u64 {
         self.inner.int_property(name)
-    }
-
-    /// Rewrites a manifest that may list the file of a failed ingestion, and then deletes that file. The caller must
-    /// hold the `loading` lock.
-    fn clean_up_failed_ingestion(&self) -> Result<(), StoreError> {
-        if !self.inner.is_load_in_doubt.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        // A flush writes the manifest only if there is a change to flush. No record has the empty key.
-        let mut batch = RocksBatch::default();
-        batch.delete(b"");
-        self.write(batch)?;
-        self.inner.flush()?;
-        self.inner.is_load_in_doubt.store(false, Ordering::Relaxed);
-        // If the deletion fails, the next ingestion retries it.
-        let _ = std::fs::remove_file(self.inner.db.path().join(INGEST_DIRECTORY).join(INGEST_FILE));
-        Ok(())
     }
 
     /// Returns the fault injector.
@@ -415,50 +352,6 @@ impl Drop for Inner {
         // RocksDB's own flush on shutdown is disabled, because it would hang on a failing disk.
         let _ = self.flush();
     }
-}
-
-/// Store statistics for metrics. Counters start at zero when the store is opened.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
-pub struct RocksStatistics {
-    pub files_per_level: [u64; LEVELS],
-    pub file_bytes: u64,
-    pub live_data_bytes: u64,
-    pub keys: u64,
-    pub memtable_bytes: u64,
-    pub table_reader_bytes: u64,
-    pub cache_bytes: u64,
-    pub cache_pinned_bytes: u64,
-    pub cache_hits: u64,
-    pub cache_misses: u64,
-    pub row_cache_bytes: u64,
-    pub row_cache_hits: u64,
-    pub row_cache_misses: u64,
-    pub index_bytes: u64,
-    pub index_hits: u64,
-    pub index_misses: u64,
-    pub bloom_useful: u64,
-    pub memtable_hits: u64,
-    pub memtable_misses: u64,
-    pub flushed_bytes: u64,
-    pub compaction_read_bytes: u64,
-    pub compaction_written_bytes: u64,
-    pub pending_compaction_bytes: u64,
-    pub running_compactions: u64,
-    pub running_flushes: u64,
-    pub views: u64,
-    pub stall_micros: u64,
-    /// Microseconds for which writes were held back before they reached RocksDB.
-    pub held_micros: u64,
-    /// The size of the files in dropped ranges that still await deletion, as of the last check.
-    pub reclaimable_bytes: u64,
-    /// The total size of the files deleted because their range was dropped.
-    pub reclaimed_bytes: u64,
-    /// The rate to which RocksDB limits writes in bytes per second, or zero if there is no limit.
-    pub delayed_write_rate: u64,
-    pub is_write_stopped: bool,
-    /// Failed flushes and compactions so far.
-    pub background_errors: u64,
 }
 
 impl Read for RocksStore {
@@ -567,69 +460,6 @@ impl Drop for IngestionGuard {
             callback();
         }
     }
-}
-
-/// Writes `pairs` to an SST file and ingests it. RocksDB places the file on the deepest level without an overlap, so
-/// the data needs no memtable, flush or compaction.
-fn ingest_table(inner: &Inner, dir: &Path, path: &Path, pairs: &[(Vec<u8>, Bytes)]) -> Result<(), StoreError> {
-    let failed = |error: std::io::Error| match error.kind() {
-        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => StoreError::NoSpace,
-        _ => StoreError::Failed(format!("cannot prepare {}: {error}", path.display())),
-    };
-    std::fs::create_dir_all(dir).map_err(failed)?;
-    // After a crash, `path` may be a hard link to a live SST file. Unlink it instead of overwriting it.
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
-        Ok(()) | Err(_) => {}
-    }
-    let mut writer = SstFileWriter::create(&inner.options);
-    writer.open(path).map_err(store_error)?;
-    let file = std::fs::File::open(path).map_err(failed)?;
-    let (mut written, mut due) = (0, WRITEBACK_BYTES);
-    for (key, value) in pairs {
-        writer.put(key, value).map_err(store_error)?;
-        written += key.len() + value.len();
-        if written >= due {
-            await_writeback(&file, due - WRITEBACK_BYTES);
-            due = written + WRITEBACK_BYTES;
-        }
-    }
-    writer.finish().map_err(store_error)?;
-    let mut how = IngestExternalFileOptions::default();
-    how.set_move_files(true);
-    // A failing flush inside the ingestion would block all writes and all other flushes.
-    how.set_allow_blocking_flush(false);
-    let ingest = || {
-        let _writing = inner.rows.begin(WriteSet { keys: Vec::new(), ranges: true });
-        inner.db.ingest_external_file_opts(&how, vec![path])
-    };
-    let taken = match ingest() {
-        // The file's key range overlaps a memtable.
-        Err(error) if error.kind() == rocksdb::ErrorKind::InvalidArgument => {
-            inner.flush()?;
-            ingest()
-        }
-        result => result,
-    };
-    taken.map_err(|error| {
-        // An error about the ingested file itself does not affect the manifest.
-        let is_own = error.as_ref().contains(&*path.to_string_lossy());
-        if error.kind() == rocksdb::ErrorKind::IOError && !is_own {
-            inner.is_load_in_doubt.store(true, Ordering::Relaxed);
-            inner.background.load_failed(error.to_string());
-        }
-        store_error(error)
-    })
-}
-
-/// Waits for the writeback of the first `bytes` of a file. Errors are ignored: this call only paces the writes, and the
-/// final fsync reports disk failures.
-fn await_writeback(file: &std::fs::File, bytes: usize) {
-    let how = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    // A length of zero would mean the whole file.
-    let bytes = libc::off64_t::try_from(bytes.max(1)).unwrap_or(libc::off64_t::MAX);
-    // SAFETY: the descriptor stays open while `file` is borrowed, and no pointers are passed.
-    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, bytes, how) };
 }
 
 /// An atomic batch of changes.
