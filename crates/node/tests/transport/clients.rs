@@ -1,0 +1,257 @@
+//! Tests of client connections: batching, limits and misbehaving clients.
+
+use super::nodes::{Node, bytes, client_options, config, echo, local, raw_peer, until};
+use super::{ALICE, BOB, closed};
+use bytes::Bytes;
+use futures::future::join_all;
+use scatter_core::ring::Key;
+use scatter_core::wait::{Ask, Until};
+use scatter_node::transport::{Pressure, TransportConfig};
+use scatter_wire::frame::{PREAMBLE_BYTES, Versions, decode_batch};
+use scatter_wire::handshake::{self, HandshakeError};
+use scatter_wire::{
+    CallError, Channel, ClientBody, ClientReply, ConnectError, Connection, Frame, FrameBatch, Hello, ReadSource,
+    Refusal, RefusedReason, ReplyBody,
+};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+fn write(text: impl Into<String>) -> ClientBody {
+    ClientBody::Write { command: Bytes::from(text.into()) }
+}
+
+fn answered(text: impl Into<String>) -> Result<ReplyBody, CallError> {
+    Ok(ReplyBody::Administered { json: text.into() })
+}
+
+#[test]
+fn thousands_of_requests_share_a_connection() {
+    local(async {
+        let node = Node::start(ALICE, config());
+        let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+        let calls = (0..5000).map(|number| {
+            let connection = &connection;
+            async move {
+                let text = format!("{number}/{}", "x".repeat(number % 400));
+                assert_eq!(connection.request(write(text.as_str()), 1000, 0).await, answered(text));
+            }
+        });
+        join_all(calls).await;
+        let metrics = node.transport.metrics();
+        assert_eq!(metrics.client_requests.get(), 5000);
+        until(|| metrics.client_replies.get() == 5000).await;
+        assert!(metrics.client_writes.get() < 1000, "{} writes", metrics.client_writes.get());
+        drop(connection);
+        until(|| metrics.clients_connected.get() == 0).await;
+    });
+}
+
+#[test]
+fn replies_come_from_any_thread() {
+    local(async {
+        let node = Node::start(ALICE, config());
+        node.service.hold();
+        let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+        let calls: Vec<_> =
+            (0..100).map(|number| connection.call(write(number.to_string()), 1000, 0).expect("sent")).collect();
+        until(|| node.service.held() == 100).await;
+        let mut held = node.service.release();
+        held.reverse();
+        let thread = std::thread::spawn(move || held.into_iter().for_each(echo));
+        for (number, result) in join_all(calls).await.into_iter().enumerate() {
+            assert_eq!(result, answered(number.to_string()));
+        }
+        thread.join().expect("no panic");
+    });
+}
+
+#[test]
+fn dropped_responder_replies_unknown() {
+    local(async {
+        let node = Node::start(ALICE, config());
+        node.service.hold();
+        let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+        let call = connection.call(write("lost"), 1000, 0).expect("sent");
+        until(|| node.service.held() == 1).await;
+        drop(node.service.release());
+        assert_eq!(call.await, Ok(ReplyBody::refused(Refusal::Unknown)));
+        // A reply to a disconnected client is harmless.
+        let call = connection.call(write("gone"), 1000, 0).expect("sent");
+        until(|| node.service.held() == 1).await;
+        drop((call, connection));
+        until(|| node.transport.metrics().clients_connected.get() == 0).await;
+        node.service.release().into_iter().for_each(echo);
+        node.service.answer_at_once();
+        node.still_serves().await;
+    });
+}
+
+#[test]
+fn in_flight_requests_per_client_are_bounded() {
+    local(async {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config() });
+        node.service.hold();
+        let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+        let mut calls = Vec::new();
+        for number in 0..50 {
+            // Yield after each request, so that each frame contains only a few requests.
+            calls.push(connection.call(write(number.to_string()), 1000, 0).expect("sent"));
+            tokio::task::yield_now().await;
+        }
+        let metrics = node.transport.metrics();
+        until(|| metrics.client_pauses.get() > 0).await;
+        assert!(metrics.client_requests.get() < 50, "{}", metrics.client_requests.get());
+        while metrics.client_requests.get() < 50 {
+            node.service.release().into_iter().for_each(echo);
+            tokio::task::yield_now().await;
+        }
+        node.service.release().into_iter().for_each(echo);
+        for (number, result) in join_all(calls).await.into_iter().enumerate() {
+            assert_eq!(result, answered(number.to_string()));
+        }
+    });
+}
+
+#[test]
+fn a_busy_node_answers_all_requests_that_it_holds() {
+    local(async {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 40, ..config() });
+        let full = Pressure { cpu_permille: 1000, cpu_millicores: 100, peak_requests: 100, ..Pressure::default() };
+        node.transport.adapt_intake(full, Duration::from_millis(1));
+        let client = async |length: usize| {
+            let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+            let mut calls = Vec::new();
+            for number in 0..100 {
+                let text = format!("{number}{}", "x".repeat(length * (number % 3)));
+                calls.push((connection.call(write(text.clone()), 1000, 0).expect("sent"), text));
+                tokio::task::yield_now().await;
+            }
+            for (call, text) in calls {
+                assert!(call.await == answered(text));
+            }
+        };
+        // The large frames span several socket reads.
+        join_all([0, 100, 300 << 10].map(client)).await;
+
+        // The interval is 20 ms. Of two requests in a row at least one waits for a tick, or a whole interval passes.
+        let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+        let begun = std::time::Instant::now();
+        for _ in 0..10 {
+            assert_eq!(connection.request(write("one"), 1000, 0).await, answered("one"));
+        }
+        assert!(begun.elapsed() >= Duration::from_millis(80), "requests are held");
+        drop(connection);
+        until(|| node.transport.metrics().clients_connected.get() == 0).await;
+    });
+}
+
+#[test]
+fn long_polls_do_not_block_other_requests() {
+    local(async {
+        let node = Node::start(ALICE, TransportConfig { max_client_requests: 10, ..config() });
+        node.service.hold();
+        let connection = Connection::connect(&node.address(), client_options()).await.expect("connected");
+        let mut calls = Vec::new();
+        for waiter in 0..50 {
+            let key = Key::new("a").expect("a key");
+            let ask = Ask { waiter, key, until: Until::Differs { seen: None }, ticket: None, patience_ms: 1 };
+            calls.push(connection.call(ClientBody::Wait { ask }, 1000, 0).expect("sent"));
+            until(|| node.service.held() == calls.len()).await;
+        }
+        node.service.answer_at_once();
+        assert_eq!(connection.request(write("other"), 1000, 0).await, answered("other"));
+    });
+}
+
+#[test]
+fn only_a_client_of_wire_version_4_gets_the_hot_mark() {
+    local(async {
+        let node = Node::start(ALICE, config());
+        node.service.hold();
+        let value = |path| {
+            let (group, epoch, stamp) = Default::default();
+            ReplyBody::Value { found: None, group, epoch, path, staleness_ms: Some(0), stamp }
+        };
+        for (highest, expected) in [(3, ReadSource::Quorum), (4, ReadSource::HotQuorum)] {
+            let mut stream = TcpStream::connect(node.address()).await.expect("connected");
+            let hello = Frame::encode(&Hello::Client { cluster_name: "test".into(), agent: "test".into() }).to_bytes();
+            let request = Frame::encode(&bytes(1, 1)).to_bytes();
+            let preamble = Versions { lowest: 1, highest }.preamble();
+            stream.write_all(&[&preamble[..], &hello, &request].concat()).await.expect("written");
+            until(|| node.service.held() == 1).await;
+            node.service.release().remove(0).responder.send(value(ReadSource::HotQuorum));
+            stream.read_exact(&mut [0; PREAMBLE_BYTES]).await.expect("a preamble");
+            // The first frame is the welcome.
+            let mut frame = Vec::new();
+            for _ in 0..2 {
+                frame = vec![0; stream.read_u32_le().await.expect("a length") as usize];
+                stream.read_exact(&mut frame).await.expect("a frame");
+            }
+            let replies: Vec<ClientReply> = decode_batch(frame.into()).expect("replies");
+            assert_eq!(replies[0].body, value(expected));
+        }
+    });
+}
+
+#[test]
+fn stalled_client_is_disconnected() {
+    local(async {
+        let short_timeout = TransportConfig { stall_timeout: Duration::from_millis(50), ..config() };
+        let node = Node::start(ALICE, short_timeout);
+        let mut stream = TcpStream::connect(node.address()).await.expect("connected");
+        let hello = Hello::Client { cluster_name: "test".into(), agent: "glutton".into() };
+        handshake::connect(&mut stream, &hello).await.expect("welcome");
+        let metrics = node.transport.metrics();
+        until(|| metrics.clients_connected.get() == 1).await;
+        let mut batch = FrameBatch::new(32 << 20);
+        for id in 0..64 {
+            batch.push(&bytes(id, 1 << 20)).expect("fits");
+        }
+        // The node may hang up before it has read everything.
+        drop(stream.write_all(&batch.take()).await);
+        until(|| metrics.clients_connected.get() == 0).await;
+        assert!(metrics.client_pauses.get() > 0, "the node never paused reading");
+        node.still_serves().await;
+    });
+}
+
+#[test]
+fn client_limit_reserves_connections_for_peers() {
+    local(async {
+        let node = Node::start(ALICE, TransportConfig { max_clients: 2, max_connections: 3, ..config() });
+        let clients = [
+            Connection::connect(&node.address(), client_options()).await.expect("connected"),
+            Connection::connect(&node.address(), client_options()).await.expect("connected"),
+        ];
+        let error = Connection::connect(&node.address(), client_options()).await.expect_err("full");
+        assert!(
+            matches!(&error, ConnectError::Handshake { error: HandshakeError::Refused(refused), .. }
+                if refused.reason == RefusedReason::Busy),
+            "{error}"
+        );
+        until(|| node.transport.metrics().accepted_open.get() == 2).await;
+        let peer = raw_peer(&node, BOB, Channel::Control).await;
+        let mut too_many = TcpStream::connect(node.address()).await.expect("connected");
+        assert_eq!(closed(&mut too_many).await, b"");
+        assert_eq!(node.transport.metrics().accept_overflow.get(), 1);
+        drop((peer, clients));
+        until(|| node.transport.metrics().accepted_open.get() == 0).await;
+        node.still_serves().await;
+    });
+}
+
+#[test]
+fn invalid_request_closes_only_its_connection() {
+    local(async {
+        let node = Node::start(ALICE, config());
+        let well_behaved = Connection::connect(&node.address(), client_options()).await.expect("connected");
+        let mut stream = TcpStream::connect(node.address()).await.expect("connected");
+        let hello = Hello::Client { cluster_name: "test".into(), agent: "nonsense".into() };
+        handshake::connect(&mut stream, &hello).await.expect("welcome");
+        stream.write_all(&Frame::encode(&"what?".to_owned()).to_bytes()).await.expect("written");
+        assert_eq!(closed(&mut stream).await, b"");
+        assert_eq!(node.transport.metrics().protocol_errors.get(), 1);
+        assert_eq!(well_behaved.request(write("fine"), 1000, 0).await, answered("fine"));
+    });
+}
