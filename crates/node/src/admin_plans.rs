@@ -178,10 +178,9 @@ pub fn plan_members(replica: &ReplicaView, add: &[NewMember], remove: &[NodeId])
     if voters.is_empty() {
         return Err("the change leaves no voter".to_owned());
     }
+    let majority = voters.len() / 2 + 1;
     let named: Vec<String> = voters.iter().map(ToString::to_string).collect();
-    Ok(
-        json!({ "dry_run": true, "group": replica.group.to_string(), "voters": named, "majority": voters.len() / 2 + 1 }),
-    )
+    Ok(json!({ "dry_run": true, "group": replica.group.to_string(), "voters": named, "majority": majority }))
 }
 
 /// Validates a leadership transfer and returns its plan.

@@ -32,7 +32,8 @@ const CLUSTER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum AdvertiseError {
     /// No usable address was found.
     #[error(
-        "cannot determine the address to advertise: the node listens on a wildcard address ({listen}), is not in `cluster.founders`, and has no route to a seed ({why}); set `peer.advertise`"
+        "cannot determine the address to advertise: the node listens on a wildcard address ({listen}), is not in \
+         `cluster.founders`, and has no route to a seed ({why}); set `peer.advertise`"
     )]
     NoAddress {
         /// The listen address.
@@ -42,7 +43,8 @@ pub enum AdvertiseError {
     },
     /// An initial member's name resolves both to this host and to another host.
     #[error(
-        "{founder} in `cluster.founders` resolves to both this host and {other}, so each would bootstrap its own cluster; give every initial member a unique name or address"
+        "{founder} in `cluster.founders` resolves to both this host and {other}, so each would bootstrap its own \
+         cluster; give every initial member a unique name or address"
     )]
     SharedName {
         /// The entry in `cluster.founders`.
@@ -52,7 +54,8 @@ pub enum AdvertiseError {
     },
     /// Two entries in `cluster.founders` resolve to this node.
     #[error(
-        "both {first} and {second} in `cluster.founders` resolve to this node; give every initial member a unique name, and check this host's /etc/hosts"
+        "both {first} and {second} in `cluster.founders` resolve to this node; give every initial member a unique \
+         name, and check this host's /etc/hosts"
     )]
     ListedTwice {
         /// The first entry.
@@ -348,7 +351,10 @@ async fn warn_if_unreachable(settings: NodeSettings, sockets: Vec<SocketAddr>, d
     for other in founders.chain(settings.seeds()) {
         let found = dialler.sockets(&other).await.unwrap_or_default();
         if !found.is_empty() && !found.iter().any(|socket| is_local(*socket)) {
-            tracing::warn!(setting, %address, elsewhere = other, "others cannot reach this node: its address is local to this host");
+            tracing::warn!(
+                setting, %address, elsewhere = other,
+                "others cannot reach this node: its address is local to this host"
+            );
             return;
         }
     }

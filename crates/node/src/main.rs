@@ -59,7 +59,9 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
     let guard = Guard::start(settings.guarded()).await?;
     let dialler = Dialler::default().with_tls(guard.tls().clone());
     let listener = tokio::select! {
-        bound = bind(&settings.http.listen, "http.listen") => bound?.with_other_files(settings.other_files()).with_guard(guard.clone()),
+        bound = bind(&settings.http.listen, "http.listen") => {
+            bound?.with_other_files(settings.other_files()).with_guard(guard.clone())
+        }
         () = process.shutdown.requested() => return Ok(()),
     };
     let http_port = listener.local_address().port();
@@ -95,8 +97,9 @@ async fn run(mut settings: NodeSettings, process: Process) -> Result<(), Failure
         tokio::task::spawn_blocking(boot).await??
     };
     let store = booted.store.clone();
+    let has_cluster = booted.node.cluster().is_some();
     let sockets = tokio::select! {
-        resolved = resolve_addresses(&mut settings, http_port, booted.node.cluster().is_some(), &dialler, &startup) => resolved?,
+        resolved = resolve_addresses(&mut settings, http_port, has_cluster, &dialler, &startup) => resolved?,
         () = process.shutdown.requested() => {
             tokio::task::spawn_blocking(move || store.stop_background_work()).await?;
             return Ok(());

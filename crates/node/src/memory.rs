@@ -91,7 +91,8 @@ impl MemoryBudget {
         if all > memory {
             let bounds = bounds.map(|(setting, bytes)| format!("{setting} {bytes}")).join(", ");
             tracing::warn!(
-                "the configured limits ({all} bytes) exceed the available memory ({memory} bytes): {bounds}; lower these settings or raise the memory limit"
+                "the configured limits ({all} bytes) exceed the available memory ({memory} bytes): {bounds}; lower \
+                 these settings or raise the memory limit"
             );
         }
     }

@@ -72,9 +72,15 @@ impl TracedWaiter {
         let (request_id, what, answer) = (&self.trace.id, self.what, answer(body));
         let [queue_us, sync_us, agree_us, apply_us] = times.steps().map(|(_, took)| took.as_micros() as u64);
         if self.trace.times {
-            tracing::info!(target: "request", %request_id, what, answer, queue_us, sync_us, agree_us, apply_us, "served");
+            tracing::info!(
+                target: "request", %request_id, what, answer, queue_us, sync_us, agree_us, apply_us,
+                "served"
+            );
         } else {
-            tracing::debug!(target: "request", %request_id, what, answer, queue_us, sync_us, agree_us, apply_us, "served");
+            tracing::debug!(
+                target: "request", %request_id, what, answer, queue_us, sync_us, agree_us, apply_us,
+                "served"
+            );
         }
     }
 

@@ -40,7 +40,11 @@ pub fn paths() -> Value {
             "cluster": { "type": "object", "description": "The cluster's name and, after bootstrap, its ID." },
             "node": { "type": "object", "description": "The node's ID, addresses, zone and boot counter." },
             "draining": { "type": "boolean", "description": "True if the node is draining." },
-            "replicas": { "type": "array", "items": { "type": "object" }, "description": "The status of each local replica." },
+            "replicas": {
+                "type": "array",
+                "items": { "type": "object" },
+                "description": "The status of each local replica.",
+            },
             "load": { "type": "object", "description": "CPU and disk use, and any obstacle to shedding load." },
             "min_size": { "type": "integer", "description": "The minimum number of voters per group." },
             "policy": { "type": "array", "items": { "type": "object" }, "description": "Recent policy decisions." },
@@ -49,7 +53,11 @@ pub fn paths() -> Value {
             "version": { "type": "string", "description": "The node's release." },
             "at_ms": { "type": "integer", "description": "The node's clock, in milliseconds since the Unix epoch." },
             "up_ms": { "type": "integer", "description": "Milliseconds since the process began to serve." },
-            "security": { "type": "array", "items": { "type": "object" }, "description": "Security problems, each with a kind and a text." },
+            "security": {
+                "type": "array",
+                "items": { "type": "object" },
+                "description": "Security problems, each with a kind and a text.",
+            },
             "unready": { "type": ["string", "null"], "description": "The reason why the node is not ready." },
             "departed": {
                 "type": "array",

@@ -16,8 +16,8 @@ use std::time::Duration;
 /// The interval between batches while few groups receive writes. It is also the maximum delay of an entry.
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// Each group in a batch costs a store write, an applied mark and a lane record, however few commands it has. So the
-/// interval grows with the number of groups in the last batch, up to a limit.
+/// Each group in a batch costs a store write, an applied-slot record and a lane record, however few commands it has. So
+/// the interval grows with the number of groups in the last batch, up to a limit.
 const INTERVAL_PER_GROUP: Duration = Duration::from_micros(2500);
 const MAX_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -132,7 +132,10 @@ mod tests {
         /// In this test, slots are numbered across all groups in decision order.
         #[test]
         fn only_commands_of_different_groups_are_reordered(
-            steps in prop::collection::vec((0..3u64, prop::bool::weighted(0.8), prop::bool::weighted(0.7), 0..4u64), 0..40),
+            steps in prop::collection::vec(
+                (0..3u64, prop::bool::weighted(0.8), prop::bool::weighted(0.7), 0..4u64),
+                0..40,
+            ),
         ) {
             let (mut deferred, mut now, mut order) = (DeferredApplies::default(), Instant(0), Vec::new());
             for (slot, (group, is_commands, follows, millis)) in (0..).zip(&steps) {

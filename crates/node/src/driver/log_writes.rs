@@ -45,7 +45,8 @@ impl Driver {
                 }
                 self.step(Input::Synced { write });
                 if self.last_write.is_some_and(|last| last <= write) {
-                    let why = "this node gave up its ID: its disk was rolled back or cloned, or a group was recovered without it";
+                    let why = "this node gave up its ID: its disk was rolled back or cloned, \
+                               or a group was recovered without it";
                     self.exit_reason = Some(ExitReason::Fatal(why.to_owned()));
                 }
             }

@@ -26,7 +26,7 @@ impl Driver {
         Identity { cluster: self.node.cluster(), ..self.identity.clone() }
     }
 
-    /// See [`Node::is_recorded`].
+    /// Returns true once this boot is durable; see [`scatter_core::Node::is_recorded`].
     #[must_use]
     pub fn is_recorded(&self) -> bool {
         self.node.is_recorded()

@@ -68,10 +68,10 @@ pub(super) struct Intake {
 }
 
 impl Intake {
-    /// Moves the interval towards the one that `pressure` calls for. A `linger` of zero turns batching off.
+    /// Moves the interval towards the target for `pressure`. A `linger` of zero turns batching off.
     pub(super) fn adapt(&self, pressure: Pressure, linger: Duration) {
         let (current, wanted) = (self.interval.get(), pressure.interval(linger));
-        // The CPU use depends on the interval, so full steps would oscillate.
+        // The CPU use depends on the interval, so move only halfway to avoid oscillation.
         let is_off = pressure.peak_requests < MIN_OPEN_REQUESTS || linger.is_zero();
         let is_damped = !is_off && current.abs_diff(wanted) > MIN_INTERVAL;
         self.interval.set(if is_damped { (current + wanted) / 2 } else { wanted });

@@ -193,7 +193,10 @@ mod tests {
     proptest! {
         #[test]
         fn index_matches_store_or_misses(
-            steps in prop::collection::vec((0..8, keys(), keys(), prop::collection::vec(any::<u8>(), 7..13), any::<bool>()), 0..60),
+            steps in prop::collection::vec(
+                (0..8, keys(), keys(), prop::collection::vec(any::<u8>(), 7..13), any::<bool>()),
+                0..60,
+            ),
         ) {
             let (mut index, mut store) = (KeyIndex::new(1 << 20), BTreeMap::<Vec<u8>, Vec<u8>>::new());
             for (kind, key, end, value, _) in &steps {

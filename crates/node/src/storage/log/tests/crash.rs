@@ -289,7 +289,8 @@ fn newer_format_is_rejected() {
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
     });
     assert!(
-        matches!(result, Err(LogError::Version { found, known }) if found == FORMAT_VERSION + 1 && known == FORMAT_VERSION),
+        matches!(result, Err(LogError::Version { found, known })
+            if found == FORMAT_VERSION + 1 && known == FORMAT_VERSION),
         "{result:?}"
     );
 }
