@@ -1,6 +1,8 @@
-//! From a data directory to a running node, and back to an empty one when the disk lies.
+//! Node startup: recovers the log, the data store and the core from the data directory.
+//!
+//! A corrupt directory is set aside, and the node starts empty under a new ID.
 
-use crate::memory::Shares;
+use crate::memory::MemoryBudget;
 use crate::settings::NodeSettings;
 use crate::storage::log::{Log, LogError, LogReader, LogSettings, SegmentLog};
 use crate::storage::rocks::{self, RocksSettings, RocksStore};
@@ -17,40 +19,40 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The file in the data directory that is there while the node is to be emptied.
-pub const DRAIN_MARK: &str = "draining";
+/// The name of the file in the data directory that exists while the node is draining.
+pub const DRAIN_MARKER: &str = "draining";
 
-/// What the folders with data of a former node are called, before their number.
+/// The name prefix of the numbered directories that hold a previous node's data.
 const ASIDE_PREFIX: &str = "set-aside-";
-/// Where such data is gathered: a crash must not part the log from the store.
-const GATHERED: &str = "set-aside-unfinished";
+/// The staging directory for data being set aside. It ensures that a crash cannot separate the log from the store.
+const ASIDE_STAGING: &str = "set-aside-unfinished";
 
-/// Why a node does not start.
+/// An error that prevents the node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum BootError {
     /// The log cannot be used.
     #[error(transparent)]
     Log(#[from] LogError),
     /// The data store cannot be used.
-    #[error("{0}; the log beside it is whole")]
+    #[error("{0}; the consensus log is intact")]
     Store(#[from] StoreError),
-    /// What the disk holds does not fit together.
+    /// The recovered state is inconsistent or unusable.
     #[error(transparent)]
     Recover(#[from] RecoverError),
-    /// A directory cannot be moved or made.
+    /// A directory operation failed.
     #[error("cannot {action} {path}: {reason}")]
     Directory {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
-        /// What the system said.
+        /// The OS error.
         reason: std::io::Error,
     },
 }
 
 impl BootError {
-    /// What is wrong, for whoever looks after the volume that `directory` lies on.
+    /// Returns the error message, with advice if the volume of `directory` is full or has the wrong owner.
     #[must_use]
     pub fn explain(&self, directory: &Path) -> String {
         let text = self.to_string();
@@ -69,60 +71,62 @@ impl BootError {
 }
 
 /// A node ready to run.
-pub struct Booted {
-    /// The protocol.
+pub struct BootedNode {
+    /// The protocol core.
     pub node: Node,
-    /// What recovery wants done first.
+    /// The effects of recovery, which the driver must execute first.
     pub effects: Effects,
-    /// The log.
+    /// The consensus log.
     pub log: SegmentLog,
-    /// Reads it back.
+    /// A reader for the consensus log.
     pub reader: LogReader,
     /// The data store.
     pub store: RocksStore,
-    /// Its machines.
-    pub stage: Stage<RocksStore>,
+    /// The state machines of the local replicas.
+    pub applier: Stage<RocksStore>,
     /// This boot's nonce.
     pub nonce: u64,
 }
 
-/// Opens what is in the data directory. A disk that lost what it once held makes a *new* node: the old data is set aside,
-/// never voted with.
-pub fn boot(settings: &NodeSettings) -> Result<Booted, BootError> {
-    boot_telling(settings, &|_| {})
+/// Recovers a node from its data directory.
+///
+/// If durable data was lost, the node must not vote under its old ID. The old data is set aside and a new node is
+/// created.
+pub fn boot(settings: &NodeSettings) -> Result<BootedNode, BootError> {
+    boot_with_progress(settings, &|_| {})
 }
 
-/// The same; `waits` is told in words what takes its time.
-pub fn boot_telling(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootError> {
+/// Like [`boot`], but passes a description of each slow step to `progress`.
+pub fn boot_with_progress(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, BootError> {
     let directory = &settings.node.data_dir;
-    if directory.join(GATHERED).exists() {
+    if directory.join(ASIDE_STAGING).exists() {
         set_aside(directory)?;
     }
-    for (_, aside) in what_was_set_aside(directory).unwrap_or_default() {
-        tracing::warn!(aside = %aside.display(), "data of a former node takes up space; delete it when nobody needs it");
+    for (_, aside) in list_set_aside(directory).unwrap_or_default() {
+        tracing::warn!(aside = %aside.display(), "data of a previous node uses disk space; delete it if unneeded");
     }
-    match open(settings, waits) {
-        // To RocksDB what a newer one wrote is corrupt.
-        Err(BootError::Store(StoreError::Damaged(what))) if rocks::is_unknown(&what) => {
-            let why = format!("{what} (if there never was one, this file is damaged)");
+    match open(settings, progress) {
+        // RocksDB reports files from a newer version as corrupt.
+        Err(BootError::Store(StoreError::Damaged(what))) if rocks::is_unsupported_format(&what) => {
+            let why = format!("{what} (if no newer release was ever run, this file is corrupt)");
             Err(BootError::Store(rocks::too_new(&directory.join("store"), &why)))
         }
         Err(error) if loses_identity(&error) => {
             let aside = set_aside(directory)?;
-            tracing::error!(%error, aside = %aside.display(), "this node starts anew under another id");
-            open(settings, waits)
+            tracing::error!(%error, aside = %aside.display(), "starting as an empty node with a new ID");
+            open(settings, progress)
         }
         result => result,
     }
 }
 
-/// Whether the directory can no longer speak for the node it was.
+/// Returns true if the node must abandon its ID because of `error`.
 fn loses_identity(error: &BootError) -> bool {
     match error {
-        BootError::Log(LogError::Damaged(_))
+        BootError::Log(LogError::Corrupt(_))
         | BootError::Store(StoreError::Damaged(_))
         | BootError::Recover(RecoverError::GivenUp(_) | RecoverError::Damaged { .. }) => true,
-        // A full disk, or one that cannot be read at the moment, may be whole tomorrow.
+        // A full or temporarily unreadable disk may recover with its data intact.
         BootError::Log(_)
         | BootError::Store(StoreError::Failed(_) | StoreError::NoSpace)
         | BootError::Recover(RecoverError::TooNew { .. })
@@ -130,40 +134,41 @@ fn loses_identity(error: &BootError) -> bool {
     }
 }
 
-fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootError> {
+fn open(settings: &NodeSettings, progress: &dyn Fn(&str)) -> Result<BootedNode, BootError> {
     let directory = &settings.node.data_dir;
-    // Before anything is written, also to the log.
-    rocks::refuse_newer(&directory.join("store"))?;
+    // Check the format before writing anything, including to the log.
+    rocks::check_format(&directory.join("store"))?;
     rocks::clear_trash(&directory.join("store"));
-    file_system::warn(directory);
+    file_system::warn_if_nfs(directory);
     let log_settings = log_settings(settings.storage.segment_bytes);
-    let tell = |read, all| waits(&format!("the node reads its log back: {read} of {all} files are read"));
-    let (mut log, mut recovered) = SegmentLog::recover_telling(&directory.join("log"), log_settings, tell)?;
-    waits("the node opens its data store");
-    let shares = Shares::of(settings);
+    let on_file = |read, all| progress(&format!("replaying the log: {read} of {all} files read"));
+    let (mut log, mut recovered) = SegmentLog::recover_with_progress(&directory.join("log"), log_settings, on_file)?;
+    progress("opening the data store");
+    let budget = MemoryBudget::of(settings);
     let rocks = RocksSettings {
-        cache_bytes: shares.cache,
-        index_bytes: shares.index,
-        memtables: shares.memtables,
-        most_open_files: descriptors::table_files(settings.storage.maximum_open_files),
+        cache_bytes: budget.cache,
+        index_bytes: budget.index,
+        memtables: budget.memtables,
+        max_open_files: descriptors::table_files(settings.storage.maximum_open_files),
         background_jobs: settings.storage.background_jobs,
     };
     let store = RocksStore::open(&directory.join("store"), &rocks)?;
-    // A node's record is synced before it has any machine. Taken for left over, another node's machines would be destroyed.
+    // The node record is fsynced before any state machine exists, so a mismatch means that the store belongs to another
+    // node. Its state machines would otherwise be destroyed as leftovers.
     let own = recovered.node.as_ref().map(|record| record.node);
     if let Some(name) = Machine::list(&store)?.into_iter().find(|name| Some(name.node) != own) {
         return Err(
-            LogError::Damaged(format!("it is not that of node {}, whose data lies beside it", name.node)).into()
+            LogError::Corrupt(format!("it does not belong to node {}, which owns the data store", name.node)).into()
         );
     }
     let nonce = rand::random();
     let config = settings.core();
     let replicas = recovered.replicas.iter().map(|replica| replica.replica.group).collect();
-    // The store recalls what was written, for all groups within one bound.
+    // No per-group key cache: the store's key index serves all groups within one memory limit.
     let limits = Limits { recent_keys: 0, ..Limits::default() };
-    let stage = Stage::open(store.clone(), limits, &replicas, nonce, config.snapshot_patience)?;
-    // What was dropped before the last stop. No tablet is given out before this.
-    store.give_back_later(unused_spans(&store)?);
+    let applier = Stage::open(store.clone(), limits, &replicas, nonce, config.snapshot_patience)?;
+    // Reclaim the ranges dropped before the last shutdown. This must precede any tablet allocation.
+    store.reclaim_later(unused_spans(&store)?);
     let boot = Boot {
         fresh_id: NodeId(rand::random::<u64>().max(1)),
         nonce,
@@ -174,19 +179,19 @@ fn open(settings: &NodeSettings, waits: &dyn Fn(&str)) -> Result<Booted, BootErr
             seeds: settings.seeds(),
         },
     };
-    let (machines, reader) = (stage.reports(), log.reader());
-    shorten(&mut log, &mut recovered.replicas, &machines, config.log_retain_bytes as u64)?;
+    let (machines, reader) = (applier.reports(), log.reader());
+    truncate_to_retention(&mut log, &mut recovered.replicas, &machines, config.log_retain_bytes as u64)?;
     for replica in &mut recovered.replicas {
-        replica.entries = reader.unapplied(replica.replica.group, held_elsewhere(replica, &machines))?;
+        replica.entries = reader.unapplied(replica.replica.group, last_unneeded_slot(replica, &machines))?;
     }
     let (mut node, mut effects) = Node::recover(config, boot, recovered, machines, crate::clock::now())?;
-    note_boot(&mut log, &mut node, &mut effects)?;
-    Ok(Booted { node, effects, log, reader, store, stage, nonce })
+    persist_boot(&mut log, &mut node, &mut effects)?;
+    Ok(BootedNode { node, effects, log, reader, store, applier, nonce })
 }
 
-/// How much of a replica's log the protocol does not need in memory: its machine has applied it, or that of another group that took
-/// it over has.
-fn held_elsewhere(replica: &RecoveredReplica, machines: &Machines) -> Slot {
+/// Returns the last slot that the core does not need in memory. The entries up to it are already reflected in the
+/// replica's state machine or in its merge target.
+fn last_unneeded_slot(replica: &RecoveredReplica, machines: &Machines) -> Slot {
     let is_merged = machines.merged.iter().any(|(name, _)| *name == replica.replica);
     if is_merged { replica.hard.decided } else { applied(replica, machines).unwrap_or_default() }
 }
@@ -195,38 +200,38 @@ fn applied(replica: &RecoveredReplica, machines: &Machines) -> Option<Slot> {
     machines.live.iter().find(|(name, _)| *name == replica.replica).map(|(_, report)| report.applied)
 }
 
-/// Lets go of old entries that are kept for others only, beyond so many bytes of each replica: the protocol counts what it has
-/// seen since the start.
-fn shorten(
+/// Truncates applied entries beyond the newest `max_bytes` of each replica. The core's own retention limit counts only
+/// the entries that it has seen since startup.
+fn truncate_to_retention(
     log: &mut SegmentLog,
     replicas: &mut [RecoveredReplica],
     machines: &Machines,
-    most_bytes: u64,
+    max_bytes: u64,
 ) -> Result<(), LogError> {
     let reader = log.reader();
     for replica in replicas {
         let group = replica.replica.group;
-        let Some(through) = reader.beyond(group, most_bytes).min(applied(replica, machines)) else { continue };
+        let Some(through) = reader.truncation_point(group, max_bytes).min(applied(replica, machines)) else { continue };
         if through <= replica.truncated {
             continue;
         }
         match log.append_reserved(&[Write::Truncate { group, through }]) {
             Ok(()) => replica.truncated = through,
-            Err(error) if error.is_refusal() => tracing::warn!(%error, %group, "the log keeps old entries"),
+            Err(error) if error.is_rejection() => tracing::warn!(%error, %group, "cannot truncate old log entries"),
             Err(error) => return Err(error),
         }
     }
     Ok(())
 }
 
-/// Puts the record of this boot on disk before anybody is shown its number: a node that came back with the same number once more
-/// would be taken for one whose disk was rolled back.
-fn note_boot(log: &mut SegmentLog, node: &mut Node, effects: &mut Effects) -> Result<(), LogError> {
+/// Fsyncs the new boot counter before any peer can see it. If a node reused a counter after a crash, its peers would
+/// conclude that its disk had been rolled back.
+fn persist_boot(log: &mut SegmentLog, node: &mut Node, effects: &mut Effects) -> Result<(), LogError> {
     let noted = log.append_reserved(&effects.writes).and_then(|()| log.sync());
     match noted {
         Ok(()) => {}
-        // The log's thread makes room, and the node stays silent until it has.
-        Err(error) if error.is_refusal() => return Ok(()),
+        // The log thread will free space. Until then the node does not talk to peers.
+        Err(error) if error.is_rejection() => return Ok(()),
         Err(error) => return Err(error),
     }
     (effects.writes, effects.presses) = (Vec::new(), false);
@@ -236,52 +241,54 @@ fn note_boot(log: &mut SegmentLog, node: &mut Node, effects: &mut Effects) -> Re
     Ok(())
 }
 
-/// The log's sizes: its first file is no larger than the later ones.
+/// Returns the log settings, with a first segment no larger than `segment_bytes`.
 fn log_settings(segment_bytes: u64) -> LogSettings {
     let usual = LogSettings::default();
     LogSettings { segment_bytes, first_segment_bytes: usual.first_segment_bytes.min(segment_bytes), ..usual }
 }
 
-/// Moves what the directory holds into a folder inside it, where a person can look at it. What was set aside before gives way
-/// to it, so that a disk that fails again and again does not fill up with copies. After a crash it is called again.
+/// Moves the log and the store into a numbered subdirectory for inspection, and returns its path.
+///
+/// Older copies are deleted, so that repeated failures do not fill the disk. Calling this again after a crash completes
+/// the move.
 fn set_aside(directory: &Path) -> Result<PathBuf, BootError> {
     let failed = |action, path: &Path, reason| BootError::Directory { action, path: path.to_owned(), reason };
-    let earlier = what_was_set_aside(directory).map_err(|error| failed("list", directory, error))?;
+    let earlier = list_set_aside(directory).map_err(|error| failed("list", directory, error))?;
     let number = earlier.last().map_or(0, |(number, _)| *number).saturating_add(1);
     let aside = directory.join(format!("{ASIDE_PREFIX}{number}"));
-    let gathered = directory.join(GATHERED);
-    std::fs::create_dir_all(&gathered).map_err(|error| failed("make", &gathered, error))?;
+    let staging = directory.join(ASIDE_STAGING);
+    std::fs::create_dir_all(&staging).map_err(|error| failed("make", &staging, error))?;
     for part in ["log", "store"] {
         let from = directory.join(part);
         if from.exists() {
-            std::fs::rename(&from, gathered.join(part)).map_err(|error| failed("move", &from, error))?;
+            std::fs::rename(&from, staging.join(part)).map_err(|error| failed("move", &from, error))?;
         }
     }
-    let drain_mark = directory.join(DRAIN_MARK);
-    match std::fs::remove_file(&drain_mark) {
-        // The order was one to the former node.
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &drain_mark, error)),
+    let drain_marker = directory.join(DRAIN_MARKER);
+    match std::fs::remove_file(&drain_marker) {
+        // The drain applied only to the previous node, so the marker must be removed.
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &drain_marker, error)),
         Ok(()) | Err(_) => {}
     }
-    // On disk before the node has another id to speak under: the former one must not come back.
+    // The move must be durable before the node uses a new ID, so that the old ID cannot return.
     let sync = |path: &Path| {
-        let synced = File::open(path).and_then(|folder| folder.sync_all());
+        let synced = File::open(path).and_then(|dir| dir.sync_all());
         synced.map_err(|error| failed("sync", path, error))
     };
-    sync(&gathered)?;
-    std::fs::rename(&gathered, &aside).map_err(|error| failed("move", &gathered, error))?;
+    sync(&staging)?;
+    std::fs::rename(&staging, &aside).map_err(|error| failed("move", &staging, error))?;
     sync(directory)?;
     for (_, older) in earlier {
         match std::fs::remove_dir_all(&older) {
-            Ok(()) => tracing::warn!(removed = %older.display(), "data set aside earlier gave way to the newest"),
-            Err(error) => tracing::warn!(path = %older.display(), %error, "data set aside earlier cannot be removed"),
+            Ok(()) => tracing::warn!(removed = %older.display(), "deleted older set-aside data"),
+            Err(error) => tracing::warn!(path = %older.display(), %error, "cannot delete older set-aside data"),
         }
     }
     Ok(aside)
 }
 
-/// The folders that [`set_aside`] left behind, the newest last.
-fn what_was_set_aside(directory: &Path) -> std::io::Result<Vec<(u32, PathBuf)>> {
+/// Lists the directories created by [`set_aside`], oldest first.
+fn list_set_aside(directory: &Path) -> std::io::Result<Vec<(u32, PathBuf)>> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -314,17 +321,17 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn a_boot_is_counted_on_disk_before_anybody_can_be_shown_its_number() {
+    fn boot_counter_is_durable_before_boot_returns() {
         let scratch = tempfile::tempdir().unwrap();
         let mut settings = crate::settings::tests::sample();
         settings.node.data_dir = scratch.path().to_owned();
         for number in 1..=3 {
-            // And there the process ends.
+            // Dropping the node simulates an immediate exit.
             assert_eq!(boot(&settings).unwrap().node.record().boot, number);
         }
     }
 
-    /// The machine of a replica that has applied so much.
+    /// Returns the report of a state machine that has applied through slot `applied`.
     fn machine(name: ReplicaName, applied: u64) -> Machines {
         let configuration = Configuration { version: ConfigurationVersion(1), members: Vec::new() };
         let report = MachineReport {
@@ -341,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_lets_old_entries_go_that_are_more_than_is_kept_for_others() {
+    fn startup_truncates_entries_beyond_retention_limit() {
         let scratch = tempfile::tempdir().unwrap();
         let open = || SegmentLog::recover(scratch.path(), log_settings(1 << 20)).unwrap();
         let (mut log, _) = open();
@@ -355,9 +362,9 @@ mod tests {
         }
         log.sync().unwrap();
         drop(log);
-        for (applied, most_bytes, truncated) in [(100, 2_000_000, 0), (50, 200_000, 50), (100, 200_000, 81)] {
+        for (applied, max_bytes, truncated) in [(100, 2_000_000, 0), (50, 200_000, 50), (100, 200_000, 81)] {
             let (mut log, mut recovered) = open();
-            shorten(&mut log, &mut recovered.replicas, &machine(name, applied), most_bytes).unwrap();
+            truncate_to_retention(&mut log, &mut recovered.replicas, &machine(name, applied), max_bytes).unwrap();
             assert_eq!(recovered.replicas[0].truncated, Slot(truncated));
             log.sync().unwrap();
             drop(log);
@@ -383,8 +390,8 @@ mod tests {
     fn only_the_newest_copy_is_kept() {
         let scratch = tempfile::tempdir().unwrap();
         let directory = scratch.path();
-        assert_eq!(what_was_set_aside(&directory.join("nowhere")).unwrap(), []);
-        // Somebody else's files, however alike their names.
+        assert_eq!(list_set_aside(&directory.join("nowhere")).unwrap(), []);
+        // Unrelated files with similar names must be left alone.
         std::fs::create_dir(directory.join("set-aside-for-later")).unwrap();
         std::fs::write(directory.join("set-aside-"), "").unwrap();
         for round in 1..=11_u32 {
@@ -395,37 +402,37 @@ mod tests {
             assert_eq!(std::fs::read_to_string(aside.join("log/file")).unwrap(), round.to_string());
             assert_eq!(names(directory), ["set-aside-", &format!("set-aside-{round}"), "set-aside-for-later"]);
         }
-        // A person took the copy away: counting begins anew, and a part that is not there is not missed.
+        // After the operator deletes the copy, numbering restarts at 1. A missing store is not an error.
         std::fs::remove_dir_all(directory.join("set-aside-11")).unwrap();
         fill(directory, "again");
         std::fs::remove_dir_all(directory.join("store")).unwrap();
         assert_eq!(names(&set_aside(directory).unwrap()), ["log"]);
-        assert_eq!(what_was_set_aside(directory).unwrap(), [(1, directory.join("set-aside-1"))]);
+        assert_eq!(list_set_aside(directory).unwrap(), [(1, directory.join("set-aside-1"))]);
     }
 
-    /// The log may need the room that it takes.
+    /// The log may need the disk space that the trash files occupy.
     #[test]
-    fn trash_goes_before_the_log_is_opened() {
+    fn trash_is_deleted_before_log_is_opened() {
         let scratch = tempfile::tempdir().unwrap();
         let mut settings = crate::settings::tests::sample();
         settings.node.data_dir = scratch.path().to_owned();
         let store = scratch.path().join("store");
         std::fs::create_dir(&store).unwrap();
         std::fs::write(store.join("000007.sst.trash"), "rows").unwrap();
-        std::fs::write(scratch.path().join("log"), "no folder").unwrap();
+        std::fs::write(scratch.path().join("log"), "not a directory").unwrap();
         assert!(matches!(open(&settings, &|_| {}), Err(BootError::Log(_))));
         assert!(names(&store).is_empty());
     }
 
     #[test]
-    fn a_crash_does_not_part_what_is_set_aside() {
+    fn interrupted_set_aside_keeps_log_and_store_together() {
         let scratch = tempfile::tempdir().unwrap();
         let directory = scratch.path();
         fill(directory, "whole");
-        // What was ordered of the former node is not for the next one.
-        std::fs::write(directory.join(DRAIN_MARK), "").unwrap();
-        std::fs::create_dir(directory.join(GATHERED)).unwrap();
-        std::fs::rename(directory.join("log"), directory.join(GATHERED).join("log")).unwrap();
+        // The new node must not inherit the previous node's drain marker.
+        std::fs::write(directory.join(DRAIN_MARKER), "").unwrap();
+        std::fs::create_dir(directory.join(ASIDE_STAGING)).unwrap();
+        std::fs::rename(directory.join("log"), directory.join(ASIDE_STAGING).join("log")).unwrap();
         assert_eq!(names(&set_aside(directory).unwrap()), ["log", "store"]);
         assert_eq!(names(directory), ["set-aside-1"]);
     }

@@ -1,4 +1,4 @@
-//! The driver: steps the core with whatever comes in and carries out what it wants done.
+//! The event loop: feeds inputs to the protocol core and executes the core's effects.
 //!
 //! ```text
 //!   peers ──frames──▶ ┌────────┐ ──batches──▶ log thread ──Synced──┐
@@ -6,115 +6,113 @@
 //!   inbox, timer ───▶ └────────┘ ──frames───▶ peers                │
 //! ```
 //!
-//! It lives on one thread together with the transport. Frames of a peer are stepped as they are read; everything else comes
-//! through the inbox. Whatever is there when the loop turns ends in one flush of the core, so it shares entries, messages and
-//! the sync. The loop waits for nothing but its inbox, its timer and its sockets.
+//! The driver shares the consensus thread with the transport. Peer frames go to the core as soon as they are read, and
+//! all other events arrive through the inbox. Each iteration ends with one flush of the core, so its inputs share
+//! entries, messages and an fsync. The loop waits only on its inbox, its timer and its sockets.
 
-mod behind;
-mod brake;
-mod ending;
+mod backpressure;
+mod deferred_apply;
+mod effects;
 mod load;
-mod longest_turn;
+mod log_writes;
+mod longest_iteration;
+mod maintenance;
+mod peers;
 mod reads;
-mod surroundings;
-mod whereabouts;
+mod requests;
+mod shutdown;
+mod status_view;
+mod write_pacer;
 
-pub use load::NodeLoad;
-
-use crate::apply::{ApplyHandle, Job, WaitJob};
-use crate::events::{Event, Inbox, Reader, Waiter};
-use crate::follow::{Step, Unsynced};
-use crate::hearsay::Hearsay;
-use crate::organiser::{Organiser, PolicySettings};
-use crate::pace::Pace;
+use crate::apply::ApplyHandle;
+use crate::events::{Inbox, Reader, Waiter};
+use crate::gossip::GossipState;
+use crate::policy_runner::{PolicyRunner, PolicySettings};
+use crate::request_trace::{Step, UnsyncedTraces};
 use crate::resources::Resources;
-use crate::serving::{Leadership, Queues, Serving};
-use crate::storage::log::{LogReader, Space};
-use crate::storage::sync::{LogEvent, LogHandle, SubmitError};
+use crate::serving::{Leadership, ServingState};
+use crate::storage::fsync::LogHandle;
+use crate::storage::log::LogReader;
 use crate::transport::Transport;
-use behind::Behind;
-use brake::Brake;
+use backpressure::Backpressure;
 use bytes::Bytes;
-use ending::{HAND_OVER_PATIENCE, HandedOver, Stage};
-use longest_turn::LongestTurn;
-use reads::Readers;
-use scatter_core::codec::Decode;
+use deferred_apply::DeferredApplies;
+use longest_iteration::LongestIteration;
+use reads::PendingReads;
 use scatter_core::durable::Write;
-use scatter_core::effects::{Apply, Outgoing, Refused, Reply};
 use scatter_core::entry::Room;
-use scatter_core::message::{Hello, HelloError, PeerMessage};
 use scatter_core::readiness::CatchingUp;
 use scatter_core::time::Instant;
 use scatter_core::types::{GroupId, NodeId, RequestId, WriteId};
 use scatter_core::{Effects, Input, Node};
-use scatter_wire::{Channel, Frame, Identity, Refusal, ReplyBody};
+use scatter_wire::Identity;
+use shutdown::{LeadershipTransfer, Phase, TRANSFER_TIMEOUT};
+use status_view::VIEW_INTERVAL;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
-use surroundings::VIEW_EVERY;
 use tokio::sync::Notify;
+use write_pacer::WritePacer;
 
-/// Who waits for the core's answer to a request.
-enum Pending {
+/// A request that is waiting for the core's reply.
+enum PendingRequest {
     Write(Waiter, GroupId),
-    /// All who asked to read a group in one turn of the loop.
+    /// All reads of one group from one event loop iteration.
     Read(Vec<Reader>, GroupId),
-    Order(Waiter, GroupId),
+    Admin(Waiter, GroupId),
 }
 
-/// A client's command on its way to the core.
-struct Gathered {
+/// A client command that has not been proposed yet.
+struct QueuedCommand {
     request: RequestId,
     group: GroupId,
     command: Bytes,
-    is_followed: bool,
+    is_traced: bool,
 }
 
-/// What the driver is made of.
-pub struct Parts {
-    /// The protocol.
+/// The components from which a [`Driver`] is built.
+pub struct DriverParts {
+    /// The protocol core.
     pub node: Node,
-    /// What recovery wants done first.
+    /// The effects of recovery, which the driver executes first.
     pub effects: Effects,
-    /// The log's thread.
+    /// The log thread.
     pub log: LogHandle,
-    /// Reads old entries back.
+    /// A reader for log entries that are no longer in memory.
     pub log_reader: LogReader,
     /// The apply thread.
     pub apply: ApplyHandle,
-    /// What threads beside the loop see.
-    pub serving: Arc<Serving>,
-    /// What comes from other threads.
+    /// The state shared with other threads.
+    pub serving: Arc<ServingState>,
+    /// The queue of events from other threads.
     pub inbox: Arc<Inbox>,
-    /// What this node says of itself.
+    /// The identity that this node presents in handshakes.
     pub identity: Identity,
-    /// Bytes that may wait until the log takes more, and twice as many for the store, before the disk counts as one that lags.
+    /// The limit on the log backlog in bytes. The apply backlog may be twice as large. Above either limit, the node
+    /// rejects client writes.
     pub queue_bytes: usize,
-    /// How its groups look after themselves.
+    /// The policy settings.
     pub policies: PolicySettings,
-    /// How it gossips.
+    /// The gossip settings.
     pub gossip: scatter_gossip::Settings,
-    /// It is to be emptied.
-    pub emptying: bool,
+    /// True if an operator has drained the node.
+    pub draining: bool,
 }
 
-/// Why the driver ended.
+/// The reason why the event loop stopped.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Ended {
-    /// It was told to drain.
+pub enum ExitReason {
+    /// A graceful shutdown has completed.
     #[error("drained")]
-    Drained,
-    /// The node must not go on.
+    Shutdown,
+    /// A fatal error occurred.
     #[error("{0}")]
     Fatal(String),
 }
 
-const NO_HEIR: &str = "nobody else could lead the group";
-
-/// Changes that wait for the log.
-struct Batch {
+/// A batch of writes that has not been submitted to the log thread yet.
+struct LogBatch {
     since: Instant,
     bytes: usize,
     write: WriteId,
@@ -122,86 +120,86 @@ struct Batch {
     may_use_reserve: bool,
 }
 
-/// The driver's state. Borrowed by the loop, the transport's sink and its gatekeeper in turn, all on one thread.
+/// The event loop's state. The loop and the transport's callbacks borrow it in turn, all on the consensus thread.
 pub struct Driver {
     node: Node,
     effects: Effects,
     transport: Option<Transport>,
     log: LogHandle,
     log_reader: LogReader,
-    /// Batches that the log has not been given yet, in order.
-    backlog: VecDeque<Batch>,
+    /// The batches not yet submitted to the log thread, oldest first.
+    backlog: VecDeque<LogBatch>,
     backlog_bytes: usize,
-    brake: Brake,
+    backpressure: Backpressure,
     queue_bytes: usize,
     apply: ApplyHandle,
-    behind: Behind,
-    serving: Arc<Serving>,
+    deferred: DeferredApplies,
+    serving: Arc<ServingState>,
     inbox: Arc<Inbox>,
     identity: Identity,
-    pending: HashMap<RequestId, Pending>,
-    /// The most reads and writes that were open at once since the load was last measured.
+    pending: HashMap<RequestId, PendingRequest>,
+    /// The peak number of in-flight reads and writes since the last load measurement.
     peak_requests: usize,
     next_request: u64,
-    /// Clients' commands that wait for the next write, in the order they came.
-    gathered: Vec<Gathered>,
-    unsynced: Unsynced,
-    readers: Readers,
-    pace: Pace,
-    /// The log has told of a sync in the burst under way.
+    /// The client commands held until the next log write, in arrival order.
+    queued_commands: Vec<QueuedCommand>,
+    unsynced: UnsyncedTraces,
+    readers: PendingReads,
+    write_pacer: WritePacer,
+    /// True if the log thread reported an fsync in this iteration.
     synced: bool,
-    /// Something waits for the next write to be due.
-    held: bool,
+    /// True if commands or batches are waiting for the write pacer.
+    is_paced: bool,
     attached: BTreeSet<GroupId>,
-    /// Groups that came or went, or have another leader, in the burst under way.
+    /// The groups that were added, were removed or changed leader in this iteration.
     changed: BTreeSet<GroupId>,
-    known: BTreeMap<NodeId, Identity>,
-    dials: whereabouts::Dials,
+    peers: BTreeMap<NodeId, Identity>,
+    dials: peers::Dials,
     leadership: BTreeMap<GroupId, Leadership>,
     leader_changes: u64,
     resources: Resources,
-    gossip: scatter_gossip::Settings,
-    /// The gossip, once there is a cluster.
-    hearsay: Option<Hearsay>,
-    /// When the routes along far links are to be kept once more.
+    gossip_settings: scatter_gossip::Settings,
+    /// The gossip state, or `None` until the node belongs to a cluster.
+    gossip: Option<GossipState>,
+    /// The time at which far links are next refreshed in the routing table.
     far_routes_at: Instant,
-    organiser: Organiser,
-    organise_at: Instant,
-    log_room: Room,
-    store_room: Room,
-    /// The store is far behind what is decided.
+    policy_runner: PolicyRunner,
+    next_policy_run: Instant,
+    log_space: Room,
+    store_space: Room,
+    /// True while the apply backlog or the log backlog is over its limit.
     store_lags: bool,
     /// See [`Input::Congested`].
     congested: bool,
-    /// An operator wants the node to host nothing.
-    emptying: bool,
-    /// Parts of the disk cannot be read.
-    is_disk_worn: bool,
-    stage: Stage,
-    /// Groups that a node without room led, or one that is about to end.
-    handed_over: BTreeMap<GroupId, HandedOver>,
-    /// When a node without room may hand over again.
-    unfit_hand_over_at: Option<Instant>,
+    /// True if an operator has drained the node.
+    draining: bool,
+    /// True if disk reads have been failing persistently.
+    is_disk_failing: bool,
+    phase: Phase,
+    /// The leadership transfers started because the node is unhealthy or shutting down.
+    transfers: BTreeMap<GroupId, LeadershipTransfer>,
+    /// The earliest time at which an unhealthy node retries its leadership transfers.
+    next_unhealthy_transfer: Option<Instant>,
     catching_up: CatchingUp,
-    /// What keeps the node from its cluster, as far as it was logged.
-    complaint: surroundings::Complaint,
-    ended: Option<Ended>,
-    /// Set once the id is given up: the process ends when this batch is on disk.
+    /// Limits how often problems with joining the cluster or finding leaders are logged.
+    warning_timer: status_view::WarningTimer,
+    exit_reason: Option<ExitReason>,
+    /// Set when the node abandons its ID. The process exits once this batch is durable.
     last_write: Option<WriteId>,
-    /// When the loop will wake by itself.
-    armed: Option<Instant>,
+    /// The event loop's next deadline.
+    deadline: Option<Instant>,
     rearm: Rc<Notify>,
 }
 
-/// A handle shared on the driver's thread.
-pub type Shared = Rc<RefCell<Driver>>;
+/// A handle to the driver, shared within the consensus thread.
+pub type SharedDriver = Rc<RefCell<Driver>>;
 
 impl Driver {
-    /// The driver, before its transport is there.
+    /// Creates a driver that has no transport yet.
     #[must_use]
-    pub fn new(parts: Parts) -> Shared {
-        let pace = Pace::new(parts.node.config().linger);
-        let brake = Brake::new(parts.queue_bytes, parts.node.config().disk_stall);
+    pub fn new(parts: DriverParts) -> SharedDriver {
+        let write_pacer = WritePacer::new(parts.node.config().linger);
+        let backpressure = Backpressure::new(parts.queue_bytes, parts.node.config().disk_stall);
         let catching_up = CatchingUp::new(parts.node.groups());
         let mut driver = Self {
             node: parts.node,
@@ -211,617 +209,98 @@ impl Driver {
             log_reader: parts.log_reader,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
-            brake,
+            backpressure,
             queue_bytes: parts.queue_bytes,
             apply: parts.apply,
-            behind: Behind::default(),
+            deferred: DeferredApplies::default(),
             serving: parts.serving,
             inbox: parts.inbox,
             identity: parts.identity,
             pending: HashMap::new(),
             peak_requests: 0,
             next_request: 0,
-            gathered: Vec::new(),
-            unsynced: Unsynced::default(),
-            readers: Readers::default(),
-            pace,
+            queued_commands: Vec::new(),
+            unsynced: UnsyncedTraces::default(),
+            readers: PendingReads::default(),
+            write_pacer,
             synced: false,
-            held: false,
+            is_paced: false,
             attached: BTreeSet::new(),
             changed: BTreeSet::new(),
-            known: BTreeMap::new(),
-            dials: whereabouts::Dials::default(),
+            peers: BTreeMap::new(),
+            dials: peers::Dials::default(),
             leadership: BTreeMap::new(),
             leader_changes: 0,
             resources: Resources::new(parts.policies.cpu_millicores),
-            gossip: parts.gossip,
-            hearsay: None,
+            gossip_settings: parts.gossip,
+            gossip: None,
             far_routes_at: crate::clock::instant(),
-            organiser: Organiser::new(parts.policies, rand::random()),
-            organise_at: crate::clock::instant(),
-            log_room: Room::Enough,
-            store_room: Room::Enough,
+            policy_runner: PolicyRunner::new(parts.policies, rand::random()),
+            next_policy_run: crate::clock::instant(),
+            log_space: Room::Enough,
+            store_space: Room::Enough,
             store_lags: false,
             congested: false,
-            emptying: parts.emptying,
-            is_disk_worn: false,
-            stage: Stage::Serves,
-            handed_over: BTreeMap::new(),
-            unfit_hand_over_at: None,
+            draining: parts.draining,
+            is_disk_failing: false,
+            phase: Phase::Running,
+            transfers: BTreeMap::new(),
+            next_unhealthy_transfer: None,
             catching_up,
-            complaint: surroundings::Complaint::default(),
-            ended: None,
+            warning_timer: status_view::WarningTimer::default(),
+            exit_reason: None,
             last_write: None,
-            armed: None,
+            deadline: None,
             rearm: Rc::default(),
         };
         driver.effects = parts.effects;
         Rc::new(RefCell::new(driver))
     }
 
-    /// Gives it its transport and carries out what recovery left.
+    /// Sets the transport and executes the effects of recovery.
     pub fn attach_transport(&mut self, transport: Transport) {
         self.transport = Some(transport);
-        self.end_burst();
+        self.finish_iteration();
     }
 
-    /// Takes its transport away: nothing is said any more.
+    /// Removes the transport. The driver sends no further messages.
     pub fn detach_transport(&mut self) -> Option<Transport> {
         self.transport.take()
-    }
-
-    /// What this node says of itself at the moment.
-    #[must_use]
-    pub fn identity(&self) -> Identity {
-        Identity { cluster: self.node.cluster(), ..self.identity.clone() }
-    }
-
-    /// See [`Node::is_recorded`].
-    #[must_use]
-    pub fn is_recorded(&self) -> bool {
-        self.node.is_recorded()
-    }
-
-    /// Asks the core about another node's introduction, and remembers what it said of itself.
-    pub fn check_hello(&mut self, theirs: &Identity, to: Option<NodeId>) -> Result<(), HelloError> {
-        let Identity { cluster, node: from, boot, nonce, ref earlier, .. } = *theirs;
-        let hello = Hello { cluster, from, to, boot, nonce, earlier: earlier.clone() };
-        self.node.check_hello(&hello, &mut self.effects)?;
-        if !self.effects.writes.is_empty() {
-            self.rearm.notify_one();
-        }
-        if let Some(hearsay) = &mut self.hearsay {
-            hearsay.met(crate::clock::instant(), theirs.node, &theirs.peer_address);
-        }
-        self.known.insert(theirs.node, theirs.clone());
-        Ok(())
-    }
-
-    /// A peer says this node's disk was rolled back or cloned.
-    pub fn refused_as_rolled_back(&mut self, by: NodeId) {
-        self.step(Input::RolledBack { by });
-        self.rearm.notify_one();
-    }
-
-    /// A frame of a peer.
-    pub fn on_frame(&mut self, from: NodeId, frame: Bytes) {
-        match PeerMessage::from_all(frame) {
-            Ok(PeerMessage::Gossip { datagram }) => {
-                if let Some(hearsay) = &mut self.hearsay {
-                    // The frame shares its buffer with others, and gossip keeps what it is told.
-                    hearsay.take(crate::clock::instant(), from, Bytes::copy_from_slice(&datagram));
-                }
-            }
-            Ok(message) => {
-                let told = self.catching_up.listen(&message);
-                self.step(Input::Message { from, message });
-                if let Some((group, decided)) = told
-                    && self.node.leadership(group).is_some_and(|(leader, _)| leader == Some(from))
-                {
-                    self.catching_up.hear(group, decided, crate::clock::instant());
-                }
-            }
-            Err(error) => tracing::warn!(%from, %error, "a peer's message does not decode"),
-        }
-    }
-
-    /// All frames of one read were handed in. The loop turns once everybody who has something to hand in has done so.
-    pub fn on_batch_end(&self) {
-        self.rearm.notify_one();
-    }
-
-    /// Whether nobody is to listen to a node.
-    pub fn is_condemned(&self, node: NodeId) -> bool {
-        self.node.is_condemned(node)
     }
 
     fn step(&mut self, input: Input) {
         self.node.step(crate::clock::now(), input, &mut self.effects);
     }
 
-    /// Ends a burst: proposes what clients want, if the next write is due or there is something to say to peers anyway, and
-    /// carries everything out.
-    fn end_burst(&mut self) {
+    /// Finishes an event loop iteration and executes its effects.
+    ///
+    /// Queued commands are proposed if the next log write is due, or if an fsync has completed and messages go out
+    /// anyway.
+    fn finish_iteration(&mut self) {
         // A batch of reads is one pending request, so a sum would count reads twice.
         self.peak_requests = self.peak_requests.max(self.pending.len()).max(self.readers.waiting);
-        self.ask_for_readers();
-        let due = self.pace.due() <= crate::clock::instant();
+        self.submit_reads();
+        let due = self.write_pacer.due() <= crate::clock::instant();
         if std::mem::take(&mut self.synced) || due {
-            for Gathered { request, group, command, is_followed } in std::mem::take(&mut self.gathered) {
-                if is_followed {
-                    self.reach(request, Step::Handed);
+            for QueuedCommand { request, group, command, is_traced } in std::mem::take(&mut self.queued_commands) {
+                if is_traced {
+                    self.record_step(request, Step::Submitted);
                     self.unsynced.add(request, group);
                 }
                 self.step(Input::Propose { request, group, command });
             }
         }
-        self.carry_out();
-        if !self.is_braked() && due {
-            self.submit();
+        self.execute_effects();
+        if !self.is_backpressured() && due {
+            self.submit_backlog();
         }
-        let waits = !self.gathered.is_empty() || !self.backlog.is_empty();
-        self.held = waits && !due;
-    }
-
-    /// Whether the log is to wait for the store. Without room it gets nothing but what makes some.
-    fn is_braked(&mut self) -> bool {
-        let since = self.backlog.front().map(|batch| batch.since);
-        let waiting =
-            brake::Waiting { since, log_bytes: self.backlog_bytes, store_bytes: self.apply.unapplied_bytes() };
-        let is_hurried = self.stage > Stage::Serves || self.room() < Room::Enough;
-        let is_urgent = || is_hurried || self.backlog.iter().any(|batch| batch.may_use_reserve);
-        self.brake.holds(waiting, is_urgent, crate::clock::instant())
-    }
-
-    /// When something is to go on that waits for the next write.
-    fn write_deadline(&self) -> Option<Instant> {
-        self.held.then(|| self.pace.due()).into_iter().chain(self.brake.deadline()).min()
-    }
-
-    /// Lets the core form entries and messages, and carries everything out.
-    fn carry_out(&mut self) {
-        let now = crate::clock::now();
-        self.node.flush(now, &mut self.effects);
-        if self.inbox.set_eager(self.node.waits_for_machines()) {
-            self.rearm.notify_one();
-        }
-        if self.effects.is_empty() {
-            // A leader that steps down says nothing to anybody.
-            self.attach_words();
-            self.note_leadership();
-            return self.hand_over_decided(Vec::new());
-        }
-        let effects = std::mem::take(&mut self.effects);
-        if let Some((group, level)) = effects.too_new {
-            let why = format!("group {group} has come to feature level {level}: run a newer version of this program");
-            self.ended = Some(Ended::Fatal(why));
-        }
-        if let Some(write) = effects.write {
-            if effects.give_up {
-                self.last_write = Some(write);
-            }
-            let may_use_reserve = effects.presses || effects.writes.iter().any(Write::uses_reserve);
-            if !self.unsynced.is_empty() {
-                self.follow_write(write, &effects.writes);
-            }
-            let bytes = effects.writes.iter().map(Write::weight).sum();
-            self.backlog_bytes += bytes;
-            self.backlog.push_back(Batch { since: now.instant, bytes, write, writes: effects.writes, may_use_reserve });
-        }
-        self.attach_words();
-        self.send(effects.messages);
-        self.note_leadership();
-        self.hand_over_decided(effects.applies);
-        for order in effects.orders {
-            self.push_job(Job::Order(order));
-        }
-        for (request, reply) in effects.replies {
-            self.reply(request, reply);
-        }
-        for read in effects.log_reads {
-            self.read_log(read);
-        }
-        for address in effects.dials {
-            self.dial(address);
-        }
-        if effects.seeks {
-            self.dial_anybody();
-        }
-    }
-
-    /// A request that is followed has come so far.
-    fn reach(&mut self, request: RequestId, step: Step) {
-        if let Some(Pending::Write(waiter, _)) = self.pending.get_mut(&request) {
-            waiter.reach(step);
-        }
-    }
-
-    /// Notes with which write commands that are followed come to the disk.
-    fn follow_write(&mut self, write: WriteId, writes: &[Write]) {
-        let pending = &self.pending;
-        self.unsynced.keep(|request| pending.contains_key(&request));
-        let accepts = |write: &Write, group| matches!(write, Write::Accept { group: of, .. } if *of == group);
-        self.unsynced.written(write, |group| writes.iter().any(|write| accepts(write, group)));
-    }
-
-    /// Hands decided entries to the apply thread: of all groups at once, since waking it costs more than most entries.
-    fn hand_over_decided(&mut self, applies: Vec<Apply>) {
-        if applies.is_empty() && self.behind.deadline().is_none() {
-            return;
-        }
-        applies.iter().for_each(|apply| self.serving.counts.on_decided(apply));
-        let (own, serves) = (self.node.id(), self.stage == Stage::Serves);
-        let follows = |group| serves && self.leadership.get(&group).is_some_and(|known| known.leader != Some(own));
-        let may_defer = |group| follows(group) && !self.node.awaits_apply_for_read(group);
-        let applies = self.behind.pass(applies, may_defer, crate::clock::instant());
-        if applies.is_empty() {
-            return;
-        }
-        let mut waiters = Vec::new();
-        for apply in &applies {
-            let requests = apply.waiting.iter().flat_map(|(_, requests)| requests);
-            let waiting = requests.filter_map(|request| Some((*request, apply.group, self.waiter(*request)?)));
-            waiters.extend(waiting);
-        }
-        self.apply.push(Job::Apply(applies, waiters));
-    }
-
-    /// Gives the apply thread a job that comes after all that is decided.
-    fn push_job(&mut self, job: Job) {
-        self.release_behind();
-        self.apply.push(job);
-    }
-
-    /// Gives the apply thread all that was held back.
-    fn release_behind(&mut self) {
-        let held = self.behind.take();
-        if !held.is_empty() {
-            self.apply.push(Job::Apply(held, Vec::new()));
-        }
-    }
-
-    fn waiter(&mut self, request: RequestId) -> Option<Waiter> {
-        match self.pending.remove(&request) {
-            Some(Pending::Write(mut waiter, _)) => {
-                waiter.reach(Step::Decided);
-                Some(waiter)
-            }
-            Some(Pending::Order(waiter, _)) => {
-                waiter.answer(ReplyBody::refused(Refusal::Unknown));
-                None
-            }
-            Some(Pending::Read(readers, _)) => {
-                self.refuse_readers(readers, |_| ReplyBody::refused(Refusal::Unknown));
-                None
-            }
-            None => None,
-        }
-    }
-
-    /// Hands waiting batches to the log, in order, as far as it has room.
-    fn submit(&mut self) {
-        let mut entries = 0;
-        while let Some(Batch { since, bytes, write, writes, may_use_reserve }) = self.backlog.pop_front() {
-            let accepts = writes.iter().filter(|write| matches!(write, Write::Accept { .. })).count();
-            match self.log.submit(write, writes, may_use_reserve) {
-                Ok(()) => entries += accepts,
-                Err(SubmitError::Full(writes)) => {
-                    self.backlog.push_front(Batch { since, bytes, write, writes, may_use_reserve });
-                    break;
-                }
-                Err(SubmitError::Stopped) => break,
-            }
-            self.backlog_bytes -= bytes;
-        }
-        if entries > 0 {
-            self.pace.wrote(crate::clock::instant(), entries);
-        }
-    }
-
-    fn send(&mut self, messages: Vec<Outgoing>) {
-        let Some(transport) = &self.transport else { return };
-        if messages.is_empty() {
-            return;
-        }
-        for mut out in messages {
-            if let Some(address) = out.address {
-                transport.suggest_address(out.to, address);
-            }
-            let channel = if out.bulk { Channel::Bulk } else { Channel::Control };
-            let frame = match out.message.take_tail() {
-                Some(tail) => Frame::encode_with_tail(&out.message, tail),
-                None => Frame::encode(&out.message),
-            };
-            transport.queue(out.to, channel, frame);
-        }
-        transport.flush();
-    }
-
-    /// New replicas' read words go to the apply thread before anything is applied.
-    fn attach_words(&mut self) {
-        self.changed = self.node.take_changed();
-        for group in self.changed.clone() {
-            match self.node.read_gate(group) {
-                Some(word) => {
-                    if self.attached.insert(group) {
-                        self.push_job(Job::Attach(group, word));
-                    }
-                }
-                None => {
-                    self.attached.remove(&group);
-                }
-            }
-        }
-    }
-
-    /// Tells readers who leads, as soon as that changes.
-    fn note_leadership(&mut self) {
-        let mut changed = false;
-        for group in std::mem::take(&mut self.changed) {
-            let Some((leader, ballot)) = self.node.leadership(group) else {
-                changed |= self.leadership.remove(&group).is_some();
-                continue;
-            };
-            let found = Leadership { leader, ballot };
-            let known = self.leadership.get(&group);
-            if known == Some(&found) {
-                continue;
-            }
-            if known.is_some_and(|known| known.ballot < ballot) {
-                self.serving.counts.on_ballot();
-            }
-            if known.is_none_or(|known| known.leader != leader) && leader.is_some() {
-                self.leader_changes += 1;
-                tracing::info!(%group, leader = ?leader.map(|node| node.to_string()), %ballot, "leader");
-            }
-            self.leadership.insert(group, found);
-            changed = true;
-        }
-        if changed {
-            let before = self.serving.leadership.swap(Arc::new(self.leadership.clone()));
-            let own = self.node.id();
-            let led = before.iter().filter(|(_, known)| known.leader == Some(own)).map(|(group, _)| *group);
-            for group in led.filter(|group| !self.serving.leads(own, *group)) {
-                self.apply.push(Job::Wait(Box::new(WaitJob::Deposed(group))));
-            }
-            // Nobody is to be shown a leader of the past.
-            self.publish_view();
-        }
-    }
-
-    fn request(&mut self, pending: Pending) -> RequestId {
-        self.next_request += 1;
-        let request = RequestId(self.next_request);
-        self.pending.insert(request, pending);
-        request
-    }
-
-    fn reply(&mut self, request: RequestId, reply: Reply) {
-        let Some(pending) = self.pending.remove(&request) else { return };
-        if matches!(pending, Pending::Write(..)) {
-            self.serving.counts.on_failed(&reply);
-        }
-        match (reply, pending) {
-            (Reply::ReadNow { group }, Pending::Read(readers, _)) => self.let_read(group, readers),
-            (Reply::Refused(refused), Pending::Read(readers, group)) => {
-                self.refuse_readers(readers, |driver| driver.refusal(group, refused.clone()));
-            }
-            (Reply::Lost | Reply::Done | Reply::Born { .. }, Pending::Read(readers, _)) => {
-                self.refuse_readers(readers, |_| ReplyBody::refused(Refusal::Unknown));
-            }
-            (Reply::Done, Pending::Order(waiter, _)) => {
-                waiter.answer(ReplyBody::Administered { json: r#"{"done":true}"#.to_owned() });
-            }
-            (Reply::Born { child }, Pending::Order(waiter, _)) => {
-                let json = format!(r#"{{"done":true,"child":"{child}"}}"#);
-                waiter.answer(ReplyBody::Administered { json });
-            }
-            (Reply::Lost, Pending::Write(waiter, _) | Pending::Order(waiter, _)) => {
-                waiter.answer(ReplyBody::refused(Refusal::Unknown));
-            }
-            (Reply::Refused(refused), Pending::Write(waiter, group) | Pending::Order(waiter, group)) => {
-                let body = self.refusal(group, refused);
-                waiter.answer(body);
-            }
-            (
-                Reply::Done | Reply::Born { .. } | Reply::ReadNow { .. },
-                Pending::Write(waiter, _) | Pending::Order(waiter, _),
-            ) => waiter.answer(ReplyBody::refused(Refusal::Unknown)),
-        }
-    }
-
-    fn refusal(&self, group: GroupId, refused: Refused) -> ReplyBody {
-        let refusal = match refused {
-            Refused::NoReplica => Refusal::NotOwner,
-            Refused::NotLeader { leader: Some(_) } => Refusal::NotLeader,
-            Refused::NotLeader { leader: None } => Refusal::NoLeader,
-            Refused::Overloaded => Refusal::Overloaded,
-            Refused::DiskFull => Refusal::DiskFull,
-            Refused::Invalid(text) => Refusal::Conflict { text },
-            Refused::GivenUp(text) => Refusal::Unavailable { text },
-            Refused::Later(_) => Refusal::Sealed,
-        };
-        let served = self.serving.group(group);
-        let descriptors = match &served {
-            Some(served) => vec![self.serving.descriptor(served)],
-            None => self.serving.hints_of(group),
-        };
-        let stamp = served.map(|served| served.stamp()).unwrap_or_default();
-        ReplyBody::Refused { refusal, retry_after_ms: 0, descriptors, stamp }
-    }
-
-    fn read_log(&self, read: scatter_core::effects::LogRead) {
-        let (reader, inbox) = (self.log_reader.clone(), self.inbox.clone());
-        tokio::task::spawn_blocking(move || {
-            let entries = match reader.read(read.group, read.first, read.bytes) {
-                Ok(found) => found
-                    .into_iter()
-                    .zip(read.first.0..)
-                    .take_while(|((slot, _, _), expected)| slot.0 == *expected && *slot <= read.last)
-                    .map(|((_, _, entry), _)| entry)
-                    .collect(),
-                Err(error) => {
-                    tracing::warn!(%error, "old entries could not be read back");
-                    Vec::new()
-                }
-            };
-            inbox.push(Event::Input(Input::LogRead { group: read.group, to: read.to, first: read.first, entries }));
-        });
-    }
-
-    fn on_event(&mut self, event: Event) {
-        match event {
-            Event::Input(input) => self.step(input),
-            Event::Log(event) => self.on_log(event),
-            Event::Propose { group, command, waiter } => {
-                if self.stage == Stage::Drains {
-                    self.serving.counts.on_draining();
-                    return waiter.answer(ReplyBody::refused(Refusal::Draining));
-                }
-                let is_followed = waiter.is_followed();
-                let request = self.request(Pending::Write(waiter, group));
-                self.gathered.push(Gathered { request, group, command, is_followed });
-            }
-            Event::Read { group, at, reader } => self.gather_reader(group, at, reader),
-            Event::Wait(job) => self.push_job(Job::Wait(job)),
-            Event::ChangeMembers { group, add, remove, version, waiter } => {
-                let request = self.request(Pending::Order(waiter, group));
-                let add = add.into_iter().map(|member| (member.node, member.address)).collect();
-                self.step(Input::ChangeMembers { request, group, add, remove, version });
-            }
-            Event::HandOver { group, to, waiter } => {
-                let own = self.node.id();
-                let to = to.or_else(|| self.heir(group));
-                if to.is_none() && crate::orders::led(&self.serving, own, group).is_ok() {
-                    return waiter.answer(crate::orders::conflict(NO_HEIR));
-                }
-                let to = to.unwrap_or(own);
-                let request = self.request(Pending::Order(waiter, group));
-                self.step(Input::HandOver { request, group, to });
-            }
-            Event::NameHeir { group, waiter } => {
-                let heir = self.heir(group).ok_or_else(|| NO_HEIR.to_owned());
-                let plan = heir.and_then(|heir| crate::status::plan_transfer(&self.serving, group, Some(heir)));
-                waiter.answer(crate::service::planned(plan));
-            }
-            Event::Reshape { group, order, range_version, loser, waiter } => {
-                tracing::info!(%group, ?order, "ordered");
-                let request = self.request(Pending::Order(waiter, group));
-                self.step(Input::Reshape { request, group, order, range_version, loser });
-            }
-            Event::Recover { group, order, waiter } => {
-                tracing::warn!(%group, ?order, "ordered to go on with the survivors of a group alone");
-                let request = self.request(Pending::Order(waiter, group));
-                self.step(Input::Recover { request, group, order });
-            }
-            Event::Condemn { nodes, waiter } => {
-                tracing::warn!(?nodes, "ordered to listen to these nodes no more");
-                let request = self.request(Pending::Order(waiter, GroupId(0)));
-                self.step(Input::Condemn { request, nodes });
-            }
-            Event::Organised { group, outcome, text } => {
-                tracing::info!(%group, %text, "policy");
-                self.organiser.ended(crate::clock::instant(), group, outcome, text, &self.serving);
-            }
-            Event::SetDraining { on, waiter } => {
-                tracing::info!(on, "this node is to be emptied");
-                self.emptying = on;
-                // Who asks from now on is to hear of it: more is not to be laid upon a node that empties.
-                self.publish_view();
-                waiter.answer(ReplyBody::Administered { json: format!(r#"{{"draining":{on}}}"#) });
-            }
-            Event::Misdirected { address } => self.forget_address(&address),
-            Event::StoreRoom(room) => {
-                self.store_room = room;
-                self.tell_room();
-            }
-            Event::StepBack => self.begin_stopping(Stage::StepsBack),
-            Event::Drain => self.begin_stopping(Stage::Drains),
-            Event::Fatal(why) => self.ended = Some(Ended::Fatal(why)),
-        }
-    }
-
-    fn begin_stopping(&mut self, stage: Stage) {
-        self.stage = self.stage.max(stage);
-        self.adapt_intake();
-    }
-
-    fn on_log(&mut self, event: LogEvent) {
-        match event {
-            LogEvent::Synced(write) => {
-                self.synced = true;
-                if !self.unsynced.is_empty() {
-                    for request in self.unsynced.synced(write) {
-                        self.reach(request, Step::Synced);
-                    }
-                }
-                self.step(Input::Synced { write });
-                if self.last_write.is_some_and(|last| last <= write) {
-                    let why = "this node's disk was rolled back or cloned, or a group was recovered without it: it gave up its id";
-                    self.ended = Some(Ended::Fatal(why.to_owned()));
-                }
-            }
-            LogEvent::Space(space) => {
-                let room = match space {
-                    Space::Full => Room::Reserve,
-                    Space::Low => Room::Removals,
-                    Space::Enough => Room::Enough,
-                };
-                if room != self.log_room {
-                    tracing::warn!(?room, "the log's disk");
-                }
-                self.log_room = room;
-                self.tell_room();
-            }
-            LogEvent::Failed(error) => self.ended = Some(Ended::Fatal(format!("the log failed: {error}"))),
-        }
-    }
-
-    /// One of the disks has more or less room than before.
-    fn tell_room(&mut self) {
-        self.step(Input::Room { room: self.room() });
-        // Where only the store lags there is no room to be gained.
-        let short = self.log_room.min(self.store_room) < Room::Enough;
-        self.step(Input::Short { short });
-    }
-
-    /// How much room there is for what clients write.
-    fn room(&self) -> Room {
-        let lag = if self.store_lags { Room::Removals } else { Room::Enough };
-        self.log_room.min(self.store_room).min(lag)
-    }
-
-    /// Where the store is slower than the log, or the log's disk than the others', no more is taken of what clients write until that has caught up:
-    /// the difference is in memory.
-    fn heed_lag(&mut self) {
-        let lags = self.apply.lags(2 * self.queue_bytes, self.store_lags) || self.backlog_bytes > self.queue_bytes;
-        if lags != self.store_lags {
-            tracing::warn!(lags, backlog = self.backlog_bytes, "the disk is far behind what is decided");
-            self.store_lags = lags;
-            self.step(Input::Room { room: self.room() });
-        }
-        let congested = self.apply.is_congested(2 * self.queue_bytes, self.congested);
-        if congested != self.congested {
-            tracing::warn!(congested, "much is decided that waits for data of a neighbouring group");
-            self.congested = congested;
-            self.step(Input::Congested { congested });
-        }
-    }
-
-    fn queues(&self) -> Queues {
-        let (log_batches, log_bytes) = self.log.waiting();
-        let (peer_frames, peer_bytes) = self.transport.as_ref().map_or((0, 0), Transport::waiting);
-        Queues { log_batches: log_batches + self.backlog.len(), log_bytes, peer_frames, peer_bytes }
-    }
-
-    fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
-        let Some(transport) = &self.transport else { return BTreeMap::new() };
-        self.known.keys().filter_map(|node| Some((*node, transport.round_trip(*node)?))).collect()
+        let waits = !self.queued_commands.is_empty() || !self.backlog.is_empty();
+        self.is_paced = waits && !due;
     }
 }
 
-/// Runs the loop until the node is drained or must not go on.
-pub async fn run(shared: Shared) -> Ended {
+/// Runs the event loop until shutdown completes or a fatal error occurs.
+pub async fn run(shared: SharedDriver) -> ExitReason {
     let (inbox, rearm) = {
         let driver = shared.borrow();
         (driver.inbox.clone(), driver.rearm.clone())
@@ -830,9 +309,9 @@ pub async fn run(shared: Shared) -> Ended {
     let mut view_at = tokio::time::Instant::now();
     let mut drained_by: Option<tokio::time::Instant> = None;
     let mut timer = std::pin::pin!(tokio::time::sleep_until(view_at));
-    let mut longest_turn = LongestTurn::new(view_at);
+    let mut longest_iteration = LongestIteration::new(view_at);
     loop {
-        // An overdue turn counts from its timer, which includes the time that connections took on this thread.
+        // A late iteration is measured from its deadline, to include the time that connections used on this thread.
         let begun = tokio::time::Instant::now().min(timer.deadline());
         events = inbox.take(events);
         let wait = {
@@ -844,39 +323,40 @@ pub async fn run(shared: Shared) -> Ended {
             if driver.node.deadline().is_some_and(|at| at <= now) {
                 driver.step(Input::Tick);
             }
-            if driver.stage > Stage::Serves {
-                driver.hand_over();
+            if driver.phase > Phase::Running {
+                driver.transfer_leaderships();
             }
-            driver.heed_lag();
-            driver.hand_over_if_unfit();
-            driver.organise();
-            driver.end_burst();
-            driver.gossip();
-            if let Some(ended) = driver.ended.take() {
+            driver.check_backlogs();
+            driver.transfer_if_unhealthy();
+            driver.run_policies();
+            driver.finish_iteration();
+            driver.run_gossip();
+            if let Some(ended) = driver.exit_reason.take() {
                 return ended;
             }
-            if driver.stage == Stage::Drains {
-                let by = *drained_by.get_or_insert_with(|| tokio::time::Instant::now() + HAND_OVER_PATIENCE);
-                if driver.is_relieved() && driver.pending.is_empty() || tokio::time::Instant::now() >= by {
-                    driver.settle();
-                    driver.say_goodbye();
-                    return Ended::Drained;
+            if driver.phase == Phase::Stopping {
+                let by = *drained_by.get_or_insert_with(|| tokio::time::Instant::now() + TRANSFER_TIMEOUT);
+                if driver.transfers_completed() && driver.pending.is_empty() || tokio::time::Instant::now() >= by {
+                    driver.submit_final_writes();
+                    driver.leave_gossip();
+                    return ExitReason::Shutdown;
                 }
             }
             if tokio::time::Instant::now() >= view_at {
                 driver.publish_view();
-                view_at = tokio::time::Instant::now() + driver.view_every();
+                view_at = tokio::time::Instant::now() + driver.view_interval();
             }
-            let gossip = driver.hearsay.as_ref().and_then(Hearsay::deadline);
-            let deadlines = [driver.node.deadline(), gossip, driver.write_deadline(), driver.behind.deadline()];
-            driver.armed = deadlines.into_iter().flatten().min();
-            driver.serving.counts.set_longest_turn(longest_turn.record(begun, tokio::time::Instant::now()));
-            driver.armed.map_or(VIEW_EVERY, |at| at.since(crate::clock::instant()))
+            let gossip = driver.gossip.as_ref().and_then(GossipState::deadline);
+            let deadlines = [driver.node.deadline(), gossip, driver.write_deadline(), driver.deferred.deadline()];
+            driver.deadline = deadlines.into_iter().flatten().min();
+            driver.serving.counts.set_longest_iteration(longest_iteration.record(begun, tokio::time::Instant::now()));
+            driver.deadline.map_or(VIEW_INTERVAL, |at| at.since(crate::clock::instant()))
         };
-        // Other threads may have filled the inbox again, and the sockets of this one want their turn.
+        // Yield periodically, so that a constantly refilled inbox cannot starve this thread's sockets.
         tokio::task::coop::consume_budget().await;
         let until = view_at.min(tokio::time::Instant::now() + wait);
-        // Setting a timer may take a system call. One that ends too soon costs a turn, and most deadlines are put off many times before that.
+        // Only move the timer earlier, because a reset may need a system call. An early wake-up costs one iteration,
+        // and most deadlines are postponed many times before they expire.
         if timer.is_elapsed() || until < timer.deadline() {
             timer.as_mut().reset(until);
         }

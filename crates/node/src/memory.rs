@@ -1,53 +1,54 @@
-//! How a node shares out its memory. Each setting that is 0 stands for a part of the whole.
+//! Divides the node's memory budget among caches and queues. A size setting of 0 means a fixed fraction of the budget.
 
-use crate::machine;
+use crate::host_limits;
 use crate::settings::NodeSettings;
-use crate::storage::rocks::{LEAST_MEMTABLE_BYTES, MOST_MEMTABLES, Memtables};
+use crate::storage::rocks::{MAX_MEMTABLES, MIN_MEMTABLE_BYTES, Memtables};
 use scatter_core::entry::MAX_ENTRY_BYTES;
 
 const MIB: usize = 1 << 20;
 
-/// The least that `node.memory_bytes` may be.
-pub(crate) const LEAST_BYTES: u64 = 256 << 20;
+/// The minimum value of `node.memory_bytes`.
+pub(crate) const MIN_BYTES: u64 = 256 << 20;
 
-/// What is taken for the whole where the system does not say.
+/// The budget to assume if the memory limit cannot be determined.
 const ASSUMED_BYTES: u64 = 1 << 30;
 
-/// The most bytes of each of the larger things in memory. None is taken before it is used.
+/// The limit of each large memory consumer in bytes. Memory is allocated only on use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shares {
-    /// The whole.
-    pub memory: usize,
-    /// `storage.cache_bytes`.
+pub struct MemoryBudget {
+    /// The total budget.
+    pub total: usize,
+    /// The effective `storage.cache_bytes`.
     pub cache: usize,
-    /// `storage.index_bytes`.
+    /// The effective `storage.index_bytes`.
     pub index: usize,
-    /// `storage.memtable_bytes`.
+    /// The effective `storage.memtable_bytes`.
     pub memtables: Memtables,
-    /// `consensus.queue_bytes`.
+    /// The effective `consensus.queue_bytes`.
     pub commands: usize,
-    /// `api.maximum_buffered_bytes`.
+    /// The effective `api.maximum_buffered_bytes`.
     pub bodies: usize,
-    /// Each of the two queues of entries before the log, and the requests of one gateway. The queue before the store takes twice as much.
+    /// The limit of the driver's log backlog, of the log thread's queue, and of one connection's in-flight requests.
+    /// The apply queue may be twice as large.
     pub entries: usize,
 }
 
-impl Shares {
-    /// The shares that follow from these settings on this machine.
+impl MemoryBudget {
+    /// Computes the limits from `settings` and the available memory.
     #[must_use]
     pub fn of(settings: &NodeSettings) -> Self {
-        let memory = Some(settings.node.memory_bytes).filter(|set| *set > 0).or_else(machine::memory_bytes);
+        let memory = Some(settings.node.memory_bytes).filter(|set| *set > 0).or_else(host_limits::memory_bytes);
         let memory = usize::try_from(memory.unwrap_or(ASSUMED_BYTES)).unwrap_or(usize::MAX);
         let or = |set: usize, share: usize| if set > 0 { set } else { share };
-        // Their bytes are copied several times on their way, and longer queues would only make requests wait longer.
-        // The largest value has room in each, and at a leader the largest command of any client.
+        // Queues stay small: their contents are copied several times, and longer queues only add latency. Each queue
+        // fits the largest value, and a leader's queue fits the largest possible command.
         let queue = (memory / 32).clamp(settings.api.maximum_value_bytes.min(32 * MIB) + MIB, 64 * MIB);
         Self {
-            memory,
+            total: memory,
             cache: or(settings.storage.cache_bytes, memory / 4),
             index: or(settings.storage.index_bytes, memory / 8),
             memtables: match settings.storage.memtable_bytes {
-                0 => Memtables::UpTo((memory / 32).clamp(LEAST_MEMTABLE_BYTES, 256 * MIB)),
+                0 => Memtables::UpTo((memory / 32).clamp(MIN_MEMTABLE_BYTES, 256 * MIB)),
                 set => Memtables::Fixed(set),
             },
             commands: or(settings.consensus.queue_bytes, queue.max(MAX_ENTRY_BYTES)),
@@ -56,39 +57,42 @@ impl Shares {
         }
     }
 
-    /// How long freed memory may be kept for the next use. At a GiB a second, that is a sixteenth of the whole.
+    /// Returns how long the allocator may retain freed memory. At 1 GiB freed per second, it retains 1/16 of the
+    /// budget.
     #[must_use]
-    pub fn freed_kept_ms(&self) -> usize {
-        (self.memory / (16 * MIB)).min(1000)
+    pub fn purge_delay_ms(&self) -> usize {
+        (self.total / (16 * MIB)).min(1000)
     }
 
-    /// Logs them, and warns if they do not fit in. Commands wait at each leader; those of one are counted.
-    pub fn tell(&self, settings: &NodeSettings) {
+    /// Logs the limits, and warns if their sum exceeds the available memory. The sum includes only one leader's command
+    /// queue.
+    pub fn log(&self, settings: &NodeSettings) {
         let (Memtables::Fixed(memtable_bytes) | Memtables::UpTo(memtable_bytes)) = self.memtables;
         tracing::info!(
-            memory_bytes = self.memory,
+            memory_bytes = self.total,
             cache_bytes = self.cache,
             index_bytes = self.index,
             memtable_bytes,
             queue_bytes = self.commands,
             maximum_buffered_bytes = self.bodies,
-            "shares of the memory (`node.memory_bytes`)"
+            "memory budget (`node.memory_bytes`)"
         );
         let bounds = [
             ("storage.cache_bytes", self.cache),
             ("storage.index_bytes", self.index),
-            ("storage.memtable_bytes (three of them)", memtable_bytes.saturating_mul(MOST_MEMTABLES)),
+            ("storage.memtable_bytes (three memtables)", memtable_bytes.saturating_mul(MAX_MEMTABLES)),
             ("consensus.queue_bytes", self.commands),
             ("consensus.log_memory_bytes", settings.consensus.log_memory_bytes),
-            ("api.maximum_buffered_bytes (for bodies and for replies)", self.bodies.saturating_mul(2)),
-            ("entries on their way to the disk", 4 * self.entries),
+            ("api.maximum_buffered_bytes (requests and responses)", self.bodies.saturating_mul(2)),
+            ("log and apply queues", 4 * self.entries),
         ];
         let all = bounds.iter().fold(0, |all: u64, (_, bytes)| all.saturating_add(*bytes as u64));
-        let memory = machine::memory_bytes().unwrap_or(u64::MAX).min(self.memory as u64);
+        let memory = host_limits::memory_bytes().unwrap_or(u64::MAX).min(self.total as u64);
         if all > memory {
             let bounds = bounds.map(|(setting, bytes)| format!("{setting} {bytes}")).join(", ");
             tracing::warn!(
-                "what may be in memory ({all} bytes) is more than there is ({memory} bytes): {bounds}; lower these, or raise the limit"
+                "the configured limits ({all} bytes) exceed the available memory ({memory} bytes): {bounds}; lower \
+                 these settings or raise the memory limit"
             );
         }
     }
@@ -100,11 +104,11 @@ mod tests {
     use crate::settings::tests::sample;
 
     #[test]
-    fn shares_follow_the_whole_unless_they_are_set() {
+    fn limits_derive_from_budget_unless_configured() {
         let mut settings = sample();
         settings.node.memory_bytes = 512 << 20;
-        let shares = Shares {
-            memory: 512 * MIB,
+        let budget = MemoryBudget {
+            total: 512 * MIB,
             cache: 128 * MIB,
             index: 64 * MIB,
             memtables: Memtables::UpTo(16 * MIB),
@@ -112,18 +116,18 @@ mod tests {
             bodies: 32 * MIB,
             entries: 16 * MIB,
         };
-        assert_eq!(Shares::of(&settings), shares);
+        assert_eq!(MemoryBudget::of(&settings), budget);
         (settings.storage.cache_bytes, settings.storage.index_bytes, settings.storage.memtable_bytes) = (1, 2, 3);
         (settings.consensus.queue_bytes, settings.api.maximum_buffered_bytes) = (4, 5);
-        let set = Shares { cache: 1, index: 2, memtables: Memtables::Fixed(3), commands: 4, bodies: 5, ..shares };
-        assert_eq!(Shares::of(&settings), set);
+        let set = MemoryBudget { cache: 1, index: 2, memtables: Memtables::Fixed(3), commands: 4, bodies: 5, ..budget };
+        assert_eq!(MemoryBudget::of(&settings), set);
     }
 
     #[test]
-    fn the_largest_value_has_room_in_little_memory() {
+    fn largest_value_fits_in_small_budget() {
         let mut settings = sample();
-        (settings.node.memory_bytes, settings.api.maximum_value_bytes) = (LEAST_BYTES / 4, 8 * MIB);
-        let shares = Shares::of(&settings);
-        assert!(shares.commands >= MAX_ENTRY_BYTES && shares.bodies > 8 * MIB && shares.entries > 8 * MIB);
+        (settings.node.memory_bytes, settings.api.maximum_value_bytes) = (MIN_BYTES / 4, 8 * MIB);
+        let budget = MemoryBudget::of(&settings);
+        assert!(budget.commands >= MAX_ENTRY_BYTES && budget.bodies > 8 * MIB && budget.entries > 8 * MIB);
     }
 }

@@ -1,9 +1,9 @@
-//! What the node tells of itself over HTTP, and what an operator's order would do.
+//! The `/v1/status` endpoint and the readiness check.
 
-use crate::driver::NodeLoad;
-use crate::orders::range;
-use crate::organiser::{Record, action_name};
-use crate::serving::{Held, Served, Serving};
+use crate::admin_plans::range;
+use crate::policy_runner::{DecisionRecord, action_name};
+use crate::resources::NodeLoad;
+use crate::serving::{PendingOperation, ReplicaView, ServingState};
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::get;
@@ -11,9 +11,9 @@ use scatter_auth::Need;
 use scatter_core::group::{Configuration, Link, Links, Role};
 use scatter_core::ops::Recovered;
 use scatter_core::policy::{Action, BUSY_PERMILLE, HotSpot, Measure, Side};
-use scatter_core::types::{GroupId, NodeId};
+use scatter_core::types::NodeId;
 use scatter_service::http::Routes;
-use scatter_wire::{Identity, NewMember};
+use scatter_wire::Identity;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,49 +21,57 @@ use std::sync::atomic::Ordering;
 /// Only replicas with at least this load are searched for a hot spot, which bounds the cost of a status request.
 const HOT_SPOT_FROM_PERMILLE: u64 = 100;
 
-/// Whether the node belongs to a cluster and is ready by the rule in [`scatter_core::readiness`].
-pub fn ready(serving: &Serving) -> Result<(), String> {
+/// Checks that the node belongs to a cluster and is ready by the rule in [`scatter_core::readiness`].
+pub fn ready(serving: &ServingState) -> Result<(), String> {
     let view = serving.view.load();
     if view.cluster.is_none() {
-        return Err(view.problem.clone().unwrap_or_else(|| "the node belongs to no cluster yet".to_owned()));
+        return Err(view.problem.clone().unwrap_or_else(|| "the node has not joined a cluster yet".to_owned()));
     }
     view.unready.clone().map_or(Ok(()), Err)
 }
 
-/// The routes of [`routes`] in the OpenAPI document.
+/// Returns the OpenAPI paths for [`routes`].
 #[must_use]
 pub fn paths() -> Value {
     let schema = json!({
         "type": "object",
         "required": ["cluster", "node", "draining", "replicas", "min_size", "policy", "disk_full", "problem"],
         "properties": {
-            "cluster": { "type": "object", "description": "Name and, once there is one, id of the cluster." },
-            "node": { "type": "object", "description": "The node's id, addresses, zone and boot counter." },
-            "draining": { "type": "boolean", "description": "The node is to be emptied." },
-            "replicas": { "type": "array", "items": { "type": "object" }, "description": "How each replica here stands." },
-            "load": { "type": "object", "description": "The use of CPU and disk, and why load does not move away." },
-            "min_size": { "type": "integer", "description": "The fewest voters that an order leaves a group." },
-            "policy": { "type": "array", "items": { "type": "object" }, "description": "What policies decided last." },
-            "disk_full": { "type": "boolean", "description": "Writes are refused for lack of space." },
-            "disk": { "type": ["object", "null"], "description": "Bytes of the disk that holds the data, and how many are free." },
+            "cluster": { "type": "object", "description": "The cluster's name and, after bootstrap, its ID." },
+            "node": { "type": "object", "description": "The node's ID, addresses, zone and boot counter." },
+            "draining": { "type": "boolean", "description": "True if the node is draining." },
+            "replicas": {
+                "type": "array",
+                "items": { "type": "object" },
+                "description": "The status of each local replica.",
+            },
+            "load": { "type": "object", "description": "CPU and disk use, and any obstacle to shedding load." },
+            "min_size": { "type": "integer", "description": "The minimum number of voters per group." },
+            "policy": { "type": "array", "items": { "type": "object" }, "description": "Recent policy decisions." },
+            "disk_full": { "type": "boolean", "description": "True if writes are rejected for lack of disk space." },
+            "disk": { "type": ["object", "null"], "description": "The total and available bytes of the data disk." },
             "version": { "type": "string", "description": "The node's release." },
-            "at_ms": { "type": "integer", "description": "The node's clock, in milliseconds since 1970." },
+            "at_ms": { "type": "integer", "description": "The node's clock, in milliseconds since the Unix epoch." },
             "up_ms": { "type": "integer", "description": "Milliseconds since the process began to serve." },
-            "security": { "type": "array", "items": { "type": "object" }, "description": "Problems of its security: kind and text." },
+            "security": {
+                "type": "array",
+                "items": { "type": "object" },
+                "description": "Security problems, each with a kind and a text.",
+            },
             "unready": { "type": ["string", "null"], "description": "The reason why the node is not ready." },
             "departed": {
                 "type": "array",
                 "items": { "type": "string" },
-                "description": "The ids of nodes that were draining when they stopped.",
+                "description": "The IDs of nodes that were draining when they stopped.",
             },
             "problem": {
                 "type": ["string", "null"],
-                "description": "Why the node belongs to no cluster yet, finds nobody of it, or has groups that nobody leads.",
+                "description": "Set if the node has no cluster, cannot reach it, or has leaderless groups.",
             },
         },
     });
     json!({ "/v1/status": { "get": {
-        "summary": "What this node knows of itself and its replicas.",
+        "summary": "Returns the status of this node and its replicas.",
         "responses": { "200": {
             "description": "The status.",
             "content": { "application/json": { "schema": schema } },
@@ -71,16 +79,16 @@ pub fn paths() -> Value {
     } } })
 }
 
-/// `/v1/status` as JSON.
+/// Returns the JSON body of `/v1/status`.
 #[must_use]
-pub fn status(serving: &Serving, identity: &Identity) -> Value {
+pub fn status(serving: &ServingState, identity: &Identity) -> Value {
     let view = serving.view.load();
     let replicas: Vec<Value> = view
         .replicas
         .iter()
         .map(|status| {
-            let served = serving.group(status.replica.group);
-            let figures = served.as_ref().map(|served| &served.figures);
+            let replica = serving.group(status.replica.group);
+            let stats = replica.as_ref().map(|replica| &replica.stats);
             json!({
                 "group": status.replica.group.to_string(),
                 "incarnation": status.replica.incarnation.0,
@@ -92,15 +100,15 @@ pub fn status(serving: &Serving, identity: &Identity) -> Value {
                 "flushed": status.flushed.0,
                 "lease_ms": u64::try_from(status.lease.as_millis()).unwrap_or(u64::MAX),
                 "configuration": status.configuration.as_ref().map(members),
-                "keys": figures.map(|figures| figures.keys.load(Ordering::Relaxed)),
-                "bytes": figures.map(|figures| figures.bytes.load(Ordering::Relaxed)),
-                "range": served.as_ref().map(|served| range(&served.range)),
-                "range_version": served.as_ref().map(|served| served.range_version.0),
-                "links": served.as_ref().map(|served| links(&served.links)),
-                "recovered": served.iter().flat_map(|served| &served.recovered).map(recovered).collect::<Vec<_>>(),
-                "load_permille": figures.map(|figures| figures.load_permille.load(Ordering::Relaxed)),
-                "hot_spot": served.as_deref().filter(|_| status.role == "leader").and_then(hot_spot),
-                "pending": served.as_ref().and_then(|served| served.held.as_ref()).map(pending),
+                "keys": stats.map(|stats| stats.keys.load(Ordering::Relaxed)),
+                "bytes": stats.map(|stats| stats.bytes.load(Ordering::Relaxed)),
+                "range": replica.as_ref().map(|replica| range(&replica.range)),
+                "range_version": replica.as_ref().map(|replica| replica.range_version.0),
+                "links": replica.as_ref().map(|replica| links(&replica.links)),
+                "recovered": replica.iter().flat_map(|replica| &replica.recovered).map(recovered).collect::<Vec<_>>(),
+                "load_permille": stats.map(|stats| stats.load_permille.load(Ordering::Relaxed)),
+                "hot_spot": replica.as_deref().filter(|_| status.role == "leader").and_then(hot_spot),
+                "pending": replica.as_ref().and_then(|replica| replica.pending.as_ref()).map(pending),
             })
         })
         .collect();
@@ -145,18 +153,18 @@ fn load(load: &NodeLoad) -> Value {
     })
 }
 
-fn hot_spot(served: &Served) -> Option<Value> {
-    if served.figures.load_permille.load(Ordering::Relaxed) < HOT_SPOT_FROM_PERMILLE {
+fn hot_spot(replica: &ReplicaView) -> Option<Value> {
+    if replica.stats.load_permille.load(Ordering::Relaxed) < HOT_SPOT_FROM_PERMILLE {
         return None;
     }
-    let (kind, share_permille) = match served.figures.sampler().hot_spot(&served.range)? {
+    let (kind, share_permille) = match replica.stats.sampler().hot_spot(&replica.range)? {
         HotSpot::Key { share_permille } => ("key", share_permille),
         HotSpot::Partition { share_permille } => ("partition", share_permille),
     };
     Some(json!({ "kind": kind, "share_permille": share_permille }))
 }
 
-fn decision(record: &Record) -> Value {
+fn decision(record: &DecisionRecord) -> Value {
     json!({
         "group": record.group.to_string(),
         "at_ms": milliseconds(record.at),
@@ -177,7 +185,7 @@ fn names(nodes: &[NodeId]) -> Vec<String> {
     nodes.iter().map(ToString::to_string).collect()
 }
 
-/// Whom an action concerns, by its parts.
+/// Returns the parameters of a policy action as JSON.
 fn detail(action: &Action) -> Value {
     match action {
         Action::ChangeMembers { add, remove } => {
@@ -214,7 +222,7 @@ fn links(links: &Links) -> Value {
     json!({ "version": links.version.0, "predecessor": link(&links.predecessor), "successor": link(&links.successor) })
 }
 
-/// The record of an unsafe recovery.
+/// Returns the record of an unsafe recovery as JSON.
 fn recovered(recovered: &Recovered) -> Value {
     json!({
         "from": recovered.group.to_string(),
@@ -225,7 +233,7 @@ fn recovered(recovered: &Recovered) -> Value {
     })
 }
 
-fn pending(held: &Held) -> Value {
+fn pending(held: &PendingOperation) -> Value {
     let info = held.info();
     json!({
         "operation": info.operation.to_string(),
@@ -252,50 +260,13 @@ fn members(configuration: &Configuration) -> Value {
     json!({ "version": configuration.version.0, "members": members })
 }
 
-/// The node's own routes beside the data API.
-pub fn routes(serving: Arc<Serving>, identity: Identity) -> Routes {
+/// Returns the node's routes other than the data API.
+pub fn routes(serving: Arc<ServingState>, identity: Identity) -> Routes {
     let state = (serving, Arc::new(identity));
     Routes::default().route("/v1/status", Need::Status, get(show)).with_state(state)
 }
 
-async fn show(State((serving, identity)): State<(Arc<Serving>, Arc<Identity>)>) -> impl IntoResponse {
+async fn show(State((serving, identity)): State<(Arc<ServingState>, Arc<Identity>)>) -> impl IntoResponse {
     let body = status(&serving, &identity).to_string();
     ([(axum::http::header::CONTENT_TYPE, "application/json")], body)
-}
-
-/// What a change of members would lead to, without doing it.
-pub fn plan_members(served: &Served, add: &[NewMember], remove: &[NodeId]) -> Result<Value, String> {
-    let configuration = &served.configuration;
-    for member in add {
-        if configuration.member(member.node).is_some_and(|known| known.role == Role::Voter) {
-            return Err(format!("node {} is a voter already", member.node));
-        }
-    }
-    for node in remove {
-        if configuration.member(*node).is_none() {
-            return Err(format!("node {node} is no member"));
-        }
-    }
-    let mut voters: Vec<NodeId> = configuration.voters().map(|member| member.node).collect();
-    voters.retain(|node| !remove.contains(node));
-    voters.extend(add.iter().map(|member| member.node));
-    voters.sort_unstable();
-    voters.dedup();
-    if voters.is_empty() {
-        return Err("the order leaves no voter".to_owned());
-    }
-    let named: Vec<String> = voters.iter().map(ToString::to_string).collect();
-    Ok(json!({ "dry_run": true, "group": served.group.to_string(), "voters": named, "majority": voters.len() / 2 + 1 }))
-}
-
-/// Whether leadership could go to a node, without doing it.
-pub fn plan_transfer(serving: &Serving, group: GroupId, to: Option<NodeId>) -> Result<Value, String> {
-    let served = serving.group(group).ok_or("no replica of the group is here")?;
-    if let Some(node) = to
-        && !served.configuration.voters().any(|member| member.node == node)
-    {
-        return Err(format!("node {node} is no voter of the group"));
-    }
-    let leader = serving.descriptor(&served).leader.map(|node| node.to_string());
-    Ok(json!({ "dry_run": true, "group": group.to_string(), "leader": leader, "to": to.map(|node| node.to_string()) }))
 }

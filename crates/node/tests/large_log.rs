@@ -1,6 +1,6 @@
-//! A node whose log holds a lot: how much of it a start takes into memory, and how much stays on disk.
+//! Tests how much of a large log is loaded into memory at startup, and how much is retained on disk.
 //!
-//! The core runs on the real log and store, without the threads between them: what it wants done is done at once.
+//! The core runs on the real log and store, but its effects are executed synchronously, without the node's threads.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -14,7 +14,7 @@ use scatter_core::store::Store;
 use scatter_core::time::Now;
 use scatter_core::types::{GroupId, NodeId, RequestId, Slot};
 use scatter_core::{Boot, Config, Effects, Input, Node, Origin};
-use scatter_node::boot::{Booted, boot};
+use scatter_node::boot::{BootedNode, boot};
 use scatter_node::settings::NodeSettings;
 use scatter_node::storage::log::{Log, LogSettings, SegmentLog};
 use scatter_node::storage::rocks::{RocksSettings, RocksStore};
@@ -27,53 +27,53 @@ use std::time::Duration;
 
 const MEBIBYTE: usize = 1 << 20;
 
-/// Counts what this process has in memory, RocksDB aside.
-struct Counting;
+/// An allocator that tracks the Rust heap size. RocksDB's allocations are not counted.
+struct CountingAllocator;
 
-static TAKEN: AtomicUsize = AtomicUsize::new(0);
-static MOST_TAKEN: AtomicUsize = AtomicUsize::new(0);
+static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
+static PEAK_ALLOCATED: AtomicUsize = AtomicUsize::new(0);
 
-// SAFETY: the system's own allocator does all of the work.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: all calls are forwarded to the system allocator.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let taken = TAKEN.fetch_add(layout.size(), Ordering::Relaxed) + layout.size();
-        MOST_TAKEN.fetch_max(taken, Ordering::Relaxed);
-        // SAFETY: as the caller promises.
+        let taken = ALLOCATED.fetch_add(layout.size(), Ordering::Relaxed) + layout.size();
+        PEAK_ALLOCATED.fetch_max(taken, Ordering::Relaxed);
+        // SAFETY: guaranteed by the caller.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        TAKEN.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: as the caller promises.
+        ALLOCATED.fetch_sub(layout.size(), Ordering::Relaxed);
+        // SAFETY: guaranteed by the caller.
         unsafe { System.dealloc(memory, layout) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// One test at a time: they share the memory that is counted.
-static ALONE: Mutex<()> = Mutex::new(());
+/// Serialises the tests, because they share the allocation counters.
+static SERIAL: Mutex<()> = Mutex::new(());
 
-/// A node that is a cluster by itself.
+/// A single-node cluster.
 struct Host {
     node: Node,
     effects: Effects,
     log: SegmentLog,
     store: RocksStore,
-    stage: Stage<RocksStore>,
+    applier: Stage<RocksStore>,
     now: Now,
     requests: u64,
 }
 
 impl Host {
-    fn new(node: Node, effects: Effects, log: SegmentLog, store: RocksStore, stage: Stage<RocksStore>) -> Self {
-        let mut host = Self { node, effects, log, store, stage, now: scatter_node::clock::now(), requests: 0 };
-        host.carry_out();
+    fn new(node: Node, effects: Effects, log: SegmentLog, store: RocksStore, applier: Stage<RocksStore>) -> Self {
+        let mut host = Self { node, effects, log, store, applier, now: scatter_node::clock::now(), requests: 0 };
+        host.execute_effects();
         host
     }
 
-    fn carry_out(&mut self) {
+    fn execute_effects(&mut self) {
         loop {
             self.node.flush(self.now, &mut self.effects);
             if self.effects.is_empty() {
@@ -84,14 +84,14 @@ impl Host {
             if let Some(write) = effects.write {
                 self.log.append(&effects.writes).unwrap();
                 self.log.sync().unwrap();
-                self.log.tidy().unwrap();
+                self.log.maintain().unwrap();
                 inputs.push(Input::Synced { write });
             }
             for apply in &effects.applies {
-                inputs.extend(self.stage.apply(apply).unwrap().inputs);
+                inputs.extend(self.applier.apply(apply).unwrap().inputs);
             }
             for order in &effects.orders {
-                inputs.extend(self.stage.order(order, self.now.instant).unwrap().inputs);
+                inputs.extend(self.applier.order(order, self.now.instant).unwrap().inputs);
             }
             for input in inputs {
                 self.node.step(self.now, input, &mut self.effects);
@@ -101,10 +101,10 @@ impl Host {
 
     fn step(&mut self, input: Input) {
         self.node.step(self.now, input, &mut self.effects);
-        self.carry_out();
+        self.execute_effects();
     }
 
-    /// Lets time pass until it leads its only group.
+    /// Advances time until the node leads its only group.
     fn lead(&mut self) -> GroupId {
         for _ in 0..1000 {
             let group = self.node.groups().next();
@@ -115,10 +115,10 @@ impl Host {
             self.now.instant = self.now.instant.after(Duration::from_millis(10));
             self.step(Input::Tick);
         }
-        panic!("it never leads");
+        panic!("the node never became leader");
     }
 
-    /// Has so many values of a mebibyte decided and applied.
+    /// Writes and applies `count` values of 1 MiB.
     fn write(&mut self, count: u64) {
         let group = self.lead();
         let value = Bytes::from(vec![7; MEBIBYTE]);
@@ -132,7 +132,7 @@ impl Host {
     }
 
     fn flush(&mut self) {
-        let marks = self.stage.marks();
+        let marks = self.applier.marks();
         self.store.flush().unwrap();
         for (group, slot) in marks {
             self.step(Input::Flushed { group, slot });
@@ -140,7 +140,7 @@ impl Host {
     }
 
     fn applied(&self) -> Slot {
-        self.stage.marks()[0].1
+        self.applier.marks()[0].1
     }
 }
 
@@ -162,13 +162,13 @@ fn settings(data: &Path) -> NodeSettings {
 }
 
 fn start(settings: &NodeSettings) -> Host {
-    let Booted { node, effects, log, store, stage, .. } = boot(settings).unwrap();
-    Host::new(node, effects, log, store, stage)
+    let BootedNode { node, effects, log, store, applier, .. } = boot(settings).unwrap();
+    Host::new(node, effects, log, store, applier)
 }
 
 #[test]
-fn a_start_takes_into_memory_what_is_not_applied() {
-    let _alone = ALONE.lock();
+fn startup_loads_only_unapplied_entries() {
+    let _guard = SERIAL.lock();
     let directory = tempfile::tempdir().unwrap();
     let settings = settings(directory.path());
     let mut host = start(&settings);
@@ -177,34 +177,34 @@ fn a_start_takes_into_memory_what_is_not_applied() {
     let applied = host.applied();
     drop(host);
 
-    let before = TAKEN.load(Ordering::Relaxed);
-    MOST_TAKEN.store(before, Ordering::Relaxed);
+    let before = ALLOCATED.load(Ordering::Relaxed);
+    PEAK_ALLOCATED.store(before, Ordering::Relaxed);
     let mut host = start(&settings);
-    let most = MOST_TAKEN.load(Ordering::Relaxed) - before;
-    assert!(most < 24 * MEBIBYTE, "{} MiB were in memory", most / MEBIBYTE);
+    let max = PEAK_ALLOCATED.load(Ordering::Relaxed) - before;
+    assert!(max < 24 * MEBIBYTE, "{} MiB were in memory", max / MEBIBYTE);
     let group = host.lead();
     let old = host.log.reader().read(group, Slot(applied.0 - 50), 10 * MEBIBYTE).unwrap();
-    assert!(old.len() > 5, "what others may lack is still to be had");
+    assert!(old.len() > 5, "old entries remain readable for lagging members");
     host.write(3);
     assert!(host.applied() > applied);
 }
 
 #[test]
-fn the_log_keeps_so_many_bytes_for_others_however_few_slots_they_are() {
-    let _alone = ALONE.lock();
+fn log_retention_is_bounded_by_bytes() {
+    let _guard = SERIAL.lock();
     let directory = tempfile::tempdir().unwrap();
     let sizes = LogSettings { segment_bytes: 4 * MEBIBYTE as u64, ..LogSettings::default() };
     let (log, recovered) = SegmentLog::recover(&directory.path().join("log"), sizes).unwrap();
     let store = RocksStore::open(&directory.path().join("store"), &RocksSettings::default()).unwrap();
     let config = Config { log_retain_bytes: 10 * MEBIBYTE, ..Config::default() };
-    let stage =
+    let applier =
         Stage::open(store.clone(), Limits::default(), &Default::default(), 1, config.snapshot_patience).unwrap();
     let own = "127.0.0.1:7001".to_owned();
     let origin = Origin { address: own.clone(), founders: vec![own], seeds: Vec::new() };
     let boot = Boot { fresh_id: NodeId(1), nonce: 1, seed: 1, origin };
     let now = scatter_node::clock::now();
-    let (node, effects) = Node::recover(config, boot, recovered, stage.reports(), now).unwrap();
-    let mut host = Host::new(node, effects, log, store, stage);
+    let (node, effects) = Node::recover(config, boot, recovered, applier.reports(), now).unwrap();
+    let mut host = Host::new(node, effects, log, store, applier);
     let group = host.lead();
     for _ in 0..8 {
         host.write(8);
@@ -212,8 +212,8 @@ fn the_log_keeps_so_many_bytes_for_others_however_few_slots_they_are() {
     }
     let last = host.applied().0;
     let held = |slot: u64| !host.log.reader().read(group, Slot(slot), 0).unwrap().is_empty();
-    assert!(held(last - 7), "the newest are there for members that lag");
-    assert!(!held(last - 16), "and no more of them than is set");
-    // What the segments need besides: one in use, two that are ready, and those not yet rewritten.
+    assert!(held(last - 7), "the newest entries are retained for lagging members");
+    assert!(!held(last - 16), "entries beyond the limit are truncated");
+    // The bound allows for the active segment, two spare files and segments not yet rewritten.
     assert!(host.log.disk_bytes() < 60 * MEBIBYTE as u64, "{} MiB", host.log.disk_bytes() >> 20);
 }

@@ -1,4 +1,4 @@
-//! What the node's threads count as they go: each an addition beside the work, shared by nobody's cache line.
+//! The counters and histograms that the node's threads update on their hot paths. Counters avoid shared cache lines.
 
 use prometheus::core::Collector;
 use prometheus::{Gauge, Registry};
@@ -12,9 +12,9 @@ use scatter_wire::ReadSource;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Why a command that was proposed here failed; the index of its counter.
+/// The reason why a proposal failed. The discriminant is the counter index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Failed {
+enum ProposalFailure {
     NotLeader,
     NoReplica,
     Overloaded,
@@ -24,21 +24,21 @@ enum Failed {
     Other,
 }
 
-impl Failed {
+impl ProposalFailure {
     const NAMES: [&str; 7] =
         ["not_leader", "no_replica", "overloaded", "disk_full", "draining", "leadership_lost", "other"];
 }
 
-/// Which way a replica here answered a read; the index of its counter.
+/// How a local replica served a read. The discriminant is the counter index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ServedRead {
-    /// By the leader under its lease.
+    /// The leader served the read under its lease.
     Lease,
-    /// By the leader after a round of heartbeats.
+    /// The leader served the read after a ReadIndex round.
     Quorum,
-    /// From whatever was applied.
+    /// A replica served the read from its applied state, which may be stale.
     Stale,
-    /// By a voting follower, linearizably.
+    /// A voting follower served the read linearizably.
     Member,
 }
 
@@ -57,21 +57,21 @@ impl From<ReadSource> for ServedRead {
     }
 }
 
-/// Group operations by kind; the index of their counters.
+/// The kinds of group operation, in counter order.
 const OPERATIONS: [&str; 3] = ["merge", "repartition", "split"];
 
 /// The index of a split in [`OPERATIONS`].
 const SPLIT: usize = 2;
 
-/// What policies decide, and how it ends: the index of each pair's counter is that of the action times the number of endings
-/// plus that of the ending. What is due and cannot be done comes after all of them.
+/// The policy actions and outcomes. The counter index of a pair is `action * OUTCOMES.len() + outcome`. One more
+/// counter, for blocked actions, comes last.
 const ACTIONS: [&str; 5] = ["change_members", "transfer_leader", "split", "merge", "repartition"];
-const ENDINGS: [&str; 3] = ["done", "refused", "failed"];
+const OUTCOMES: [&str; 3] = ["done", "refused", "failed"];
 
-/// Snapshots begun for others, bytes of them, snapshots installed here, bytes of them: the indices of their counters.
+/// The number of snapshot counters: snapshots sent, bytes sent, snapshots installed and bytes received.
 const SNAPSHOT_COUNTS: usize = 4;
 
-/// Everything that is counted. Shared by all threads of the node.
+/// The node's counters, shared by all threads.
 pub struct NodeCounts {
     decided: Counters,
     failed: Counters,
@@ -80,9 +80,9 @@ pub struct NodeCounts {
     pages: Counters,
     rows: Counters,
     expired: Counters,
-    longest_turn: Gauge,
+    longest_iteration: Gauge,
     snapshots: [Counters; SNAPSHOT_COUNTS],
-    /// Group operations that began, were committed, were aborted.
+    /// The numbers of started, committed and aborted group operations.
     operations: [Counters; 3],
     operation_seconds: Durations,
     policies: Counters,
@@ -90,14 +90,14 @@ pub struct NodeCounts {
     apply_entries: Sizes,
     apply_wait: Durations,
     apply: Durations,
-    /// Pieces of work that wait for the apply thread.
+    /// The number of jobs queued for the apply thread.
     jobs: AtomicU64,
-    /// Requests that wait for keys.
+    /// The number of registered long polls.
     waiters: AtomicU64,
 }
 
 impl NodeCounts {
-    /// Nothing counted yet.
+    /// Creates all counters at zero.
     pub fn new() -> prometheus::Result<Self> {
         let plain = |name, help| Counters::new(name, help, &[], &[vec![]]);
         let labelled = |name, help, label, names: &[&'static str]| {
@@ -106,90 +106,87 @@ impl NodeCounts {
         };
         let duration = |name, help| Durations::new(name, help, &[], &[vec![]]);
         Ok(Self {
-            decided: plain("scatter_proposals_decided_total", "Commands proposed here that were decided.")?,
+            decided: plain("scatter_proposals_decided_total", "Commands proposed by this node that were decided.")?,
             failed: labelled(
                 "scatter_proposals_failed_total",
-                "Commands proposed here that were refused, or whose outcome is unknown since leadership was lost, by reason.",
+                "Commands proposed by this node that were rejected or lost in a leader change, by reason.",
                 "reason",
-                &Failed::NAMES,
+                &ProposalFailure::NAMES,
             )?,
-            ballots: plain("scatter_ballots_total", "Higher ballots that replicas here came to promise.")?,
+            ballots: plain("scatter_ballots_total", "Times a local replica promised a higher ballot.")?,
             reads: labelled(
                 "scatter_replica_reads_total",
-                "Reads answered from replicas here, whoever asked, by the way they were answered.",
+                "Reads served by local replicas, by read path.",
                 "path",
                 &ServedRead::NAMES,
             )?,
             pages: labelled(
                 "scatter_scan_pages_total",
-                "Pages of scans read from replicas here, by the way they were allowed.",
+                "Scan pages served by local replicas, by read path.",
                 "path",
                 &ServedRead::NAMES,
             )?,
-            rows: plain("scatter_scan_rows_total", "Keys listed in those pages.")?,
+            rows: plain("scatter_scan_rows_total", "Rows in the scan pages served by local replicas.")?,
             expired: plain(
                 "scatter_reads_expired_total",
                 "Queued reads and scan pages that were dropped because their client had stopped waiting.",
             )?,
-            longest_turn: Gauge::new(
+            longest_iteration: Gauge::new(
                 "scatter_consensus_longest_turn_seconds",
-                "The longest turn of the consensus thread in the last minute, including the time by which it was late.",
+                "Longest event loop iteration of the consensus thread in the last minute, including any late start.",
             )?,
             waiters: AtomicU64::new(0),
             snapshots: [
-                plain("scatter_snapshots_sent_total", "Snapshots begun for other replicas.")?,
-                plain("scatter_snapshots_sent_bytes_total", "Bytes of snapshots handed out to other replicas.")?,
-                plain("scatter_snapshots_installed_total", "Snapshots received whole and switched in.")?,
+                plain("scatter_snapshots_sent_total", "Outgoing snapshots started.")?,
+                plain("scatter_snapshots_sent_bytes_total", "Bytes of snapshots sent.")?,
+                plain("scatter_snapshots_installed_total", "Incoming snapshots installed.")?,
                 plain("scatter_snapshots_received_bytes_total", "Bytes of snapshots received.")?,
             ],
             operations: [
                 labelled(
                     "scatter_group_operations_started_total",
-                    "Group operations begun by groups that are led from here, by kind.",
+                    "Group operations started by groups that this node leads, by kind.",
                     "operation",
                     &OPERATIONS,
                 )?,
                 labelled(
                     "scatter_group_operations_committed_total",
-                    "Group operations carried out by groups that are led from here, by kind.",
+                    "Group operations committed by groups that this node leads, by kind.",
                     "operation",
                     &OPERATIONS,
                 )?,
                 labelled(
                     "scatter_group_operations_aborted_total",
-                    "Group operations given up by groups that are led from here, by kind.",
+                    "Group operations aborted by groups that this node leads, by kind.",
                     "operation",
                     &OPERATIONS,
                 )?,
             ],
             operation_seconds: duration(
                 "scatter_group_operation_seconds",
-                "Time from when a takeover of positions began until it was decided, where the group that gains is led.",
+                "Duration of a merge or repartition until its decision, measured at the target group's leader.",
             )?,
             policies: {
-                let pairs = ACTIONS.iter().flat_map(|action| ENDINGS.map(|ending| vec![*action, ending]));
+                let pairs = ACTIONS.iter().flat_map(|action| OUTCOMES.map(|ending| vec![*action, ending]));
                 Counters::new(
                     "scatter_policy_decisions_total",
-                    "Decisions of the policies on groups led here, by action and how it ended; what waits is due and cannot be done.",
+                    "Policy decisions by action and outcome; waiting means that an action is due but blocked.",
                     &["action", "outcome"],
                     &pairs.chain([vec!["nothing", "waiting"]]).collect::<Vec<_>>(),
                 )?
             },
-            entry_commands: Sizes::new(
-                "scatter_entry_commands",
-                "Commands in an entry proposed here, once it is decided.",
-            )?,
+            entry_commands: Sizes::new("scatter_entry_commands", "Commands per decided entry proposed by this node.")?,
             apply_entries: Sizes::new("scatter_apply_entries", "Entries applied in one write to the data store.")?,
             apply_wait: duration(
                 "scatter_apply_wait_seconds",
-                "Time from when entries were known decided until the apply thread took them up.",
+                "Time that decided entries spent in the apply thread's queue.",
             )?,
             apply: duration("scatter_apply_seconds", "Time to apply entries in one write to the data store.")?,
             jobs: AtomicU64::new(0),
         })
     }
 
-    /// Shows all of it.
+    /// Registers all counters with `registry`.
     pub fn register(&self, registry: &Registry) -> prometheus::Result<()> {
         let counters = [
             &self.decided,
@@ -205,11 +202,11 @@ impl NodeCounts {
         let sizes = [&self.entry_commands, &self.apply_entries].map(|sizes| boxed(sizes.clone()));
         let durations =
             [&self.apply_wait, &self.apply, &self.operation_seconds].map(|durations| boxed(durations.clone()));
-        registry.register(Box::new(self.longest_turn.clone()))?;
+        registry.register(Box::new(self.longest_iteration.clone()))?;
         counters.chain(sizes).chain(durations).try_for_each(|collector| registry.register(collector))
     }
 
-    /// Decided entries go to the apply thread.
+    /// Counts the locally proposed commands in decided entries.
     pub fn on_decided(&self, apply: &Apply) {
         for (_, requests) in &apply.waiting {
             self.decided.add(0, requests.len() as u64);
@@ -217,84 +214,84 @@ impl NodeCounts {
         }
     }
 
-    /// A command that was proposed here gets an answer that does not come from the state machine.
+    /// Counts a proposal that failed before it reached the state machine.
     pub fn on_failed(&self, reply: &Reply) {
         let reason = match reply {
-            Reply::Lost => Failed::Lost,
-            Reply::Refused(Refused::NotLeader { .. }) => Failed::NotLeader,
-            Reply::Refused(Refused::NoReplica) => Failed::NoReplica,
-            Reply::Refused(Refused::Overloaded) => Failed::Overloaded,
-            Reply::Refused(Refused::DiskFull) => Failed::DiskFull,
+            Reply::Lost => ProposalFailure::Lost,
+            Reply::Refused(Refused::NotLeader { .. }) => ProposalFailure::NotLeader,
+            Reply::Refused(Refused::NoReplica) => ProposalFailure::NoReplica,
+            Reply::Refused(Refused::Overloaded) => ProposalFailure::Overloaded,
+            Reply::Refused(Refused::DiskFull) => ProposalFailure::DiskFull,
             Reply::Refused(Refused::Invalid(_) | Refused::GivenUp(_) | Refused::Later(_))
             | Reply::Done
             | Reply::Born { .. }
-            | Reply::ReadNow { .. } => Failed::Other,
+            | Reply::ReadNow { .. } => ProposalFailure::Other,
         };
         self.failed.raise(reason as usize);
     }
 
-    /// A command came while the node drains.
+    /// Counts a command that was rejected during shutdown.
     pub fn on_draining(&self) {
-        self.failed.raise(Failed::Draining as usize);
+        self.failed.raise(ProposalFailure::Draining as usize);
     }
 
-    /// A replica here promised a higher ballot.
+    /// Counts a local replica's promise of a higher ballot.
     pub fn on_ballot(&self) {
         self.ballots.raise(0);
     }
 
-    /// A replica here answered a read.
-    pub fn on_read(&self, way: ServedRead) {
-        self.reads.raise(way as usize);
+    /// Counts a read served by a local replica.
+    pub fn on_read(&self, path: ServedRead) {
+        self.reads.raise(path as usize);
     }
 
-    /// A replica here read a page of so many rows.
-    pub fn on_page(&self, way: ServedRead, rows: usize) {
-        self.pages.raise(way as usize);
+    /// Counts a scan page and its rows.
+    pub fn on_page(&self, path: ServedRead, rows: usize) {
+        self.pages.raise(path as usize);
         self.rows.add(0, rows as u64);
     }
 
-    /// A read or a page was dropped after its deadline.
+    /// Counts a read or scan page that was dropped after its deadline.
     pub fn on_expired(&self) {
         self.expired.raise(0);
     }
 
-    /// Publishes the longest recent turn of the consensus thread.
-    pub fn set_longest_turn(&self, turn: Duration) {
-        self.longest_turn.set(turn.as_secs_f64());
+    /// Publishes the duration of the longest recent event loop iteration.
+    pub fn set_longest_iteration(&self, duration: Duration) {
+        self.longest_iteration.set(duration.as_secs_f64());
     }
 
-    /// So many requests wait for keys.
+    /// Sets the number of registered long polls.
     pub fn set_waiters(&self, waiters: usize) {
         self.waiters.store(waiters as u64, Ordering::Relaxed);
     }
 
-    /// How many requests wait for keys.
+    /// Returns the number of registered long polls.
     #[must_use]
     pub fn waiters(&self) -> u64 {
         self.waiters.load(Ordering::Relaxed)
     }
 
-    /// A group led from here was split.
+    /// Counts a split of a group that this node leads.
     pub fn on_split(&self) {
         let [started, committed, _] = &self.operations;
         started.raise(SPLIT);
         committed.raise(SPLIT);
     }
 
-    /// A group led from here began to take over positions: all that the neighbour has, or some.
+    /// Counts the start of a merge or repartition whose target group this node leads.
     pub fn on_operation_began(&self, merge: bool) {
         self.operations[0].raise(usize::from(!merge));
     }
 
-    /// The takeover that a group led from here had begun was decided.
+    /// Counts the commit or abort of a merge or repartition, and records its duration.
     pub fn on_operation_ended(&self, merge: bool, committed: bool, took: Duration) {
         let [_, committed_ones, aborted] = &self.operations;
         if committed { committed_ones } else { aborted }.raise(usize::from(!merge));
         self.operation_seconds.observe(0, took);
     }
 
-    /// What the policies had ordered of a group, by the name of the action, came to its end.
+    /// Counts a finished policy command by action name and outcome.
     pub fn on_policy_ended(&self, action: &str, outcome: PolicyOutcome) {
         if let Some(index) = ACTIONS.iter().position(|known| *known == action) {
             let ending = match outcome {
@@ -302,39 +299,39 @@ impl NodeCounts {
                 PolicyOutcome::Refused => 1,
                 PolicyOutcome::Failed => 2,
             };
-            self.policies.raise(index * ENDINGS.len() + ending);
+            self.policies.raise(index * OUTCOMES.len() + ending);
         }
     }
 
-    /// The policies found something due that cannot be done.
-    pub fn on_policy_waits(&self) {
-        self.policies.raise(ACTIONS.len() * ENDINGS.len());
+    /// Counts a policy action that is due but blocked.
+    pub fn on_policy_blocked(&self) {
+        self.policies.raise(ACTIONS.len() * OUTCOMES.len());
     }
 
-    /// A piece of work waits for the apply thread.
+    /// Records that a job was queued for the apply thread.
     pub fn on_job(&self) {
         self.jobs.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The apply thread took a piece of work.
+    /// Records that the apply thread dequeued a job.
     pub fn on_job_taken(&self) {
         self.jobs.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// How many pieces of work wait for the apply thread.
+    /// Returns the number of jobs queued for the apply thread.
     #[must_use]
     pub fn jobs(&self) -> u64 {
         self.jobs.load(Ordering::Relaxed)
     }
 
-    /// Entries were applied, having waited and taken this long.
+    /// Records the size, queueing time and duration of an applied batch.
     pub fn on_applied(&self, entries: usize, waited: Duration, took: Duration) {
         self.apply_entries.observe(entries);
         self.apply_wait.observe(0, waited);
         self.apply.observe(0, took);
     }
 
-    /// A piece of a snapshot was read for somebody.
+    /// Counts an outgoing snapshot chunk.
     pub fn on_snapshot_read(&self, input: &Input) {
         let [sent, sent_bytes, _, _] = &self.snapshots;
         if let Input::SnapshotRead { piece: Piece { cursor, chunk, .. }, .. } = input
@@ -345,8 +342,8 @@ impl NodeCounts {
         }
     }
 
-    /// An order was carried out: pieces of snapshots are counted.
-    pub fn on_order(&self, order: &MachineOrder, done: &Done) {
+    /// Counts an incoming snapshot chunk, if `order` contains one.
+    pub fn on_instruction(&self, order: &MachineOrder, done: &Done) {
         if let MachineOrder::StoreSnapshot { chunk, .. } = order {
             let [_, _, _, received_bytes] = &self.snapshots;
             received_bytes.add(0, chunk.len() as u64);
@@ -354,7 +351,7 @@ impl NodeCounts {
         }
     }
 
-    /// A piece of a snapshot was stored.
+    /// Counts an installed snapshot, if the stored chunk was its last.
     pub fn on_snapshot_stored(&self, done: &Done) {
         let [_, _, installed, _] = &self.snapshots;
         let whole = done.inputs.iter().any(|input| matches!(input, Input::Installed { .. }));
@@ -373,7 +370,7 @@ mod tests {
     use scatter_core::types::{GroupId, Incarnation, NodeId, ReplicaName, RequestId, Slot};
 
     #[test]
-    fn each_event_raises_its_own_count() {
+    fn each_event_increments_its_counter() {
         let counts = NodeCounts::new().unwrap();
         let registry = Registry::new();
         counts.register(&registry).unwrap();
@@ -385,7 +382,7 @@ mod tests {
         counts.on_draining();
         counts.on_read(ServedRead::Quorum);
         counts.on_policy_ended("split", PolicyOutcome::Failed);
-        counts.on_policy_waits();
+        counts.on_policy_blocked();
         let to = ReplicaName { group, node: NodeId(2), incarnation: Incarnation(1) };
         for (cursor, length) in [(None, 100), (Some(Bytes::from_static(b"a")), 50), (Some(Bytes::from_static(b"b")), 0)]
         {
@@ -395,7 +392,7 @@ mod tests {
         }
         let chunk = Bytes::from_static(b"piece");
         let order = MachineOrder::StoreSnapshot { replica: to, snapshot: 7, from: to, chunk };
-        counts.on_order(&order, &Done::default());
+        counts.on_instruction(&order, &Done::default());
         let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
         for line in [
             "scatter_proposals_decided_total 4\n",

@@ -1,11 +1,11 @@
-//! Reads that leave the consensus thread, to wait for the disk or for room on the client's connection.
+//! Moves reads off the consensus thread when they must wait for the disk or for the connection's reply window.
 
-use super::Serving;
+use super::ServingState;
 use crate::events::Waiter;
 use scatter_wire::{Refusal, ReplyBody};
 use std::sync::Arc;
 
-impl Serving {
+impl ServingState {
     /// Calls `read` on a reader thread, unless the request has expired by then.
     pub(crate) fn read_later(self: &Arc<Self>, waiter: Waiter, read: impl FnOnce(Waiter) + Send + 'static) {
         let serving = self.clone();
@@ -16,8 +16,8 @@ impl Serving {
         );
     }
 
-    /// Like [`Self::read_later`], once the client's connection has room for a value of `bytes`.
-    pub(crate) fn read_with_room(
+    /// Like [`Self::read_later`], but first reserves `bytes` in the connection's reply window.
+    pub(crate) fn read_after_reserving(
         self: &Arc<Self>,
         bytes: usize,
         mut waiter: Waiter,
@@ -35,7 +35,7 @@ impl Serving {
         });
     }
 
-    /// Counts a read that is dropped because nobody waits for it, and returns its reply.
+    /// Counts an expired read and returns its rejection.
     pub(crate) fn drop_expired(&self) -> ReplyBody {
         self.counts.on_expired();
         ReplyBody::refused(Refusal::Deadline)

@@ -1,57 +1,62 @@
-//! File descriptors: connections take as many as there are, and log and store need some at any time.
+//! Budgets file descriptors, so that the log and the store can still open files when connections exhaust the limit.
 
 use parking_lot::Mutex;
 use std::fs::{File, OpenOptions};
 use std::io::{Error, Result};
 use std::path::Path;
 
-/// The data store's table files keep at most this share of what the process may open.
-const TABLE_FILES_SHARE: u64 = 4;
+/// Open SST files may use the process's file descriptor limit divided by this value.
+const TABLE_FILES_DIVISOR: u64 = 4;
 
-/// How many table files may stay open of `wanted`, so that others find descriptors, too.
+/// Returns `wanted`, capped to the store's share of the file descriptor limit.
 pub fn table_files(wanted: i32) -> i32 {
-    // The lower one of the two limits is raised when clients are let in.
+    // Use the hard limit, because the HTTP server raises the soft limit.
     let Ok((_, allowed)) = rlimit::Resource::NOFILE.get() else { return wanted };
-    let most = i32::try_from(allowed / TABLE_FILES_SHARE).unwrap_or(i32::MAX);
-    if wanted > most {
-        tracing::warn!(wanted, most, allowed, "the process may open few files, so fewer table files stay open");
+    let capacity = i32::try_from(allowed / TABLE_FILES_DIVISOR).unwrap_or(i32::MAX);
+    if wanted > capacity {
+        tracing::warn!(
+            wanted,
+            most = capacity,
+            allowed,
+            "the file descriptor limit is low; keeping fewer SST files open"
+        );
     }
-    wanted.min(most)
+    wanted.min(capacity)
 }
 
-/// Whether a file could not be opened for want of a descriptor, or of the memory for it: a matter of time.
-pub fn are_used_up(error: &Error) -> bool {
+/// Returns true if `error` is a temporary shortage of file descriptors or kernel memory.
+pub fn are_exhausted(error: &Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
 }
 
-/// Descriptors that are taken while there are some, to be given up for files that are needed.
+/// A reserve of file descriptors. One is released when an essential file cannot be opened otherwise.
 #[derive(Debug)]
-pub struct Kept {
+pub struct DescriptorReserve {
     files: Mutex<Vec<File>>,
-    most: usize,
+    capacity: usize,
 }
 
-impl Kept {
-    /// Keeps so many, as far as there are.
-    pub fn new(most: usize) -> Self {
-        let kept = Self { files: Mutex::default(), most };
-        kept.refill();
-        kept
+impl DescriptorReserve {
+    /// Reserves up to `capacity` descriptors.
+    pub fn new(capacity: usize) -> Self {
+        let reserve = Self { files: Mutex::default(), capacity };
+        reserve.refill();
+        reserve
     }
 
-    /// Opens a file, in the place of a kept one if need be.
+    /// Opens a file, releasing a reserved descriptor if necessary.
     pub fn open(&self, options: &OpenOptions, path: &Path) -> Result<File> {
         let opened = options.open(path);
         match &opened {
-            Err(error) if are_used_up(error) && self.files.lock().pop().is_some() => options.open(path),
+            Err(error) if are_exhausted(error) && self.files.lock().pop().is_some() => options.open(path),
             Ok(_) | Err(_) => opened,
         }
     }
 
-    /// Takes again what was given up, as far as there are descriptors.
+    /// Refills the reserve as far as descriptors are available.
     pub fn refill(&self) {
         let mut files = self.files.lock();
-        while files.len() < self.most
+        while files.len() < self.capacity
             && let Ok(file) = File::open("/dev/null")
         {
             files.push(file);

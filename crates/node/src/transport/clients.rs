@@ -1,11 +1,12 @@
-//! Client connections: batches of requests in, batches of replies out.
+//! Serves client connections on the peer port.
 //!
-//! One task serves a connection, in [turns](super::turns). Immediate replies go out in one write after their requests,
-//! and later ones in as few writes as the scheduling allows. A client that does not read its replies is not read from.
+//! Each connection has one task, which runs in [time slices](super::time_slices). Immediate replies share one socket
+//! write, and later replies are batched as far as scheduling allows. The node stops reading from a client that does not
+//! read its replies.
 
 use super::Inner;
-use super::responder::{Client, Incoming};
-use super::turns::Turn;
+use super::responder::{Client, IncomingRequest};
+use super::time_slices::Turn;
 use futures::FutureExt as _;
 use scatter_auth::Caller;
 use scatter_tls::Stream;
@@ -17,13 +18,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// The most requests that are served between two checks of the turn's time.
-const REQUESTS_AT_ONCE: usize = 32;
+/// The maximum number of requests served between two checks of the time slice.
+const MAX_DISPATCH_BATCH: usize = 32;
 
 /// Serves client requests. It is called on the transport's thread and must not block, but may answer from any thread.
 pub trait ClientService {
-    /// Takes the next requests of one connection.
-    fn serve(&self, batch: Vec<Incoming>);
+    /// Handles a batch of requests from one connection.
+    fn serve(&self, batch: Vec<IncomingRequest>);
 }
 
 /// Serves a connection until it ends.
@@ -35,64 +36,66 @@ pub(super) async fn serve(
     from: IpAddr,
 ) -> io::Result<()> {
     let client = &Arc::new(Client::new(&inner.config, version, Arc::clone(&inner.metrics)));
-    let _open = Open::new(client, inner);
+    let _open = OpenGuard::new(client, inner);
     let caller = inner.config.guard.auth().peer(stream.peer(), Some(from));
     let (decoded, received_at) = (VecDeque::new(), Instant::now());
-    Session { inner, client, stream, caller, buffer, decoded, received_at, writing: None, held_until: None }.run().await
+    ClientConnection { inner, client, stream, caller, buffer, decoded, received_at, writing: None, held_until: None }
+        .run()
+        .await
 }
 
-/// Counts a connection while it stands, however it ends.
-struct Open<'a> {
+/// Counts a connection as open, and closes its reply state when dropped.
+struct OpenGuard<'a> {
     client: &'a Client,
     inner: &'a Inner,
 }
 
-impl<'a> Open<'a> {
+impl<'a> OpenGuard<'a> {
     fn new(client: &'a Client, inner: &'a Inner) -> Self {
         inner.metrics.clients_connected.add(1);
         Self { client, inner }
     }
 }
 
-impl Drop for Open<'_> {
+impl Drop for OpenGuard<'_> {
     fn drop(&mut self) {
         self.client.close();
         self.inner.metrics.clients_connected.subtract(1);
     }
 }
 
-struct Session<'a> {
+struct ClientConnection<'a> {
     inner: &'a Inner,
     client: &'a Arc<Client>,
     stream: Stream,
     caller: Caller,
     buffer: FrameBuffer,
-    /// The rest of the last frame, which waits for a turn or for open requests to end.
+    /// The last frame's remaining requests, which wait for a time slice or for in-flight requests to finish.
     decoded: VecDeque<ClientRequest>,
-    /// The time of the last socket read, from which the budgets of requests count.
+    /// The time of the last socket read. Request timeouts are measured from it.
     received_at: Instant,
     writing: Option<Unsent>,
-    /// Requests wait in `buffer` and in the socket until then; see [`super::intake`].
+    /// The time until which requests are held in `buffer` and in the socket; see [`super::intake`].
     held_until: Option<Instant>,
 }
 
-impl Session<'_> {
+impl ClientConnection<'_> {
     async fn run(&mut self) -> io::Result<()> {
         let stall_timeout = self.inner.config.stall_timeout;
         let mut stalled_at = Instant::now() + stall_timeout;
         loop {
-            let turn = self.inner.turns.next().await;
+            let turn = self.inner.time_slices.next().await;
             if self.held_until.take_if(|until| *until <= Instant::now()).is_some() {
                 self.receive_rest(&turn)?;
             } else if self.held_until.is_none() {
-                self.hand_over(&turn)?;
+                self.dispatch(&turn)?;
             }
             if self.write(&turn)? {
                 stalled_at = Instant::now() + stall_timeout;
             }
             drop(turn);
-            let left = self.left();
-            let may_read = self.client.may_ask(left, &self.inner.config);
+            let left = self.unsent_bytes();
+            let may_read = self.client.may_read(left, &self.inner.config);
             if !may_read {
                 self.inner.metrics.client_pauses.add(1);
             } else if self.held_until.is_none() && (self.buffer.has_frame() || !self.decoded.is_empty()) {
@@ -104,7 +107,7 @@ impl Session<'_> {
                 biased;
                 () = end_of_hold(self.held_until) => {}
                 () = self.client.wake.notified(), if left == 0 => {
-                    // Whoever else is about to answer does so first.
+                    // Let other ready tasks add their replies to this write.
                     tokio::task::yield_now().await;
                 }
                 read = self.stream.receive(self.buffer.space()), if may_read && self.held_until.is_none() => {
@@ -131,11 +134,11 @@ impl Session<'_> {
         self.inner.metrics.client_bytes_received.add(bytes);
     }
 
-    /// Reads and hands over the requests that have arrived during a hold.
+    /// Reads and dispatches the requests that arrived while the connection was held.
     fn receive_rest(&mut self, turn: &Turn<'_>) -> io::Result<()> {
         loop {
-            self.hand_over(turn)?;
-            if turn.is_over() || !self.client.may_ask(self.left(), &self.inner.config) {
+            self.dispatch(turn)?;
+            if turn.is_over() || !self.client.may_read(self.unsent_bytes(), &self.inner.config) {
                 break;
             }
             match self.stream.receive(self.buffer.space()).now_or_never().transpose()? {
@@ -146,22 +149,22 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Bytes of the last write that wait. Those that TLS has taken and the socket has not count as one.
-    fn left(&self) -> usize {
+    /// Returns the unsent bytes of the current write. Data buffered inside TLS counts as one byte.
+    fn unsent_bytes(&self) -> usize {
         self.writing.as_ref().map_or(0, |unsent| unsent.bytes().max(1))
     }
 
-    /// Hands requests that have arrived whole to the service, as many as the client may have open.
-    fn hand_over(&mut self, turn: &Turn<'_>) -> io::Result<()> {
-        let left = self.left();
-        while self.client.may_ask(left, &self.inner.config) {
+    /// Passes complete requests to the service, up to the connection's in-flight limit.
+    fn dispatch(&mut self, turn: &Turn<'_>) -> io::Result<()> {
+        let left = self.unsent_bytes();
+        while self.client.may_read(left, &self.inner.config) {
             if self.decoded.is_empty() {
                 let Some(frame) = self.buffer.next_frame()? else { break };
                 self.decoded = decode_batch(frame)?.into();
             }
             let requests: Vec<_> = match self.decoded.len() {
-                0..=REQUESTS_AT_ONCE => std::mem::take(&mut self.decoded).into(),
-                _ => self.decoded.drain(..REQUESTS_AT_ONCE).collect(),
+                0..=MAX_DISPATCH_BATCH => std::mem::take(&mut self.decoded).into(),
+                _ => self.decoded.drain(..MAX_DISPATCH_BATCH).collect(),
             };
             self.inner.metrics.client_requests.add(requests.len());
             self.caller = self.caller.renewed();
@@ -173,7 +176,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Writes what the socket takes. Returns whether it took anything or nothing was left.
+    /// Writes replies without blocking. Returns true if any bytes were written or none are left.
     fn write(&mut self, turn: &Turn<'_>) -> io::Result<bool> {
         let mut progress = false;
         loop {

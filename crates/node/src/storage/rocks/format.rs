@@ -1,23 +1,25 @@
-//! Which release wrote a store. To RocksDB whatever a newer one wrote is corrupt, and a corrupt store is given up: so
-//! it is looked at before RocksDB is.
+//! The store's format version, which protects the data during a downgrade.
+//!
+//! RocksDB reports files from a newer version as corrupt, and a corrupt store is set aside. The version is therefore
+//! checked before RocksDB opens the store.
 
-use crate::storage::folders;
+use crate::storage::directories;
 use scatter_core::store::StoreError;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// The format of a store: of RocksDB's files, and of the records in them. **To be raised** by whatever makes a release
-/// write what the one before cannot read, a newer RocksDB first of all.
+/// The format version of RocksDB's files and the records in them. **Increment it** whenever a release writes data that
+/// the previous release cannot read, especially after a RocksDB upgrade.
 const FORMAT: u32 = 1;
-/// The file that tells it.
+/// The name of the file that stores the format version.
 const NAME: &str = "FORMAT";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Refuses the store of a newer release. Returns the format of any other, if it is told.
-pub fn refuse_newer(path: &Path) -> Result<Option<u32>, StoreError> {
+/// Fails if a newer release wrote the store. Otherwise returns the recorded format version, if any.
+pub fn check_format(path: &Path) -> Result<Option<u32>, StoreError> {
     let found = match std::fs::read(path.join(NAME)) {
         Ok(found) => String::from_utf8_lossy(&found).trim().to_owned(),
-        // As the first releases left it, or none yet.
+        // The store is new, or predates the format file.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed("read", path, &error)),
     };
@@ -27,13 +29,13 @@ pub fn refuse_newer(path: &Path) -> Result<Option<u32>, StoreError> {
     }
 }
 
-/// Notes in a store, before anything else is written there, that this release has had it.
-pub(super) fn claim(path: &Path) -> Result<(), StoreError> {
-    if refuse_newer(path)? == Some(FORMAT) {
+/// Records this release's format version. This must precede any other write to the store.
+pub(super) fn record_format(path: &Path) -> Result<(), StoreError> {
+    if check_format(path)? == Some(FORMAT) {
         return Ok(());
     }
     let text = format!("{FORMAT} of scatter-node {VERSION}\n");
-    folders::write(path, NAME, text.as_bytes()).map_err(|error| failed("write", path, &error))
+    directories::write(path, NAME, text.as_bytes()).map_err(|error| failed("write", path, &error))
 }
 
 fn failed(what: &str, path: &Path, error: &std::io::Error) -> StoreError {
@@ -43,13 +45,13 @@ fn failed(what: &str, path: &Path, error: &std::io::Error) -> StoreError {
     }
 }
 
-/// Whether RocksDB says that it does not know what it found. It calls that corrupt, too.
-pub fn is_unknown(text: &str) -> bool {
+/// Returns true if a RocksDB corruption message actually describes an unsupported format.
+pub fn is_unsupported_format(text: &str) -> bool {
     let text = text.to_lowercase();
     ["unsupported", "unknown tag", "unknown footer version", "not of a version"].iter().any(|sign| text.contains(sign))
 }
 
-/// What to say of a store that a newer release wrote.
+/// Returns the error for a store written by a newer release.
 pub fn too_new(path: &Path, why: &str) -> StoreError {
     StoreError::Failed(format!(
         "{} was written by a newer release: {why}; this one is scatter-node {VERSION} and reads up to format {FORMAT}. \
@@ -66,8 +68,8 @@ mod tests {
     use super::*;
     use scatter_core::store::{Batch, Read, Store};
 
-    /// The version of RocksDB that [`FORMAT`] was last considered for.
-    const CONSIDERED_FOR: &str = "11.8.1";
+    /// The RocksDB version for which [`FORMAT`] was last reviewed.
+    const REVIEWED_FOR: &str = "11.8.1";
 
     fn open(path: &Path) -> Result<RocksStore, StoreError> {
         RocksStore::open(path, &RocksSettings::default())
@@ -81,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_store_is_refused_and_left_as_it_is() {
+    fn newer_store_is_rejected_and_unchanged() {
         let directory = tempfile::tempdir().unwrap();
         let note = directory.path().join(NAME);
         let store = open(directory.path()).unwrap();
@@ -89,13 +91,13 @@ mod tests {
         batch.put(b"key", b"value");
         store.write(batch).unwrap();
         drop(store);
-        // As the first releases left it.
+        // The first releases wrote no format file.
         std::fs::remove_file(&note).unwrap();
         assert_eq!(open(directory.path()).unwrap().get(b"key").unwrap().unwrap(), "value");
         let own = std::fs::read_to_string(&note).unwrap();
         assert_eq!(own, format!("{FORMAT} of scatter-node {VERSION}\n"));
 
-        for newer in ["2 of scatter-node 7.8.9\n", "whatever comes to be written here"] {
+        for newer in ["2 of scatter-node 7.8.9\n", "an unparsable future format"] {
             std::fs::write(&note, newer).unwrap();
             let before = names(directory.path());
             let Err(StoreError::Failed(why)) = open(directory.path()) else { panic!("{newer} was opened") };
@@ -107,12 +109,12 @@ mod tests {
     }
 
     #[test]
-    fn another_rocksdb_is_considered_for_the_format() {
+    fn format_was_reviewed_for_current_rocksdb_version() {
         let directory = tempfile::tempdir().unwrap();
         drop(open(directory.path()).unwrap());
         let options = names(directory.path()).into_iter().find(|name| name.starts_with("OPTIONS-")).unwrap();
         let options = std::fs::read_to_string(directory.path().join(options)).unwrap();
         let version = options.lines().find_map(|line| line.trim().strip_prefix("rocksdb_version=")).unwrap();
-        assert_eq!(version, CONSIDERED_FOR, "can the last release read what it writes? If not, raise FORMAT");
+        assert_eq!(version, REVIEWED_FOR, "increment FORMAT if the last release cannot read this version's files");
     }
 }

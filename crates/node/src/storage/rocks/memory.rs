@@ -1,4 +1,4 @@
-//! The store as far as it is in memory, for threads that wait for no disk.
+//! Cache-only reads, for threads that must not block on disk I/O.
 
 use super::{RocksStore, store_error};
 use bytes::Bytes;
@@ -6,43 +6,43 @@ use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 use scatter_core::store::{Read, StoreError, Visit};
 use std::cell::Cell;
 
-/// Looks keys up in memory alone. Who finds nothing asks whether that is all there is.
-pub struct InMemory<'a> {
+/// Looks up keys in memory only. After a `None` result, check [`Self::has_missed`].
+pub struct CacheReader<'a> {
     store: &'a RocksStore,
     missed: Cell<bool>,
 }
 
-/// How its look-ups go about.
+/// Returns the read options that forbid disk I/O.
 pub(super) fn options() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_read_tier(ReadTier::BlockCache);
     options
 }
 
-impl<'a> InMemory<'a> {
-    /// What of `store` is in memory.
+impl<'a> CacheReader<'a> {
+    /// Creates a cache-only reader for `store`.
     #[must_use]
     pub fn of(store: &'a RocksStore) -> Self {
         Self { store, missed: Cell::new(false) }
     }
 
-    /// Whether a key was not found although it may be on the disk.
+    /// Returns true if a lookup missed the caches, so the key may still exist on disk.
     #[must_use]
     pub fn has_missed(&self) -> bool {
         self.missed.get()
     }
 }
 
-impl Read for InMemory<'_> {
+impl Read for CacheReader<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.store.call()?;
+        self.store.inject_fault()?;
         let inner = &self.store.inner;
         let ticket = match inner.rows.get(key) {
             Ok(value) => return Ok(Some(value)),
             Err(ticket) => ticket,
         };
         match inner.db.get_pinned_opt(key, &inner.memory_options) {
-            Ok(found) => Ok(found.map(|value| inner.rows.keep(&ticket, key, &value))),
+            Ok(found) => Ok(found.map(|value| inner.rows.insert(&ticket, key, &value))),
             Err(error) if error.kind() == ErrorKind::Incomplete => {
                 self.missed.set(true);
                 Ok(None)
@@ -51,7 +51,7 @@ impl Read for InMemory<'_> {
         }
     }
 
-    /// Goes to the disk for what it needs: nobody scans who must not wait.
+    /// Scans may read from disk. Threads that must not block never scan.
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError> {
         self.store.scan(start, end, visit)
     }

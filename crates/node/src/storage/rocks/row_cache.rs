@@ -1,20 +1,21 @@
-//! Values that were read lately, whole: found at once, where the tables cost a search in each.
+//! A cache of recently read values. A hit needs one hash lookup instead of a search through RocksDB's levels.
 //!
-//! What is kept is what the store holds, at every moment. A reader keeps what it found only if no write of that key began or ended
-//! since before it looked:
+//! The cache always matches the store. A reader inserts a value only if no write to the key's stripe overlapped its
+//! read:
 //!
 //! ```text
-//! reader                                writer
-//!  | notes the stripe's changes: 7       |
-//!  | reads the store                     | begins: forgets the key, and nobody keeps it
-//!  |                                     | writes
-//!  |                                     | ends: 8 changes
-//!  | may keep it only if still 7         |
+//! reader                                  writer
+//!  | reads the stripe's change count: 7    |
+//!  | reads the store                       | begins: evicts the key and blocks inserts
+//!  |                                       | writes the store
+//!  |                                       | ends: the change count is 8
+//!  | inserts only if the count is still 7  |
 //! ```
 //!
-//! Keys share stripes and are known by their hash. That two have the same costs a search, never a wrong value: an entry holds its key.
+//! Entries are looked up by key hash. Each entry stores its full key, so a collision causes a miss and never a wrong
+//! value.
 //!
-//! A large value is not cached, but concurrent readers share it: its stripe refers to it while any reader holds it.
+//! Large values are not cached, but concurrent readers share one copy through a weak reference in the stripe.
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -23,31 +24,30 @@ use quick_cache::{DefaultHashBuilder, Weighter};
 use std::hash::BuildHasher;
 use std::sync::{Arc, LazyLock, Weak};
 
-/// Keys are dealt to so many stripes.
+/// The number of lock stripes.
 const STRIPES: u64 = 1 << 12;
-/// The largest value that is kept: of larger ones the search is the lesser part.
-const MOST_VALUE_BYTES: usize = 4 << 10;
-/// What an entry takes beside key and value.
+/// The maximum size of a cached value. For larger values, the lookup is a small part of the read's cost.
+const MAX_VALUE_BYTES: usize = 4 << 10;
+/// The memory overhead per entry.
 const ENTRY_BYTES: usize = 96;
-/// The size of an entry that room is made for at the start.
-const USUAL_ENTRY_BYTES: usize = 512;
+/// The expected entry size, used to estimate the cache's capacity.
+const TYPICAL_ENTRY_BYTES: usize = 512;
 
-/// By this keys are known in this process.
 static HASHER: LazyLock<DefaultHashBuilder> = LazyLock::new(DefaultHashBuilder::default);
 
-/// The hash that a key is known by.
+/// Returns the hash that identifies `key` in this process.
 pub(super) fn hash(key: &[u8]) -> u64 {
     HASHER.hash_one(key)
 }
 
-/// A key with its value behind it. The count of references lies beside the key: finding an entry takes few trips to memory.
+/// A key followed by its value. They share one allocation with the reference count, which minimises CPU cache misses.
 #[derive(Clone)]
 struct Entry {
     bytes: Arc<[u8]>,
     key_bytes: usize,
 }
 
-/// Its value.
+/// Exposes the entry's value.
 impl AsRef<[u8]> for Entry {
     fn as_ref(&self) -> &[u8] {
         &self.bytes[self.key_bytes..]
@@ -76,9 +76,9 @@ impl Weighter<u64, Entry> for ByBytes {
 
 #[derive(Default)]
 struct Stripe {
-    /// Writes under way.
+    /// The number of writes in progress.
     writing: u32,
-    /// Writes that have ended.
+    /// The number of finished writes.
     changes: u64,
     /// The large value that was read last, unless a write has begun since.
     large: Weak<Large>,
@@ -91,56 +91,53 @@ impl Stripe {
     }
 }
 
-/// The cache.
 pub(super) struct RowCache {
     entries: Cache<u64, Entry, ByBytes>,
     stripes: Box<[Mutex<Stripe>]>,
 }
 
-/// Lets a reader keep what it finds in the store from now on.
+/// Issued on a cache miss. It allows the reader to insert the value that it then reads from the store.
 pub(super) struct Ticket {
     hash: u64,
-    /// The stripe's changes; `None` while it is written.
+    /// The stripe's change count, or `None` if a write was in progress.
     changes: Option<u64>,
 }
 
-/// What a batch writes.
+/// The keys that a batch modifies.
 #[derive(Default)]
-pub(super) struct Written {
+pub(super) struct WriteSet {
     /// The hashes of single keys.
     pub(super) keys: Vec<u64>,
-    /// Ranges too: any key may be among them.
+    /// True if the batch modifies ranges, which invalidates all keys.
     pub(super) ranges: bool,
 }
 
-/// A write under way; it ends with this.
-pub(super) struct Writing<'a> {
+/// Marks a write as in progress until it is dropped.
+pub(super) struct WriteGuard<'a> {
     cache: &'a RowCache,
-    written: Written,
+    written: WriteSet,
 }
 
 impl RowCache {
     pub(super) fn new(bytes: usize) -> Self {
-        let entries = Cache::with_weighter(bytes / USUAL_ENTRY_BYTES, bytes as u64, ByBytes);
+        let entries = Cache::with_weighter(bytes / TYPICAL_ENTRY_BYTES, bytes as u64, ByBytes);
         Self { entries, stripes: (0..STRIPES).map(|_| Mutex::default()).collect() }
     }
 
-    /// Bytes of what is kept.
+    /// Returns the memory used by cached entries in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.entries.weight()
     }
 
-    /// How often something was found.
     pub(super) fn hits(&self) -> u64 {
         self.entries.hits()
     }
 
-    /// How often it was not.
     pub(super) fn misses(&self) -> u64 {
         self.entries.misses()
     }
 
-    /// What the store holds of `key`, or leave to keep it once it is found there.
+    /// Returns the cached value of `key`, or on a miss a ticket for inserting it.
     pub(super) fn get(&self, key: &[u8]) -> Result<Bytes, Ticket> {
         let hash = hash(key);
         if let Some(entry) = self.entries.get(&hash)
@@ -155,12 +152,12 @@ impl RowCache {
         Err(Ticket { hash, changes: (stripe.writing == 0).then_some(stripe.changes) })
     }
 
-    /// Makes a value that was found in the store one's own, and keeps it for others.
-    pub(super) fn keep(&self, ticket: &Ticket, key: &[u8], value: &[u8]) -> Bytes {
+    /// Returns a copy of a value read from the store, and caches it if the ticket is still valid.
+    pub(super) fn insert(&self, ticket: &Ticket, key: &[u8], value: &[u8]) -> Bytes {
         if ticket.changes.is_none() {
             return Bytes::copy_from_slice(value);
         }
-        if value.len() > MOST_VALUE_BYTES {
+        if value.len() > MAX_VALUE_BYTES {
             let large = Arc::new((key.into(), value.into()));
             if let Some(mut stripe) = self.unchanged_stripe(ticket) {
                 stripe.large = Arc::downgrade(&large);
@@ -169,15 +166,15 @@ impl RowCache {
         }
         let entry = Entry { bytes: [key, value].concat().into(), key_bytes: key.len() };
         let value = Bytes::from_owner(entry.clone());
-        // Held until it is in: a write that begins now has to find it.
+        // Hold the stripe's lock during the insert, so that a starting write finds and evicts the entry.
         if let Some(_stripe) = self.unchanged_stripe(ticket) {
             self.entries.insert(ticket.hash, entry);
         }
         value
     }
 
-    /// To be called before a write, and held until it has ended, well or not.
-    pub(super) fn begin(&self, written: Written) -> Writing<'_> {
+    /// Invalidates the keys of a write. Call this before the write, and hold the guard until it succeeds or fails.
+    pub(super) fn begin(&self, written: WriteSet) -> WriteGuard<'_> {
         for hash in &written.keys {
             let mut stripe = self.stripe(*hash).lock();
             stripe.begin_write();
@@ -187,7 +184,7 @@ impl RowCache {
             self.stripes.iter().for_each(|stripe| stripe.lock().begin_write());
             self.entries.clear();
         }
-        Writing { cache: self, written }
+        WriteGuard { cache: self, written }
     }
 
     /// Locks the ticket's stripe if no write has begun there since the ticket was issued.
@@ -201,7 +198,7 @@ impl RowCache {
     }
 }
 
-impl Drop for Writing<'_> {
+impl Drop for WriteGuard<'_> {
     fn drop(&mut self) {
         let end = |stripe: &Mutex<Stripe>| {
             let mut stripe = stripe.lock();
@@ -223,82 +220,82 @@ mod tests {
         RowCache::new(1 << 20)
     }
 
-    fn single(key: &[u8]) -> Written {
-        Written { keys: vec![hash(key)], ranges: false }
+    fn single(key: &[u8]) -> WriteSet {
+        WriteSet { keys: vec![hash(key)], ranges: false }
     }
 
-    /// Reads as the store does that holds `value`.
+    /// Reads through the cache as if the store contained `value`.
     fn read(cache: &RowCache, key: &[u8], value: &[u8]) -> Bytes {
-        cache.get(key).unwrap_or_else(|ticket| cache.keep(&ticket, key, value))
+        cache.get(key).unwrap_or_else(|ticket| cache.insert(&ticket, key, value))
     }
 
-    fn is_kept(cache: &RowCache, key: &[u8]) -> bool {
+    fn is_cached(cache: &RowCache, key: &[u8]) -> bool {
         cache.get(key).is_ok()
     }
 
     #[test]
-    fn what_was_read_is_kept_until_it_is_written() {
+    fn value_is_cached_until_written() {
         let cache = cache();
         assert_eq!(read(&cache, b"a", b"1"), "1");
         assert_eq!(read(&cache, b"b", b"x"), "x");
-        assert_eq!(read(&cache, b"a", b"of no use"), "1");
+        assert_eq!(read(&cache, b"a", b"ignored"), "1");
         drop(cache.begin(single(b"a")));
-        assert!(!is_kept(&cache, b"a") && is_kept(&cache, b"b"));
+        assert!(!is_cached(&cache, b"a") && is_cached(&cache, b"b"));
         assert_eq!(read(&cache, b"a", b"2"), "2");
-        drop(cache.begin(Written { keys: Vec::new(), ranges: true }));
-        assert!(!is_kept(&cache, b"a") && !is_kept(&cache, b"b"));
+        drop(cache.begin(WriteSet { keys: Vec::new(), ranges: true }));
+        assert!(!is_cached(&cache, b"a") && !is_cached(&cache, b"b"));
     }
 
     #[test]
-    fn a_reader_that_a_write_overtakes_keeps_nothing() {
-        for written in [|| single(b"a"), || Written { keys: Vec::new(), ranges: true }] {
+    fn read_overlapping_a_write_is_not_cached() {
+        for written in [|| single(b"a"), || WriteSet { keys: Vec::new(), ranges: true }] {
             let cache = cache();
-            let early = cache.get(b"a").expect_err("nothing is kept");
+            let early = cache.get(b"a").expect_err("a cache miss");
             let writing = cache.begin(written());
-            assert_eq!(cache.keep(&early, b"a", b"old"), "old");
-            assert!(!is_kept(&cache, b"a"), "while it is written");
-            let meanwhile = cache.get(b"a").expect_err("nothing is kept");
+            assert_eq!(cache.insert(&early, b"a", b"old"), "old");
+            assert!(!is_cached(&cache, b"a"), "during the write");
+            let meanwhile = cache.get(b"a").expect_err("a cache miss");
             drop(writing);
-            assert_eq!(cache.keep(&early, b"a", b"old"), "old");
-            assert_eq!(cache.keep(&meanwhile, b"a", b"old"), "old");
-            assert!(!is_kept(&cache, b"a"), "after it was written");
+            assert_eq!(cache.insert(&early, b"a", b"old"), "old");
+            assert_eq!(cache.insert(&meanwhile, b"a", b"old"), "old");
+            assert!(!is_cached(&cache, b"a"), "after the write");
             assert_eq!(read(&cache, b"a", b"new"), "new");
-            assert!(is_kept(&cache, b"a"));
+            assert!(is_cached(&cache, b"a"));
         }
     }
 
     #[test]
     fn readers_share_a_large_value_until_it_is_written() {
-        for written in [|| single(b"a"), || Written { keys: Vec::new(), ranges: true }] {
+        for written in [|| single(b"a"), || WriteSet { keys: Vec::new(), ranges: true }] {
             let (cache, value) = (cache(), vec![7; 1 << 20]);
-            let overtaken = cache.get(b"a").expect_err("nothing is kept");
+            let overtaken = cache.get(b"a").expect_err("a cache miss");
             let first = read(&cache, b"a", &value);
             assert_eq!(read(&cache, b"a", &value).as_ptr(), first.as_ptr());
             drop(cache.begin(written()));
-            let _old = cache.keep(&overtaken, b"a", &value);
-            assert!(!is_kept(&cache, b"a"));
+            let _old = cache.insert(&overtaken, b"a", &value);
+            assert!(!is_cached(&cache, b"a"));
         }
     }
 
     #[test]
-    fn room_is_bounded_and_large_values_take_none() {
+    fn size_is_bounded_and_large_values_are_not_cached() {
         let cache = cache();
-        let value = vec![7; MOST_VALUE_BYTES];
+        let value = vec![7; MAX_VALUE_BYTES];
         for number in 0..4096_u32 {
             read(&cache, &number.to_be_bytes(), &value);
         }
         assert!(cache.entries.weight() <= 1 << 20);
-        assert!((0..4096_u32).any(|number| is_kept(&cache, &number.to_be_bytes())));
-        let large = vec![7; MOST_VALUE_BYTES + 1];
+        assert!((0..4096_u32).any(|number| is_cached(&cache, &number.to_be_bytes())));
+        let large = vec![7; MAX_VALUE_BYTES + 1];
         assert_eq!(read(&cache, b"large", &large), large);
-        assert!(!is_kept(&cache, b"large"));
+        assert!(!is_cached(&cache, b"large"));
     }
 
     #[test]
-    fn another_key_of_the_same_hash_is_not_taken_for_it() {
+    fn hash_collision_is_a_miss() {
         let cache = cache();
         let entry = Entry { bytes: Arc::new(*b"b1"), key_bytes: 1 };
         cache.entries.insert(hash(b"a"), entry);
-        assert!(!is_kept(&cache, b"a"));
+        assert!(!is_cached(&cache, b"a"));
     }
 }
