@@ -1,14 +1,14 @@
-//! The apply stage: every machine of a node, and how the core's [`Apply`]s and [`MachineOrder`]s reach them.
+//! The applier: owns all state machines of a node, and executes the core's [`Apply`]s and [`MachineOrder`]s on them.
 //!
-//! The shell runs it on a thread of its own, in the order the effects came; the simulator runs the same code. It answers
-//! with inputs for the [`crate::Node`] and outcomes for clients.
+//! The I/O layer runs the applier on its own thread, in the order of the effects; the simulator runs the same code. The
+//! applier produces inputs for the [`crate::Node`] and outcomes for clients.
 //!
-//! Entries that concern two machines of the node are applied to both in one batch. A gainer whose loser beside it is not yet
-//! where it must be stands still; what is decided behind waits here until the loser has moved on, or a snapshot takes
-//! the place of both.
+//! An entry that involves two local state machines is applied to both in one batch. In a range transfer, the target
+//! group stalls until the local replica of the source group has applied the seal. Later entries queue here until the
+//! source catches up or a snapshot replaces the target's state.
 //!
-//! Whatever the store refuses is handed in again until it goes through, and comes to the same as if it had gone through at once:
-//! each step is one change of the store and then of memory, and what follows from it is noted before it is done.
+//! After a store error the caller retries the same work until it succeeds, with the same result as without the error.
+//! Each step changes the store first and memory second, and follow-up work is recorded before it starts.
 
 mod counts;
 mod endings;
@@ -43,61 +43,61 @@ use endings::Endings;
 use sinks::Sinks;
 use sources::Sources;
 
-/// Due keys listed at once.
+/// The maximum number of expired items in one `Expire` entry.
 const MAX_EXPIRED: usize = 1_000;
 
-/// What somebody waited for.
+/// The outcome of a client request that waited for its entry to be applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answered {
-    /// Who asked.
+    /// The request.
     pub request: RequestId,
-    /// The group that applied it.
+    /// The group that applied the command.
     pub group: GroupId,
-    /// Where.
+    /// The slot of the command's entry.
     pub slot: Slot,
-    /// What came of it; `None` if a snapshot took its place here, so that others have applied it: who asks again hears from them.
+    /// The outcome, or `None` if a snapshot replaced the entry on this replica. A retry then gets the recorded outcome.
     pub outcome: Option<Outcome>,
 }
 
 /// An entry that was applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AppliedEntry {
-    /// By which group.
+    /// The entry's group.
     pub group: GroupId,
-    /// Where.
+    /// The entry's slot.
     pub slot: Slot,
-    /// What.
+    /// The entry.
     pub entry: Entry,
-    /// What became of its commands.
+    /// The outcomes of the entry's commands, in order.
     pub outcomes: Vec<Outcome>,
 }
 
-/// What came of one piece of work.
+/// The output of one call to the applier.
 #[derive(Default, Debug)]
 pub struct Done {
-    /// For the node.
+    /// Inputs for the node.
     pub inputs: Vec<Input>,
-    /// For those who wait.
+    /// Outcomes for waiting clients.
     pub outcomes: Vec<Answered>,
-    /// Every entry applied, with the outcomes of its commands: for those who watch.
+    /// Every entry that was applied, for observers such as the wait queues.
     pub results: Vec<AppliedEntry>,
-    /// Tablets of these groups changed: whoever reads beside the loop needs the new maps, and then [`Stage::published`] is called
-    /// for each.
+    /// The groups whose tablet maps changed. The caller must publish each new map to the reader threads and then call
+    /// [`Stage::published`].
     pub moved: Vec<GroupId>,
-    /// All that the inputs tell is how far machines are.
+    /// True if `inputs` only reports applied slots.
     pub quiet: bool,
 }
 
-/// Decided entries that a machine was handed and has not applied.
+/// The decided entries that a state machine has not applied yet.
 #[derive(Default, Debug)]
 struct Queue {
     entries: VecDeque<(Slot, Entry)>,
-    /// Bytes of the entries.
+    /// The total size of `entries`, in bytes.
     bytes: usize,
     waiting: BTreeMap<Slot, Vec<RequestId>>,
-    /// The last slot whose requests were noted: work that is handed in again has none answered twice.
+    /// The last slot whose requests were added to `waiting`. It keeps a retried call from answering a request twice.
     noted: Slot,
-    /// The slot before which it stands still, and which the node was told of.
+    /// The slot at which the state machine is stalled, as last reported to the node.
     stalled: Option<Slot>,
 }
 
@@ -109,26 +109,27 @@ impl Queue {
     }
 }
 
-/// All machines of one node, over one store.
+/// All state machines of one node, which share one store.
 pub struct Stage<S: Store> {
     store: S,
     limits: Limits,
     machines: BTreeMap<GroupId, Machine<S>>,
     words: BTreeMap<GroupId, Arc<ReadGate>>,
-    /// Groups whose replica here had no machine when the stage was opened and has none yet: one that was born and not flushed
-    /// is born again by its parent's log.
+    /// Groups that had a log but no state machine at startup, and still have none. A split's child that was not flushed
+    /// before a crash is created again when its parent's log is replayed.
     unborn: BTreeSet<GroupId>,
-    /// Machines for whose takeovers nothing waits, each with its incarnation: a later self may take its place.
+    /// State machines that no longer need to import the data of range transfers. Each is stored with its incarnation,
+    /// because a later incarnation may replace it.
     spent: BTreeMap<GroupId, Incarnation>,
     queues: BTreeMap<GroupId, Queue>,
-    /// Whether any machine stood still when something was applied last.
+    /// True if any state machine was stalled after the last apply.
     any_stalled: bool,
-    /// What was done before the store failed.
+    /// The output produced before a store error, kept for the retry.
     unfinished: Done,
-    /// The group whose order was carried out, while what follows from that is not.
+    /// The group whose task has been executed, but whose follow-up work is still pending after a store error.
     followed: Option<GroupId>,
     endings: Endings,
-    /// Replicas whose machine was taken over, as of the start.
+    /// The replicas that had been merged away at startup.
     merged: Vec<(ReplicaName, Merger)>,
     sources: Sources<S::View>,
     sinks: Sinks<S>,
@@ -137,8 +138,10 @@ pub struct Stage<S: Store> {
 }
 
 impl<S: Store> Stage<S> {
-    /// Opens every machine the store holds. `replicas` are the groups with a replica in the log. `nonce` makes the numbers of this boot's snapshots its own; snapshots nobody
-    /// pulls for `patience` are let go.
+    /// Opens every state machine in the store.
+    ///
+    /// `replicas` are the groups that have a replica in the log. `nonce` makes snapshot IDs unique to this boot. A
+    /// snapshot that is not read for `idle_timeout` is unpinned.
     pub fn open(
         store: S,
         limits: Limits,
@@ -154,7 +157,7 @@ impl<S: Store> Stage<S> {
         }
         let next_tablet = highest_tablet(&store)?.next();
         let merged = merged_replicas(&store)?;
-        // A machine that was taken over does not come back: nothing is kept for it.
+        // A state machine that was merged away is never created again, so no data is retained for it.
         let has_ended =
             |group: &GroupId| merged.iter().any(|(name, _)| name.group == *group) && !planted::on(Bug::MergedIsUnborn);
         let is_unborn = |group: &GroupId| !machines.contains_key(group) && !has_ended(group);
@@ -178,7 +181,7 @@ impl<S: Store> Stage<S> {
             next_tablet,
         };
         stage.note_durable();
-        // Its replica came to its end here before what it had taken in was cleared away.
+        // A replica may have been removed before its partial snapshot was deleted.
         stage.sinks.drop_strays(replicas);
         let gainers: BTreeSet<GroupId> = stage.machines.values().flat_map(Machine::parted_for).collect();
         for gainer in gainers {
@@ -190,56 +193,56 @@ impl<S: Store> Stage<S> {
         Ok(stage)
     }
 
-    /// The machines' states, for [`crate::Node::recover`].
+    /// Returns the states of all state machines, for [`crate::Node::recover`].
     #[must_use]
     pub fn reports(&self) -> Machines {
         let live = self.machines.values().map(|machine| (machine.name(), report(machine))).collect();
         Machines { live, merged: self.merged.clone() }
     }
 
-    /// A replica's read word, which the stage keeps up to date from now on.
+    /// Registers a replica's read gate, which the applier then keeps up to date.
     pub fn attach(&mut self, group: GroupId, word: Arc<ReadGate>) {
         if let Some(machine) = self.machines.get(&group) {
             word.set_applied(machine.state().applied);
         }
         let former = self.words.insert(group, Arc::clone(&word)).filter(|former| !Arc::ptr_eq(former, &word));
         if let Some(former) = former {
-            // It was a former self's, whose data goes: nobody else would turn its readers back.
+            // The old gate belongs to an earlier incarnation whose data will be deleted. No other code closes it.
             former.begin_move();
         }
     }
 
-    /// The applied state of a group.
+    /// Returns the applied state of a group.
     #[must_use]
     pub fn state(&self, group: GroupId) -> Option<&GroupState> {
         self.machines.get(&group).map(Machine::state)
     }
 
-    /// The tablets that hold a group's data.
+    /// Returns the tablets that hold a group's data.
     #[must_use]
     pub fn tablets(&self, group: GroupId) -> Option<&TabletMap> {
         self.machines.get(&group).map(Machine::tablets)
     }
 
-    /// What readers may look at of a group's data.
+    /// Returns the part of a group's tablet map that may be read, which excludes any sealed range.
     #[must_use]
     pub fn served(&self, group: GroupId) -> Option<TabletMap> {
         self.machines.get(&group).map(Machine::served)
     }
 
-    /// A machine, to look at.
+    /// Returns a group's state machine.
     #[must_use]
     pub fn machine(&self, group: GroupId) -> Option<&Machine<S>> {
         self.machines.get(&group)
     }
 
-    /// The applied slot of each machine: durable once a flush begun after this call is done.
+    /// Returns the applied slot of each state machine. A flush that starts after this call makes these slots durable.
     #[must_use]
     pub fn marks(&self) -> Vec<(GroupId, Slot)> {
         self.machines.iter().map(|(group, machine)| (*group, machine.state().applied)).collect()
     }
 
-    /// The shell has published where the data of a group lies, after [`Done::moved`]: readers beside the loop may go on.
+    /// Reopens the read gate of a group in [`Done::moved`], after the I/O layer has published its new tablet map.
     pub fn published(&self, group: GroupId) {
         if let Some(word) = self.words.get(&group) {
             if let Some(machine) = self.machines.get(&group) {
@@ -249,7 +252,7 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// Reads a key as of everything applied.
+    /// Reads a key from the applied state.
     pub fn read(&self, group: GroupId, key: &Key) -> Result<Option<Found>, StoreError> {
         match self.machines.get(&group) {
             Some(machine) => crate::group::read(&self.store, machine.tablets(), key),
@@ -257,19 +260,20 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// Applies decided entries, as far as they go. After an error the same work is handed in again.
+    /// Applies decided entries until the state machine stalls. After an error the caller must retry with the same work.
     pub fn apply(&mut self, apply: &Apply) -> Result<Done, StoreError> {
         self.enqueue(apply);
         let mut done = std::mem::take(&mut self.unfinished);
         let result = self.settle_interrupted(&mut done).and_then(|()| self.work_off(apply.group, &mut done));
         let mut done = self.hand_over(done, result)?;
-        // How far each machine is comes first: what it marks on disk precedes what others do with what it made.
+        // Applied slots are reported first. The node then logs its progress before other replicas, such as a split's
+        // child, act on the results.
         done.inputs.sort_by_key(|input| !matches!(input, Input::Applied { .. }));
         done.quiet = done.inputs.iter().all(|input| matches!(input, Input::Applied { .. }));
         Ok(done)
     }
 
-    /// Bytes of decided entries that wait for machines which stand still.
+    /// Returns the size in bytes of the decided entries that are queued for stalled state machines.
     #[must_use]
     pub fn standing_bytes(&self) -> usize {
         if !self.any_stalled {
@@ -278,7 +282,7 @@ impl<S: Store> Stage<S> {
         self.queues.values().filter(|queue| queue.stalled.is_some()).map(|queue| queue.bytes).sum()
     }
 
-    /// Puts decided entries behind those that wait for their machine; some may have been handed in before.
+    /// Appends decided entries to their state machine's queue, skipping those already queued or applied.
     fn enqueue(&mut self, apply: &Apply) {
         let Some(machine) = self.machines.get(&apply.group) else { return };
         let applied = machine.state().applied;
@@ -288,7 +292,7 @@ impl<S: Store> Stage<S> {
             queue.bytes += entry.weight();
             queue.entries.push_back((*slot, entry.clone()));
         }
-        // Also those of slots that a snapshot has brought meanwhile are answered.
+        // Requests for slots that a snapshot has covered in the meantime need a reply too.
         for (slot, requests) in &apply.waiting {
             if *slot > queue.noted {
                 queue.noted = *slot;
@@ -297,7 +301,7 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// Gives away what was done; after an error it is kept for the next attempt.
+    /// Returns the output on success. After an error, keeps the output for the retry.
     fn hand_over(&mut self, done: Done, result: Result<(), StoreError>) -> Result<Done, StoreError> {
         match result {
             Ok(()) => Ok(done),
@@ -308,7 +312,7 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// Applies what waits for a machine, and then for those that waited for it.
+    /// Applies a group's queued entries, then retries all stalled state machines until none makes progress.
     fn work_off(&mut self, group: GroupId, done: &mut Done) -> Result<(), StoreError> {
         self.work_off_one(group, done)?;
         loop {
@@ -340,7 +344,7 @@ impl<S: Store> Stage<S> {
             }
             done.inputs.push(Input::Applied { group, report: report(machine) });
         }
-        // One that stood still is still to be looked at if the store failed.
+        // After a store error, a stalled state machine stays marked as stalled so that it is retried.
         result?;
         let Some(queue) = self.queues.get_mut(&group) else { return Ok(()) };
         let next = queue.entries.front().map(|(slot, _)| *slot);
@@ -351,7 +355,7 @@ impl<S: Store> Stage<S> {
         Ok(())
     }
 
-    /// Applies the entries that wait for a machine until one has to wait for another machine.
+    /// Applies a group's queued entries until an entry has to wait for another state machine.
     fn run_queue(&mut self, group: GroupId, done: &mut Done) -> Result<(), StoreError> {
         loop {
             let (Some(queue), Some(machine)) = (self.queues.get_mut(&group), self.machines.get_mut(&group)) else {
@@ -361,7 +365,7 @@ impl<S: Store> Stage<S> {
             while queue.entries.front().is_some_and(|(slot, _)| *slot <= applied) {
                 queue.take_first();
             }
-            // What a snapshot brought was applied elsewhere: what came of it nobody here can tell.
+            // Entries covered by a snapshot were applied on other replicas, so their outcomes are unknown here.
             while let Some(first) = queue.waiting.first_entry().filter(|first| *first.key() <= applied) {
                 let (slot, requests) = first.remove_entry();
                 let answered = requests.into_iter();
@@ -382,7 +386,7 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// Notes the outcomes of the first entries that wait, and gives them to those who wait for them.
+    /// Dequeues the applied entries, and adds their outcomes to the output.
     fn answer(&mut self, group: GroupId, results: Vec<(Slot, Vec<Outcome>)>, done: &mut Done) {
         let Some(queue) = self.queues.get_mut(&group) else { return };
         for (slot, outcomes) in results {
@@ -395,7 +399,7 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// Applies an entry that may concern other machines of the node. False if it has to wait for one of them.
+    /// Applies an entry that may involve other local state machines. Returns false if it has to wait for one of them.
     fn apply_with_others(
         &mut self,
         group: GroupId,
@@ -412,7 +416,7 @@ impl<S: Store> Stage<S> {
                 beside.bears = child.map_or(Ok(false), |child| self.may_bear(child))?;
             }
             EntryKind::Recover => {
-                // What ends takes with it what others have yet to take over.
+                // Recovery removes this state machine, so local target groups must first import the ranges it retains.
                 if self.machines.get(&group).is_some_and(|machine| self.owes(machine)) {
                     return Ok(false);
                 }
@@ -423,7 +427,7 @@ impl<S: Store> Stage<S> {
             EntryKind::Decide => {
                 if let Some(Gained { loser: group, seal, merge }) = gained_from(&state, entry) {
                     let ready = self.machines.get(&group).is_some_and(|loser| {
-                        // One that ends takes with it what others have yet to take over.
+                        // A merge removes the source, so other target groups must first import the ranges it retains.
                         let owes = merge && self.owes(loser);
                         let surrenders = |pending: &Pending| loser.surrenders(pending.operation(), seal);
                         !owes && state.pending.as_ref().is_some_and(surrenders)
@@ -446,7 +450,7 @@ impl<S: Store> Stage<S> {
             }
         }
         beside.loser = loser.as_mut();
-        // Whoever reads what is about to move is turned back before it does.
+        // Close the read gate before the data moves.
         self.begin_move(group);
         let Some(machine) = self.machines.get_mut(&group) else { return Ok(true) };
         let result = machine.apply_beside(slot, entry, &mut beside);
@@ -461,7 +465,7 @@ impl<S: Store> Stage<S> {
         Ok(true)
     }
 
-    /// What became of the other machines that an entry concerned.
+    /// Updates the applier after an entry: puts back or removes the source state machine, and registers a new child.
     #[expect(clippy::too_many_arguments, reason = "what one entry came to, given once")]
     fn place_others(
         &mut self,
@@ -486,7 +490,7 @@ impl<S: Store> Stage<S> {
         if let Some(born) = born {
             let child = born.name();
             let leader = first_leader(entry);
-            // Half a snapshot of the child is of no use any more.
+            // A partial snapshot of the child is now obsolete.
             self.sinks.drop_sink(child.group);
             done.inputs.push(Input::Born { child, leader, report: report(&born) });
             done.moved.push(child.group);
@@ -495,7 +499,7 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// A group that its survivors go on without ends here, too.
+    /// Schedules the removal of a group's state machine if a `Recover` entry has replaced the group.
     fn end_recovered(&mut self, group: GroupId, slot: Slot, entry: &Entry) {
         let Ok(recover) = Recover::from_all(entry.body.clone()) else { return };
         if self.state(group).is_some_and(|state| state.reshaped == slot) {
@@ -503,21 +507,22 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// Whether a split may bear this child here: nothing that is of it may be overwritten, nor what was taken over come back.
+    /// Returns true if a split may create `child` on this node. It must not overwrite existing state of the child, or
+    /// recreate a child that was merged away.
     fn may_bear(&self, child: GroupId) -> Result<bool, StoreError> {
         let awaited = self.sinks.name(child).is_none_or(|name| name.incarnation == Incarnation(1));
         let came = self.machines.contains_key(&child) || was_merged(&self.store, child)?;
         Ok(!came && awaited || planted::on(Bug::ChildOverwritten))
     }
 
-    /// No reader beside the loop gets at the data of a group until it is published where it lies.
+    /// Closes a group's read gate until its new tablet map is published.
     fn begin_move(&self, group: GroupId) {
         if let Some(word) = self.words.get(&group) {
             word.begin_move();
         }
     }
 
-    /// Carries out an order. After an error it may be handed in again.
+    /// Executes a task from the core. After an error the caller may retry with the same task.
     pub fn order(&mut self, order: &MachineOrder, now: Instant) -> Result<Done, StoreError> {
         self.let_go(now);
         match order {
@@ -547,8 +552,8 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// Does something for a group, and then all that follows from it. After an error it is called again, and `work` then only if
-    /// it had not come to its end.
+    /// Runs `work`, then the follow-up work for the group that it returns. A retry after an error skips `work` if it
+    /// has already succeeded.
     fn carry_out(
         &mut self,
         work: impl FnOnce(&mut Self, &mut Done) -> Result<GroupId, StoreError>,
@@ -567,7 +572,7 @@ impl<S: Store> Stage<S> {
         self.hand_over(done, result)
     }
 
-    /// Whoever stood still for what was kept for this machine goes on.
+    /// Records that a replica needs no more imports. State machines that stalled to retain data for it can then resume.
     fn note_spent(&mut self, replica: ReplicaName, done: &mut Done) -> GroupId {
         let ReplicaName { group, incarnation, .. } = replica;
         if self.gainer_applied(group).is_some() && self.spent.insert(group, incarnation) != Some(incarnation) {
@@ -613,7 +618,7 @@ impl<S: Store> Stage<S> {
         done.moved.push(group);
     }
 
-    /// A [`MachineOrder::ReadSnapshot`] that the shell lets another thread carry out.
+    /// Prepares a [`MachineOrder::ReadSnapshot`] so that the I/O layer can run it on another thread.
     pub fn reading(&mut self, order: &MachineOrder, now: Instant) -> Option<Reading<S::View>> {
         let MachineOrder::ReadSnapshot { group, to, snapshot, cursor, bytes } = order else { return None };
         self.let_go(now);
@@ -621,8 +626,8 @@ impl<S: Store> Stage<S> {
         Some(self.sources.reading((*group, *to), number, cursor.as_ref(), *bytes, now))
     }
 
-    /// The number of the snapshot that is asked for, of a new one if that is zero. It stays zero, which is none, if too many are
-    /// read: whoever asks comes back later.
+    /// Returns the ID of the snapshot to read, and pins a new snapshot if `snapshot` is zero. Returns zero if too many
+    /// snapshots are pinned; the receiver then retries later.
     fn pinned(&mut self, group: GroupId, to: ReplicaName, snapshot: u64, now: Instant) -> u64 {
         match self.machines.get(&group).filter(|_| snapshot == 0) {
             Some(machine) if self.sources.admits(to, now) => self.sources.pin(group, machine.snapshot(), now),
@@ -631,7 +636,7 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// Lets views go that nobody has asked for in a while: they keep what was overwritten since.
+    /// Releases idle views, because a pinned view keeps overwritten data on disk.
     fn let_go(&mut self, now: Instant) {
         self.sources.let_go(now);
         self.counts.let_go(now);
@@ -644,7 +649,7 @@ impl Done {
     }
 }
 
-/// Who was taken over by whom, if an input tells that.
+/// Returns the source replica and the merge target of an `Input::Merged`.
 fn merger_of(input: &Input) -> Option<(ReplicaName, Merger)> {
     match input {
         Input::Merged { loser, into, at } => Some((*loser, Merger { into: *into, at: *at })),
@@ -652,16 +657,16 @@ fn merger_of(input: &Input) -> Option<(ReplicaName, Merger)> {
     }
 }
 
-/// From whom a Decide entry takes over.
+/// The source of the range transfer that a decision entry commits.
 struct Gained {
     loser: GroupId,
-    /// It waits for this.
+    /// The slot of the seal, which the source must have applied.
     seal: Slot,
-    /// The loser ends.
+    /// True if the transfer is a merge, which removes the source.
     merge: bool,
 }
 
-/// What a Decide entry takes over; `None` if that is nothing in this state.
+/// Returns the source of a transfer decision, or `None` if the entry commits nothing in this state.
 fn gained_from(state: &GroupState, entry: &Entry) -> Option<Gained> {
     let decide = Decide::from_all(entry.body.clone()).ok()?;
     match &state.pending {
@@ -673,7 +678,7 @@ fn gained_from(state: &GroupState, entry: &Entry) -> Option<Gained> {
     }
 }
 
-/// Who leads the group that an entry gives birth to in ballot 1.
+/// Returns the initial leader of the group that a `Split` or `Recover` entry creates.
 fn first_leader(entry: &Entry) -> NodeId {
     let body = entry.body.clone();
     let leader = if entry.kind == EntryKind::Recover {

@@ -1,8 +1,8 @@
-//! Bytes to values and back: the one codec of wire and disk.
+//! Binary serialization for both the wire and the disk.
 //!
-//! Little-endian fixed-width integers, byte strings behind a `u32` length. Every length is checked against what is left
-//! *and* against a limit before anything is allocated, so a hostile length costs nothing. Each message and record carries
-//! a version in its envelope; within a version the layout never changes.
+//! Integers are fixed-width and little-endian. Byte strings have a `u32` length prefix. Lengths are checked before
+//! anything is allocated, so a forged length cannot exhaust memory. Each message and record carries a format version in
+//! its envelope, and the layout of a version never changes.
 
 use crate::time::{Instant, LogTime, Wall};
 use crate::types::{
@@ -11,50 +11,50 @@ use crate::types::{
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The most elements a decoded list may have.
+/// The maximum number of elements in a decoded list.
 pub const MAX_LIST: usize = 1 << 20;
 
-/// Why bytes were not a value.
+/// An error from decoding bytes.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// The bytes end inside a value.
+    /// The input ends in the middle of a value.
     #[error("the bytes end inside a {0}")]
     Short(&'static str),
-    /// A length is over its limit.
+    /// A length exceeds its limit.
     #[error("{what}: a length of {length} is over the limit of {limit}")]
     TooLong {
-        /// What was being read.
+        /// The type being decoded.
         what: &'static str,
-        /// The length found.
+        /// The length in the input.
         length: usize,
-        /// The most allowed.
+        /// The maximum length.
         limit: usize,
     },
-    /// A tag that this version does not know.
+    /// An enum tag is unknown to this release.
     #[error("{what}: unknown tag {tag}")]
     Tag {
-        /// What was being read.
+        /// The type being decoded.
         what: &'static str,
-        /// The tag found.
+        /// The tag in the input.
         tag: u64,
     },
-    /// Bytes were left over.
+    /// The input has trailing bytes.
     #[error("{0} bytes left over")]
     Trailing(usize),
     /// A checksum does not match.
     #[error("{0}: checksum does not match")]
     Checksum(&'static str),
-    /// Well-formed, but not a value that may exist.
+    /// The input is well-formed, but the value violates an invariant of its type.
     #[error("{0}")]
     Invalid(&'static str),
 }
 
-/// A value with a byte form.
+/// A value that can be serialized.
 pub trait Encode {
-    /// Appends the byte form.
+    /// Appends the encoded value to `out`.
     fn encode(&self, out: &mut BytesMut);
 
-    /// The byte form alone.
+    /// Encodes the value into a new buffer.
     fn to_bytes(&self) -> Bytes {
         let mut out = BytesMut::new();
         self.encode(&mut out);
@@ -62,12 +62,12 @@ pub trait Encode {
     }
 }
 
-/// A value that can be read back. `from` is advanced past it; byte strings are slices of it, not copies.
+/// A value that can be deserialized. Decoded byte strings are slices of the input, not copies.
 pub trait Decode: Sized {
-    /// Reads one value.
+    /// Decodes one value and advances `from` past it.
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError>;
 
-    /// Reads one value that fills `from` exactly.
+    /// Decodes one value, and fails if `from` has trailing bytes.
     fn from_all(mut from: Bytes) -> Result<Self, DecodeError> {
         let value = Self::decode(&mut from)?;
         if from.has_remaining() { Err(DecodeError::Trailing(from.remaining())) } else { Ok(value) }
@@ -137,7 +137,7 @@ wrapped!(
     Wall
 );
 
-/// Implements the codec for a struct field by field, in the order given, which is the layout.
+/// Implements the codec for a struct. The order of the listed fields defines the layout.
 #[macro_export]
 macro_rules! codec_struct {
     ($type:ident { $($field:ident),* $(,)? }) => {
@@ -258,7 +258,7 @@ impl<T: Encode> Encode for Vec<T> {
 impl<T: Decode> Decode for Vec<T> {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         let length = u32::decode(from)? as usize;
-        // Every element takes at least a byte, so a longer list than there are bytes is a lie.
+        // Every element takes at least one byte, so a valid list has no more elements than there are bytes left.
         let limit = MAX_LIST.min(from.remaining());
         if length > limit {
             return Err(DecodeError::TooLong { what: "list", length, limit });
@@ -284,7 +284,7 @@ impl<A: Decode, B: Decode> Decode for (A, B) {
     }
 }
 
-/// Appends a byte string behind its length.
+/// Appends a byte string with its length prefix.
 pub fn encode_bytes(bytes: &[u8], out: &mut BytesMut) {
     out.put_u32_le(length32(bytes.len()));
     out.put_slice(bytes);

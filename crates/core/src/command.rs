@@ -1,27 +1,27 @@
-//! What clients ask of a group, and what the group answers.
+//! Client write commands and their outcomes.
 //!
-//! A [`Command`] is encoded once, where the request enters the system, and stays those bytes through messages and log
-//! until it is applied. Decoding slices the same buffer.
+//! A [`Command`] is encoded once, where the request enters the system. Messages and the log carry these bytes unchanged
+//! until the command is applied. Decoding slices the same buffer.
 
 use crate::ring::Key;
 use crate::types::{ClientId, Version};
 use crate::{codec_enum, codec_struct};
 use bytes::Bytes;
 
-/// The most writes, and the most conditions, of one [`Operation::Batch`].
+/// The maximum number of writes in an [`Operation::Batch`], and also its maximum number of conditions.
 pub const MAX_BATCH_OPERATIONS: usize = 128;
 
-/// The longest `Idempotency-Key`, in bytes.
+/// The maximum length of an `Idempotency-Key`, in bytes.
 pub const MAX_IDEMPOTENCY_KEY_BYTES: usize = 256;
 
-/// What must hold for a write to happen.
+/// The precondition of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Condition {
-    /// Nothing.
+    /// The write is unconditional.
     Always,
     /// The key exists with exactly this version.
     VersionIs {
-        /// The version.
+        /// The expected version.
         version: Version,
     },
     /// The key exists.
@@ -33,7 +33,7 @@ pub enum Condition {
 codec_enum!(Condition { 0 => Always, 1 => VersionIs { version }, 2 => Exists, 3 => Absent });
 
 impl Condition {
-    /// Whether it holds for a key of this version, or for one that is not there.
+    /// Returns true if the condition holds for a key at version `current`. `None` stands for an absent key.
     #[must_use]
     pub fn holds(self, current: Option<Version>) -> bool {
         match self {
@@ -52,12 +52,12 @@ pub enum Write {
     Put {
         /// The key.
         key: Key,
-        /// Its new value.
+        /// The new value.
         value: Bytes,
-        /// Milliseconds of log time until it vanishes by itself.
+        /// The time to live, in milliseconds of log time.
         ttl_ms: Option<u64>,
     },
-    /// Removes a key. Absence is no error.
+    /// Removes a key. An absent key is not an error.
     Delete {
         /// The key.
         key: Key,
@@ -66,32 +66,32 @@ pub enum Write {
 
 codec_enum!(Write { 1 => Put { key, value, ttl_ms }, 2 => Delete { key } });
 
-/// What a command does to the keys of one group.
+/// A change to the keys of one group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Operation {
     /// Sets a key if `condition` holds.
     Put {
         /// The key.
         key: Key,
-        /// Its new value.
+        /// The new value.
         value: Bytes,
-        /// Milliseconds of log time until it vanishes by itself.
+        /// The time to live, in milliseconds of log time.
         ttl_ms: Option<u64>,
-        /// What must hold.
+        /// The precondition.
         condition: Condition,
     },
     /// Removes a key if `condition` holds.
     Delete {
         /// The key.
         key: Key,
-        /// What must hold.
+        /// The precondition.
         condition: Condition,
     },
-    /// All `writes` in order, if every one of `conditions` holds; else nothing. All keys belong to one group.
+    /// Applies `writes` atomically and in order if all `conditions` hold. All keys must belong to one group.
     Batch {
-        /// What must hold, each for its key.
+        /// The preconditions, each with the key that it tests.
         conditions: Vec<(Key, Condition)>,
-        /// What is done. At most [`MAX_BATCH_OPERATIONS`].
+        /// The writes, at most [`MAX_BATCH_OPERATIONS`].
         writes: Vec<Write>,
     },
 }
@@ -103,7 +103,7 @@ codec_enum!(Operation {
 });
 
 impl Operation {
-    /// Whether it writes nothing but the absence of keys, so that it takes hardly any room and gives some back.
+    /// Returns true if the operation only deletes keys. Such an operation needs little disk space and frees some.
     #[must_use]
     pub fn only_removes(&self) -> bool {
         match self {
@@ -113,7 +113,7 @@ impl Operation {
         }
     }
 
-    /// Every key the operation reads or writes, in order of mention.
+    /// Returns every key that the operation tests or writes, with the keys of conditions first.
     pub fn keys(&self) -> Vec<&Key> {
         match self {
             Self::Put { key, .. } | Self::Delete { key, .. } => vec![key],
@@ -127,30 +127,30 @@ impl Operation {
     }
 }
 
-/// Which attempt of which client session a command is, so that it is applied at most once.
+/// Identifies a client's operation for deduplication, so that it is applied at most once.
 ///
-/// A lane has one operation open at a time; `sequence` rises with each. `stamp` is the version the client held before
-/// the *first* attempt and is the same in every repeat.
+/// A lane is a client's deduplication slot. It has one operation in flight at a time, and `sequence` increases with
+/// each operation. All retries of an operation carry the same `sequence` and `stamp`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LaneUse {
-    /// Whose lane.
+    /// The client that owns the lane.
     pub session: ClientId,
-    /// Which of the session's lanes.
+    /// The lane's number within the client.
     pub lane: u32,
-    /// Which operation in the lane, from 1.
+    /// The operation's number within the lane, starting at 1.
     pub sequence: u64,
-    /// What the client had last heard of time before its first attempt.
+    /// The latest revision that the client knew before its first attempt.
     pub stamp: Version,
 }
 
 codec_struct!(LaneUse { session, lane, sequence, stamp });
 
-/// An HTTP `Idempotency-Key` with the digest of all that the request asks for.
+/// An HTTP `Idempotency-Key`, with a digest of the request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Idempotency {
     /// The header's value; at most [`MAX_IDEMPOTENCY_KEY_BYTES`].
     pub key: Bytes,
-    /// The method, which scopes the key beside the path: one byte, `P` for PUT, `D` for DELETE, `B` for a batch.
+    /// The method: `P` for PUT, `D` for DELETE, `B` for a batch. Idempotency keys are scoped by method and path.
     pub method: u8,
     /// `xxh3_128` over method, path, conditions, time-to-live and body.
     pub digest: u128,
@@ -161,19 +161,19 @@ codec_struct!(Idempotency { key, method, digest });
 /// One client request to change data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Command {
-    /// Exactly-once bookkeeping; `None` only for requests that may be applied twice without harm.
+    /// The identity for deduplication. `None` only for requests that are safe to apply twice.
     pub lane: Option<LaneUse>,
-    /// The user's own key for repeats from anywhere. Not supported together with [`Operation::Batch`] over more than
-    /// one position: the record lies beside the first key.
+    /// The user's idempotency key, which deduplicates retries from any client. An [`Operation::Batch`] over more than
+    /// one key cannot have one, because the idempotency record is stored with a single key.
     pub idempotency: Option<Idempotency>,
-    /// What to do.
+    /// The change to apply.
     pub operation: Operation,
 }
 
 codec_struct!(Command { lane, idempotency, operation });
 
 impl Command {
-    /// Whether it writes something that expires: a key with a time to live, or the record of an idempotency key.
+    /// Returns true if the command writes data that expires: a key with a TTL, or an idempotency record.
     pub(crate) fn sets_deadline(&self) -> bool {
         self.idempotency.is_some()
             || match &self.operation {
@@ -186,14 +186,14 @@ impl Command {
     }
 }
 
-/// What became of one command. Recorded in the lane, so that a repeat hears the same.
+/// The result of a command. The lane records the outcome of an executed command, and a retry gets the same outcome.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// A put was applied.
     Written {
         /// The key's new version.
         version: Version,
-        /// The key did not exist before.
+        /// True if the key did not exist before.
         created: bool,
     },
     /// A delete was applied.
@@ -201,39 +201,40 @@ pub enum Outcome {
         /// The version of the delete itself.
         version: Version,
     },
-    /// A delete found no key (and no condition that forbids that). Recorded.
+    /// A delete found no key, and its condition allowed that. Recorded in the lane.
     NotFound,
     /// A batch was applied.
     BatchWritten {
-        /// Per write, in order; of a delete, the delete's own.
+        /// The version of each write, in order. Deletes get a version too.
         versions: Vec<Version>,
     },
-    /// A condition did not hold; nothing changed. Recorded.
+    /// A condition did not hold, so nothing changed. Recorded in the lane.
     ConditionFailed {
-        /// Which condition of a batch; 0 for single operations.
+        /// The index of the failed condition in a batch; 0 for single operations.
         index: u32,
-        /// The version the key has, if it exists.
+        /// The key's current version, if the key exists.
         current: Option<Version>,
     },
-    /// The idempotency key was used before for something else; nothing changed. Recorded.
+    /// The idempotency key was already used for a different request, so nothing changed. Recorded in the lane.
     IdempotencyMismatch,
-    /// The lane has gone past this sequence, or remembers nothing: whether this attempt's operation was applied cannot be
-    /// told. Not recorded.
+    /// The operation may or may not have been applied, because the lane no longer has the outcome for this sequence
+    /// number. Not recorded in the lane.
     Unknown,
-    /// The lane is not known and the stamp is not newer than what the group has forgotten: nothing was applied *by this
-    /// attempt*. A first attempt takes `stamp` and tries again; a repeat is *unknown*. Not recorded.
+    /// The group has evicted lanes at least as recent as the client's revision, so it cannot rule out a duplicate.
+    /// *This attempt* was not applied. After a first attempt the client tries again with `stamp`; after a retry the
+    /// outcome is unknown. Not recorded in the lane.
     Forgotten {
-        /// A stamp that would be accepted.
+        /// A revision that the group would accept.
         stamp: Version,
     },
-    /// The client's stamp is too far ahead of the group's clock; nothing was applied. Not recorded.
+    /// The client's revision is too far ahead of the group's clock, so nothing was applied. Not recorded in the lane.
     StampAhead {
-        /// A stamp that would be accepted.
+        /// A revision that the group would accept.
         stamp: Version,
     },
-    /// The group does not own a position of the command at this entry; nothing was applied. Not recorded.
+    /// The group does not own all keys of the command at this slot, so nothing was applied. Not recorded in the lane.
     NotOwner,
-    /// The bytes were not a command that this version knows; nothing was applied. Not recorded.
+    /// The bytes are not a valid command for this release, so nothing was applied. Not recorded in the lane.
     Malformed,
 }
 
@@ -251,12 +252,12 @@ codec_enum!(Outcome {
     11 => Malformed,
 });
 
-/// A value as a read returns it.
+/// The result of reading a key that exists.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
     /// The version of the key's last write.
     pub version: Version,
-    /// The group's log time at that write, in microseconds near the Unix epoch.
+    /// The group's log time at the last write, in approximate microseconds since the Unix epoch.
     pub modified: crate::time::LogTime,
     /// The value.
     pub value: Bytes,

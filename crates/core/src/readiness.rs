@@ -1,7 +1,7 @@
-//! The rule behind a node's `/readyz`. The node and the simulator both call [`unready`].
+//! The readiness check behind a node's `/readyz`. The node and the simulator both call [`unready`].
 //!
-//! Only groups of which the node is a member count. A replica that was removed, or whose group was merged away, never
-//! hears a leader again, and may have to stay until a dead member of another group has been replaced.
+//! The check covers only groups of which the node is a member. A replica that was removed, or whose group was merged
+//! away, never has a leader again. It may still have to stay until another group has replaced a dead member.
 
 mod catching_up;
 
@@ -12,23 +12,23 @@ use crate::replica::{Replica, Role};
 use crate::time::Instant;
 use crate::types::Incarnation;
 
-/// The most groups that a message names.
+/// The maximum number of groups listed in a message.
 const MAX_NAMED: usize = 5;
 
-/// Whether a replica belongs to its group, as far as it knows.
+/// A replica's own view of whether it belongs to its group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Membership {
-    /// It was invited, but knows no configuration that includes it. The change may have been abandoned.
+    /// The replica was invited, but knows no configuration that includes it. The change may have been abandoned.
     Invited,
-    /// It is a voter or a learner.
+    /// The replica is a voter or a learner.
     Member,
-    /// It was removed, or its group was merged away.
+    /// The replica was removed, or its group was merged away.
     Former,
 }
 
 impl Membership {
     pub(crate) fn of(replica: &Replica) -> Self {
-        // One peer's report is too little to delete data, but it is true: peers report only decided changes.
+        // One peer's report is not enough to delete data, but it is reliable: peers report only decided changes.
         let was_told = replica.told_merged || replica.dismissed || replica.removal.is_some();
         if was_told || matches!(replica.role, Role::Retired(_) | Role::Merged(_)) {
             return Self::Former;
@@ -39,14 +39,14 @@ impl Membership {
     }
 }
 
-/// Returns why a node of a cluster is not ready: none of its groups has a leader, or it has yet to catch up after its
-/// start. A single group without a leader is no reason to send the requests for the others elsewhere.
+/// Returns the reason why the node is not ready: none of its groups has a leader, or it is still catching up after its
+/// start. A single leaderless group does not make the node unready, because the node can serve its other groups.
 pub fn unready(catching_up: &mut CatchingUp, replicas: &[ReplicaStatus], now: Instant) -> Option<String> {
     let lag = catching_up.look(replicas, now);
     if members(replicas).any(|status| status.leader.is_some()) { lag } else { leaderless(replicas).or(lag) }
 }
 
-/// Names the node's groups that have no known leader, if there are any.
+/// Returns a message that lists the node's groups without a known leader, if there are any.
 #[must_use]
 pub fn leaderless(replicas: &[ReplicaStatus]) -> Option<String> {
     let mut groups = members(replicas).filter(|status| status.leader.is_none()).map(|status| status.replica.group);

@@ -1,18 +1,18 @@
-//! The core's only source of chance: a seeded generator (splitmix64, Steele et al. 2014), used for election timeouts and
-//! nothing that safety rests on.
+//! The core's only source of randomness: a seeded generator (splitmix64, Steele et al. 2014). Election timeouts and
+//! policies use it; safety never depends on it.
 
-/// A seeded stream of numbers.
+/// A seeded pseudo-random number generator.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// A stream that depends on `seed` alone.
+    /// Creates a generator whose output depends only on `seed`.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number.
+    /// Returns the next random number.
     pub const fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
@@ -21,7 +21,7 @@ impl Rng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A span between the two, both included.
+    /// Returns a random duration from `min` to `max`, inclusive.
     pub fn span(&mut self, least: std::time::Duration, most: std::time::Duration) -> std::time::Duration {
         let (least, most) = (crate::time::nanos(least), crate::time::nanos(most.max(least)));
         std::time::Duration::from_nanos(least + self.next() % (most - least + 1))

@@ -1,8 +1,9 @@
-//! Scans: which keys are asked for, and how far the listing has come.
+//! Range scans: their bounds, pagination and cursors.
 //!
-//! A scan is a stretch of positions in plain byte order, so it never goes round the ring's end. Each [`Page`] is one read of the group
-//! that owns the scan's [edge](Scan::edge), and leaves a shorter scan. No group is named in it: it outlives splits and merges, and the
-//! stretches of all pages tile the first one, so no key can come twice or be passed over.
+//! A scan is a span of positions in byte order, so it never wraps around the ring. Each [`Page`] is one read from the
+//! group that owns the scan's [edge](Scan::edge), and returns the remaining scan. A scan names no group, so it stays
+//! valid across splits and merges. The pages cover the original span without gaps or overlaps, so no key is skipped or
+//! returned twice.
 
 mod rows;
 
@@ -15,62 +16,64 @@ use crate::ring::{HASH_BYTES, Key, MAX_KEY_BYTES, MAX_POSITION_BYTES, Position};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The most rows of a page.
+/// The maximum number of rows in a page.
 pub const MAX_PAGE_ROWS: u32 = 10_000;
 
-/// A page ends with the row that brings its keys and values to so many bytes.
+/// The size limit of a page, in bytes of keys and values. The row that reaches the limit is still included.
 pub const MAX_PAGE_BYTES: u32 = 1 << 20;
 
-/// The most records that are looked at for a page, those included that a prefix without a partition rules out.
+/// The maximum number of records examined for a page, including records that the prefix filter skips.
 pub const MAX_PAGE_RECORDS: u32 = 20_000;
 
-/// A page ends once it has examined so many bytes, including the values and records that it does not return.
+/// The limit on the bytes examined for a page, including values and records that are not returned.
 pub const MAX_PAGE_EXAMINED_BYTES: usize = 8 << 20;
 
 /// Version byte of a cursor.
 const CURSOR_FORMAT: u8 = 1;
 
-/// Why keys cannot be listed as asked.
+/// The reason why a scan request is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ScanError {
-    /// A prefix or bound is longer than any key.
+    /// A prefix or bound exceeds the maximum key length.
     #[error("`prefix`, `start` and `end` have at most {MAX_KEY_BYTES} bytes")]
     TooLong,
-    /// The bounds are not of one partition.
+    /// The bounds are not in the same partition.
     #[error(
         "`start` and `end` must be alike up to a first slash, such as start=users/a&end=users/m: only the keys of one \
          partition are in order"
     )]
     Partitions,
-    /// The end does not lie behind the start.
+    /// The end is before the start.
     #[error("`start` must come before `end`, in reverse too")]
     Order,
-    /// The cursor does not go with the scan.
+    /// The cursor is corrupt or belongs to another scan.
     #[error("the `cursor` is damaged, or belongs to another `prefix`, `start`, `end` or `reverse`")]
     Cursor,
 }
 
-/// Keys that are yet to be listed.
+/// The keys that remain to be listed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scan {
-    /// The lowest position inside.
+    /// The inclusive lower bound.
     from: Position,
-    /// The lowest position above; `None` for the ring's end.
+    /// The exclusive upper bound; `None` for the end of the ring.
     to: Option<Position>,
-    /// Keys that do not begin so are passed over.
+    /// A filter: keys without this prefix are skipped.
     prefix: Bytes,
     reverse: bool,
 }
 
 impl Scan {
-    /// All keys, in ring order.
+    /// Creates a scan of all keys, in ring order.
     #[must_use]
     pub const fn all() -> Self {
         Self { from: Position::first(), to: None, prefix: Bytes::new(), reverse: false }
     }
 
-    /// The keys that begin with `prefix`. With a slash in it they are of one partition and come in key order. Without, they may lie
-    /// anywhere: the whole ring is looked through, in its order.
+    /// Creates a scan of the keys that begin with `prefix`.
+    ///
+    /// If the prefix contains a slash, the keys belong to one partition and are listed in key order. Otherwise the scan
+    /// filters the whole ring and lists the keys in ring order.
     pub fn prefix(prefix: impl Into<Bytes>) -> Result<Self, ScanError> {
         let prefix = prefix.into();
         if prefix.len() > MAX_KEY_BYTES {
@@ -83,7 +86,8 @@ impl Scan {
         Ok(Self { to: Some(behind_all_of(&from)), from, ..Self::all() })
     }
 
-    /// The keys of one partition from `start` on and below `end`, in key order. A missing bound is the partition's own.
+    /// Creates a scan of the keys in `[start, end)` within one partition, in key order. A missing bound defaults to the
+    /// start or end of the partition.
     pub fn between(start: Option<&[u8]>, end: Option<&[u8]>) -> Result<Self, ScanError> {
         let slashed = |bound: &[u8]| Some(bound[..=bound.iter().position(|byte| *byte == b'/')?].to_vec());
         let partition = start.or(end).and_then(slashed).ok_or(ScanError::Partitions)?;
@@ -101,26 +105,26 @@ impl Scan {
         Ok(Self { from, to: Some(to), ..Self::all() })
     }
 
-    /// The same keys, the last one first.
+    /// Returns the same scan in the opposite direction.
     #[must_use]
     pub fn reversed(self) -> Self {
         Self { reverse: !self.reverse, ..self }
     }
 
-    /// Whether the last key comes first.
+    /// Returns true if the scan lists keys in descending order.
     #[must_use]
     pub const fn is_reverse(&self) -> bool {
         self.reverse
     }
 
-    /// Whether a key is among those that are asked for.
+    /// Returns true if the scan covers `key`.
     #[must_use]
     pub fn contains(&self, key: &Key) -> bool {
         let position = key.position();
         self.from <= position && self.to.as_ref().is_none_or(|to| position < *to) && self.admits(key.bytes())
     }
 
-    /// The bounds of the keys that it may look at, the upper one outside; `None` if those may be any.
+    /// Returns the key bounds `[start, end)` of the scan, or `None` if the scan is not limited to one partition.
     #[must_use]
     pub fn bounds(&self) -> Option<(&[u8], &[u8])> {
         let Self { from, to, prefix: _, reverse: _ } = self;
@@ -128,7 +132,8 @@ impl Scan {
         (from.0 == to.0).then_some((from.1, to.1))
     }
 
-    /// The position whose owner has the next page. In reverse that is the last one *before* the upper end, which may be a boundary.
+    /// Returns the position whose owner serves the next page. For a reverse scan this is the last position *before* the
+    /// upper bound, because the bound itself may belong to the next group.
     #[must_use]
     pub fn edge(&self) -> Position {
         if !self.reverse || self.is_empty() {
@@ -140,7 +145,8 @@ impl Scan {
         }
     }
 
-    /// Says where `rest`, which a page of this scan has left, begins: a version byte, a position, and a checksum of both and of this scan.
+    /// Encodes a cursor for `rest`, the remainder of this scan after a page. A cursor consists of a version byte, a
+    /// position, and a checksum over both and over this scan.
     #[must_use]
     pub fn cursor(&self, rest: &Self) -> Vec<u8> {
         let at = if self.reverse { rest.to.clone().unwrap_or_default() } else { rest.from.clone() };
@@ -149,7 +155,7 @@ impl Scan {
         cursor
     }
 
-    /// The rest that a [cursor](Self::cursor) of this scan stands for. It never reaches beyond this scan, whoever made the cursor.
+    /// Decodes a [cursor](Self::cursor) into the remainder of this scan. Even a forged cursor cannot widen the scan.
     pub fn resume(&self, cursor: &[u8]) -> Result<Self, ScanError> {
         let (checked, checksum) = cursor.split_last_chunk().ok_or(ScanError::Cursor)?;
         let [CURSOR_FORMAT, at @ ..] = checked else { return Err(ScanError::Cursor) };
@@ -176,13 +182,13 @@ impl Scan {
         self.prefix.is_empty() || key.starts_with(&self.prefix)
     }
 
-    /// The rest once everything up to `at` is listed, or in reverse down to it.
+    /// Returns the remainder of the scan after all keys up to `at` (in reverse, down to `at`) have been listed.
     #[must_use]
     pub fn cut_at(&self, at: Position) -> Self {
         if self.reverse { Self { to: Some(at), ..self.clone() } } else { Self { from: at, ..self.clone() } }
     }
 
-    /// The part of a span of positions that lies inside.
+    /// Returns the intersection of a span of positions with this scan.
     pub(crate) fn within(&self, (from, to): (Position, Option<Position>)) -> (Position, Option<Position>) {
         (from.max(self.from.clone()), to.into_iter().chain(self.to.clone()).min())
     }
@@ -192,7 +198,7 @@ fn position(key: &[u8]) -> Result<Position, ScanError> {
     Ok(Key::new(key.to_vec()).map_err(|_| ScanError::TooLong)?.position())
 }
 
-/// The first position above all that begin with this one, which has a slash in it.
+/// Returns the first position after all positions with the prefix `position`, which must contain a slash.
 fn behind_all_of(position: &Position) -> Position {
     let mut bytes = position.0.to_vec();
     while bytes.pop_if(|last| *last == u8::MAX).is_some() {}
@@ -202,7 +208,8 @@ fn behind_all_of(position: &Position) -> Position {
     Position(bytes.into())
 }
 
-/// The highest position below `to`, or of all: there is one, since no key or boundary is longer than [`MAX_POSITION_BYTES`].
+/// Returns the highest position below `to`, or the highest of all for `None`. Such a position exists because no
+/// position is longer than [`MAX_POSITION_BYTES`].
 fn right_before(to: Option<&Position>) -> Position {
     let mut bytes = to.map(|to| to.0.to_vec()).unwrap_or_default();
     match bytes.pop() {
@@ -234,16 +241,16 @@ impl Decode for Scan {
     }
 }
 
-/// How much of a scan one page takes. Numbers count as at least 1 and at most their `MAX_PAGE_…`.
+/// The limits of one page. Each number is clamped between 1 and its `MAX_PAGE_…` constant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageLimits {
-    /// The most rows.
+    /// The maximum number of rows.
     pub rows: u32,
-    /// The page ends with the row that brings it to so many bytes.
+    /// The size limit in bytes of keys and values. The row that reaches the limit is still included.
     pub bytes: u32,
-    /// The most records that are looked at.
+    /// The maximum number of records to examine.
     pub records: u32,
-    /// Values are left out.
+    /// True if values are omitted.
     pub keys_only: bool,
 }
 
@@ -255,12 +262,12 @@ impl Default for PageLimits {
     }
 }
 
-/// All keys of one stretch, as they were at one moment.
+/// One page of a scan: all matching keys in a span of positions, read at a single point in time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page {
-    /// The keys, in the scan's order. There may be none though more follow.
+    /// The rows, in scan order. A page can be empty even if more pages follow.
     pub rows: Rows,
-    /// The scan without this stretch; `None` at its end.
+    /// The remainder of the scan, or `None` if this is the last page.
     pub rest: Option<Scan>,
 }
 

@@ -1,10 +1,11 @@
-//! The ordered byte store under the state machine: RocksDB on a node, a map in the simulator.
+//! The interface to the ordered key-value store under the state machine: RocksDB on a node, a map in the simulator.
 //!
-//! A write batch is atomic but *not* durable by itself: the log is. What survives a crash is some prefix of the batches
-//! written; [`Store::flush`] makes all of them survive. So the data and the applied mark, which move in one batch, always
-//! agree, and the log is truncated only below an applied mark that was flushed. [`Store::load`] alone is outside that order.
+//! A write batch is atomic but *not* durable; durability comes from the log. A crash keeps a prefix of the batches
+//! written, and [`Store::flush`] makes all of them durable. The data and the applied slot are written in one batch, so
+//! they always agree. The log is truncated only up to a flushed applied slot. Only [`Store::load`] may become durable
+//! out of order.
 //!
-//! Keys are laid out in `group::layout`: a tablet's data under its number, each replica's records under its group.
+//! `group::layout` defines the keys: data is stored by tablet, and each replica's records by group.
 
 pub mod map;
 
@@ -12,48 +13,48 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The store failed. What it holds may be read again after a restart; nothing half-written is visible.
+/// An error from the store. A failed write is never partly visible, and the store can be read again after a restart.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Reading or writing failed; the text is for a person.
+    /// A read or write failed. The text is a human-readable description.
     #[error("the store failed: {0}")]
     Failed(String),
-    /// A record does not read back as what was written.
+    /// A record is corrupt.
     #[error("the store is damaged: {0}")]
     Damaged(String),
-    /// There is no room for the write.
+    /// The disk has no space for the write.
     #[error("the store has no space left")]
     NoSpace,
 }
 
-/// What a visitor of a scan wants next.
+/// A visitor's decision whether a scan continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Visit {
-    /// The next pair.
+    /// Visit the next pair.
     Continue,
-    /// No more.
+    /// End the scan.
     Stop,
 }
 
-/// Bytes of a value that a [`Summary`] shows.
+/// The number of leading bytes of a value that a [`Summary`] holds.
 pub const SUMMARY_BYTES: usize = 9;
 
-/// What a store may recall of a value without reading it.
+/// The prefix and length of a value, which a store may know without reading the value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Summary {
-    /// How it begins.
+    /// The first bytes of the value.
     pub head: [u8; SUMMARY_BYTES],
-    /// Its bytes in all.
+    /// The length of the value, in bytes.
     pub length: usize,
 }
 
-/// Something to read from: the live store or a pinned view of it.
+/// Read access to the live store or to a pinned view of it.
 pub trait Read {
-    /// The value at `key`.
+    /// Returns the value at `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Shows the value at `key`, if there is one. A store that can shows its own memory, without a copy: the state
-    /// machine looks at the head of a value before it replaces it, and values may be large.
+    /// Calls `visit` with the value at `key`, if there is one. Implementations should avoid a copy, because the state
+    /// machine reads only the header of a possibly large value before it overwrites the value.
     fn inspect(&self, key: &[u8], visit: &mut dyn FnMut(&[u8])) -> Result<(), StoreError> {
         if let Some(value) = self.get(key)? {
             visit(&value);
@@ -61,25 +62,26 @@ pub trait Read {
         Ok(())
     }
 
-    /// What is known at once of the value at `key`, to whoever writes it. `None` says nothing: there may be one all the same.
+    /// Returns a summary of the value at `key` if the store has one in memory. Only the key's writer may call this.
+    /// `None` does not mean that the key is absent.
     fn recall(&self, key: &[u8]) -> Option<Summary> {
         let _ = key;
         None
     }
 
-    /// About how many bytes lie between the two keys, if the store can tell without looking at them.
+    /// Estimates the number of bytes between two keys. Returns `None` if this would need a scan.
     fn size_between(&self, start: &[u8], end: &[u8]) -> Option<u64> {
         let _ = (start, end);
         None
     }
 
-    /// Shows pairs with `start <= key < end` in byte order until the visitor stops.
+    /// Visits the pairs with `start <= key < end` in ascending order until the visitor stops.
     fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit) -> Result<(), StoreError>;
 }
 
-/// A pinned view that users' scans go through.
+/// A pinned view that serves client scans in either direction.
 pub trait Browse {
-    /// Shows pairs with `start <= key < end` in byte order, or the last one first, until the visitor stops.
+    /// Visits the pairs with `start <= key < end` until the visitor stops, in descending order if `reverse` is set.
     fn browse(
         &self,
         start: &[u8],
@@ -89,7 +91,7 @@ pub trait Browse {
     ) -> Result<(), StoreError>;
 }
 
-/// Changes that become visible together.
+/// An atomic write batch.
 pub trait Batch {
     /// Sets `key`.
     fn put(&mut self, key: &[u8], value: &[u8]);
@@ -97,42 +99,43 @@ pub trait Batch {
     fn delete(&mut self, key: &[u8]);
     /// Removes every key with `start <= key < end`.
     fn delete_range(&mut self, start: &[u8], end: &[u8]);
-    /// Removes every key with `start <= key < end` for good: nothing is ever written there again, so the store may give the
-    /// space back in its own time.
+    /// Permanently removes every key with `start <= key < end`. The range is never written again, so the store may
+    /// reclaim its space lazily.
     fn drop_range(&mut self, start: &[u8], end: &[u8]) {
         self.delete_range(start, end);
     }
 }
 
-/// A [`Store::load`] whose end is waited for later.
+/// A handle to an asynchronous [`Store::load`].
 pub enum Loading {
-    /// It goes on beside other things. It has ended when this is dropped, so that what is removed afterwards stays away.
+    /// The load runs in the background. Dropping the handle waits for it, so the load cannot undo a later deletion.
     Begun(LoadingBeside),
-    /// It is done when it is waited for, or not at all.
+    /// The load runs only when the caller waits for it.
     Due(WaitLoaded),
 }
 
-/// Waits for the end of a load.
+/// A function that blocks until a load has finished.
 type WaitLoaded = Box<dyn FnOnce() -> Result<(), StoreError> + Send>;
 
-/// See [`Loading::Begun`].
+/// A bulk load that runs in the background.
 pub struct LoadingBeside {
     wait: Option<WaitLoaded>,
     has_ended: Arc<AtomicBool>,
 }
 
 impl Loading {
-    /// One that has begun, and whose end `wait` waits for, not long once it `has_ended`.
+    /// Wraps a background load. `wait` blocks until the load has finished, and returns promptly once `has_ended` is
+    /// set.
     pub fn begun(has_ended: Arc<AtomicBool>, wait: impl FnOnce() -> Result<(), StoreError> + Send + 'static) -> Self {
         Self::Begun(LoadingBeside { wait: Some(Box::new(wait)), has_ended })
     }
 
-    /// One that `store` does when it is waited for.
+    /// Creates a load that `store` performs when the caller waits for it.
     pub fn due(store: impl Store, pairs: Arc<[(Vec<u8>, Bytes)]>) -> Self {
         Self::Due(Box::new(move || store.load(&pairs)))
     }
 
-    /// Whether something goes on that to wait for would take a while.
+    /// Returns true if the load is still running in the background.
     #[must_use]
     pub fn goes_on(&self) -> bool {
         match self {
@@ -141,7 +144,7 @@ impl Loading {
         }
     }
 
-    /// Waits for the end.
+    /// Blocks until the load has finished.
     pub fn wait(self) -> Result<(), StoreError> {
         match self {
             Self::Begun(mut beside) => beside.wait.take().map_or(Ok(()), |wait| wait()),
@@ -153,34 +156,34 @@ impl Loading {
 impl Drop for LoadingBeside {
     fn drop(&mut self) {
         if let Some(wait) = self.wait.take() {
-            // Whoever drops it does not want to know.
+            // The caller dropped the handle, so it does not need the result.
             let _ = wait();
         }
     }
 }
 
-/// The store itself. A handle: clones share the same data.
+/// A handle to the store. Clones share the same data.
 pub trait Store: Read + Clone + Send + 'static {
-    /// A batch under construction.
+    /// The store's write batch.
     type Batch: Batch + Default + Send;
-    /// A pinned, unchanging view.
+    /// An immutable point-in-time view of the store.
     type View: Read + Send + 'static;
 
-    /// Writes a batch: atomic, visible to every later read, durable only after [`Store::flush`].
+    /// Writes a batch atomically. The batch is visible to every later read, but durable only after [`Store::flush`].
     fn write(&self, batch: Self::Batch) -> Result<(), StoreError>;
 
-    /// Writes pairs whose keys rise, into a stretch of keys where nothing was ever written but, perhaps, the same pairs.
-    /// Atomic, visible to every later read, and, unlike a batch, perhaps durable at once, before what was written earlier.
+    /// Bulk-loads pairs in ascending key order, like an SST ingestion. Their key span must never have held other pairs.
+    /// The load is atomic and visible to every later read. It may become durable before earlier batches do.
     fn load(&self, pairs: &[(Vec<u8>, Bytes)]) -> Result<(), StoreError>;
 
-    /// The same, perhaps while other things go on. Nothing may count on it before its end was waited for.
+    /// Like [`Store::load`], but may run in the background. The caller must wait on the handle before it uses the data.
     fn load_beside(&self, pairs: Arc<[(Vec<u8>, Bytes)]>) -> Loading {
         Loading::due(self.clone(), pairs)
     }
 
-    /// Pins what the store holds at this moment.
+    /// Pins a view of the store's current contents.
     fn view(&self) -> Self::View;
 
-    /// Makes everything written so far durable. May take long.
+    /// Makes everything written so far durable. This can be slow.
     fn flush(&self) -> Result<(), StoreError>;
 }

@@ -1,23 +1,25 @@
-//! Time as the core sees it: numbers handed in with every input. The core never reads a clock.
+//! Time types. The core never reads a clock: the current time is passed in with every input.
 //!
-//! Three kinds that never mix. [`Instant`] is this node's boot clock (it counts suspend and never steps): leases and
-//! timeouts. [`Wall`] is what the node believes the date to be: versions only, never safety. [`LogTime`] is replicated:
-//! it ends time-to-live and advances only through log entries.
+//! There are three separate clocks:
+//!
+//! - [`Instant`] is the node's monotonic boot clock, which keeps running during suspend. Leases and timeouts use it.
+//! - [`Wall`] is the node's wall clock. Versions follow it, but safety never depends on it.
+//! - [`LogTime`] is a replicated clock that advances only through log entries. TTL expiry uses it.
 
 use std::time::Duration;
 
-/// Nanoseconds on this node's boot clock. Means nothing on another node or after a reboot.
+/// Nanoseconds on this node's boot clock. Values are not comparable across nodes or reboots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Instant(pub u64);
 
 impl Instant {
-    /// This moment and `span` more.
+    /// Returns this instant plus `span`, saturating.
     #[must_use]
     pub fn after(self, span: Duration) -> Self {
         Self(self.0.saturating_add(nanos(span)))
     }
 
-    /// How long `earlier` is past; zero if it lies ahead.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is in the future.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -28,26 +30,26 @@ impl Instant {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Wall(pub u64);
 
-/// The replicated clock of one group, in microseconds near the Unix epoch: advances by the leader's elapsed time,
-/// slewed slowly toward its wall clock, never jumping.
+/// The replicated clock of one group, in approximate microseconds since the Unix epoch. It advances by the leader's
+/// elapsed time and is slewed slowly toward the leader's wall clock, so it never jumps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct LogTime(pub u64);
 
 impl LogTime {
-    /// This moment and `micros` more, saturating.
+    /// Returns this time plus `micros`, saturating.
     #[must_use]
     pub const fn after_micros(self, micros: u64) -> Self {
         Self(self.0.saturating_add(micros))
     }
 }
 
-/// A span in whole nanoseconds, saturating at what 64 bits hold (584 years).
+/// Converts a duration to nanoseconds, saturating at `u64::MAX` (584 years).
 #[must_use]
 pub fn nanos(span: Duration) -> u64 {
     u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Both of a node's own clocks, read together.
+/// A reading of both of the node's clocks.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Now {
     /// The boot clock.

@@ -1,4 +1,4 @@
-//! The small words of the protocol: ids, indexes and versions, each a type of its own.
+//! Newtypes for the protocol's IDs, indexes and versions.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ macro_rules! number {
         }
 
         impl $name {
-            /// The value after this one. Saturates, so that a hostile maximum cannot wrap to zero.
+            /// Returns the next value. The addition saturates, so that a forged maximum cannot wrap to zero.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0.saturating_add(1))
@@ -45,7 +45,7 @@ macro_rules! id {
         impl std::str::FromStr for $name {
             type Err = std::num::ParseIntError;
 
-            /// Reads the hexadecimal form that `Display` writes.
+            /// Parses the hexadecimal form that `Display` writes.
             fn from_str(text: &str) -> Result<Self, Self::Err> {
                 <$inner>::from_str_radix(text, 16).map(Self)
             }
@@ -54,39 +54,39 @@ macro_rules! id {
 }
 
 id! {
-    /// One process with one data directory; random, never reused. A wiped disk comes back under another id.
+    /// The random ID of a node, stored in its data directory and never reused. A node with a wiped disk gets a new ID.
     NodeId(u64), "16"
 }
 id! {
-    /// One Paxos group. Minted once, never reused.
+    /// The ID of a Paxos group. Group IDs are never reused.
     GroupId(u64), "16"
 }
 id! {
-    /// One deployment. Two clusters never exchange a protocol message.
+    /// The ID of a cluster. Nodes of different clusters never exchange protocol messages.
     ClusterId(u128), "32"
 }
 id! {
-    /// One client session: the owner of numbered lanes.
+    /// The ID of a client instance, which owns a set of numbered lanes for deduplication.
     ClientId(u128), "32"
 }
 number! {
-    /// A position in one group's log, from 1. Zero means "before the first".
+    /// An index into a group's log, starting at 1. Zero means "before the first entry".
     Slot(u64)
 }
 number! {
-    /// The configuration that added a replica to its group; part of the replica's name.
+    /// The version of the configuration that added a replica to its group. It is part of the replica's name.
     Incarnation(u64)
 }
 number! {
-    /// Rises with every change of a group's members.
+    /// A counter of a group's membership changes.
     ConfigurationVersion(u64)
 }
 number! {
-    /// Rises with every change of a group's range.
+    /// A version that increases whenever a group's key range changes.
     RangeVersion(u64)
 }
 number! {
-    /// Rises with every change of a group's links to its ring neighbours.
+    /// A version that increases whenever a group's links to its ring neighbours change.
     LinksVersion(u64)
 }
 number! {
@@ -94,46 +94,50 @@ number! {
     OperationCounter(u64)
 }
 number! {
-    /// The stamp of one operation, from the leader's hybrid clock: microseconds since the Unix epoch, pushed forward
-    /// so that it rises with every operation of a group. The `ETag` of a key is the version of its last write.
+    /// The revision of one operation, from the leader's hybrid clock: microseconds since the Unix epoch, raised where
+    /// needed to increase with every operation of a group. The `ETag` of a key is the version of its last write.
     Version(u64)
 }
 number! {
-    /// The local number under which a replica keeps the data of one of its sub-ranges. Never leaves the node.
+    /// The ID of a tablet, which is a numbered section of the node's data store. Tablet IDs are local to the node.
     TabletId(u64)
 }
 number! {
-    /// What entry kinds and formats a group may use: the least that every member understands.
+    /// The entry kinds and formats that a group may use. Every member must support the group's level.
     FeatureLevel(u16)
 }
 
 impl FeatureLevel {
-    /// The level of f889bf5, and of every group that is born.
+    /// The level of release f889bf5, and the initial level of a new cluster.
     pub const FIRST: Self = Self(1);
-    /// What applying an entry comes to was corrected: a write of a lane that is known is *forgotten* like others, estimates below zero
-    /// are halved as such, a group forgets only gains of its own operations, and clocks that are a moment apart count as one.
+    /// Fixes how entries are applied:
+    ///
+    /// - A write on a known lane can get `Outcome::Forgotten`, like a write on an unknown lane.
+    /// - Negative counter estimates are halved as signed numbers.
+    /// - `GroupState::forgotten_gains` covers only the group's own operations.
+    /// - Two groups' clocks that differ only slightly are treated as equal.
     pub const CORRECTED: Self = Self(2);
-    /// Every voter serves linearizable reads: members send `ReadAsk`, and leaders answer with `ReadVouch`.
+    /// Adds member reads: every voter serves linearizable reads after a ReadIndex request to the leader.
     pub const MEMBER_READS: Self = Self(3);
 }
 
 number! {
-    /// One client request inside one process; pairs a reply with its request.
+    /// The process-local ID of a client request, used to match the reply to the request.
     RequestId(u64)
 }
 number! {
-    /// One batch of log writes handed to the disk; rises by one for each.
+    /// The sequence number of a batch of log writes submitted to the disk.
     WriteId(u64)
 }
 
-/// A replica's full name. No replica answers for another incarnation, even on the same node.
+/// A replica's full identity. A replica never answers for another incarnation, even on the same node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReplicaName {
-    /// The group it is a copy of.
+    /// The replica's group.
     pub group: GroupId,
-    /// The node that hosts it.
+    /// The node that hosts the replica.
     pub node: NodeId,
-    /// The configuration that added it.
+    /// The version of the configuration that added the replica.
     pub incarnation: Incarnation,
 }
 
@@ -143,20 +147,20 @@ impl fmt::Display for ReplicaName {
     }
 }
 
-/// A proposal number. Ordered by round, then node, then incarnation, so no two replicas ever own the same one, and a
-/// replica removed and added again never reuses a ballot of its former self.
+/// A Paxos proposal number, like Raft's term. Ballots are ordered by round, then node, then incarnation. No two
+/// replicas share a ballot, not even two incarnations on the same node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Ballot {
-    /// Rises with every election.
+    /// A number that increases with every election.
     pub round: u64,
-    /// Who proposes.
+    /// The proposer's node.
     pub node: NodeId,
-    /// As which incarnation.
+    /// The proposer's incarnation.
     pub incarnation: Incarnation,
 }
 
 impl Ballot {
-    /// Below every real ballot.
+    /// A ballot lower than every real ballot.
     pub const ZERO: Self = Self { round: 0, node: NodeId(0), incarnation: Incarnation(0) };
 }
 

@@ -1,18 +1,18 @@
-//! Requests that wait for a key. Waiting never writes, and nothing of it is replicated.
+//! Long polls: requests that wait for a key to change. Waiting writes nothing and is not replicated.
 //!
 //! ```text
-//! client                                     leader's apply stage
-//!   | Ask(key, until, no ticket, 0 s) ---------> | looks at the key and gives a place, in one step
-//!   | <------------------ Woken(not yet, ticket) |
+//! client                                     leader's applier
+//!   | Ask(key, until, no ticket, 0 s) ---------> | checks the key and enqueues the waiter atomically
+//!   | <------------------ reply(not yet, ticket) |
 //!   | Ask(key, until, ticket, 5 s) ------------> |
 //!   |                                            | an entry changes the key
-//!   | <----------------- Woken(may hold, ticket) | all readers; of the writers the lowest ticket alone
-//!   | the read or write itself, as any other     |
-//!   | Leave -----------------------------------> | the next writer may go
+//!   | <----------------- reply(may hold, ticket) | wakes all readers, and the writer with the lowest ticket
+//!   | ordinary read or write ------------------> |
+//!   | Leave -----------------------------------> | the next writer may proceed
 //! ```
 //!
-//! [`Woken`] is a hint, whoever gives it. The answer to a request is always that of an ordinary linearizable read or write, also
-//! when the time is over, and only a client that is still there makes one.
+//! A [`Woken`] is only a hint. The result of a long poll always comes from an ordinary linearizable read or write, even
+//! after a timeout. The client sends that request itself, so nothing is written for a client that has gone away.
 
 mod lines;
 
@@ -25,22 +25,22 @@ use crate::types::Version;
 use crate::{codec_enum, codec_struct};
 use std::time::Duration;
 
-/// The longest that a leader keeps an [`Ask`] unanswered.
+/// The maximum time that a leader holds an [`Ask`] before it replies.
 pub const LONGEST_ASK: Duration = Duration::from_secs(5);
 
 /// The state of a key that a request waits for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Until {
-    /// A reader's: the key is not as it was seen.
+    /// A reader waits until the key differs from the version that it last saw.
     Differs {
-        /// Its version then; `None` if it was not there.
+        /// The version last seen, or `None` if the key was absent.
         seen: Option<Version>,
     },
-    /// A writer's: the condition holds, and no writer for whom the same is true came earlier.
+    /// A writer waits until its condition holds and no earlier writer's condition does.
     Holds {
         /// The write's condition.
         condition: Condition,
-        /// The write's `Idempotency-Key`. If a write is recorded under it there is nothing to wait for.
+        /// The write's `Idempotency-Key`. If a write is already recorded under this key, the wait ends at once.
         idempotency: Option<Idempotency>,
     },
 }
@@ -48,7 +48,7 @@ pub enum Until {
 codec_enum!(Until { 1 => Differs { seen }, 2 => Holds { condition, idempotency } });
 
 impl Until {
-    /// Whether a key of this version, or one that is not there, is what is waited for.
+    /// Returns true if a key at version `current` ends the wait. `None` stands for an absent key.
     #[must_use]
     pub fn is_met(&self, current: Option<Version>) -> bool {
         match self {
@@ -62,35 +62,35 @@ impl Until {
     }
 }
 
-/// Asks the leader to say when a request may be made.
+/// A poll that the leader answers when the waiting request may succeed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ask {
-    /// Drawn by the client; the same in all asks of one request.
+    /// The waiter's ID, chosen at random by the client. All polls of one request use the same ID.
     pub waiter: u64,
     /// The key.
     pub key: Key,
-    /// The state waited for.
+    /// The state to wait for.
     pub until: Until,
-    /// Its place in the line, from an earlier [`Woken`] of any leader.
+    /// The waiter's position in the wait queue, from an earlier [`Woken`] of any leader.
     pub ticket: Option<Version>,
-    /// After how long the leader answers at the latest; [`LONGEST_ASK`] at most.
+    /// The time in milliseconds after which the leader replies in any case. It is capped at [`LONGEST_ASK`].
     pub patience_ms: u32,
 }
 
 codec_struct!(Ask { waiter, key, until, ticket, patience_ms });
 
-/// The answer to an [`Ask`].
+/// The reply to an [`Ask`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Woken {
-    /// The request is worth making; else it is to ask again.
+    /// True if the client should send its read or write now, false if it should poll again.
     pub may_hold: bool,
-    /// Its place in the line.
+    /// The waiter's position in the wait queue.
     pub ticket: Version,
 }
 
 codec_struct!(Woken { may_hold, ticket });
 
-/// A client's side of one request that waits.
+/// The client-side state of one long poll.
 #[derive(Clone, Debug)]
 pub struct Waiting {
     waiter: u64,
@@ -100,25 +100,26 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// A request that waits for `key` until `ends`, under a number that nobody else has.
+    /// Starts a long poll on `key` that ends at `deadline`. The `waiter` ID must be unique.
     #[must_use]
     pub const fn new(waiter: u64, key: Key, ends: Instant) -> Self {
         Self { waiter, key, ends, ticket: None }
     }
 
-    /// The request's number.
+    /// Returns the waiter's ID.
     #[must_use]
     pub const fn waiter(&self) -> u64 {
         self.waiter
     }
 
-    /// The time that is left. A read or write begun when there is none has the last word.
+    /// Returns the time left. The result of a read or write that starts after the deadline is final.
     #[must_use]
     pub fn left(&self, now: Instant) -> Duration {
         self.ends.since(now)
     }
 
-    /// The next ask; `None` once the time is over. A writer's first one is answered at once: its ticket must not go down with a leader.
+    /// Returns the next poll, or `None` after the deadline. A writer's first poll has a zero timeout, so that the
+    /// writer gets its ticket at once and keeps its position if the leader fails.
     #[must_use]
     pub fn ask(&self, until: &Until, now: Instant) -> Option<Ask> {
         let left = Some(self.left(now)).filter(|left| !left.is_zero())?;
@@ -127,7 +128,7 @@ impl Waiting {
         Some(Ask { waiter: self.waiter, key: self.key.clone(), until: until.clone(), ticket: self.ticket, patience_ms })
     }
 
-    /// Takes an answer in. Whether the request is to be made now.
+    /// Handles a reply. Returns true if the read or write should be sent now.
     pub fn hear(&mut self, woken: Woken) -> bool {
         self.ticket.get_or_insert(woken.ticket);
         woken.may_hold

@@ -1,4 +1,4 @@
-//! Counting what groups hold, slice by slice, beside what is applied.
+//! Recounts the keys and bytes of groups in small slices, interleaved with applying entries.
 
 use crate::codec::Encode;
 use crate::group::{Counting, Machine};
@@ -9,12 +9,12 @@ use crate::types::GroupId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Views pinned at once; further groups wait.
+/// The maximum number of concurrent recounts, each of which pins a view. Other groups wait.
 const MOST: usize = 4;
 
-/// What one slice may look at, so that applying does not wait for long.
+/// The maximum number of records in one slice. It bounds the delay for applying entries.
 const RECORDS: usize = 1_000;
-/// See [`RECORDS`].
+/// The size limit of one slice, in bytes.
 const BYTES: usize = 1 << 20;
 
 struct Count<V: Read> {
@@ -23,7 +23,7 @@ struct Count<V: Read> {
     counting: Counting<V>,
 }
 
-/// All counts under way.
+/// All recounts in progress.
 pub(super) struct Counts<V: Read> {
     under_way: BTreeMap<GroupId, Count<V>>,
     next: u64,
@@ -31,23 +31,23 @@ pub(super) struct Counts<V: Read> {
 }
 
 impl<V: Read> Counts<V> {
-    /// `nonce` makes the numbers of this boot's counts its own; those nobody goes on with for `patience` are let go.
+    /// Creates an empty set. `nonce` makes recount IDs unique to this boot.
     pub(super) fn new(nonce: u64, patience: Duration) -> Self {
         Self { under_way: BTreeMap::new(), next: (nonce << 16).max(1), patience }
     }
 
-    /// Lets views go that nobody has asked for in a while: they keep what was overwritten since.
+    /// Drops the recounts that have been idle for too long, because a pinned view keeps overwritten data on disk.
     pub(super) fn let_go(&mut self, now: Instant) {
         let patience = self.patience;
         self.under_way.retain(|_, count| now.since(count.used) <= patience);
     }
 
-    /// A machine is no more.
+    /// Drops the recount of a removed state machine.
     pub(super) fn forget(&mut self, group: GroupId) {
         self.under_way.remove(&group);
     }
 
-    /// Begins a count of a group, if `number` is zero, or goes on with the one of that number.
+    /// Counts the next slice of recount `number`, or starts a new recount if `number` is zero.
     pub(super) fn advance<S: Store<View = V>>(
         &mut self,
         group: GroupId,

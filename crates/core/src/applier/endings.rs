@@ -1,7 +1,7 @@
-//! Machines that go: taken over by another beside them, gone on without, or removed.
+//! Removes state machines after a merge, a recovery or the removal of their replica.
 //!
-//! What follows from an entry or an order is several changes of the store, each of which may fail. A machine that is to go has
-//! left memory by then. So what is still to be done is noted first, and [`Stage::settle`] does all of it, as often as it takes.
+//! A removal takes several store writes, each of which may fail after the state machine has left memory. The pending
+//! work is therefore recorded first, and [`Stage::settle`] is retried until all of it is done.
 
 use super::{Done, Stage};
 use crate::durable::Merger;
@@ -12,57 +12,61 @@ use crate::store::{Store, StoreError};
 use crate::types::{GroupId, ReplicaName, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is still to go.
+/// The pending removals.
 #[derive(Default)]
 pub(super) struct Endings {
-    /// Machines that end here, and where their groups went.
+    /// The state machines to remove, each with the group that replaced it.
     merged: BTreeMap<GroupId, Merger>,
-    /// Machines that are to go once gainers here have taken over what they parted.
+    /// The state machines to remove once local target groups have imported the ranges that they retain.
     leaving: BTreeSet<ReplicaName>,
-    /// The store failed before all was done.
+    /// True if a store error interrupted the removals.
     is_interrupted: bool,
-    /// After a crash some machine might keep a part for a gainer.
+    /// True if a state machine might retain a range for a target group after a crash and replay.
     may_owe: bool,
-    /// A group has ended meanwhile.
+    /// True if the store must be flushed before a removal is reported.
     must_flush: bool,
 }
 
 impl<S: Store> Stage<S> {
-    /// A machine ends where the next [`Stage::settle`] finds it.
+    /// Schedules a state machine's removal for the next [`Stage::settle`].
     pub(super) fn end_later(&mut self, group: GroupId, merger: Merger) {
         self.endings.merged.insert(group, merger);
     }
 
-    /// An entry ends a group, which it may only if that owes nothing. A replay might find otherwise, and stand still: it does not know which gainers
-    /// were spent, and takes blank ones for unborn. So nobody hears of the entry before it is durable, unless no debt can come back.
+    /// Requests a flush for an entry that removes a group, unless no retained range can reappear after a crash.
+    ///
+    /// Such an entry is applied only if the group retains no range for a target group. A replay could decide
+    /// differently and stall: it does not know which targets needed no import, and it mistakes blank replicas for
+    /// children that are still to be created. The entry's effects must therefore be durable before they are reported.
     pub(super) fn note_ending(&mut self) {
         let is_careless = planted::on(Bug::EndedOwing) || planted::on(Bug::EndingUnflushed);
         self.endings.must_flush |= self.endings.may_owe && !is_careless;
     }
 
-    /// A gainer that stood still may have been buried meanwhile. Its loser's log then goes at once, so children born of that must be durable.
+    /// Requests a flush for a merge whose target was stalled. The target may have been tombstoned in the meantime. The
+    /// source's log is then deleted at once, so the children created from that log must be durable.
     pub(super) fn note_merge_by(&mut self, gainer: GroupId) {
         let stood_still = self.queues.get(&gainer).is_some_and(|queue| queue.stalled.is_some());
         self.endings.must_flush |= stood_still && !planted::on(Bug::LateMergeUnflushed);
     }
 
-    /// An outcome is applied, whose replay may keep a part for its gainer.
+    /// Records that a transfer's outcome is being applied. A replay of that entry may retain a range for the target.
     pub(super) fn note_outcome(&mut self) {
         self.endings.may_owe = true;
     }
 
-    /// The store holds durably what the machines hold.
+    /// Records that the current state of all state machines is durable.
     pub(super) fn note_durable(&mut self) {
         self.endings.must_flush = false;
         self.endings.may_owe = self.machines.values().any(|machine| machine.owes(|_| Some(Slot(0))));
     }
 
-    /// Does what the store has refused before, if there is something.
+    /// Resumes the removals if a store error interrupted them.
     pub(super) fn settle_interrupted(&mut self, done: &mut Done) -> Result<(), StoreError> {
         if self.endings.is_interrupted { self.settle(done) } else { Ok(()) }
     }
 
-    /// Ends machines that nobody needs any more, those included that were kept for what others had yet to take over.
+    /// Removes the state machines that are no longer needed, including those kept only for their retained ranges.
     pub(super) fn settle(&mut self, done: &mut Done) -> Result<(), StoreError> {
         self.endings.is_interrupted = true;
         self.sinks.clear_useless(&self.store)?;
@@ -88,7 +92,8 @@ impl<S: Store> Stage<S> {
         Ok(())
     }
 
-    /// A group whose state came by a snapshot may have taken over groups that still have machines here.
+    /// Removes the local state machines of groups that were merged into `target`. They are left over if the target
+    /// learned of the merge from a snapshot.
     fn end_absorbed(&mut self, gainer: GroupId, done: &mut Done) -> Result<(), StoreError> {
         let absorbed = self.state(gainer).map(|state| state.absorbed.clone()).unwrap_or_default();
         for (loser, at) in absorbed {
@@ -109,7 +114,8 @@ impl<S: Store> Stage<S> {
                 done.inputs.push(Input::Merged { loser, into: merger.into, at: merger.at });
             }
             if !self.machines.contains_key(&merger.into) {
-                // Without an heir to wait for the log goes at once: children that were born of it must be durable.
+                // Without a local merge target the log is deleted at once, so the children created from that log must
+                // be durable.
                 self.store.flush()?;
             }
             self.endings.merged.remove(&group);
@@ -117,10 +123,10 @@ impl<S: Store> Stage<S> {
         Ok(())
     }
 
-    /// A machine goes, as soon as nobody here needs it. After an error it is done again.
+    /// Destroys a state machine, or defers this while it retains a range for a local target group. Safe to retry.
     pub(super) fn destroy(&mut self, replica: ReplicaName) -> Result<(), StoreError> {
         match self.machines.get(&replica.group) {
-            // A later self lives here.
+            // The state machine belongs to a later incarnation.
             Some(machine) if machine.name() != replica => {}
             Some(machine) if self.owes(machine) => {
                 self.endings.leaving.insert(replica);
@@ -137,14 +143,14 @@ impl<S: Store> Stage<S> {
         Ok(())
     }
 
-    /// Takes a machine out of memory that is to go from the store. If the store refused that before, only the store has it.
+    /// Takes a state machine out of memory in order to delete it. After a failed deletion, reopens it from the store.
     fn take_out(&mut self, group: GroupId) -> Result<Option<Machine<S>>, StoreError> {
         let machine = self.machines.remove(&group);
         self.drop_machine(group);
         if machine.is_some() { Ok(machine) } else { Machine::open(self.store.clone(), group) }
     }
 
-    /// A machine is no more: nothing of it is kept in memory.
+    /// Drops all in-memory state of a state machine and closes its read gate.
     pub(super) fn drop_machine(&mut self, group: GroupId) {
         self.begin_move(group);
         self.machines.remove(&group);
@@ -154,7 +160,8 @@ impl<S: Store> Stage<S> {
         self.counts.forget(group);
     }
 
-    /// Whether a group's machine need not take over anything any more. So it is with one that stays only for what it owes.
+    /// Returns true if a group's state machine no longer needs to import transferred ranges. This includes a state
+    /// machine that is kept only for the ranges that it retains.
     #[must_use]
     pub fn is_spent(&self, group: GroupId) -> bool {
         match self.machines.get(&group).map(Machine::name) {
@@ -164,21 +171,21 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// Whether a gainer here has yet to take over what a machine parted for it. After a crash its entry may come back later than
-    /// what the machine's own log, or another gainer's, goes on with.
+    /// Returns true if `machine` retains a range that a local target group has not imported yet. After a crash the logs
+    /// replay independently, so the target's commit may come after later entries of the source or of another target.
     pub(super) fn owes(&self, machine: &Machine<S>) -> bool {
         let is_needed = |gainer| !self.is_spent(gainer) || planted::on(Bug::SpentGainerOwed);
         machine.owes(|gainer| self.gainer_applied(gainer).filter(|_| is_needed(gainer)))
             && !planted::on(Bug::EndedOwing)
     }
 
-    /// How far a gainer on this node is; nowhere yet, if it is still to be born again.
+    /// Returns the applied slot of a local target group, or slot 0 if its state machine is still to be recreated.
     pub(super) fn gainer_applied(&self, gainer: GroupId) -> Option<Slot> {
         let unborn = self.unborn.contains(&gainer).then_some(Slot(0));
         self.state(gainer).map(|state| state.applied).or(unborn)
     }
 
-    /// A gainer is gone, or came by a snapshot: it does not need what losers here had kept for it.
+    /// Discards the ranges retained for `target` that it no longer needs, after it was removed or installed a snapshot.
     pub(super) fn discard_parted(&mut self, gainer: GroupId) -> Result<(), StoreError> {
         let applied = self.gainer_applied(gainer);
         self.machines.values_mut().try_for_each(|machine| machine.discard_parted(gainer, applied))

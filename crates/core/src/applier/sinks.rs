@@ -1,4 +1,4 @@
-//! Snapshots that come in, piece by piece, until each takes the place of a machine.
+//! Incoming snapshots: stores their chunks, and installs each complete snapshot in place of the state machine.
 
 use super::{Done, Stage};
 use crate::group::{Chunk, Holding, Machine, SnapshotError, SnapshotSink};
@@ -10,23 +10,23 @@ use crate::types::{GroupId, ReplicaName, TabletId};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many snapshots that come in may have values in memory at once.
+/// The maximum number of incoming snapshots that may buffer values in memory at once.
 const MAX_HOLDING: usize = 4;
 
-/// All snapshots that come in.
+/// All incoming snapshots.
 pub(super) struct Sinks<S: Store> {
     under_way: BTreeMap<GroupId, SnapshotSink<S>>,
-    /// Pieces that wait until the store has loaded what came before them.
+    /// Chunks that wait for the bulk load of earlier chunks to finish.
     deferred: BTreeMap<GroupId, (ReplicaName, u64, Chunk)>,
     holding: Holding,
-    /// Groups whose snapshot is complete, until it has taken the machine's place for good.
+    /// Groups whose snapshot is complete but not yet durably installed.
     switching: BTreeSet<GroupId>,
-    /// Groups of which half a snapshot is in the store that nobody goes on with.
+    /// Groups with an abandoned partial snapshot in the store.
     useless: BTreeSet<GroupId>,
 }
 
 impl<S: Store> Sinks<S> {
-    /// Those that a process which ended has left.
+    /// Resumes the incoming snapshots that the previous process left in the store.
     pub(super) fn open(store: &S, holding: Holding) -> Result<Self, StoreError> {
         let mut under_way = BTreeMap::new();
         for name in SnapshotSink::<S>::list(store)? {
@@ -38,8 +38,7 @@ impl<S: Store> Sinks<S> {
         Ok(Self { under_way, deferred, holding, switching, useless })
     }
 
-    /// Gives up what has come of a replica's snapshot. A later incarnation may be on its way into the same group: only what is
-    /// named goes.
+    /// Abandons the incoming snapshot of `replica`. A snapshot for another incarnation in the same group is kept.
     pub(super) fn abandon(&mut self, replica: ReplicaName) {
         self.deferred.retain(|_, (name, ..)| *name != replica);
         if self.name(replica.group) == Some(replica) {
@@ -47,25 +46,25 @@ impl<S: Store> Sinks<S> {
         }
     }
 
-    /// Gives up what has come of a group's snapshot: it is to be cleared away.
+    /// Abandons a group's incoming snapshot and marks its data for deletion.
     pub(super) fn drop_sink(&mut self, group: GroupId) {
         if self.under_way.remove(&group).is_some() {
             self.useless.insert(group);
         }
     }
 
-    /// Gives up what has come of snapshots for groups without a replica.
+    /// Abandons the incoming snapshots of groups that have no local replica.
     pub(super) fn drop_strays(&mut self, replicas: &BTreeSet<GroupId>) {
         let strays: Vec<GroupId> = self.under_way.keys().filter(|group| !replicas.contains(group)).copied().collect();
         strays.into_iter().for_each(|group| self.drop_sink(group));
     }
 
-    /// Whether something is to be cleared away.
+    /// Returns true if an abandoned snapshot still has to be deleted.
     pub(super) fn has_useless(&self) -> bool {
         !self.useless.is_empty()
     }
 
-    /// Clears away what was given up. After an error it is called again.
+    /// Deletes the abandoned snapshots from the store. Safe to retry.
     pub(super) fn clear_useless(&mut self, store: &S) -> Result<(), StoreError> {
         while let Some(group) = self.useless.first().copied() {
             if let Some(sink) = SnapshotSink::resume(store.clone(), group)? {
@@ -76,7 +75,7 @@ impl<S: Store> Sinks<S> {
         Ok(())
     }
 
-    /// Takes out what has come of a group's snapshot. After an error only the store has it.
+    /// Removes and returns a group's sink. After a failed installation, reopens the sink from the store.
     fn take(&mut self, store: &S, group: GroupId) -> Result<Option<SnapshotSink<S>>, StoreError> {
         match self.under_way.remove(&group) {
             Some(sink) => Ok(Some(sink)),
@@ -84,20 +83,20 @@ impl<S: Store> Sinks<S> {
         }
     }
 
-    /// Whose snapshot of a group comes in, if one does.
+    /// Returns the replica of `group` that is receiving a snapshot, if any.
     pub(super) fn name(&self, group: GroupId) -> Option<ReplicaName> {
         self.under_way.get(&group).map(SnapshotSink::name)
     }
 
     fn begin(&mut self, store: S, name: ReplicaName, tablet: TabletId) -> Result<(), StoreError> {
-        // One begun before has ended whatever it was at, before it is cleared away.
+        // Dropping an earlier sink waits for its bulk load, which must finish before its data is deleted.
         self.under_way.remove(&name.group);
         self.useless.remove(&name.group);
         self.under_way.insert(name.group, SnapshotSink::begin(store, name, tablet)?);
         Ok(())
     }
 
-    /// What a sink may hold: nothing, if many others do.
+    /// Returns the buffer limits for a group's sink. The sink may not buffer if too many other sinks do.
     fn holding(&self, group: GroupId) -> Holding {
         let others = self.under_way.iter().filter(|(of, sink)| **of != group && sink.holds()).count();
         let most = if others < MAX_HOLDING { self.holding.most } else { 0 };
@@ -115,13 +114,13 @@ impl<S: Store> Sinks<S> {
 }
 
 impl<S: Store> Stage<S> {
-    /// Whether a piece that was deferred can be stored now, as perhaps after the store has loaded something.
+    /// Returns true if a deferred chunk can be stored now, for example because a bulk load has finished.
     #[must_use]
     pub fn has_deferred(&self) -> bool {
         self.sinks.next_deferred().is_some()
     }
 
-    /// Stores a piece that was deferred, if one can be. After an error it is called again.
+    /// Stores one deferred chunk, if any is ready. After an error the caller must retry.
     pub fn store_deferred(&mut self) -> Result<Done, StoreError> {
         let Some(group) = self.followed.or_else(|| self.sinks.next_deferred()) else { return Ok(Done::default()) };
         self.carry_out(|stage, done| {
@@ -133,23 +132,25 @@ impl<S: Store> Stage<S> {
         })
     }
 
-    /// The group and number of the snapshot whose piece [`Self::store_deferred`] stores next.
+    /// Returns the group and snapshot ID of the chunk that [`Self::store_deferred`] stores next.
     #[must_use]
     pub fn next_deferred(&self) -> Option<(GroupId, u64)> {
         let group = self.sinks.next_deferred()?;
         self.sinks.deferred.get(&group).map(|(_, snapshot, _)| (group, *snapshot))
     }
 
-    /// Gives up a snapshot of which the store refuses a piece. What is decided has to wait until the store takes it, but nothing is to wait for a
-    /// copy: others need the room that it has taken, and the order that ends it may stand behind it. `None` if the snapshot is complete, or
-    /// the store refuses what follows from the piece.
+    /// Abandons a snapshot after the store has rejected one of its chunks.
+    ///
+    /// Decided entries are retried until the store accepts them, but a snapshot must not block the applier. Other
+    /// groups need its disk space, and the task that cancels it may be queued behind it. Returns `None` without
+    /// abandoning the snapshot if it is complete, or if only the follow-up work failed.
     pub fn give_up_piece(&mut self, group: GroupId, snapshot: u64) -> Option<Done> {
         if self.followed.is_some() || self.sinks.switching.contains(&group) {
             return None;
         }
         self.sinks.deferred.remove(&group);
         self.sinks.drop_sink(group);
-        // Whatever comes next clears it away, if that cannot be done at once.
+        // If the deletion fails, the next task retries it.
         let _ = self.sinks.clear_useless(&self.store);
         let mut done = std::mem::take(&mut self.unfinished);
         done.inputs.push(refused_piece(group, snapshot));
@@ -191,7 +192,8 @@ impl<S: Store> Stage<S> {
         Ok(())
     }
 
-    /// Takes a piece, and notes if it was the last. Returns what is to be told of any other.
+    /// Adds a chunk, and marks the snapshot for installation after the last chunk. Returns the input for the node, or
+    /// `None` if the chunk was the last or was deferred.
     fn add_chunk(&mut self, name: ReplicaName, snapshot: u64, chunk: &Chunk) -> Result<Option<Input>, StoreError> {
         let group = name.group;
         if chunk.header.is_some() {
@@ -200,7 +202,7 @@ impl<S: Store> Stage<S> {
         }
         let holding = self.sinks.holding(group);
         if self.sinks.must_wait(group, chunk) {
-            // Whoever fetches sends no more meanwhile, and nothing else that is to be applied waits.
+            // Deferring the chunk applies backpressure to the fetch without blocking other work.
             self.sinks.deferred.insert(group, (name, snapshot, chunk.clone()));
             return Ok(None);
         }
@@ -234,10 +236,10 @@ impl<S: Store> Stage<S> {
         }
     }
 
-    /// Puts a snapshot that is complete in the place of what is there; false if it turns out not to be one. After an error it is
-    /// called again, and goes on from what the store has.
+    /// Installs a complete snapshot in place of the group's state machine. Returns false if the snapshot is invalid or
+    /// stale. A retry after an error resumes from the state in the store.
     fn switch_in(&mut self, group: GroupId, done: &mut Done) -> Result<bool, StoreError> {
-        // Whoever reads the old tablets is turned back before they go.
+        // Close the read gate before the old tablets are dropped.
         self.begin_move(group);
         if let Some(sink) = self.sinks.take(&self.store, group)? {
             match sink.finish() {
@@ -249,7 +251,7 @@ impl<S: Store> Stage<S> {
                 Err(_) => {
                     self.sinks.switching.remove(&group);
                     self.sinks.useless.insert(group);
-                    // Readers come back to what is there.
+                    // Reopen the read gate on the existing data.
                     done.moved.push(group);
                     return Ok(false);
                 }
@@ -257,15 +259,15 @@ impl<S: Store> Stage<S> {
         }
         let gainers = self.machines.get(&group).map(Machine::parted_for).unwrap_or_default();
         gainers.into_iter().chain([group]).try_for_each(|gainer| self.discard_parted(gainer))?;
-        // What the snapshot replaces in the log is given up only once the snapshot is durable.
+        // The snapshot must be durable before the log entries that it replaces are truncated.
         self.store.flush()?;
         self.sinks.switching.remove(&group);
         self.tell_installed(group, done);
         Ok(true)
     }
 
-    /// Whether a gainer here is still to take over what an operation moves. A snapshot of the loser that leaves it out must
-    /// wait: with it, members might come to know of the sealed part only that somebody else has it, until nobody has.
+    /// Returns true if a local target group has yet to import the range that `operation` transfers. A snapshot of the
+    /// source that omits this range must wait. Otherwise such snapshots could replace every copy of the sealed data.
     fn awaits(&self, operation: OperationId) -> bool {
         self.state(operation.coordinator).is_some_and(|gainer| {
             let pends = gainer.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
@@ -274,7 +276,7 @@ impl<S: Store> Stage<S> {
     }
 }
 
-/// What is told of a piece that cannot be taken.
+/// Returns the input that reports a rejected chunk.
 fn refused_piece(group: GroupId, snapshot: u64) -> Input {
     Input::SnapshotStored { group, snapshot, cursor: None, awaits: None }
 }

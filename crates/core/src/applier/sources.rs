@@ -1,4 +1,4 @@
-//! Snapshots that others fetch: pinned once, then read piece by piece, beside the thread that applies if the shell likes.
+//! Outgoing snapshots. Each is pinned once and then read in chunks, optionally outside the applier's thread.
 
 use crate::group::{Chunk, SnapshotSource};
 use crate::input::Input;
@@ -13,26 +13,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Snapshots pinned at once.
+/// The maximum number of pinned snapshots.
 const MOST: usize = 4;
 
-/// The most that wait for a place, in the order in which they came.
+/// The maximum number of receivers in the FIFO queue for a snapshot.
 const MOST_WAITING: usize = 4096;
 
-/// A further one takes the place of the one longest unused, if that is unused for such a part of the patience. Whoever reads one still
-/// must not lose it to those who wait, or nobody would come to an end: it asks again after a quarter if an answer was lost.
+/// A pinned snapshot may be evicted after it has been unused for the idle timeout divided by this number. An active
+/// receiver must keep its snapshot, or no transfer would finish; it retries a lost request after a quarter of the
+/// timeout.
 const IDLE_PART: u32 = 2;
 
-/// A pinned snapshot, with whoever reads it.
+/// A pinned snapshot, shared with the threads that read it.
 struct Shared<V: Read> {
     reader: Mutex<Reader<V>>,
-    /// Its last piece was read.
+    /// True if the last chunk has been read.
     is_read: AtomicBool,
 }
 
 struct Reader<V: Read> {
     source: SnapshotSource<V>,
-    /// The piece that is asked for next, if all goes well, and from where on it is.
+    /// The chunk that was read ahead, with the cursor that will request it.
     ahead: Option<(Bytes, Chunk)>,
 }
 
@@ -42,22 +43,22 @@ struct Source<V: Read> {
     shared: Arc<Shared<V>>,
 }
 
-/// All snapshots that are pinned.
+/// All outgoing snapshots.
 pub(super) struct Sources<V: Read> {
     pinned: BTreeMap<u64, Source<V>>,
-    /// Those that came when all places were taken, and when they asked last.
+    /// The receivers that wait for a snapshot, each with the time of its last request.
     waiting: VecDeque<(ReplicaName, Instant)>,
     next: u64,
     patience: Duration,
 }
 
 impl<V: Read> Sources<V> {
-    /// `nonce` makes the numbers of this boot's snapshots its own; those nobody pulls for `patience` are let go.
+    /// Creates an empty set. `nonce` makes snapshot IDs unique to this boot.
     pub(super) fn new(nonce: u64, patience: Duration) -> Self {
         Self { pinned: BTreeMap::new(), waiting: VecDeque::new(), next: (nonce << 16).max(1), patience }
     }
 
-    /// Lets views go that nobody has asked for in a while, or will ask for: they keep what was overwritten since.
+    /// Unpins snapshots that are idle or fully read, because a pinned view keeps overwritten data on disk.
     pub(super) fn let_go(&mut self, now: Instant) {
         let (patience, pinned) = (self.patience, &mut self.pinned);
         pinned.retain(|_, source| now.since(source.used) <= patience && !source.shared.is_read.load(Ordering::Relaxed));
@@ -67,8 +68,8 @@ impl<V: Read> Sources<V> {
         self.pinned.retain(|_, source| source.group != group);
     }
 
-    /// Whether there is a place for whoever asks. If not it comes back soon, and is not overtaken meanwhile by those that come after it: a newcomer
-    /// that a group lacks would else wait as long as anybody lags.
+    /// Returns true if a snapshot may be pinned for `to`. Otherwise queues the receiver, which retries soon. The queue
+    /// is FIFO, so that lagging replicas cannot starve a new learner that a group needs.
     pub(super) fn admits(&mut self, to: ReplicaName, now: Instant) -> bool {
         let idle_for = self.patience / IDLE_PART;
         let is_idle = |at: Instant| now.since(at) > idle_for;
@@ -89,7 +90,7 @@ impl<V: Read> Sources<V> {
         false
     }
 
-    /// Keeps a snapshot to be read, for whoever was admitted: its number.
+    /// Pins a snapshot for an admitted receiver, and returns the snapshot's ID.
     pub(super) fn pin(&mut self, group: GroupId, source: SnapshotSource<V>, now: Instant) -> u64 {
         let oldest = self.pinned.iter().min_by_key(|(_, source)| source.used).map(|(number, _)| *number);
         if let Some(oldest) = oldest.filter(|_| self.pinned.len() >= MOST) {
@@ -103,7 +104,7 @@ impl<V: Read> Sources<V> {
         number
     }
 
-    /// What reads a piece of the snapshot `number`.
+    /// Prepares the read of one chunk of snapshot `number`.
     pub(super) fn reading(
         &mut self,
         (group, to): (GroupId, ReplicaName),
@@ -121,7 +122,7 @@ impl<V: Read> Sources<V> {
     }
 }
 
-/// A piece of a snapshot that is to be read. Any thread may do it.
+/// A pending read of one snapshot chunk, which any thread may execute.
 pub struct Reading<V: Read> {
     group: GroupId,
     to: ReplicaName,
@@ -132,7 +133,7 @@ pub struct Reading<V: Read> {
 }
 
 impl<V: Read> Reading<V> {
-    /// Reads the piece: what the node is to hear. Of a snapshot that is no more it hears that.
+    /// Reads the chunk and returns it as an input for the node. The snapshot ID is zero if the snapshot is gone.
     pub fn read(&self) -> Result<Input, StoreError> {
         let cursor = self.cursor.clone();
         let mut piece = Piece { snapshot: 0, slot: Slot(0), cursor: cursor.clone(), after: None, chunk: Bytes::new() };
@@ -154,7 +155,7 @@ impl<V: Read> Reading<V> {
         Ok(Input::SnapshotRead { group: self.group, to: self.to, piece })
     }
 
-    /// Reads the piece behind the one that `input` tells, so that it is there when it is asked for.
+    /// Prefetches the chunk that follows the chunk in `input`.
     pub fn read_ahead(&self, input: &Input) -> Result<(), StoreError> {
         let Input::SnapshotRead { piece: Piece { after: Some(after), .. }, .. } = input else { return Ok(()) };
         let Some(shared) = &self.shared else { return Ok(()) };

@@ -1,11 +1,11 @@
-//! Applying decided entries: one store batch for as many entries as are handed in together.
+//! Applies decided entries to a state machine. Entries that are submitted together share one store batch.
 //!
 //! ```text
 //! command bytes --> well-formed? --> all positions owned? --> lane: new? --> version --> idempotency key: new?
 //!     --> conditions --> writes --> idempotency record --> lane --> outcome
 //! ```
 //!
-//! Everything here depends on replicated state and on the entry alone, so that equal slots mean equal states.
+//! The result depends only on the replicated state and the entry, so replicas at the same slot have the same state.
 
 use super::idempotency;
 use super::kv::Recent;
@@ -25,35 +25,35 @@ use crate::types::{FeatureLevel, Slot, Version};
 use bytes::{Buf, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// No stamp of a leader's clock is taken beyond this (the year 148,000), so that versions can always go on rising.
+/// The cap on a leader's clock (the year 148,000), which ensures that versions can always increase.
 const MAX_CLOCK_STAMP: Version = Version(1 << 62);
 
-/// Buffers that one batch leaves to the next.
+/// Buffers and caches that are reused across batches.
 #[derive(Default, Debug)]
 pub(super) struct Scratch {
-    /// The store key of the located key's value.
+    /// The store key of the user key last passed to [`Applying::locate`].
     pub(super) key: Vec<u8>,
-    /// Where the located key's value lies.
+    /// The tablet and clock offset of `key`.
     pub(super) place: Place,
     /// A value record under construction.
     pub(super) record: Vec<u8>,
-    /// What the last writes made of their keys. What this batch wrote the store does not show yet.
+    /// The metadata of recently written keys, including this batch's writes, which the store does not show yet.
     pub(super) recent: Recent,
-    /// What this batch made of idempotency records.
+    /// This batch's changes to idempotency records.
     pub(super) idempotency: idempotency::Changes,
     /// Encoded outcomes, for the fingerprint.
     outcomes: BytesMut,
 }
 
 impl Scratch {
-    /// Makes ready for the next batch, once this one is in the store.
+    /// Prepares for the next batch. The current batch must have been written to the store.
     pub(super) fn settle(&mut self, limits: &Limits) {
         self.recent.rotate(limits);
         self.idempotency.clear();
     }
 }
 
-/// A machine's parts while entries are applied to them, and the batch that will make them durable.
+/// The context for applying entries: the borrowed fields of a state machine, and the write batch being built.
 pub(super) struct Applying<'a, S: Store> {
     pub(super) store: &'a S,
     pub(super) limits: &'a Limits,
@@ -65,22 +65,22 @@ pub(super) struct Applying<'a, S: Store> {
     pub(super) lanes: &'a mut Lanes,
     pub(super) scratch: &'a mut Scratch,
     pub(super) batch: S::Batch,
-    /// The stamp of the entry being applied.
+    /// The leader's hybrid clock in the entry being applied.
     pub(super) clock: Version,
-    /// The earliest deadline set.
+    /// The earliest expiry deadline that this batch set.
     pub(super) earliest: Option<LogTime>,
-    /// Whether something was expired, so that the earliest deadline of all must be looked up.
+    /// True if the batch had an `Expire` entry, so the next deadline must be looked up again.
     pub(super) expired: bool,
-    /// The state before its first structural change.
+    /// The group state before this batch's first change to the metadata, for rollback.
     pub(super) before: Option<GroupState>,
-    /// The configuration last applied.
+    /// The last configuration that this batch applied.
     pub(super) configuration: Option<Configuration>,
-    /// What the last entry did that concerns other machines.
+    /// The range change that the last entry made, which may involve other state machines.
     pub(super) reshaped: Option<Reshaped>,
 }
 
 impl<S: Store> Applying<'_, S> {
-    /// Applies the entry at `slot`; one outcome for each command, in order.
+    /// Applies the entry at `slot`. Returns one outcome per command, in order.
     pub(super) fn entry(&mut self, slot: Slot, entry: &Entry) -> Result<Vec<Outcome>, StoreError> {
         assert_eq!(slot, self.state.applied.next(), "entries are applied in the order of their slots, without a gap");
         self.state.log_time = self.state.log_time.after_micros(entry.clock.advance_micros);
@@ -107,7 +107,7 @@ impl<S: Store> Applying<'_, S> {
         Ok(outcomes)
     }
 
-    /// The next version: above every earlier one of this group, and not behind the leader's clock.
+    /// Allocates a version that is above all earlier versions of this group and not behind the leader's clock.
     pub(super) fn next_version(&mut self) -> Version {
         let next = if planted::on(Bug::SharedVersion) { self.state.stamp } else { self.state.stamp.next() };
         self.state.stamp = next.max(self.clock);
@@ -142,7 +142,8 @@ impl<S: Store> Applying<'_, S> {
         if let Some(answer) = self.answer_without_applying(lane) {
             return Ok(answer);
         }
-        // From here on the group's stamp is above the client's: should the lane be forgotten, so is this stamp.
+        // Raise the group's revision above the client's. If the lane is evicted, the eviction watermark then covers
+        // retries of this operation.
         self.state.stamp = self.state.stamp.max(lane.stamp);
         let version = self.next_version();
         let outcome = self.operate_once(&command, version)?;
@@ -155,7 +156,8 @@ impl<S: Store> Applying<'_, S> {
         Ok(outcome)
     }
 
-    /// What a repeat or an attempt that cannot be told from a repeat hears; `None` if the operation is new.
+    /// Returns the outcome for a duplicate, a possible duplicate or an attempt whose revision is too far ahead. Returns
+    /// `None` if the operation must be applied.
     fn answer_without_applying(&self, attempt: &LaneUse) -> Option<Outcome> {
         let current = self.state.stamp.max(self.clock);
         let acceptable = current.max(self.state.forgotten.next());
@@ -168,7 +170,8 @@ impl<S: Store> Applying<'_, S> {
                 return Some(Outcome::Unknown);
             }
         }
-        // A takeover can bring back an earlier state of a lane that was forgotten here: what is later than that may be a repeat, too.
+        // A range transfer can restore an older state of a lane that was evicted here. A higher sequence number on a
+        // known lane may therefore still be a retry.
         let tells = known.is_some() && (!self.state.is_corrected() || planted::on(Bug::KnownLaneTrusted));
         if attempt.stamp <= self.state.forgotten && !tells {
             return Some(Outcome::Forgotten { stamp: acceptable });
@@ -203,7 +206,7 @@ impl<S: Store> Applying<'_, S> {
         self.state.relink(&links);
     }
 
-    /// Applies an entry of a group operation: what it does to the state. What it does to data is up to whoever applies it.
+    /// Applies an entry of a group operation to the group state. The caller makes the resulting changes to the data.
     fn operate_group(&mut self, slot: Slot, entry: &Entry) {
         self.keep_before();
         let body = entry.body.clone();
@@ -255,14 +258,15 @@ impl<S: Store> Applying<'_, S> {
         }
     }
 
-    /// Before the first structural change of a batch: the frame will be written again, or all be undone.
+    /// Saves the group state before a batch first changes the metadata. The saved state triggers a rewrite of the
+    /// metadata record, and is restored if the batch fails.
     pub(super) fn keep_before(&mut self) {
         if self.before.is_none() {
             self.before = Some(self.state.clone());
         }
     }
 
-    /// Folds an entry and what came of it into the fingerprint: the same whichever entries share a batch.
+    /// Folds an entry and its results into the fingerprint. The fingerprint does not depend on how entries are batched.
     fn absorb(&mut self, entry: &Entry, outcomes: &[Outcome]) {
         let out = &mut self.scratch.outcomes;
         out.clear();
@@ -292,7 +296,7 @@ impl<S: Store> Applying<'_, S> {
     }
 }
 
-/// How many commands the body of a `Commands` entry holds, if it is a list of byte strings and nothing else.
+/// Returns the number of commands in the body of a `Commands` entry, or `None` if it is not a list of byte strings.
 fn count_commands(body: &[u8]) -> Option<usize> {
     let mut rest = body;
     let count = rest.try_get_u32_le().ok()? as usize;
@@ -303,7 +307,7 @@ fn count_commands(body: &[u8]) -> Option<usize> {
     rest.is_empty().then_some(count)
 }
 
-/// What decodes but may not be asked for is refused like what does not decode.
+/// Returns true if a decoded command respects the limits on lanes, batches and idempotency keys.
 fn is_well_formed(command: &Command) -> bool {
     if command.lane.is_some_and(|lane| lane.sequence == 0) {
         return false;

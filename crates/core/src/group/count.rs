@@ -1,20 +1,21 @@
-//! Counters that are estimates, and how they come right again.
+//! Recounts a group's keys and bytes after a range change has turned its counters into estimates.
 //!
 //! ```text
-//!  leader                     its machine                       every replica
-//!  not counted? -- Count ---> pins a view at slot 40
+//!  leader                     its state machine                 every replica
+//!  estimates?   -- Count ---> pins a view at slot 40
 //!                             counts a slice
 //!           <-- Counted ----
 //!           -- Count ------>  counts a slice  ...
-//!           <-- Counted ----  what was counted - what the counters said at slot 40
-//!  proposes Correct(difference) ------------------------------> adds it; counted
+//!           <-- Counted ----  difference = exact count - counters at slot 40
+//!  proposes Correct(difference) ------------------------------> adds it; the counters are exact
 //! ```
 //!
-//! How many keys each half of a split has is not known without looking at all of them, which no entry may take the time for.
-//! The halves go on with estimates. Whatever is applied changes count and counter alike, so the difference found for one slot
-//! holds for every later one, as long as the range is the same: the entry names its version.
+//! Counting the keys in each half of a split needs a full scan, which is too slow for applying an entry. Both halves
+//! therefore continue with estimates. Every write changes the true count and the counter equally, so the difference
+//! found at one slot holds at all later slots. A range change invalidates the difference, so the entry carries the
+//! range version.
 //!
-//! An estimate that was too low may sink below zero. So counters wrap around, and [`shown`] makes nothing of what wrapped.
+//! An estimate that was too low can become negative. Counters therefore wrap, and [`shown`] maps negative values to 0.
 
 use super::TabletMap;
 use super::apply::Applying;
@@ -29,41 +30,41 @@ use crate::store::{Read, Store, StoreError, Visit};
 use crate::types::RangeVersion;
 use bytes::Bytes;
 
-/// Body of a `Correct` entry: what to add to the counters, wrapping.
+/// The body of a `Correct` entry: the differences to add to the counters, with wrapping arithmetic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Correction {
-    /// Of the range that was counted.
+    /// The version of the range that was counted.
     pub range_version: RangeVersion,
-    /// To the number of keys.
+    /// The difference in the number of keys.
     pub keys: u64,
-    /// To the bytes of keys and values.
+    /// The difference in the bytes of keys and values.
     pub bytes: u64,
-    /// To the number of idempotency records.
+    /// The difference in the number of idempotency records.
     pub idempotency_records: u64,
 }
 
 codec_struct!(Correction { range_version, keys, bytes, idempotency_records });
 
-/// A counter for people and for limits: an estimate that sank below zero shows as zero.
+/// Returns a counter's value for display and for limits. A negative estimate counts as zero.
 #[must_use]
 pub const fn shown(counter: u64) -> u64 {
     if counter > u64::MAX / 2 { 0 } else { counter }
 }
 
-/// Half of a counter, for one part of a range; one that sank below zero stays there.
+/// Halves a counter as a signed number, so that a negative estimate does not become a huge positive value.
 #[must_use]
 pub const fn half(counter: u64) -> u64 {
     (counter.cast_signed() / 2).cast_unsigned()
 }
 
 impl GroupState {
-    /// How many user keys the group holds, as far as is known.
+    /// Returns the number of user keys, which may be an estimate.
     #[must_use]
     pub const fn shown_keys(&self) -> u64 {
         shown(self.keys)
     }
 
-    /// How many bytes its user keys and values take, as far as is known.
+    /// Returns the size of the user keys and values in bytes, which may be an estimate.
     #[must_use]
     pub const fn shown_bytes(&self) -> u64 {
         shown(self.bytes)
@@ -71,7 +72,7 @@ impl GroupState {
 }
 
 impl<S: Store> Applying<'_, S> {
-    /// Applies a `Correct` entry: once, and only for the range that was counted.
+    /// Applies a `Correct` entry, unless the counters are already exact or the range has changed.
     pub(super) fn correct(&mut self, body: Bytes) {
         let Ok(correction) = Correction::from_all(body) else { return };
         if self.state.counted || correction.range_version != self.state.range_version {
@@ -85,19 +86,19 @@ impl<S: Store> Applying<'_, S> {
     }
 }
 
-/// What a pinned view holds of a group's range, being counted slice by slice.
+/// An incremental recount of a group's range in a pinned view.
 #[derive(Debug)]
 pub struct Counting<V: Read> {
     view: V,
     tablets: TabletMap,
-    /// What is still missing from the counters: they are taken away first, and what is found is added.
+    /// The difference so far. It starts as the negated counters, and every record found is added.
     missing: Correction,
     section: Space,
     cursor: Option<Vec<u8>>,
 }
 
 impl<S: Store> Machine<S> {
-    /// Pins the state as it is and makes it ready to be counted.
+    /// Pins the current state and starts a recount.
     pub fn counting(&self) -> Counting<S::View> {
         let state = self.state();
         let missing = Correction {
@@ -117,13 +118,13 @@ impl<S: Store> Machine<S> {
 }
 
 impl<V: Read> Counting<V> {
-    /// The version of the range that is being counted.
+    /// Returns the version of the range being counted.
     pub fn range_version(&self) -> RangeVersion {
         self.missing.range_version
     }
 
-    /// Counts a further slice: records until there are `max_records` of them or they come to `max_bytes`. What corrects the
-    /// counters, once that was the last. After an error nothing of the slice is counted.
+    /// Counts the next slice, up to `max_records` records or `max_bytes` bytes. Returns the correction after the last
+    /// slice. An error leaves the recount unchanged.
     pub fn advance(&mut self, max_records: usize, max_bytes: usize) -> Result<Option<Correction>, StoreError> {
         let mut missing = self.missing;
         let mut cursor = self.cursor.clone();
@@ -157,7 +158,7 @@ impl<V: Read> Counting<V> {
     }
 }
 
-/// Counts a record; `None` if it does not read.
+/// Adds a record to the count. Returns `None` if the record is corrupt.
 fn add(counted: &mut Correction, section: Space, rest: &[u8], value: &[u8]) -> Option<()> {
     if section == Space::Idempotency {
         counted.idempotency_records = counted.idempotency_records.wrapping_add(1);

@@ -1,16 +1,17 @@
-//! Time-to-live: what is due, and forgetting it at the same entry on every replica.
+//! TTL expiry: finds expired keys and idempotency records, and deletes them at the same slot on every replica.
 //!
 //! ```text
 //!  leader                                every replica
-//!  next_expiry has come
-//!  expired() names what is due
-//!  proposes Expire(key, version ...) --> decided --> applied: still that version, and due? then it is removed
+//!  log time reaches next_expiry
+//!  expired() lists the due items
+//!  proposes Expire(key, version ...) --> decided --> deletes each key that is due and still has that version
 //! ```
 //!
-//! A write that lands between the naming and the applying gives the key another version, and so is not touched.
+//! A write between the listing and the `Expire` entry changes the key's version, so the new value is not deleted.
 //!
-//! An index of deadlines is in order of time, so a tablet that replicas share mixes their entries, and keeps those of a replica
-//! that let go of its part. They are passed over, so many at a time, and what is left over of nobody is removed on occasion.
+//! A tablet's deadline index is ordered by time. If replicas share the tablet, the index mixes their entries, and it
+//! keeps the entries of ranges that were released. A scan skips a bounded number of such foreign entries. Occasional
+//! sweeps delete the orphaned entries, which belong to no replica.
 
 use super::Expiry;
 use super::apply::Applying;
@@ -28,17 +29,18 @@ use crate::time::LogTime;
 use crate::types::Version;
 use bytes::Bytes;
 
-/// How many entries of others one look at an index passes over.
+/// The number of foreign entries after which one scan of a deadline index stops.
 pub(super) const MAX_PASSED: usize = 4_000;
 
-/// How many entries passed over are looked at together, whether they are of anybody at all.
+/// The number of skipped index entries that one sweep checks for orphans.
 const SWEPT_AT_ONCE: usize = 500;
 
-/// How often in a row that may be put off: it reads the records of all replicas, and what is passed mostly belongs to some.
+/// The maximum number of consecutive sweeps to omit. A sweep reads the records of all replicas and rarely finds
+/// orphans.
 const MOST_PUT_OFF: u32 = 1 << 12;
 
 impl<S: Store> Applying<'_, S> {
-    /// Applies an `Expire` entry. Whatever does not hold (any more) is passed over.
+    /// Applies an `Expire` entry. Skips items that were overwritten, are not due or are no longer owned.
     pub(super) fn expire(&mut self, body: Bytes) -> Result<(), StoreError> {
         let Ok(due) = Vec::<Expiry>::from_all(body) else { return Ok(()) };
         self.expired = true;
@@ -66,23 +68,24 @@ impl<S: Store> Applying<'_, S> {
     }
 }
 
-/// What one look at the indexes of deadlines came to.
+/// The result of one scan of the deadline indexes.
 #[derive(Default, Debug)]
 struct Look {
     due: Vec<Expiry>,
-    /// Nothing of the replica's own lies before this, but for what is in `due` or `held`; `None`: nothing at all.
+    /// A lower bound on the replica's deadlines, apart from due and sealed items. `None` if there are no others.
     next: Option<LogTime>,
-    /// The earliest deadline of what is sealed, and so expires for nobody until that is decided.
+    /// The earliest deadline in the sealed range. Sealed items do not expire until the range transfer is resolved.
     held: Option<LogTime>,
 }
 
 impl<S: Store> Machine<S> {
-    /// What is due at the group's log time, at most `limit` of it: the body of an `Expire` entry, as a list.
+    /// Returns up to `limit` items that are due at the group's log time, for the body of an `Expire` entry.
     pub fn expired(&mut self, limit: usize) -> Result<Vec<Expiry>, StoreError> {
         self.expired_at(self.state().log_time, limit)
     }
 
-    /// What is due at `log_time`, at most `limit` of it. If nothing is, [`Machine::next_expiry`] is later than before.
+    /// Returns up to `limit` items that are due at `log_time`. A scan that finds none advances
+    /// [`Machine::next_expiry`].
     pub fn expired_at(&mut self, log_time: LogTime, limit: usize) -> Result<Vec<Expiry>, StoreError> {
         if self.next_expiry().is_none_or(|next| next > log_time) {
             return Ok(Vec::new());
@@ -97,7 +100,7 @@ impl<S: Store> Machine<S> {
         if self.passed.len() >= SWEPT_AT_ONCE {
             let passed = std::mem::take(&mut self.passed);
             if self.sweeps.is_due() {
-                // What cannot be removed for want of space or whatever else costs only the time to pass it again.
+                // A failed sweep, as on a full disk, is harmless: later scans skip the same entries again.
                 let removed = self.sweep(passed).unwrap_or(false);
                 self.sweeps.made(removed);
             }
@@ -105,15 +108,15 @@ impl<S: Store> Machine<S> {
         Ok(look.due)
     }
 
-    /// Looks up the earliest deadline of all, or a time before it if too much of others lies in between.
+    /// Sets `next_expiry` to the earliest deadline, or to a lower bound if too many foreign entries precede it.
     pub(super) fn find_next_expiry(&mut self) -> Result<(), StoreError> {
         let look = self.look(LogTime(u64::MAX), 0)?;
         self.set_next_expiry(look.next);
         Ok(())
     }
 
-    /// Looks through both indexes of every place for what is due `until` then, at most `limit` of it. Starts at the known
-    /// earliest deadline, so that what was removed before costs nothing.
+    /// Scans both deadline indexes of every tablet for up to `limit` items that are due by `until`. The scan starts at
+    /// `next_expiry`, so it does not iterate over deleted entries.
     fn look(&mut self, until: LogTime, limit: usize) -> Result<Look, StoreError> {
         let mut look = Look::default();
         let mut passed = std::mem::take(&mut self.passed);
@@ -127,9 +130,9 @@ impl<S: Store> Machine<S> {
         Ok(look)
     }
 
-    /// [`Machine::look`] at one index, which may be shared with other replicas. So that a look takes no longer than so much, it
-    /// ends behind [`MAX_PASSED`] entries that are not the replica's own: everything up to there is then known to be of
-    /// others, and the next look begins there. It ends between two deadlines, for that is all the next one knows.
+    /// Scans one deadline index, which other replicas may share. To bound its cost, the scan stops after [`MAX_PASSED`]
+    /// foreign entries, and the next scan resumes there. It stops only between two different deadlines, because the
+    /// resume point is just a time.
     fn look_at(
         &self,
         space: Space,
@@ -173,8 +176,7 @@ impl<S: Store> Machine<S> {
         if failed { Err(damaged("an index of deadlines")) } else { Ok(()) }
     }
 
-    /// Removes those of the index entries passed over that belong to no replica at all: what they name is gone. False if there were
-    /// none.
+    /// Deletes the skipped index entries that belong to no replica. Returns true if there were any.
     fn sweep(&mut self, passed: Vec<Vec<u8>>) -> Result<bool, StoreError> {
         let mut removed = false;
         let used = release::references(self.store(), &|_| false)?;
@@ -197,12 +199,12 @@ impl<S: Store> Machine<S> {
     }
 }
 
-/// When what was passed over is worth a sweep: the more sweeps in a row found nothing, the more seldom.
+/// Exponential backoff for sweeps that find no orphaned index entries.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Sweeps {
-    /// How often the next one is put off.
+    /// The number of sweeps still to omit.
     left: u32,
-    /// How often it was put off after the last one in vain.
+    /// The current length of the backoff, in omitted sweeps.
     pause: u32,
 }
 
@@ -219,7 +221,7 @@ impl Sweeps {
     }
 }
 
-/// Reads an entry of an index of deadlines, from what follows the space in its key. The time is as stored.
+/// Parses the key suffix of a deadline index entry. The returned deadline is as stored, without the clock offset.
 pub(super) fn parse(space: Space, rest: &[u8]) -> Option<(LogTime, Position, Expiry)> {
     let ((deadline, version), due) = layout::parse_deadline(rest)?;
     if space == Space::Deadlines {

@@ -1,9 +1,9 @@
-//! `Idempotency-Key` records: what became of a write under the user's own key for repeats.
+//! `Idempotency-Key` records, which store the outcome of a write so that a retry gets the same outcome.
 //!
-//! A record lies beside the key it wrote, by position, so that it goes where the key goes. It is scoped by method, lives
-//! for [`Limits::idempotency_life_micros`] of log time, and is expired like a key with a time-to-live. Beyond
-//! [`Limits::max_idempotency_records`] the oldest is dropped first, which every replica does at the same entry: the order
-//! knows nothing of tablets and of the clocks of those who wrote them.
+//! A record is stored at the position of the written key, so it follows the key through splits and merges. It is scoped
+//! by method, and expires like a key with a TTL after [`Limits::idempotency_life_micros`] of log time. Beyond
+//! [`Limits::max_idempotency_records`], the oldest record is evicted. Every replica evicts the same record at the same
+//! slot, because the eviction order does not depend on tablets or their clock offsets.
 //!
 //! [`Limits::idempotency_life_micros`]: super::Limits::idempotency_life_micros
 //! [`Limits::max_idempotency_records`]: super::Limits::max_idempotency_records
@@ -27,20 +27,20 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Version byte of a record.
 const FORMAT: u8 = 1;
 
-/// The most records dropped for one that is new: when groups became one there may be many too many, and no single command
-/// is to wait for all of them.
+/// The maximum number of records evicted per new record. A merged group can be far over its limit, and a single command
+/// must not pay for the whole excess.
 const MAX_DROPPED: usize = 16;
 
-/// What is remembered of one idempotency key.
+/// The record of one idempotency key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Record {
-    /// Of the operation that made it; names the record in its [`super::Expiry`].
+    /// The version of the operation that created the record. It identifies the record in an [`super::Expiry`].
     pub(super) version: Version,
-    /// When it may be forgotten: in the store by the clock of the group that made it, here by the group's own.
+    /// The expiry time. The stored value excludes the tablet's clock offset; the in-memory value is in log time.
     pub(super) deadline: LogTime,
-    /// Of all that the request asked for.
+    /// The digest of the request.
     pub(super) digest: u128,
-    /// What became of it.
+    /// The outcome of the request.
     pub(super) outcome: Outcome,
 }
 
@@ -53,8 +53,8 @@ impl Record {
     }
 }
 
-/// Writes a record as a group whose clock is ahead by `offset_micros` would have written it. One that does not read stays as
-/// it is, for whoever reads it to complain.
+/// Copies a record to `out` with its deadline shifted by `offset_micros`. A corrupt record is copied unchanged, so that
+/// its reader reports the error.
 pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>) {
     out.clear();
     match Record::parse(Bytes::copy_from_slice(record)) {
@@ -66,8 +66,8 @@ pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>)
     }
 }
 
-/// When a record was made, in the group's time: by its deadline and version, and then, as groups that became one may have used
-/// the same version, by what follows the space in its key.
+/// The eviction order of records: by deadline in log time, then version, then key suffix. The suffix breaks ties,
+/// because two merged groups may have used the same version.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Age {
     deadline: LogTime,
@@ -75,7 +75,7 @@ struct Age {
     rest: Vec<u8>,
 }
 
-/// A record's store key, and where that is.
+/// A record's store key, with its tablet and clock offset.
 #[derive(Clone, Debug)]
 struct Located {
     at: Vec<u8>,
@@ -83,12 +83,12 @@ struct Located {
 }
 
 impl Located {
-    /// What follows the space in the key.
+    /// Returns the store key without the tablet and keyspace prefix.
     fn rest(&self) -> &[u8] {
         &self.at[SPACE_PREFIX..]
     }
 
-    /// The index entry of the record, as it is in the store.
+    /// Returns the store key of the record's deadline index entry.
     fn index_key(&self, deadline: LogTime, version: Version) -> Vec<u8> {
         index_key(self.place.tablet, (self.place.stored_time(deadline), version), self.rest())
     }
@@ -98,14 +98,14 @@ impl Located {
     }
 }
 
-/// Changes of records inside one batch, which the store does not show yet.
+/// The current batch's changes to records, which the store does not show yet.
 #[derive(Default, Debug)]
 pub(super) struct Changes {
-    /// By store key; `None`: removed.
+    /// The changed records by store key. `None` is a deletion.
     records: BTreeMap<Vec<u8>, Option<Record>>,
-    /// Records made and not removed, in order of age.
+    /// The records that this batch created and has not removed, oldest first.
     made: BTreeMap<Age, Place>,
-    /// Records removed, the store's own among them.
+    /// The records that this batch removed, including records that the store still shows.
     removed: BTreeSet<Age>,
 }
 
@@ -117,7 +117,7 @@ impl Changes {
     }
 }
 
-/// What follows the space in the store key of a record.
+/// Builds the suffix of a record's store key.
 fn rest_of(key: &Key, method: u8, idempotency_key: &[u8]) -> Vec<u8> {
     let mut rest = Vec::with_capacity(key.bytes().len() + idempotency_key.len() + 16);
     let scope = if planted::on(Bug::IdempotencyNotScoped) { Key::new("scope").ok() } else { None };
@@ -127,20 +127,20 @@ fn rest_of(key: &Key, method: u8, idempotency_key: &[u8]) -> Vec<u8> {
     rest
 }
 
-/// What [`rest_of`] was made from: key, method, idempotency key.
+/// Parses the result of [`rest_of`] into the key, the method and the idempotency key.
 pub(super) fn parse_rest(rest: &[u8]) -> Option<(Key, u8, Bytes)> {
     let (position, rest) = layout::take_ordered(rest)?;
     let (method, idempotency_key) = rest.split_first()?;
     Some((Position(position.into()).key()?, *method, Bytes::copy_from_slice(idempotency_key)))
 }
 
-/// The index entry for a record whose store key continues after the space as `rest`.
+/// Returns the deadline index key for the record with the key suffix `suffix`.
 pub(super) fn index_key(tablet: TabletId, age: (LogTime, Version), rest: &[u8]) -> Vec<u8> {
     layout::deadline_key(tablet, Space::IdempotencyDeadlines, age, rest)
 }
 
 impl<S: Store> super::Machine<S> {
-    /// Whether a write of `key` is recorded under an idempotency key: another one under it would only hear of that.
+    /// Returns true if a write of `key` is recorded under this idempotency key, so that another would not be executed.
     pub fn remembers(&self, key: &Key, idempotency: &Idempotency) -> Result<bool, StoreError> {
         let Some(piece) = self.tablets().find(&key.position().0) else { return Ok(false) };
         let at =
@@ -150,7 +150,7 @@ impl<S: Store> super::Machine<S> {
 }
 
 impl<S: Store> Applying<'_, S> {
-    /// Carries out a command whose positions the group owns, once for each idempotency key.
+    /// Executes a command at most once per idempotency key. The group must own all keys of the command.
     pub(super) fn operate_once(&mut self, command: &Command, version: Version) -> Result<Outcome, StoreError> {
         let Some(idempotency) = &command.idempotency else { return self.operate(&command.operation, version) };
         let keys = command.operation.keys();
@@ -165,10 +165,10 @@ impl<S: Store> Applying<'_, S> {
         let outcome = self.operate(&command.operation, version)?;
         self.remember(at, idempotency, version, &outcome);
         if self.state.pending.as_ref().and_then(Pending::sealed).is_some() {
-            // The oldest may lie in what is sealed, where the gainer has it by now, or will have it as it was at the seal.
+            // Do not evict: the oldest record may be in the sealed range, which the target must receive unchanged.
             return Ok(outcome);
         }
-        // An estimate may be far too high.
+        // Evict only one record while the counter is an estimate, because it may be far too high.
         let most = if self.state.counted || !self.state.is_corrected() { MAX_DROPPED } else { 1 };
         for _ in 0..most {
             if shown(*self.idempotency_records) <= self.limits.max_idempotency_records || !self.drop_oldest()? {
@@ -178,7 +178,7 @@ impl<S: Store> Applying<'_, S> {
         Ok(outcome)
     }
 
-    /// Forgets a record named by an expiry, if it is still the one named and its time has come.
+    /// Deletes a record if it still has the given version and is due.
     pub(super) fn expire_record(
         &mut self,
         key: &Key,
@@ -199,7 +199,7 @@ impl<S: Store> Applying<'_, S> {
         Ok(())
     }
 
-    /// Where a record lies.
+    /// Returns the location of a record in the store.
     fn locate_record(&mut self, key: &Key, method: u8, idempotency_key: &[u8]) -> Result<Located, StoreError> {
         self.locate(key)?;
         let place = self.scratch.place;
@@ -224,7 +224,7 @@ impl<S: Store> Applying<'_, S> {
         self.batch.put(&located.index_key(deadline, version), &[]);
         *self.idempotency_records = self.idempotency_records.wrapping_add(1);
         self.earliest = self.earliest.into_iter().chain([deadline]).min();
-        // Records that were taken over may be a little younger than the clock says: what is made after them can lie before them.
+        // Imported records can be slightly ahead of this group's clock, so a new record can sort before them.
         *self.idempotency_front = (*self.idempotency_front).min((deadline, version));
         self.scratch.idempotency.made.insert(located.age(deadline, version), located.place);
         self.scratch.idempotency.records.insert(located.at, Some(Record { deadline, ..record }));
@@ -240,7 +240,7 @@ impl<S: Store> Applying<'_, S> {
         self.scratch.idempotency.records.insert(located.at, None);
     }
 
-    /// Drops the record with the earliest deadline. False if there is none, though the estimate says so.
+    /// Evicts the record with the earliest deadline. Returns false if there is none because the estimate was too high.
     fn drop_oldest(&mut self) -> Result<bool, StoreError> {
         let made = self.scratch.idempotency.made.first_key_value().map(|(age, place)| (age.clone(), *place));
         let oldest = self.oldest_stored()?.into_iter().chain(made).min_by(|(age, _), (other, _)| age.cmp(other));
@@ -250,12 +250,12 @@ impl<S: Store> Applying<'_, S> {
         };
         let at = layout::in_space(place.tablet, Space::Idempotency, &rest);
         self.forget(Located { at, place }, deadline, version);
-        // The next search need not pass this one and those before it.
+        // The next search starts here and avoids the deleted index entries.
         *self.idempotency_front = (deadline, version);
         Ok(true)
     }
 
-    /// The oldest record that the store shows and this batch has not removed, and where it lies.
+    /// Returns the oldest stored record that this batch has not removed, with its tablet.
     fn oldest_stored(&self) -> Result<Option<(Age, Place)>, StoreError> {
         let mut oldest: Option<(Age, Place)> = None;
         let (deadline, version) = *self.idempotency_front;

@@ -1,4 +1,4 @@
-//! Keys and values: how they lie in a tablet, how they are read, and what the operations of a command do to them.
+//! The key-value data: the format of value records, point reads, and the execution of puts, deletes and batches.
 
 use super::apply::Applying;
 use super::layout::{self, SPACE_PREFIX, Space, damaged};
@@ -15,18 +15,18 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Version byte of a value record: version, modified, value.
+/// The format byte of a value record with the fields version, modification time and value.
 const FORMAT: u8 = 1;
-/// Version byte of a value record that has a deadline between its modified time and its value.
+/// The format byte of a value record that also has a deadline, between the modification time and the value.
 const FORMAT_WITH_DEADLINE: u8 = 2;
 
-/// Bytes of a record of [`FORMAT`] before its value.
+/// The header length of a [`FORMAT`] record, in bytes.
 const HEAD_BYTES: usize = 17;
 
-/// How long keys may be on average before fewer of them are kept in memory.
+/// The byte budget per key in the cache of recent writes. With longer keys, the cache holds fewer of them.
 const RECENT_KEY_BYTES: usize = 64;
 
-/// A value record but for the value. Its times are in the clock of the group that wrote it.
+/// The header of a value record. Its times are as stored, without the tablet's clock offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Head {
     pub(super) version: Version,
@@ -35,7 +35,7 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// Appends the record of `value`.
+    /// Appends a record with this header and `value`.
     pub(super) fn put_record(&self, value: &[u8], out: &mut Vec<u8>) {
         out.push(if self.deadline.is_some() { FORMAT_WITH_DEADLINE } else { FORMAT });
         out.put_u64_le(self.version.0);
@@ -46,7 +46,7 @@ impl Head {
         out.extend_from_slice(value);
     }
 
-    /// Reads the head of a record; tells where the value begins.
+    /// Parses a record's header. Also returns the offset of the value.
     pub(super) fn parse(record: &[u8]) -> Option<(Self, usize)> {
         let number = |at: usize| record.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
         let (version, modified) = (Version(number(1)?), LogTime(number(9)?));
@@ -58,8 +58,8 @@ impl Head {
     }
 }
 
-/// Writes a record as a group whose clock is ahead by `offset_micros` would have written it. One that does not read stays as
-/// it is, for whoever reads it to complain.
+/// Copies a record to `out` with its times shifted by `offset_micros`. A corrupt record is copied unchanged, so that
+/// its reader reports the error.
 pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>) {
     out.clear();
     let Some((head, value_at)) = Head::parse(record) else { return out.extend_from_slice(record) };
@@ -71,18 +71,18 @@ pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>)
     head.put_record(&record[value_at..], out);
 }
 
-/// What applying needs to know of a key that exists.
+/// The metadata of an existing key, as needed to apply a write to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Current {
     pub(super) version: Version,
-    /// In the group's time.
+    /// The expiry time, in the group's log time.
     pub(super) deadline: Option<LogTime>,
-    /// Bytes of key and value together.
+    /// The size of the key plus its value, in bytes.
     pub(super) bytes: u64,
 }
 
 impl Current {
-    /// What the summary of its record tells of `key`: all, unless it has a deadline.
+    /// Builds the metadata from a record's summary. Returns `None` if the record has a deadline, which a summary lacks.
     fn recalled(key: &Key, summary: Summary) -> Option<Self> {
         let [format, version @ ..] = summary.head;
         if format != FORMAT && !planted::on(Bug::RecalledWithoutDeadline) {
@@ -93,11 +93,11 @@ impl Current {
     }
 }
 
-/// What the last writes made of their keys: what a batch needs to see of its own earlier commands, kept on for a while,
-/// so that a key written again need not be looked up.
+/// A cache of the metadata of recently written keys. It lets a batch see its own earlier writes, and saves a store
+/// lookup when a key is written again.
 ///
-/// It is right because nobody else writes what a machine owns, and because it is thrown away when a batch fails. The
-/// older half is dropped when the younger is full, between batches only.
+/// The cache is coherent because only this state machine writes its range, and because a failed batch discards the
+/// cache. When the younger half is full, the older half is dropped. This happens only between batches.
 #[derive(Default, Debug)]
 pub(super) struct Recent {
     younger: Known,
@@ -106,11 +106,11 @@ pub(super) struct Recent {
     bytes: usize,
 }
 
-/// Never iterated: its order means nothing.
+/// One half of the cache. It is never iterated, so its order cannot affect determinism.
 type Known = HashMap<Box<[u8]>, Option<Current>, BuildHasherDefault<KeyHasher>>;
 
 impl Recent {
-    /// What is known of `key`: inside, `None` for a key that does not exist.
+    /// Returns the cached metadata of `key`. `Some(None)` means that the key is known to be absent.
     fn get(&self, key: &[u8]) -> Option<Option<Current>> {
         self.younger.get(key).or_else(|| self.older.get(key)).copied()
     }
@@ -124,12 +124,12 @@ impl Recent {
         }
     }
 
-    /// Forgets all: somebody else may write what the machine owned, or have written what it owns from now on.
+    /// Empties the cache. A range change needs this, because other state machines write the transferred keys.
     pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// Keeps to the limits. Only for when all that is known is in the store.
+    /// Drops the older half if the younger half is full. All cached writes must be in the store.
     pub(super) fn rotate(&mut self, limits: &Limits) {
         if self.younger.len() * 2 > limits.recent_keys || self.bytes * 2 > limits.recent_keys * RECENT_KEY_BYTES {
             self.older = std::mem::take(&mut self.younger);
@@ -147,7 +147,7 @@ impl Hasher for KeyHasher {
         self.0 ^= xxh3_64(bytes);
     }
 
-    /// The length that precedes a byte string adds nothing to its hash.
+    /// Ignores the length prefix of a byte string, which would not improve the hash.
     fn write_usize(&mut self, _: usize) {}
 
     fn finish(&self) -> u64 {
@@ -155,14 +155,15 @@ impl Hasher for KeyHasher {
     }
 }
 
-/// The value of `key` as `read` has it, `None` as well for a key outside every tablet. The value is a slice of what the
-/// store returned. A key whose time has come is still found until the entry that expires it is applied: only then do all
-/// replicas lose it at the same slot.
+/// Reads `key` without copying its value. Returns `None` if the key is absent or outside `tablets`.
+///
+/// A key past its deadline stays visible until its `Expire` entry is applied, so that it disappears at the same slot on
+/// all replicas.
 pub fn read(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<Option<Found>, StoreError> {
     read_served(read, tablets, key).map(Option::flatten)
 }
 
-/// Like [`read`], but `None` outside for a key that lies in none of the tablets: somebody else has it.
+/// Like [`read`], but returns `None` for a key outside `tablets` and `Some(None)` for an absent key.
 pub fn read_served(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<Option<Option<Found>>, StoreError> {
     let mut at = Vec::with_capacity(SPACE_PREFIX + 8 + key.bytes().len());
     layout::begin(&mut at, TabletId(0), Space::Values);
@@ -175,13 +176,12 @@ pub fn read_served(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<O
     Ok(Some(Some(Found { version: head.version, modified, value: record.slice(value_at..) })))
 }
 
-/// Whether `condition` holds for a key that is `current`.
 fn holds(condition: Condition, current: Option<&Current>) -> bool {
     condition.holds(current.map(|current| current.version))
 }
 
 impl<S: Store> Machine<S> {
-    /// The version of a key, without its value: `None` inside if it is not there, outside if it is sealed or another group's.
+    /// Returns a key's version: `Some(None)` if the key is absent, and `None` if it is sealed or in another group.
     pub fn version_of(&self, key: &Key) -> Result<Option<Option<Version>>, StoreError> {
         let (position, served) = (key.position(), self.served());
         let Some(piece) = served.find(&position.0) else { return Ok(None) };
@@ -194,7 +194,8 @@ impl<S: Store> Machine<S> {
 }
 
 impl<S: Store> Applying<'_, S> {
-    /// Makes `key` the one that the next calls are about. False if the group does not own it.
+    /// Puts the store key and tablet of `key` into `scratch`, where later calls use it as the *located key*. Returns
+    /// false if the key is sealed or outside the group's range.
     pub(super) fn locate(&mut self, key: &Key) -> Result<bool, StoreError> {
         let at = &mut self.scratch.key;
         layout::begin(at, TabletId(0), Space::Values);
@@ -212,7 +213,7 @@ impl<S: Store> Applying<'_, S> {
         Ok(true)
     }
 
-    /// Whether the group owns every position of an operation. Afterwards the last key is located.
+    /// Returns true if the group owns all keys of an operation. Calls [`Self::locate`] for each key in order.
     pub(super) fn owns(&mut self, operation: &Operation) -> Result<bool, StoreError> {
         match operation {
             Operation::Put { key, .. } | Operation::Delete { key, .. } => self.locate(key),
@@ -227,7 +228,7 @@ impl<S: Store> Applying<'_, S> {
         }
     }
 
-    /// Carries out an operation whose positions the group owns, and whose only key, if it is not a batch, is located.
+    /// Executes an operation. [`Self::owns`] must have just returned true for it.
     pub(super) fn operate(&mut self, operation: &Operation, version: Version) -> Result<Outcome, StoreError> {
         match operation {
             Operation::Put { key, value, ttl_ms, condition } => {
@@ -266,7 +267,7 @@ impl<S: Store> Applying<'_, S> {
         }
         let mut versions = Vec::with_capacity(writes.len());
         for (index, write) in writes.iter().enumerate() {
-            // The first write has the operation's own version; each further one takes the next.
+            // The first write uses the operation's version, and each later write allocates a new version.
             let version = if index == 0 { version } else { self.next_version() };
             match write {
                 Write::Put { key, value, ttl_ms } => {
@@ -286,7 +287,7 @@ impl<S: Store> Applying<'_, S> {
         Ok(Outcome::BatchWritten { versions })
     }
 
-    /// What the located key is, earlier changes of the same batch included.
+    /// Returns the metadata of `key`, including this batch's writes. Call [`Self::locate`] first.
     pub(super) fn current(&mut self, key: &Key) -> Result<Option<Current>, StoreError> {
         if let Some(current) = self.scratch.recent.get(key.bytes()) {
             return Ok(current);
@@ -307,7 +308,7 @@ impl<S: Store> Applying<'_, S> {
         found
     }
 
-    /// Sets the located key, which was `before`.
+    /// Writes `key`, whose previous metadata is `before`. Call [`Self::locate`] first.
     fn put(&mut self, key: &Key, value: &Bytes, ttl_ms: Option<u64>, version: Version, before: Option<Current>) {
         let log_time = self.state.log_time;
         let deadline = ttl_ms.map(|ttl_ms| log_time.after_micros(ttl_ms.saturating_mul(1000)).min(LATEST_DEADLINE));
@@ -333,14 +334,14 @@ impl<S: Store> Applying<'_, S> {
         self.scratch.recent.set(key.bytes(), Some(Current { version, deadline, bytes }));
     }
 
-    /// Removes the located key, which is `current`.
+    /// Deletes `key`, whose metadata is `current`. Call [`Self::locate`] first.
     pub(super) fn delete(&mut self, key: &Key, current: Current) {
         self.batch.delete(&self.scratch.key);
         self.uncount(current);
         self.scratch.recent.set(key.bytes(), None);
     }
 
-    /// Takes what the located key was out of the counters and out of the index of deadlines.
+    /// Subtracts a key's old value from the counters and removes its deadline index entry.
     fn uncount(&mut self, before: Current) {
         self.state.keys = self.state.keys.wrapping_sub(1);
         self.state.bytes = self.state.bytes.wrapping_sub(before.bytes);
@@ -357,7 +358,7 @@ fn refused(index: u32, current: Option<Current>) -> Outcome {
     Outcome::ConditionFailed { index, current: current.map(|current| current.version) }
 }
 
-/// What a key counts for in [`super::GroupState::bytes`].
+/// Returns the size that a key and its value add to [`super::GroupState::bytes`].
 pub(super) fn entry_bytes(key: &Key, value_bytes: usize) -> u64 {
     (key.bytes().len() + value_bytes) as u64
 }

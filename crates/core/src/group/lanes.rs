@@ -1,9 +1,9 @@
-//! Exactly once: what the group remembers of each client lane.
+//! The deduplication table for exactly-once writes: the last sequence number and outcome of each client lane.
 //!
-//! A lane has one operation open at a time, with a rising sequence; the group keeps the last sequence and its outcome. All
-//! lanes live in memory. On disk they are a log of changes, one record for each batch of entries, in the same store batch
-//! as the data. Now and then a *sweep* writes every lane once more, a few with each record, after which the records before
-//! its first are deleted: the log stays a small multiple of the lanes, and no batch ever pays for all of them.
+//! A lane has one operation in flight at a time, with increasing sequence numbers. All lanes are kept in memory. On
+//! disk they form a change log, with one record per store batch. An incremental *compaction* occasionally rewrites
+//! every lane, a few per record, and then deletes the older records. The log thus stays within a small multiple of the
+//! table's size, and no batch has to write all lanes.
 
 use super::layout;
 use super::machine::Limits;
@@ -16,29 +16,29 @@ use crate::types::{ClientId, GroupId, Slot, Version};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Version byte of a record in the log of lanes.
+/// The format byte of a record in the lane log.
 const FORMAT: u8 = 1;
-/// What a lane takes in memory beside its outcome, near enough for limits.
+/// The approximate memory size of a lane in bytes, excluding its outcome's heap data.
 const LANE_BYTES: usize = 128;
-/// A sweep adds this many lanes to a record, and one more for each change in it.
+/// The number of lanes that a compaction adds to each record, plus one per change in the record.
 const SWEEP_STEP: usize = 32;
-/// How many outdated records one batch deletes at most.
+/// The maximum number of obsolete records that one batch deletes.
 const DELETE_STEP: usize = 64;
-/// No lane.
+/// The null index in the LRU list.
 const NONE: u32 = u32::MAX;
 
-/// Whose lane, and which.
+/// A client ID and a lane number.
 pub(super) type LaneKey = (ClientId, u32);
 
-/// What the group remembers of one lane.
+/// The deduplication state of one lane.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Lane {
     pub(super) key: LaneKey,
-    /// The last operation applied.
+    /// The sequence number of the last operation applied.
     pub(super) sequence: u64,
-    /// The stamp of the group right after it: above the client's own.
+    /// The group's revision right after the last operation. It is higher than the revision that the client sent.
     pub(super) stamp: Version,
-    /// What became of it.
+    /// The outcome of the last operation.
     pub(super) outcome: Outcome,
 }
 
@@ -51,7 +51,7 @@ impl Lane {
     }
 }
 
-/// One change of the lanes, as the log has it.
+/// One change in the lane log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Change {
     Set(Lane),
@@ -68,7 +68,7 @@ impl Decode for Change {
     }
 }
 
-/// A lane in the list from the least to the most recently used.
+/// A node in the LRU list of lanes.
 #[derive(Debug)]
 struct Node {
     lane: Lane,
@@ -77,18 +77,18 @@ struct Node {
     live: bool,
 }
 
-/// A sweep under way.
+/// A compaction of the lane log in progress.
 #[derive(Clone, Copy, Debug)]
 struct Sweep {
-    /// The slot of its first record.
+    /// The slot of the compaction's first record.
     first: Slot,
-    /// The next node to write.
+    /// The index of the next list node to write.
     next: usize,
-    /// How many changes the log held before it.
+    /// The number of changes in the log when the compaction started.
     before: usize,
 }
 
-/// Every lane of a group.
+/// All lanes of a group.
 #[derive(Debug)]
 pub(super) struct Lanes {
     index: BTreeMap<LaneKey, u32>,
@@ -102,9 +102,9 @@ pub(super) struct Lanes {
     unsaved_count: usize,
     /// The records on disk, oldest first.
     records: VecDeque<(Slot, u32)>,
-    /// How many changes those hold.
+    /// The number of changes in the records on disk.
     recorded: usize,
-    /// Records below this slot are outdated.
+    /// The slot below which records are obsolete.
     outdated: Slot,
     sweep: Option<Sweep>,
 }
@@ -135,19 +135,19 @@ impl Lanes {
         self.index.get(&key).map(|at| &self.nodes[*at as usize].lane)
     }
 
-    /// Every lane, by key.
+    /// Iterates over all lanes in key order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Lane> {
         self.index.values().map(|at| &self.nodes[*at as usize].lane)
     }
 
-    /// The lanes after `cursor`, by key.
+    /// Iterates over the lanes after `cursor` in key order.
     pub(super) fn after(&self, cursor: Option<LaneKey>) -> impl Iterator<Item = &Lane> {
         let from = cursor.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
         self.index.range((from, std::ops::Bound::Unbounded)).map(|(_, at)| &self.nodes[*at as usize].lane)
     }
 
-    /// Remembers the operation just applied, as the most recent of all. Returns the highest stamp of the lanes that had to
-    /// make room, if any: the group has *forgotten* up to there.
+    /// Records an applied operation and makes its lane the most recently used. Returns the highest revision of the
+    /// lanes that this evicted, if any.
     pub(super) fn record(
         &mut self,
         lane: &LaneUse,
@@ -162,11 +162,11 @@ impl Lanes {
         self.evict(limits)
     }
 
-    /// Makes room, if there are too many.
+    /// Evicts the least recently used lanes until the limits hold. Returns the highest evicted revision.
     fn evict(&mut self, limits: &Limits) -> Option<Version> {
         let mut forgotten = None;
         while self.index.len() > limits.max_lanes.max(1) || self.bytes > limits.max_lane_bytes {
-            // The lane just used stays, whatever the limits: its client has not heard the outcome.
+            // The newest lane is never evicted, because its client has not received the outcome yet.
             if self.oldest == self.newest {
                 break;
             }
@@ -208,7 +208,7 @@ impl Lanes {
         self.unsaved.clear();
         self.unsaved_count = 0;
         if let Some(sweep) = self.sweep.take_if(|sweep| sweep.next == self.nodes.len()) {
-            // Every lane was written at or after the sweep's first record, or removed by a record after that.
+            // Every lane has been rewritten or removed since the compaction's first record.
             self.outdated = sweep.first;
             self.recorded -= sweep.before;
         }
@@ -223,7 +223,7 @@ impl Lanes {
         }
     }
 
-    /// Reads the lanes back from their log.
+    /// Loads the lanes by replaying their log.
     pub(super) fn load(read: &impl Read, group: GroupId) -> Result<Self, StoreError> {
         let mut lanes = Self::new();
         let mut failed = None;
@@ -251,7 +251,7 @@ impl Lanes {
         }
     }
 
-    /// Reads lanes from the parts of a snapshot, writing them into `batch` as the log of `slot`.
+    /// Builds the lanes from the parts of a snapshot, and writes the parts into `batch` as the records of `slot`.
     pub(super) fn adopt(
         parts: Vec<Bytes>,
         batch: &mut impl Batch,
@@ -268,7 +268,7 @@ impl Lanes {
         Ok(lanes.filled(states))
     }
 
-    /// All lanes, one after the other: what [`Lanes::gain`] reads.
+    /// Encodes all lanes in the form that [`Lanes::gain`] reads.
     pub(super) fn encode_all(&self) -> Bytes {
         let mut out = BytesMut::new();
         for lane in self.iter() {
@@ -277,7 +277,7 @@ impl Lanes {
         out.freeze()
     }
 
-    /// The same lanes for another group, written into `batch` as the log of `slot`.
+    /// Copies the lanes for another group, and writes them into `batch` as that group's record of `slot`.
     pub(super) fn copy(&self, batch: &mut impl Batch, group: GroupId, slot: Slot) -> Self {
         let mut record = begin_record();
         let mut count = 0;
@@ -295,11 +295,11 @@ impl Lanes {
         copy
     }
 
-    /// Takes in the lanes of another group: of a lane that both know, what has the higher sequence. Returns the highest stamp of
-    /// those that had to make room. Memory only: the next [`Lanes::save`] writes them.
+    /// Merges in the lanes of another group; the higher sequence number wins. Returns the highest revision of the
+    /// evicted lanes. The changes stay in memory until the next [`Lanes::save`].
     ///
-    /// The two groups gave stamps by clocks of their own. So a lane that both know keeps the later stamp, if `keeps_stamps`: once it
-    /// makes room, nothing that either of them has applied may pass for new.
+    /// The two groups assigned revisions from independent clocks. With `keep_max_revision`, a lane known to both keeps
+    /// the higher revision. After the lane's eviction, no operation that either group applied is then mistaken for new.
     pub(super) fn gain(
         &mut self,
         mut encoded: Bytes,
@@ -322,7 +322,7 @@ impl Lanes {
                 all.insert(lane.key, lane);
             }
         }
-        // Their use is told by their stamps, which the two groups gave by clocks of their own; all replicas agree on them.
+        // Rebuild the LRU order from the revisions. They come from two clocks, but all replicas agree on them.
         let (unsaved, unsaved_count) = (std::mem::take(&mut self.unsaved), self.unsaved_count);
         let (records, recorded, outdated) = (std::mem::take(&mut self.records), self.recorded, self.outdated);
         let filled = Self::new().filled(all);
@@ -330,7 +330,7 @@ impl Lanes {
         Ok(self.evict(limits))
     }
 
-    /// The lanes from the least to the most recently used.
+    /// Iterates over the lanes from least to most recently used.
     fn by_use(&self) -> impl Iterator<Item = &Lane> {
         let first = (self.oldest != NONE).then_some(self.oldest);
         let next = |at: &u32| {
@@ -340,7 +340,7 @@ impl Lanes {
         std::iter::successors(first, next).map(|at| &self.nodes[at as usize].lane)
     }
 
-    /// Orders lanes by their use: stamps rise with every operation, so their order is the order of use.
+    /// Inserts lanes in order of revision. Revisions increase with every operation, so this restores the LRU order.
     fn filled(mut self, states: BTreeMap<LaneKey, Lane>) -> Self {
         let mut states: Vec<Lane> = states.into_values().collect();
         states.sort_by_key(|lane| lane.stamp);
@@ -350,7 +350,7 @@ impl Lanes {
         self
     }
 
-    /// Puts a lane at the end of most recent use.
+    /// Inserts or replaces a lane and makes it the most recently used.
     fn set(&mut self, lane: Lane) {
         self.bytes += lane.weight();
         let at = match self.index.get(&lane.key) {
@@ -412,13 +412,13 @@ impl Lanes {
     }
 }
 
-/// Appends the change that sets a lane, as a record has it.
+/// Appends a change that sets `lane` to a record.
 fn put_set(lane: &Lane, out: &mut BytesMut) {
     out.put_u8(1);
     lane.encode(out);
 }
 
-/// Begins a record that lanes can be appended to with [`append`]; the form in which lanes travel, too.
+/// Starts a record of the lane log. Use [`append`] to add lanes.
 pub(super) fn begin_record() -> BytesMut {
     let mut out = BytesMut::with_capacity(4096);
     out.put_u8(FORMAT);
@@ -430,7 +430,8 @@ pub(super) fn append(lane: &Lane, out: &mut BytesMut) {
     put_set(lane, out);
 }
 
-/// The newest of [all lanes](Lanes::encode_all) that fit so many bytes, and the highest stamp of the others.
+/// Trims the [encoded lanes](Lanes::encode_all) to the newest that fit in `max_bytes`. Also returns the highest
+/// revision of the omitted lanes.
 pub(crate) fn newest_lanes(all: &Bytes, most_bytes: usize) -> Result<(Bytes, Option<Version>), DecodeError> {
     if all.len() <= most_bytes {
         return Ok((all.clone(), None));
@@ -451,7 +452,7 @@ pub(crate) fn newest_lanes(all: &Bytes, most_bytes: usize) -> Result<(Bytes, Opt
     Ok((kept.freeze(), None))
 }
 
-/// Applies one record; tells how many changes it holds.
+/// Applies one record to `lanes`, and returns its number of changes.
 fn replay(lanes: &mut BTreeMap<LaneKey, Lane>, mut record: Bytes) -> Result<usize, DecodeError> {
     match u8::decode(&mut record)? {
         FORMAT => {}
@@ -509,7 +510,7 @@ mod tests {
         assert_eq!(lanes.get((ClientId(1), 0)).unwrap().sequence, 2);
     }
 
-    /// Two groups whose clocks lie far apart have both used a lane.
+    /// Two groups with very different clocks have used the same lanes.
     #[test]
     fn a_lane_that_two_groups_used_is_forgotten_with_the_later_stamp() {
         let (mut own, mut theirs, limits) = (Lanes::new(), Lanes::new(), limits(2, 0));
@@ -537,7 +538,7 @@ mod tests {
         assert_eq!((order(&own), forgotten), (order(&theirs)[2..].to_vec(), Some(Version(11))));
     }
 
-    /// A loser's lanes travel in one vote, and at the first feature level in one entry.
+    /// A source group sends all its lanes in one vote. At the first feature level they must also fit in one entry.
     #[test]
     fn as_many_lanes_as_there_may_be_fit_an_entry() {
         let limits = Limits::default();
@@ -564,7 +565,7 @@ mod tests {
         let large = Outcome::BatchWritten { versions: vec![Version(1); 128] };
         lanes.record(&attempt(1, 1), Version(1), &Outcome::NotFound, &limits);
         assert_eq!(lanes.record(&attempt(2, 1), Version(2), &large, &limits), Some(Version(1)));
-        // The one just used stays though it alone is over the limit.
+        // The newest lane stays, although it exceeds the limit by itself.
         assert_eq!(lanes.len(), 1);
         assert_eq!(lanes.record(&attempt(3, 1), Version(3), &Outcome::NotFound, &limits), Some(Version(2)));
         assert_eq!(lanes.bytes, LANE_BYTES);

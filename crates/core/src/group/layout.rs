@@ -1,22 +1,23 @@
-//! Where everything lies in the store.
+//! The layout of keys in the store.
 //!
 //! ```text
-//! T tablet space ...            a tablet's data; the whole tablet is one span
-//!   1 position                     -> value record                       (kv.rs)
-//!   2 deadline version position    -> nothing: this key vanishes then     (expiry.rs)
-//!   3 position' method key         -> idempotency record                 (idempotency.rs)
-//!   4 deadline version position' method key -> nothing: this record vanishes then
-//! R group 0                     replica: name, tablets, group state as of its last structural change
-//! R group 1                     replica: what moves with every batch, the applied mark among it
-//! R group 2 slot part           replica: the log of its lanes          (lanes.rs)
-//! M group                       a replica whose machine was taken over by another group's
-//! S group 0                     snapshot being received: name, fresh tablet, progress
-//! S group 1 part                snapshot being received: its lanes
-//! N                             the highest tablet number ever given out
+//! T tablet keyspace ...         a tablet's data, as one contiguous span
+//!   1 position                                -> value record                          (kv.rs)
+//!   2 deadline version position               -> empty: deadline index of keys         (expiry.rs)
+//!   3 position' method key                    -> idempotency record                    (idempotency.rs)
+//!   4 deadline version position' method key   -> empty: deadline index of idempotency records
+//! R group 0                     replica metadata: name, tablets, group state           (records.rs)
+//! R group 1                     replica's apply state: applied slot, counters          (records.rs)
+//! R group 2 slot part           replica's lane log                                     (lanes.rs)
+//! M group                       marker of a replica that was merged into another group
+//! S group 0                     incoming snapshot: name, new tablet, progress
+//! S group 1 part                incoming snapshot: lanes
+//! N                             the highest tablet ID ever allocated
 //! ```
 //!
-//! Numbers are big-endian, so that byte order is their order. `position'` is the position with a mark at its end that
-//! keeps positions in order though more bytes follow. Every record begins with a version byte.
+//! Numbers are big-endian, so they sort numerically. `position'` is escaped and terminated, so that positions keep
+//! their order when more bytes follow. The part of a key after the keyspace byte is its *suffix*. Every record begins
+//! with a format byte.
 
 use super::{TabletMap, idempotency, kv};
 use crate::codec::{DecodeError, Encode};
@@ -32,10 +33,10 @@ const INCOMING: u8 = b'S';
 const MERGED: u8 = b'M';
 const NUMBERED: u8 = b'N';
 
-/// Bytes in front of what a space holds: the letter, the tablet's number, the space.
+/// The length of a data key's prefix, in bytes: the letter, the tablet ID and the keyspace.
 pub(super) const SPACE_PREFIX: usize = 10;
 
-/// The parts of a tablet.
+/// The keyspaces of a tablet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Space {
     Values = 1,
@@ -52,7 +53,7 @@ pub(super) enum ReplicaRecord {
     Lanes = 2,
 }
 
-/// Begins a key in a space of a tablet; the caller appends the rest.
+/// Resets `out` to the prefix of a tablet's keyspace. The caller appends the suffix.
 pub(super) fn begin(out: &mut Vec<u8>, tablet: TabletId, space: Space) {
     out.clear();
     out.push(TABLET);
@@ -60,17 +61,17 @@ pub(super) fn begin(out: &mut Vec<u8>, tablet: TabletId, space: Space) {
     out.push(space as u8);
 }
 
-/// Writes another tablet's number into a key that [`begin`] began.
+/// Overwrites the tablet ID in a key that [`begin`] started.
 pub(super) fn set_tablet(key: &mut [u8], tablet: TabletId) {
     key[1..9].copy_from_slice(&tablet.0.to_be_bytes());
 }
 
-/// The tablet that a key in one of its spaces names.
+/// Returns the tablet ID in a data key.
 pub(super) fn tablet_of(key: &[u8]) -> TabletId {
     TabletId(key[1..9].iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
 }
 
-/// A key in a space of a tablet.
+/// Builds a key in a tablet's keyspace.
 pub(super) fn in_space(tablet: TabletId, space: Space, rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(SPACE_PREFIX + rest.len());
     begin(&mut key, tablet, space);
@@ -78,42 +79,42 @@ pub(super) fn in_space(tablet: TabletId, space: Space, rest: &[u8]) -> Vec<u8> {
     key
 }
 
-/// The key right after all that a space of a tablet may hold.
+/// Returns the exclusive upper bound of a tablet's keyspace.
 pub(super) fn space_end(tablet: TabletId, space: Space) -> Vec<u8> {
     let mut key = in_space(tablet, space, &[]);
     key[SPACE_PREFIX - 1] += 1;
     key
 }
 
-/// All of a tablet, as the span of store keys `[start, end)`.
+/// Returns the span `[start, end)` of all store keys of a tablet.
 pub(super) fn tablet_span(tablet: TabletId) -> (Vec<u8>, Vec<u8>) {
     (numbered(TABLET, tablet.0), after(TABLET, tablet.0))
 }
 
-/// All of the tablets from one on up to another, as the span of store keys `[start, end)`.
+/// Returns the span `[start, end)` of all store keys of the tablets `from..to`.
 pub(super) fn tablets_between(from: TabletId, to: TabletId) -> (Vec<u8>, Vec<u8>) {
     (numbered(TABLET, from.0), numbered(TABLET, to.0))
 }
 
-/// The record of the highest tablet number ever given out. What was dropped goes from the disk later, so that no other may be
-/// written under its number, not even after a restart.
+/// Returns the key that stores the highest tablet ID ever allocated. Dropped tablets are deleted lazily, so an ID must
+/// never be reused, even after a restart.
 pub(super) fn numbers_record() -> [u8; 1] {
     [NUMBERED]
 }
 
-/// A replica's record.
+/// Returns the key of one of a replica's records.
 pub(super) fn replica_record(group: GroupId, record: ReplicaRecord) -> Vec<u8> {
     let mut key = numbered(REPLICA, group.0);
     key.push(record as u8);
     key
 }
 
-/// All records of a replica, as a span of store keys.
+/// Returns the key span of all records of a replica.
 pub(super) fn replica_span(group: GroupId) -> (Vec<u8>, Vec<u8>) {
     (numbered(REPLICA, group.0), after(REPLICA, group.0))
 }
 
-/// One record in the log of a replica's lanes.
+/// Returns the key of one record in a replica's lane log.
 pub(super) fn lanes_record(group: GroupId, slot: Slot, part: u32) -> Vec<u8> {
     let mut key = replica_record(group, ReplicaRecord::Lanes);
     key.put_u64(slot.0);
@@ -121,14 +122,14 @@ pub(super) fn lanes_record(group: GroupId, slot: Slot, part: u32) -> Vec<u8> {
     key
 }
 
-/// The slot and part of a key made by [`lanes_record`].
+/// Parses the slot and part from a key built by [`lanes_record`].
 pub(super) fn parse_lanes_record(key: &[u8]) -> Option<(Slot, u32)> {
     let rest: &[u8; 12] = key.get(SPACE_PREFIX..)?.try_into().ok()?;
     let (slot, part) = rest.split_at(8);
     Some((Slot(u64::from_be_bytes(slot.try_into().ok()?)), u32::from_be_bytes(part.try_into().ok()?)))
 }
 
-/// The log of a replica's lanes, as a span of store keys.
+/// Returns the key span of a replica's lane log.
 pub(super) fn lanes_span(group: GroupId) -> (Vec<u8>, Vec<u8>) {
     let start = replica_record(group, ReplicaRecord::Lanes);
     let mut end = start.clone();
@@ -136,12 +137,12 @@ pub(super) fn lanes_span(group: GroupId) -> (Vec<u8>, Vec<u8>) {
     (start, end)
 }
 
-/// The record of a replica whose machine was taken over.
+/// Returns the key of a replica's merge marker.
 pub(super) fn merged_record(group: GroupId) -> Vec<u8> {
     numbered(MERGED, group.0)
 }
 
-/// Shows the record of every replica whose machine was taken over.
+/// Visits every merge marker.
 pub(super) fn each_merged(
     read: &impl Read,
     mut visit: impl FnMut(&[u8]) -> Result<(), StoreError>,
@@ -154,14 +155,14 @@ pub(super) fn each_merged(
     failed
 }
 
-/// The record of a snapshot being received.
+/// Returns the key of an incoming snapshot's progress record.
 pub(super) fn incoming_record(group: GroupId) -> Vec<u8> {
     let mut key = numbered(INCOMING, group.0);
     key.push(0);
     key
 }
 
-/// Part of the lanes of a snapshot being received.
+/// Returns the key of one part of an incoming snapshot's lanes.
 pub(super) fn incoming_lanes(group: GroupId, part: u32) -> Vec<u8> {
     let mut key = numbered(INCOMING, group.0);
     key.push(1);
@@ -169,7 +170,7 @@ pub(super) fn incoming_lanes(group: GroupId, part: u32) -> Vec<u8> {
     key
 }
 
-/// All records of a snapshot being received, as a span of store keys.
+/// Returns the key span of all records of an incoming snapshot.
 pub(super) fn incoming_span(group: GroupId) -> (Vec<u8>, Vec<u8>) {
     (numbered(INCOMING, group.0), after(INCOMING, group.0))
 }
@@ -181,12 +182,12 @@ fn numbered(letter: u8, number: u64) -> Vec<u8> {
     key
 }
 
-/// The first key past all that is numbered so.
+/// Returns the first key after all keys that start with `letter` and `number`.
 fn after(letter: u8, number: u64) -> Vec<u8> {
     number.checked_add(1).map_or_else(|| vec![letter + 1], |next| numbered(letter, next))
 }
 
-/// Shows the first key and value of every numbered thing under `letter` that is the number's own record.
+/// Visits record 0 of every group under the prefix `letter`. Fails if a group has other records but no record 0.
 fn each_first(
     read: &impl Read,
     letter: u8,
@@ -211,7 +212,7 @@ fn each_first(
     }
 }
 
-/// Shows the frame record of every replica on the store, by group.
+/// Visits the metadata record of every replica, in order of group ID.
 pub(super) fn each_replica(
     read: &impl Read,
     mut visit: impl FnMut(GroupId, &[u8]) -> Result<(), StoreError>,
@@ -219,7 +220,7 @@ pub(super) fn each_replica(
     each_first(read, REPLICA, |number, value| visit(GroupId(number), value))
 }
 
-/// Shows the record of every snapshot being received on the store, by group.
+/// Visits the progress record of every incoming snapshot, in order of group ID.
 pub(super) fn each_incoming(
     read: &impl Read,
     mut visit: impl FnMut(GroupId, &[u8]) -> Result<(), StoreError>,
@@ -227,8 +228,8 @@ pub(super) fn each_incoming(
     each_first(read, INCOMING, |number, value| visit(GroupId(number), value))
 }
 
-/// An entry in an index of deadlines. It names the version, so that no two of one group are equal, and what is due, so that
-/// those of two groups that share a tablet and count versions on from the same one are not equal either.
+/// Builds the key of a deadline index entry. The version makes the key unique within a group. The item's suffix `due`
+/// makes it unique across groups, because groups that share a tablet may assign the same versions.
 pub(super) fn deadline_key(tablet: TabletId, space: Space, at: (LogTime, Version), due: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(SPACE_PREFIX + 16 + due.len());
     begin(&mut key, tablet, space);
@@ -238,21 +239,21 @@ pub(super) fn deadline_key(tablet: TabletId, space: Space, at: (LogTime, Version
     key
 }
 
-/// Deadline, version and what is due, from what follows the space in a key made by [`deadline_key`].
+/// Parses the suffix of a [`deadline_key`] into the deadline, the version and the suffix of the expiring item.
 pub(super) fn parse_deadline(rest: &[u8]) -> Option<((LogTime, Version), &[u8])> {
     let (deadline, rest) = rest.split_first_chunk()?;
     let (version, due) = rest.split_first_chunk()?;
     Some(((LogTime(u64::from_be_bytes(*deadline)), Version(u64::from_be_bytes(*version))), due))
 }
 
-/// Appends a position so that more bytes may follow and positions still sort as they do alone: zero becomes `00 ff`, the
-/// end is `00 01`.
+/// Appends a position in an order-preserving encoding that more bytes may follow. A zero byte becomes `00 ff`, and the
+/// terminator is `00 01`.
 pub(super) fn put_ordered(position: &[u8], out: &mut Vec<u8>) {
     put_ordered_open(position, out);
     out.extend_from_slice(&[0, 1]);
 }
 
-/// [`put_ordered`] without the end: the first byte string that any position from `position` on may have.
+/// Like [`put_ordered`], but omits the terminator. The result is a lower bound for all positions from `position` on.
 pub(super) fn put_ordered_open(position: &[u8], out: &mut Vec<u8>) {
     for byte in position {
         out.push(*byte);
@@ -262,7 +263,7 @@ pub(super) fn put_ordered_open(position: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Reads what [`put_ordered`] wrote; the rest follows.
+/// Decodes a position written by [`put_ordered`]. Also returns the remaining bytes.
 pub(super) fn take_ordered(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut position = Vec::with_capacity(bytes.len());
     let mut rest = bytes;
@@ -282,8 +283,8 @@ pub(super) fn take_ordered(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-/// What a space of a tablet holds of the positions from `from` up to `to`, or to the last one, as a span of store keys.
-/// `Values` and `Idempotency` only: the others are not ordered by position.
+/// Returns the key span of the positions `from..to` in a tablet's keyspace; `None` is the end of the ring. Only the
+/// `Values` and `Idempotency` keyspaces are ordered by position.
 pub(super) fn positions(tablet: TabletId, space: Space, from: &Position, to: Option<&Position>) -> (Vec<u8>, Vec<u8>) {
     let bound = |position: &Position| {
         let mut key = in_space(tablet, space, &[]);
@@ -296,7 +297,7 @@ pub(super) fn positions(tablet: TabletId, space: Space, from: &Position, to: Opt
     (bound(from), to.map_or_else(|| space_end(tablet, space), bound))
 }
 
-/// The parts of a space that hold a replica's range, in ring order: spans of store keys, and what their times are moved by.
+/// Returns the key spans that hold a replica's range in a keyspace, in ring order, each with its clock offset.
 pub(super) fn ring_spans(tablets: &TabletMap, space: Space) -> Vec<(Vec<u8>, Vec<u8>, i64)> {
     let mut spans = Vec::new();
     for piece in &tablets.0 {
@@ -308,8 +309,8 @@ pub(super) fn ring_spans(tablets: &TabletMap, space: Space) -> Vec<(Vec<u8>, Vec
     spans
 }
 
-/// Shows a replica's part of a space in ring order, after `cursor` if there is one. The visitor sees what follows the
-/// space in the key, and the value with its times in the group's clock: the same whatever tablets a replica has.
+/// Visits a replica's records in a keyspace in ring order, after `cursor` if given. The visitor gets each key's suffix,
+/// and the value with its times converted to log time. The output is therefore independent of the tablet layout.
 pub(super) fn walk(
     read: &impl Read,
     tablets: &TabletMap,
@@ -354,17 +355,17 @@ pub(super) fn walk(
     Ok(())
 }
 
-/// An error for a record that does not read back.
+/// Returns the error for a corrupt record.
 pub(super) fn damaged(what: &str) -> StoreError {
     StoreError::Damaged(what.to_owned())
 }
 
-/// The same, with the codec's reason.
+/// Returns a function that converts a decoding error into the error for a corrupt record.
 pub(super) fn undecodable(what: &'static str) -> impl Fn(DecodeError) -> StoreError {
     move |error| StoreError::Damaged(format!("{what}: {error}"))
 }
 
-/// Takes the version byte off a record.
+/// Checks and strips a record's format byte.
 pub(super) fn unversioned(record: Bytes, version: u8, what: &'static str) -> Result<Bytes, StoreError> {
     match record.first() {
         Some(first) if *first == version => Ok(record.slice(1..)),
@@ -372,7 +373,7 @@ pub(super) fn unversioned(record: Bytes, version: u8, what: &'static str) -> Res
     }
 }
 
-/// A record with its version byte.
+/// Encodes a record with its format byte.
 pub(super) fn versioned(version: u8, value: &impl Encode) -> Bytes {
     let mut out = bytes::BytesMut::with_capacity(256);
     out.put_u8(version);

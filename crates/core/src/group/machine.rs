@@ -1,8 +1,8 @@
-//! One replica's applied state: the group state, the data in its tablets and the lanes.
+//! A replica's state machine: the group state, the data in its tablets, and the lanes.
 //!
-//! The machine is where decided entries end up. It is deterministic: replicas that applied the same slots hold the same,
-//! which [`Machine::fingerprint`] and, more dearly, [`Machine::full_fingerprint`] show. What it holds in memory is always
-//! what it would read back from its store: the data, the applied mark and the lanes move in one batch.
+//! The state machine applies decided entries deterministically, so replicas at the same slot have the same state.
+//! [`Machine::fingerprint`] checks this cheaply, and [`Machine::full_fingerprint`] by a full scan. The in-memory state
+//! always matches the store, because the data, the applied slot and the lanes are written in one batch.
 
 use super::apply::{Applying, Scratch};
 use super::lanes::Lanes;
@@ -24,28 +24,28 @@ use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
-/// Version byte of [`Frame`] and [`Mark`].
+/// The format byte of the records in this module.
 const FORMAT: u8 = 2;
 
-/// What bounds a group's memory of its clients. Part of the replicated state machine: every replica of a cluster has the
-/// same, so they are fixed but for tests and simulation.
+/// The limits on a group's deduplication state and caches. Unless marked as local, a limit affects the replicated state
+/// and must be equal on all replicas. Only tests and the simulator change the defaults.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The most lanes a group remembers.
+    /// The maximum number of lanes in a group.
     pub max_lanes: usize,
-    /// The most bytes those take in memory. A takeover carries all of them in one entry, where they take less.
+    /// The maximum memory size of the lanes, in bytes. Their smaller encoding must fit in one range transfer entry.
     pub max_lane_bytes: usize,
-    /// How far a client's stamp may be ahead of the group's.
+    /// The maximum lead of a client's revision over the group's, in microseconds.
     pub max_stamp_ahead_micros: u64,
-    /// How long an idempotency key is remembered, in log time.
+    /// The lifetime of an idempotency record, in microseconds of log time.
     pub idempotency_life_micros: u64,
-    /// The most idempotency keys a group remembers; for a while more, if groups that had many became one, or if a part is sealed.
+    /// The maximum number of idempotency records in a group. It can be exceeded after a merge or during a seal.
     pub max_idempotency_records: u64,
-    /// How many changes beyond four times the lanes their log holds before it is swept. Not replicated.
+    /// The lane log is compacted when it has this many changes more than four per lane. This limit is local.
     pub lane_log_slack: usize,
-    /// Of how many recently written keys a replica knows version and size without asking its store. Not replicated.
+    /// The number of recently written keys whose version and size are cached. This limit is local.
     pub recent_keys: usize,
-    /// What is held of a snapshot that comes in. Not replicated.
+    /// The buffer sizes for an incoming snapshot. These limits are local.
     pub holding: Holding,
 }
 
@@ -64,15 +64,15 @@ impl Default for Limits {
     }
 }
 
-/// A replica's durable record: all that changes seldom. The numbers in `state` that move with every batch are those of
-/// the [`Mark`].
+/// A replica's stored metadata, which changes rarely. The [`Mark`] overrides the fields of `state` that change with
+/// every batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Frame {
     pub(super) name: ReplicaName,
     pub(super) tablets: TabletMap,
-    /// What was given up and is still to be taken over by a gainer on this node.
+    /// Ranges that this group has transferred, but that the local replica of the target has not imported yet.
     pub(super) parted: Vec<Parted>,
-    /// The gainer beside it has taken over what is sealed here for this operation: its tablets hold what the gainer makes of it.
+    /// The operation whose sealed range the local target has already imported. The target may have changed that data.
     pub(super) taken: Option<OperationId>,
     pub(super) state: GroupState,
 }
@@ -84,7 +84,7 @@ impl Frame {
         Self::from_all(unversioned(bytes, FORMAT, "a replica's frame")?).map_err(undecodable("a replica's frame"))
     }
 
-    /// All that the replica refers to, parted pieces included, in no order.
+    /// Returns all tablet pieces that the replica references, including retained pieces, in no particular order.
     pub(super) fn pieces(&self) -> TabletMap {
         let parted = self.parted.iter().flat_map(|parted| &parted.tablets.0);
         TabletMap(self.tablets.0.iter().chain(parted).cloned().collect())
@@ -95,7 +95,7 @@ impl Frame {
     }
 }
 
-/// What moves with every batch.
+/// The applied slot and the counters, which are written with every batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Mark {
     pub(super) applied: Slot,
@@ -142,12 +142,12 @@ impl Mark {
     }
 }
 
-/// The record of a replica whose machine was taken over.
+/// Encodes the marker of a replica that was merged into another group.
 pub(super) fn merged_record(name: ReplicaName, merger: Merger) -> Bytes {
     versioned(FORMAT, &(name, merger))
 }
 
-/// Every replica on the store whose machine was taken over.
+/// Returns every replica that has a merge marker in the store.
 pub(crate) fn merged_replicas(store: &impl Read) -> Result<Vec<(ReplicaName, Merger)>, StoreError> {
     let mut merged = Vec::new();
     layout::each_merged(store, |record| {
@@ -158,36 +158,36 @@ pub(crate) fn merged_replicas(store: &impl Read) -> Result<Vec<(ReplicaName, Mer
     Ok(merged)
 }
 
-/// Whether the machine of a group's replica on the store was taken over.
+/// Returns true if the store has a merge marker for `group`.
 pub(crate) fn was_merged(store: &impl Read, group: GroupId) -> Result<bool, StoreError> {
     Ok(store.get(&layout::merged_record(group))?.is_some())
 }
 
-/// Forgets that a replica's machine was taken over: the replica is buried.
+/// Deletes a group's merge marker, once the replica has a tombstone.
 pub(crate) fn forget_merged<S: Store>(store: &S, group: GroupId) -> Result<(), StoreError> {
     let mut batch = S::Batch::default();
     batch.delete(&layout::merged_record(group));
     store.write(batch)
 }
 
-/// What came of applying entries.
+/// The result of applying a batch of entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Applied {
     /// The last slot applied.
     pub through: Slot,
-    /// For each entry its slot and, of a `Commands` entry, one outcome per command, in order.
+    /// The slot of each entry, with one outcome per command in the entry.
     pub outcomes: Vec<(Slot, Vec<Outcome>)>,
-    /// No deadline lies before this; `None`: there is no deadline.
+    /// A lower bound on the earliest expiry deadline, or `None` if there is no deadline.
     pub next_expiry: Option<LogTime>,
-    /// The group's clock after the last entry.
+    /// The group's log time after the last entry.
     pub log_time: LogTime,
-    /// The group's stamp after the last entry.
+    /// The group's revision after the last entry.
     pub stamp: Version,
-    /// The configuration in force after the last entry, if one of the entries brought it.
+    /// The new configuration, if one of the entries changed it.
     pub configuration: Option<Configuration>,
 }
 
-/// One replica's applied state.
+/// One replica's state machine.
 #[derive(Debug)]
 pub struct Machine<S: Store> {
     store: S,
@@ -197,27 +197,26 @@ pub struct Machine<S: Store> {
     parted: Vec<Parted>,
     taken: Option<OperationId>,
     state: GroupState,
-    /// The state as of its last structural change, for whoever looks at it beside this machine.
+    /// The group state as of its last metadata change, for sharing with other threads.
     shape: Arc<GroupState>,
     idempotency_records: u64,
-    /// No idempotency record lies before this age.
+    /// A lower bound on the deadline and version of all idempotency records.
     idempotency_front: (LogTime, Version),
     fingerprint: u64,
     lanes: Lanes,
     next_expiry: Option<LogTime>,
-    /// The earliest deadline passed over because what it is of was sealed.
+    /// The earliest deadline that was skipped because its item is sealed.
     held_expiry: Option<LogTime>,
-    /// Entries in indexes of deadlines that are not this replica's, and may be nobody's.
+    /// Skipped deadline index entries that do not belong to this replica and may be orphaned.
     pub(super) passed: Vec<Vec<u8>>,
     pub(super) sweeps: expiry::Sweeps,
     scratch: Scratch,
-    /// Set while memory may be ahead of the store, after the store failed.
+    /// True after a store error, while memory may be ahead of the store.
     stale: bool,
 }
 
 impl<S: Store> Machine<S> {
-    /// Makes the record of a replica that begins with `state` and no data, its range in the unused tablet `tablet`. A
-    /// tablet number is never used twice while a process lives.
+    /// Creates a replica with `state` and no data in the store. `tablet` must never have been used.
     pub fn create(store: S, name: ReplicaName, state: GroupState, tablet: TabletId) -> Result<Self, StoreError> {
         assert_eq!(name.group, state.group, "a replica's name is of its group");
         if store.get(&layout::replica_record(name.group, ReplicaRecord::Frame))?.is_some() {
@@ -239,7 +238,7 @@ impl<S: Store> Machine<S> {
         Ok(Self::assembled(store, frame, &mark, Lanes::new()))
     }
 
-    /// Reads a replica back; `None` if the store has none of `group`.
+    /// Loads a replica from the store. Returns `None` if the store has no replica of `group`.
     pub fn open(store: S, group: GroupId) -> Result<Option<Self>, StoreError> {
         let Some((frame, mark)) = read_records(&store, group)? else { return Ok(None) };
         let lanes = Lanes::load(&store, group)?;
@@ -248,7 +247,7 @@ impl<S: Store> Machine<S> {
         Ok(Some(machine))
     }
 
-    /// Every replica that has a record on the store, by group.
+    /// Returns all replicas in the store, in order of group ID.
     pub fn list(store: &S) -> Result<Vec<ReplicaName>, StoreError> {
         let mut names = Vec::new();
         layout::each_replica(store, |_, record| {
@@ -284,44 +283,44 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    /// The machine with other limits, which every replica must then have from the same slot on.
+    /// Replaces the limits. All replicas must use the same limits from the same slot on.
     #[must_use]
     pub fn with_limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// The group state as of the applied slot.
+    /// Returns the group state as of the applied slot.
     pub fn state(&self) -> &GroupState {
         &self.state
     }
 
-    /// Which tablets hold the data: what readers hand to [`kv::read`].
+    /// Returns the tablet map, which readers pass to [`super::read`].
     pub fn tablets(&self) -> &TabletMap {
         &self.tablets
     }
 
-    /// The replica's name.
+    /// Returns the replica's name.
     pub fn name(&self) -> ReplicaName {
         self.name
     }
 
-    /// The store beneath.
+    /// Returns the underlying store.
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// How many lanes the group remembers.
+    /// Returns the number of lanes.
     pub fn lanes(&self) -> usize {
         self.lanes.len()
     }
 
-    /// How many idempotency keys the group remembers: like the counters of the state, an estimate until somebody has counted.
+    /// Returns the number of idempotency records. After a range change it is an estimate until the next recount.
     pub fn idempotency_records(&self) -> u64 {
         self.idempotency_records
     }
 
-    /// No deadline lies before this; `None`: there is no deadline.
+    /// Returns a lower bound on the earliest expiry deadline, or `None` if there is no deadline.
     pub fn next_expiry(&self) -> Option<LogTime> {
         self.next_expiry
     }
@@ -334,12 +333,12 @@ impl<S: Store> Machine<S> {
         self.held_expiry = self.held_expiry.into_iter().chain(held).min();
     }
 
-    /// No deadline lies before this, of what is sealed neither.
+    /// Like [`Self::next_expiry`], but includes the deadlines in a sealed range.
     pub(super) fn earliest_expiry(&self) -> Option<LogTime> {
         self.next_expiry.into_iter().chain(self.held_expiry).min()
     }
 
-    /// What was sealed and is not any more expires again.
+    /// Resumes expiry for a range that is no longer sealed.
     fn release_expiry(&mut self) {
         if self.state.pending.as_ref().and_then(Pending::sealed).is_none() {
             self.next_expiry = self.earliest_expiry();
@@ -347,20 +346,20 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    /// A hash of every entry applied and of what came of it: equal on all replicas at equal slots.
+    /// Returns a running hash of all applied entries and their results. Replicas at the same slot have the same hash.
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 
-    /// Applies decided entries in one store batch. Slots continue from the applied one.
+    /// Applies decided entries in one store batch. The entries must directly follow the applied slot.
     ///
-    /// After an error nothing was applied, as far as the store can tell: look at [`Machine::state`] for the applied slot
-    /// and hand in what follows it again once the store works.
+    /// After an error the state machine is reset to the state in the store. The caller reads the applied slot from
+    /// [`Machine::state`] and retries the entries after it.
     pub fn apply(&mut self, entries: &[(Slot, Entry)]) -> Result<Applied, StoreError> {
         self.apply_with(entries, &mut Beside::nobody())
     }
 
-    /// [`Machine::apply`], with the machines that the last entry may concern.
+    /// Like [`Machine::apply`], with access to the other state machines that the last entry may involve.
     pub(super) fn apply_with(
         &mut self,
         entries: &[(Slot, Entry)],
@@ -380,8 +379,7 @@ impl<S: Store> Machine<S> {
                 self.idempotency_records = mark.idempotency_records;
                 self.fingerprint = mark.fingerprint;
                 self.stale = true;
-                // Lanes and buffers have no way back but through the store. If it does not even read, the next call
-                // tries again.
+                // Lanes and caches can be rolled back only by reloading them. If that fails too, the next call retries.
                 let _ = self.refresh();
                 return Err(error);
             }
@@ -389,7 +387,7 @@ impl<S: Store> Machine<S> {
         self.scratch.settle(&self.limits);
         self.release_expiry();
         if expired {
-            // What is found here only spares a wake-up; if the store does not read, the earlier bound still holds.
+            // This lookup only avoids a needless wake-up. If it fails, the previous lower bound is still valid.
             let _ = self.find_next_expiry();
         }
         applied.next_expiry = self.next_expiry;
@@ -469,7 +467,7 @@ impl<S: Store> Machine<S> {
         Ok((applied, expired))
     }
 
-    /// Reads everything back if memory may not be what the store holds.
+    /// Reloads the state machine if memory may differ from the store.
     fn refresh(&mut self) -> Result<(), StoreError> {
         if !self.stale {
             return Ok(());
@@ -480,8 +478,8 @@ impl<S: Store> Machine<S> {
         Ok(())
     }
 
-    /// A hash of all that is replicated, read from the store: for tests and simulation, it looks at every key. Also an
-    /// error if an index or a counter does not fit the data.
+    /// Hashes all replicated state by a full scan of the store, for tests and simulation. Fails if an index or a
+    /// counter does not match the data.
     pub fn full_fingerprint(&self) -> Result<u64, StoreError> {
         let mut hash = Xxh3::new();
         hash.update(&self.state.to_bytes());
@@ -491,7 +489,7 @@ impl<S: Store> Machine<S> {
         }
         hash.update(&out);
         let mut audit = Audit::default();
-        // What is sealed may be the gainer's already, here or elsewhere.
+        // Skip the sealed range, because the target group may already have changed it on some nodes.
         let sealed = self.state.pending.as_ref().and_then(Pending::sealed);
         let tablets = sealed.map_or_else(|| self.tablets.clone(), |sealed| self.tablets.cut(sealed).1);
         for space in [Space::Values, Space::Idempotency] {
@@ -526,8 +524,7 @@ impl<S: Store> Machine<S> {
         Ok(hash.digest())
     }
 
-    /// Ends the machine of a group that was merged into another, whose snapshot brought the data: only the note where it went
-    /// is left.
+    /// Deletes the state machine of a group that another group has replaced, and leaves only a merge marker.
     pub(crate) fn end(self, merger: Merger) -> Result<(), StoreError> {
         let mut batch = S::Batch::default();
         release(&self.store, &mut batch, &self.frame().pieces(), &[(self.name.group, None)])?;
@@ -537,7 +534,7 @@ impl<S: Store> Machine<S> {
         self.store.write(batch)
     }
 
-    /// Removes the replica: its record, and whatever data no other replica on the store uses.
+    /// Deletes the replica's records, and all of its data that no other replica in the store references.
     pub fn destroy(self) -> Result<(), StoreError> {
         let mut batch = S::Batch::default();
         release(&self.store, &mut batch, &self.frame().pieces(), &[(self.name.group, None)])?;
@@ -546,7 +543,7 @@ impl<S: Store> Machine<S> {
         self.store.write(batch)
     }
 
-    /// The state as of its last structural change.
+    /// Returns the group state as of its last metadata change. Its applied slot and counters may be outdated.
     pub fn shape(&self) -> &Arc<GroupState> {
         &self.shape
     }
@@ -556,7 +553,7 @@ impl<S: Store> Machine<S> {
         Frame { name: self.name, tablets, parted, taken: self.taken_now(), state }
     }
 
-    /// What is sealed here is the gainer's already.
+    /// Returns the pending operation if the local target has already imported its sealed range.
     pub(super) fn taken_now(&self) -> Option<OperationId> {
         self.taken.filter(|taken| self.state.pending.as_ref().is_some_and(|pending| pending.operation() == *taken))
     }
@@ -602,9 +599,9 @@ impl<S: Store> Machine<S> {
         self.idempotency_records = records;
     }
 
-    /// The data lies elsewhere from now on: what is remembered of keys, and of where records begin, holds no longer.
+    /// Replaces the tablet map, and resets the caches that depend on it.
     pub(super) fn moved_to(&mut self, tablets: TabletMap) {
-        // A machine that gave everything away is about to end.
+        // The map is empty only if the state machine gave up its whole range and is about to be removed.
         let holds = tablets.covers(&self.state.range) || tablets.0.is_empty();
         assert!(holds, "tablets hold the range, all of it and nothing else");
         self.tablets = tablets;
@@ -617,7 +614,7 @@ impl<S: Store> Machine<S> {
     }
 }
 
-/// Compares data, indexes and counters. Sums of hashes stand for sets, as the two sides come in different orders.
+/// Cross-checks data, indexes and counters. Sets are compared by sums of hashes, because their scan orders differ.
 #[derive(Default, Debug)]
 struct Audit {
     keys: u64,
@@ -627,7 +624,7 @@ struct Audit {
     found: u64,
     earliest: Option<LogTime>,
     bad: bool,
-    /// The counters are to be exact.
+    /// True if the counters must be exact.
     counted: bool,
 }
 
@@ -685,13 +682,13 @@ fn audit_hash(space: Space, age: (LogTime, Version), due: &[u8]) -> u64 {
     xxh3_64_with_seed(&key, 0)
 }
 
-/// Puts a replica's frame and mark.
+/// Writes a replica's metadata and apply state into `batch`.
 pub(super) fn put_records(batch: &mut impl Batch, frame: &Frame, mark: &Mark) {
     batch.put(&layout::replica_record(frame.name.group, ReplicaRecord::Frame), &frame.record());
     batch.put(&layout::replica_record(frame.name.group, ReplicaRecord::Mark), &mark.record());
 }
 
-/// A replica's frame and mark; `None` if there is no such replica.
+/// Reads a replica's metadata and apply state. Returns `None` if the replica does not exist.
 pub(super) fn read_records(read: &impl Read, group: GroupId) -> Result<Option<(Frame, Mark)>, StoreError> {
     let Some(frame) = read.get(&layout::replica_record(group, ReplicaRecord::Frame))? else { return Ok(None) };
     let mark = read.get(&layout::replica_record(group, ReplicaRecord::Mark))?;

@@ -1,4 +1,4 @@
-//! Where to cut a group in two.
+//! Finds the split point that halves a group's data.
 
 use super::layout::{self, Space};
 use super::tablets::TabletMap;
@@ -6,12 +6,16 @@ use crate::ring::{KeyRange, Position};
 use crate::store::{Read, StoreError, Visit};
 use bytes::Bytes;
 
-/// Bytes of a position by which keys are told apart where sizes are asked for.
+/// The number of leading position bytes that the search by size estimates determines.
 const LOOKED_AT: usize = 32;
 
-/// The position that halves the keys and bytes of a range: found by looking, if there are at most `most_keys`; else by what the
-/// store knows of its sizes. If it knows nothing, the middle of the range, as keys of many partitions lie evenly on the ring, or,
-/// if the range is within one partition, where the look ended. `None` if there are not two keys to part.
+/// Returns the position that halves the bytes of a range, or `None` if the range has fewer than two keys.
+///
+/// With at most `max_keys` keys, a scan gives the exact position. Otherwise the first usable choice is taken:
+///
+/// 1. The position given by the store's size estimates.
+/// 2. The middle of the hash range, because partitions are spread evenly over the ring.
+/// 3. The position where the scan stopped, if the range is within one partition.
 pub fn middle(
     read: &impl Read,
     tablets: &TabletMap,
@@ -42,11 +46,11 @@ pub fn middle(
         }
         before += bytes;
     }
-    // The last key has more than half.
+    // The last key holds more than half of the bytes.
     Ok(last)
 }
 
-/// The first key behind half of the bytes, as far as the store knows how they lie.
+/// Returns the first key after half of the bytes, according to the store's size estimates.
 fn by_sizes(read: &impl Read, tablets: &TabletMap) -> Result<Option<Position>, StoreError> {
     let spans = layout::ring_spans(tablets, Space::Values);
     let sizes: Option<Vec<u64>> = spans.iter().map(|(start, end, _)| read.size_between(start, end)).collect();
@@ -68,11 +72,11 @@ fn by_sizes(read: &impl Read, tablets: &TabletMap) -> Result<Option<Position>, S
     Ok(None)
 }
 
-/// About the last key of a span before which no more than `wanted` bytes lie: eight bytes after the other, each found by
-/// halving.
+/// Returns approximately the last key of a span that has at most `wanted` bytes before it. The key is built by binary
+/// search, eight bytes at a time.
 fn behind(read: &impl Read, start: &[u8], end: &[u8], wanted: u64) -> Vec<u8> {
     let mut found = start[..layout::SPACE_PREFIX].to_vec();
-    // Keys of one partition begin with the same eight bytes, and often with more.
+    // Keys of one partition share the eight hash bytes and often a longer prefix, so one search is not enough.
     for _ in 0..LOOKED_AT / 8 {
         let before = |next: u64| {
             let mut key = found.clone();
@@ -90,7 +94,7 @@ fn behind(read: &impl Read, start: &[u8], end: &[u8], wanted: u64) -> Vec<u8> {
     found
 }
 
-/// The position halfway round a range, by the hash that positions begin with.
+/// Returns the middle of a range by partition hash.
 fn halfway(range: &KeyRange) -> Option<Position> {
     let hash = |position: &Position| {
         let mut first = [0; 8];
@@ -99,7 +103,7 @@ fn halfway(range: &KeyRange) -> Option<Position> {
         u64::from_be_bytes(first)
     };
     let (start, end) = (hash(&range.start), hash(&range.end));
-    // On the whole ring this is half of it; an arc within one partition has no hash between its ends.
+    // A range within one partition has no hash between its ends, and therefore no middle.
     let arc = end.wrapping_sub(start);
     let half = if range.is_whole() { 1 << 63 } else { arc / 2 };
     (half > 0).then(|| Position(Bytes::copy_from_slice(&start.wrapping_add(half).to_be_bytes())))
@@ -132,7 +136,7 @@ mod tests {
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
         assert_eq!(middle(&store, &tablets, &whole, 10).unwrap(), Some(position(b"c")));
-        // Round the ring from "c": c, z, a, b.
+        // The ring order from "c" is c, z, a, b.
         let range = KeyRange { start: position(b"c"), end: position(b"c") };
         let tablets = TabletMap::single(range.clone(), TabletId(1));
         assert_eq!(middle(&store, &tablets, &range, 10).unwrap(), Some(position(b"a")));
@@ -155,7 +159,7 @@ mod tests {
         assert_eq!(middle(&filled(&[b"only"]), &tablets, &whole, 10).unwrap(), None);
     }
 
-    /// A store that knows how large it is between two keys.
+    /// A store that provides size estimates.
     struct Knowing(MapStore);
 
     impl Read for Knowing {
@@ -186,7 +190,7 @@ mod tests {
     fn many_keys_are_halved_by_what_the_store_knows() {
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
-        // Nearly all lies in one partition, far from the middle of the ring.
+        // Nearly all keys are in one partition, far from the middle of the ring.
         let names: Vec<String> = (0..200).map(|number| format!("!hashhas/users/{number:04}")).collect();
         let mut positions: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
         positions.push(&[0xff; 12]);
@@ -194,7 +198,7 @@ mod tests {
         let found = middle(&store, &tablets, &whole, 10).unwrap().unwrap();
         let before = names.iter().filter(|name| name.as_bytes() < &found.0[..]).count();
         assert!((95..=105).contains(&before), "{before} of 200 lie before {found:?}");
-        // Round the ring from within: what lies behind the end comes first.
+        // This range starts inside the partition, so keys 150 to 199 come before keys 0 to 149.
         let start = Position(Bytes::copy_from_slice(b"!hashhas/users/0150"));
         let range = KeyRange { start: start.clone(), end: start };
         let tablets = TabletMap::single(range.clone(), TabletId(1));

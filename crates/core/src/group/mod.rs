@@ -1,4 +1,4 @@
-//! A group: the replicated state machine that owns one arc of the ring.
+//! A group's replicated state machine, which owns one key range of the ring.
 
 mod apply;
 pub mod count;

@@ -1,4 +1,4 @@
-//! One page of a scan, read off a replica's tablets.
+//! Reads one page of a scan from a replica's tablets.
 
 use super::TabletMap;
 use super::kv::Head;
@@ -13,11 +13,12 @@ use crate::store::{Browse, StoreError, Visit};
 use crate::time::LogTime;
 use bytes::Bytes;
 
-/// A page that has so many rows is likely to become full: it gets its room at once, and is not copied as it grows.
+/// The number of rows after which a page is expected to fill up. Its buffer is then reserved in full to avoid copies.
 const SAMPLE_ROWS: usize = 32;
 
-/// The next page of `scan` as `view` has it; `None` if its edge lies in none of the tablets. It ends where they do, and at the ring's end.
-/// `now` is the group's time, from which times to live are told.
+/// Reads the next page of `scan` from `view`. Returns `None` if the scan's next position is outside `tablets`.
+///
+/// A page never extends past `tablets` or the end of the ring. Remaining TTLs are computed from the log time `now`.
 pub fn read_page(
     view: &impl Browse,
     tablets: &TabletMap,
@@ -33,7 +34,7 @@ pub fn read_page(
     while let Some(left) = rest.as_ref().filter(|left| !left.is_empty()) {
         let edge = left.edge();
         let Some(piece) = tablets.find(&edge.0) else { break };
-        // A piece around the ring's end is two spans: the scan comes to the other one at another time.
+        // A piece that wraps around the ring has two spans. The scan reaches the other span in a separate step.
         let holds_edge =
             |(from, to): &(Position, Option<Position>)| *from <= edge && to.as_ref().is_none_or(|to| edge < *to);
         let (spans, others): (Vec<_>, Vec<_>) = piece.range.spans().into_iter().partition(holds_edge);
@@ -58,7 +59,7 @@ pub fn read_page(
     Ok(Some(Page { rows: filling.rows.finish(), rest: rest.filter(|rest| !rest.is_empty()) }))
 }
 
-/// A page while it is read.
+/// A page under construction.
 struct Filling<'a> {
     scan: &'a Scan,
     now: LogTime,
@@ -67,7 +68,7 @@ struct Filling<'a> {
     most_bytes: usize,
     records_left: u32,
     examined_bytes: usize,
-    /// In reverse, the position that was looked at last.
+    /// The last position examined by a reverse scan.
     last: Vec<u8>,
 }
 
@@ -85,7 +86,7 @@ impl<'a> Filling<'a> {
         }
     }
 
-    /// Takes the keys of a span. If the page is full and there is one more, tells where the rest of the scan is cut off.
+    /// Adds the keys of a span. If the page fills up before the last key, returns the position where the scan resumes.
     fn fill(
         &mut self,
         view: &impl Browse,
@@ -136,14 +137,14 @@ mod tests {
     use crate::types::{TabletId, Version};
     use proptest::prelude::*;
 
-    /// Three partitions of eight keys, in ring order.
+    /// Returns three partitions of eight keys each, in ring order.
     fn keys() -> Vec<Key> {
         let mut keys: Vec<Key> = (0..24).map(|nth| Key::new(format!("p{}/{nth}", nth % 3)).expect("a key")).collect();
         keys.sort_by_key(Key::position);
         keys
     }
 
-    /// Two tablets that both hold every key, as after a split; its version tells which one it was read from.
+    /// Creates two tablets that both hold every key. A key's version identifies the tablet that it was read from.
     fn store() -> MapStore {
         store_of(b"value")
     }
@@ -161,7 +162,7 @@ mod tests {
         store
     }
 
-    /// Groups of two pieces each, cut at these keys.
+    /// Builds groups of two pieces each, with piece boundaries at the keys with the indexes `cuts`.
     fn ring(cuts: &[usize]) -> Vec<TabletMap> {
         let at = |nth: usize| keys()[cuts[nth % cuts.len()]].position();
         let piece = |nth| Piece {

@@ -1,25 +1,24 @@
-//! The read word: how a thread outside the loop may answer a linearizable read.
+//! The read gate: lets threads outside the event loop serve linearizable reads without a lock.
 //!
-//! The loop publishes, per replica it leads, one word: a *generation*, a *lease deadline*, a *floor* and the *applied*
-//! slot. A reader
+//! Each replica's gate holds a *generation*, a *lease deadline*, a *floor* (the read index) and the *applied* slot. A
+//! lease read takes five steps:
 //!
-//! ```text
-//! 1. notes the generation and the deadline,
-//! 2. looks at the clock: the deadline must lie ahead,
-//! 3. checks that the applied slot has reached the floor,
-//! 4. checks that where it is about to look is still where the data lies, pins a view of the store and reads from it,
-//! 5. checks that the generation is still the one noted.
-//! ```
+//! 1. Load the generation and the deadline.
+//! 2. Read the clock, and check that the deadline has not passed.
+//! 3. Check that the applied slot has reached the floor.
+//! 4. Check that the tablet map is still current, pin a view of the store, and read from the view.
+//! 5. Check that the generation is unchanged.
 //!
-//! Between any two steps it may sleep as long as it likes. Why the answer is linearizable: at step 2 no other leader can
-//! have decided anything (the lease), and everything this leader has revealed as decided is at or below the floor (the
-//! loop raises it *before* such a message or reply leaves), hence in the view. Step 5 tells whether in the meantime the
-//! data was replaced or the range given away: both raise the generation first. Where the data lies the reader may have
-//! looked up long before step 1, so it looks again in step 4: the new place is published before the barrier of a leader
-//! that could let it through is applied. Who reads without a lease has no barrier and is turned back while data *moves*, from
-//! before it is replaced until its new place is published.
+//! If a check fails, the read goes through the event loop instead.
 //!
-//! Any failed step sends the read through the loop.
+//! The result is linearizable even if the reader pauses between any two steps. At step 2, the lease ensures that no
+//! other leader has decided anything. The event loop raises the floor *before* any message or reply reveals a slot as
+//! decided, so the view contains every such slot. Replacing the data or giving up the range first increments the
+//! generation, which step 5 detects.
+//!
+//! The reader may have fetched the tablet map long before step 1, so step 4 checks it again. A new map is always
+//! published before the leader's barrier is applied. A read without a lease has no barrier. It is rejected while the
+//! data is *moving*: from before the data is replaced until the new map is published.
 
 use crate::planted::{self, Bug};
 use crate::time::Instant;
@@ -30,7 +29,7 @@ use loom::sync::atomic::{AtomicU64, Ordering};
 #[cfg(not(loom))]
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What a reader noted in its first step.
+/// The generation and lease deadline that a reader loaded in step 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Glance {
     generation: u64,
@@ -38,21 +37,21 @@ pub struct Glance {
 }
 
 impl Glance {
-    /// Step 2: whether the lease still holds. `now` must have been read after the glance was taken or the read began.
+    /// Returns true if the lease is still valid (step 2). `now` must have been read after the read request began.
     #[must_use]
     pub fn holds(&self, now: Instant) -> bool {
         planted::on(Bug::ReadWithoutLease) && self.deadline != Instant(0) || now < self.deadline
     }
 
-    /// What is left of the lease.
+    /// Returns the remaining duration of the lease.
     #[must_use]
     pub fn remaining(&self, now: Instant) -> std::time::Duration {
         self.deadline.since(now)
     }
 }
 
-/// The word. One per replica; shared by the loop, which writes all but `applied`, the apply stage, which writes that, and
-/// any number of readers.
+/// A replica's read gate, shared by any number of readers. The event loop publishes the lease and the floor. The
+/// applier publishes the applied slot, and closes the gate while data moves.
 #[derive(Debug)]
 pub struct ReadGate {
     generation: AtomicU64,
@@ -77,8 +76,8 @@ impl Default for ReadGate {
 }
 
 impl ReadGate {
-    /// A word that never lets anybody through, for data whose replica's own word is not known yet: nobody would turn its readers
-    /// back when the data moves.
+    /// Returns a gate that admits no reader. It stands in until a replica's real gate is known, because readers could
+    /// not otherwise be stopped when the data moves.
     #[must_use]
     pub fn shut() -> Self {
         let word = Self::default();
@@ -86,93 +85,93 @@ impl ReadGate {
         word
     }
 
-    /// Step 1.
+    /// Loads the generation and the lease deadline (step 1).
     #[must_use]
     pub fn glance(&self) -> Glance {
         let generation = self.generation.load(Ordering::SeqCst);
         Glance { generation, deadline: Instant(self.deadline.load(Ordering::SeqCst)) }
     }
 
-    /// Step 3: whether everything revealed is applied.
+    /// Returns true if the applied slot has reached the floor (step 3).
     #[must_use]
     pub fn settled(&self) -> bool {
         let floor = self.floor.load(Ordering::SeqCst);
         self.applied.load(Ordering::SeqCst) >= floor
     }
 
-    /// Step 5: whether what was read may be returned.
+    /// Returns true if the generation is unchanged, so the read's result may be returned (step 5).
     #[must_use]
     pub fn confirms(&self, glance: Glance) -> bool {
         planted::on(Bug::GenerationNotChecked) || self.generation.load(Ordering::SeqCst) == glance.generation
     }
 
-    /// Steps 1 to 3 at once.
+    /// Performs steps 1 to 3, and returns a permit if the read may proceed.
     #[must_use]
     pub fn admit(&self, clock: impl FnOnce() -> Instant) -> Option<Glance> {
         let glance = self.glance();
         (glance.deadline != Instant(0) && glance.holds(clock()) && self.settled()).then_some(glance)
     }
 
-    /// The loop: no reader gets through any more, and those on their way are turned back at step 5.
+    /// Revokes the lease. New lease reads are rejected, and reads in progress fail at step 5.
     pub fn withdraw(&self) {
         self.deadline.store(0, Ordering::SeqCst);
         self.generation.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// The apply stage, before it replaces or destroys data: no reader gets through until [`ReadGate::end_move`].
+    /// Rejects all reads until [`ReadGate::end_move`]. The applier calls this before it replaces or deletes data.
     pub fn begin_move(&self) {
         self.moving.store(1, Ordering::SeqCst);
         self.withdraw();
     }
 
-    /// The shell, once it has published where the data lies.
+    /// Allows reads again, after the I/O layer has published the new tablet map.
     pub fn end_move(&self) {
         self.moving.store(0, Ordering::SeqCst);
     }
 
-    /// Step 1 of a read that needs no lease; `None` while data moves.
+    /// Performs step 1 for a read that needs no lease. Returns `None` while the data is moving.
     #[must_use]
     pub fn glance_at_rest(&self) -> Option<Glance> {
         let glance = self.glance();
         (self.moving.load(Ordering::SeqCst) == 0).then_some(glance)
     }
 
-    /// The loop: reads are allowed before `deadline` of those who see at least `floor` applied. The floor is set first.
+    /// Allows lease reads until `deadline`, once `floor` is applied. The floor must be stored before the deadline.
     pub fn publish(&self, floor: Slot, deadline: Instant) {
         self.floor.store(floor.0, Ordering::SeqCst);
         self.deadline.store(deadline.0, Ordering::SeqCst);
     }
 
-    /// Whether a reader that is let through sees every slot up to `slot`.
+    /// Returns true if every admitted lease read sees all slots up to `slot`.
     #[must_use]
     pub fn covers(&self, slot: Slot) -> bool {
         self.deadline.load(Ordering::SeqCst) == 0 || self.floor.load(Ordering::SeqCst) >= slot.0
     }
 
-    /// Whether nobody is let through.
+    /// Returns true if no lease is published.
     #[must_use]
     pub fn is_withdrawn(&self) -> bool {
         self.deadline.load(Ordering::SeqCst) == 0
     }
 
-    /// The loop: slots up to here are about to be revealed as decided.
+    /// Raises the floor. The event loop calls this before it reveals the slots up to `floor` as decided.
     pub fn raise_floor(&self, floor: Slot) {
         self.floor.store(floor.0, Ordering::SeqCst);
     }
 
-    /// By this node's boot clock, the moment before which everything that was acknowledged is visible to views pinned from now
-    /// on, whoever leads; `None` if nobody has vouched yet. See [`crate::paxos`] on freshness.
+    /// Returns the replica's freshness on the local boot clock: a new view contains every write that any leader
+    /// acknowledged before this time. Returns `None` until freshness is first confirmed. See [`crate::paxos`].
     #[must_use]
     pub fn fresh(&self) -> Option<Instant> {
         Some(Instant(self.fresh.load(Ordering::SeqCst))).filter(|at| *at != Instant(0))
     }
 
-    /// The loop: everything acknowledged before `at` is applied.
+    /// Records that every write acknowledged before `at` is applied. The event loop calls this.
     pub fn set_fresh(&self, at: Instant) {
         self.fresh.fetch_max(at.0, Ordering::SeqCst);
     }
 
-    /// The apply stage, after the store holds it: everything up to here is visible to views pinned from now on.
+    /// Records that new views contain all slots up to `slot`. The applier calls this after writing to the store.
     pub fn set_applied(&self, slot: Slot) {
         self.applied.store(slot.0, Ordering::SeqCst);
     }

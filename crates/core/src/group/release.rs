@@ -1,11 +1,11 @@
-//! Letting go of data that no replica of a node refers to any more.
+//! Garbage collection of tablet data that no local replica references.
 //!
-//! Replicas may share a tablet, each with other positions of it. A tablet that nobody else uses goes as a whole. Of one that
-//! is still in use only the spans that nobody refers to go, and not from its indexes of deadlines, which are ordered by time:
-//! what is left there is passed over and removed when it is met ([`super::expiry`]).
+//! Replicas may share a tablet, each owning different positions. An unreferenced tablet is dropped whole. In a tablet
+//! that is still used, only the unreferenced spans are dropped. Their deadline index entries stay, because the index is
+//! ordered by time; [`super::expiry`] deletes them later.
 //!
-//! What nobody refers to is never referred to again: references are only handed on from replica to replica, and a tablet's
-//! number is given out once. So it is dropped for good ([`Batch::drop_range`]), and the store gives its space back later.
+//! Unreferenced data is never referenced again, because references only pass between replicas and tablet IDs are never
+//! reused. The data is therefore dropped permanently ([`Batch::drop_range`]), and the store reclaims its space lazily.
 
 use super::layout::{self, Space};
 use super::machine::Frame;
@@ -16,14 +16,14 @@ use crate::store::{Batch, Read, Store, StoreError};
 use crate::types::{GroupId, TabletId};
 use bytes::Bytes;
 
-/// Positions from `from` up to `to`, or to the last one.
+/// The positions `from..to`, where `None` is the end of the ring.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Span {
     from: Position,
     to: Option<Position>,
 }
 
-/// What may be removed.
+/// Data that may be dropped.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Unused {
     /// A whole tablet.
@@ -32,11 +32,11 @@ enum Unused {
     Part(TabletId, Span),
 }
 
-/// Store keys from the first up to the second.
+/// A half-open span `[start, end)` of store keys.
 pub type StoreSpan = (Vec<u8>, Vec<u8>);
 
 impl Unused {
-    /// Where it lies in the store.
+    /// Returns the spans of store keys that hold this data.
     fn stored(&self) -> Vec<StoreSpan> {
         match self {
             Self::Tablet(tablet) => vec![layout::tablet_span(*tablet)],
@@ -48,7 +48,7 @@ impl Unused {
 }
 
 impl Span {
-    /// The parts of it that `other` leaves.
+    /// Returns the parts of this span that are outside `other`.
     fn without(self, other: &Self) -> Vec<Self> {
         let ends_before = |end: &Option<Position>, at: &Position| end.as_ref().is_some_and(|end| end <= at);
         if ends_before(&self.to, &other.from) || ends_before(&other.to, &self.from) {
@@ -72,7 +72,7 @@ fn spans_of<'a>(pieces: &'a [Piece], tablet: TabletId) -> impl Iterator<Item = S
     pieces.flat_map(|piece| piece.range.spans()).map(|(from, to)| Span { from, to })
 }
 
-/// Those parts of the pieces given up that nobody else refers to.
+/// Returns the parts of the `released` pieces that no piece in `used` references.
 fn unused(given_up: &[Piece], used: &[Piece]) -> Vec<Unused> {
     let mut unused = Vec::new();
     let mut tablets: Vec<TabletId> = given_up.iter().map(|piece| piece.tablet).collect();
@@ -92,8 +92,8 @@ fn unused(given_up: &[Piece], used: &[Piece]) -> Vec<Unused> {
     unused
 }
 
-/// Everything that a replica's record on the store refers to, and every tablet that a snapshot is being received into; but
-/// for the replicas of the groups that `except` names.
+/// Returns all pieces that replicas and incoming snapshots in the store reference. Skips the replicas of the groups for
+/// which `except` returns true.
 pub(super) fn references(read: &impl Read, except: &dyn Fn(GroupId) -> bool) -> Result<Vec<Piece>, StoreError> {
     let mut pieces = Vec::new();
     layout::each_replica(read, |group, record| {
@@ -110,8 +110,8 @@ pub(super) fn references(read: &impl Read, except: &dyn Fn(GroupId) -> bool) -> 
     Ok(pieces)
 }
 
-/// Removes what replicas gave up and nobody refers to. `changing` names the groups whose records the same batch replaces,
-/// each with the pieces it has then, if there is such a replica then.
+/// Drops the parts of `released` that are no longer referenced. `changing` lists the groups whose records the same
+/// batch replaces, each with its new pieces, or `None` if the batch deletes the replica.
 pub(super) fn release<S: Store>(
     store: &S,
     batch: &mut S::Batch,
@@ -126,8 +126,8 @@ pub(super) fn release<S: Store>(
     Ok(())
 }
 
-/// All that no replica refers to of the tablets ever given out, as spans of store keys: what was dropped, and may still take
-/// space after a restart.
+/// Returns the unreferenced key spans of all tablets ever allocated. These spans were dropped, but may still occupy
+/// disk space after a restart.
 pub fn unused_spans(read: &impl Read) -> Result<Vec<StoreSpan>, StoreError> {
     let used = references(read, &|_| false)?;
     let mut tablets: Vec<TabletId> = used.iter().map(|piece| piece.tablet).collect();

@@ -1,13 +1,13 @@
-//! What a split or a takeover does to the machines of one node, in one store batch.
+//! Applies splits, recoveries and range transfers to a node's state machines, in one store batch.
 //!
 //! ```text
-//! Born     parent [a,c) in tablet 4    -->  parent [a,b) in tablet 4, child [b,c) in tablet 4
-//! Recovered lost group [a,c)           -->  child [a,c) in the same tablets, or what others have not taken; the lost group ends
-//! Gained   gainer [a,b), loser [b,c)   -->  gainer [a,c): its pieces and the loser's, shifted by the clocks' difference
-//! Lost     loser [b,c)                 -->  loser [b,x); what moved is kept, parted, while the gainer here has yet to take it
+//! split          parent [a,c) in tablet 4    -->  parent [a,b) and child [b,c), both in tablet 4
+//! recovery       lost group [a,c)            -->  child [a,c), minus the ranges that other groups own
+//! transfer in    target [a,b), source [b,c)  -->  target [a,c); the source's pieces get a clock offset
+//! transfer out   source [b,c)                -->  source [b,x); retains [x,c) until the local target imports it
 //! ```
 //!
-//! No data is copied or rewritten: only the records that say whose it is.
+//! No data is copied or rewritten. Only the records that assign tablet pieces to replicas change.
 
 use super::count::half;
 use super::lanes::Lanes;
@@ -28,47 +28,47 @@ use crate::time::LogTime;
 use crate::types::{GroupId, Incarnation, ReplicaName, Slot};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// What a loser gave up and the gainer beside it has yet to take over.
+/// A range that the source group has transferred, and retains until the local replica of the target imports it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Parted {
     pub(super) operation: OperationId,
-    /// The gainer's slot that takes it over.
+    /// The slot in the target's log that commits the transfer.
     pub(super) committed: Slot,
     pub(super) tablets: TabletMap,
 }
 
 codec_struct!(Parted { operation, committed, tablets });
 
-/// The other machines of the node that an entry concerns, and what became of them.
+/// The other local state machines that an entry involves, and the entry's effects on them.
 pub struct Beside<'a, S: Store> {
-    /// The loser, of a takeover.
+    /// Input: the source of a range transfer into this group.
     pub loser: Option<&'a mut Machine<S>>,
-    /// Whether a child may be born here: there is nothing of it yet.
+    /// Input: true if a child may be created, because this node has no state of it yet.
     pub bears: bool,
-    /// What the gainer here has applied, if there is one, when the group gives up positions.
+    /// Input: the applied slot of the local target, if any, for a range transfer out of this group.
     pub gainer: Option<Slot>,
-    /// The child.
+    /// Output: the child that the entry created.
     pub born: Option<Machine<S>>,
-    /// The loser has ended.
+    /// Output: true if a merge removed the source.
     pub ended: bool,
 }
 
 impl<S: Store> Beside<'_, S> {
-    /// Nobody.
+    /// Returns a value that involves no other state machine.
     #[must_use]
     pub fn nobody() -> Self {
         Self { loser: None, bears: false, gainer: None, born: None, ended: false }
     }
 }
 
-/// What is to change in memory once the batch is written.
+/// The in-memory changes to make once the batch is written.
 pub(super) struct Change<S: Store> {
     pub(super) tablets: TabletMap,
     parted: Option<Parted>,
     born: Option<Machine<S>>,
-    /// The loser ends.
+    /// True if a merge removes the source.
     ends: bool,
-    /// What the loser had parted for this is taken over.
+    /// The operation whose range was imported from the source.
     taken: Option<OperationId>,
 }
 
@@ -79,7 +79,7 @@ impl<S: Store> Change<S> {
 }
 
 impl<S: Store> Machine<S> {
-    /// Applies one entry that may concern other machines of the node, all in one store batch. Like [`Machine::apply`].
+    /// Like [`Machine::apply`], for one entry that may also change other local state machines in the same batch.
     pub fn apply_beside(
         &mut self,
         slot: Slot,
@@ -89,7 +89,7 @@ impl<S: Store> Machine<S> {
         self.apply_with(&[(slot, entry.clone())], beside)
     }
 
-    /// What readers may look at: the pieces of the range that are not sealed.
+    /// Returns the pieces that may be read: the group's range without any sealed part.
     pub fn served(&self) -> TabletMap {
         match self.state().pending.as_ref().and_then(Pending::sealed) {
             Some(sealed) if !planted::on(Bug::SealedRead) => self.tablets().cut(sealed).1,
@@ -97,7 +97,7 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    /// Whether a gainer beside this machine can take over what an operation moves: it is sealed here, or parted.
+    /// Returns true if a local target can import the range of `operation`, because it is sealed or retained here.
     pub fn surrenders(&self, operation: OperationId, seal: Slot) -> bool {
         if planted::on(Bug::AssembledBeforeSeal) {
             return true;
@@ -107,12 +107,12 @@ impl<S: Store> Machine<S> {
         sealed && self.state().applied >= seal || self.parted().iter().any(|parted| parted.operation == operation)
     }
 
-    /// The replica's name were it of another group.
+    /// Returns the name of this node's replica in a newly created group.
     fn sibling(&self, state: &GroupState) -> ReplicaName {
         ReplicaName { group: state.group, incarnation: Incarnation(1), ..self.name() }
     }
 
-    /// Puts what an entry did to other machines into the batch that applies it.
+    /// Adds the store writes for a range change to `batch`, and returns the in-memory changes.
     pub(super) fn reshape(
         &mut self,
         reshaped: Reshaped,
@@ -133,7 +133,8 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    /// A group is born that takes over what lies in its range, with so many of the idempotency records.
+    /// Creates the child group of a split or recovery. The child gets the pieces in its range, and `records` as its
+    /// estimated number of idempotency records.
     fn bear(
         &mut self,
         child: GroupState,
@@ -144,7 +145,7 @@ impl<S: Store> Machine<S> {
         let (inside, outside) = self.tablets().cut(&child.range);
         self.set_idempotency_records(self.idempotency_records().wrapping_sub(records));
         let mut born = None;
-        // A newcomer that applies what was decided before it came is no member of the child.
+        // A replica that joined after the split was decided is not a member of the child.
         let name = self.sibling(&child);
         if beside.bears && child.configuration.has(name) {
             let mark = Mark::new(&child, records, xxh3_64(&child.to_bytes()));
@@ -159,13 +160,13 @@ impl<S: Store> Machine<S> {
             machine.set_next_expiry(self.earliest_expiry());
             born = Some(machine);
         } else {
-            // The child has its data by a snapshot, or is gone.
+            // The child gets its data from a snapshot, or has no replica on this node.
             self.release_but(&inside, &outside, batch)?;
         }
         Ok(Change { tablets: outside, parted: None, born, ends: false, taken: None })
     }
 
-    /// Lets go of what a recovery leaves behind, since other groups own it.
+    /// Releases the pieces that a recovery does not pass to the child, because other groups own their ranges.
     fn release_rest(&self, change: &mut Change<S>, batch: &mut S::Batch) -> Result<(), StoreError> {
         let rest = std::mem::take(&mut change.tablets);
         if rest.0.is_empty() {
@@ -204,7 +205,7 @@ impl<S: Store> Machine<S> {
         }
         self.set_idempotency_records(self.idempotency_records().wrapping_add(surrender.idempotency_records));
         let theirs = match &parted {
-            // The loser has gone on without these.
+            // The source no longer tracks the deadlines in a retained range, so search from the beginning.
             Some(_) => Some(LogTime(0)),
             None => loser.earliest_expiry().map(|next| LogTime(next.0.saturating_add_signed(offset_micros))),
         };
@@ -219,7 +220,8 @@ impl<S: Store> Machine<S> {
             batch.put(&layout::merged_record(takeover.loser), &super::machine::merged_record(loser.name(), merger));
         } else {
             let mut frame = loser.frame();
-            // What was parted is of an older operation than the one that is open, which a gainer here may have taken over already.
+            // A retained range belongs to an older operation. Importing it must not overwrite the marker of the pending
+            // operation, whose range another local target may have imported already.
             if parted.is_none() {
                 frame.taken = Some(operation);
             }
@@ -229,7 +231,7 @@ impl<S: Store> Machine<S> {
         Ok(Change { tablets, parted: None, born: None, ends: takeover.merge, taken: Some(operation) })
     }
 
-    /// Lets go of pieces, while the machine keeps others and what is parted.
+    /// Releases the `released` pieces. The state machine keeps the `kept` pieces and its retained ranges.
     fn release_but(&self, given_up: &TabletMap, kept: &TabletMap, batch: &mut S::Batch) -> Result<(), StoreError> {
         let frame = Frame { tablets: kept.clone(), ..self.frame() };
         release(self.store(), batch, given_up, &[(self.name().group, Some(&frame.pieces()))])
@@ -245,7 +247,7 @@ impl<S: Store> Machine<S> {
     ) -> Result<Change<S>, StoreError> {
         let (inside, outside) = self.tablets().cut(moving);
         self.set_idempotency_records(self.idempotency_records().wrapping_sub(half(self.idempotency_records())));
-        // A gainer here that lags takes these over later; one that comes by a snapshot does not need them.
+        // Retain the pieces for a lagging local target. A target that arrives as a snapshot does not need them.
         let lags = beside.gainer.is_some_and(|applied| applied < committed) && self.taken() != Some(operation);
         if !lags {
             self.release_but(&inside, &outside, batch)?;
@@ -254,20 +256,20 @@ impl<S: Store> Machine<S> {
         Ok(Change { tablets: outside, parted, born: None, ends: false, taken: None })
     }
 
-    /// The gainers for which something is kept.
+    /// Returns the target groups for which a range is retained.
     #[must_use]
     pub fn parted_for(&self) -> Vec<GroupId> {
         self.parted().iter().map(|parted| parted.operation.coordinator).collect()
     }
 
-    /// Whether something is kept for a gainer that has not taken it over. `applied` tells how far gainers on this node are.
+    /// Returns true if a local target has yet to import a retained range. `applied` gives each target's applied slot.
     pub(crate) fn owes(&self, applied: impl Fn(GroupId) -> Option<Slot>) -> bool {
         self.parted()
             .iter()
             .any(|parted| applied(parted.operation.coordinator).is_some_and(|applied| applied < parted.committed))
     }
 
-    /// What a gainer here was to take over and does not need any more: it is gone, or came by a snapshot.
+    /// Releases the ranges retained for `target` that it no longer needs, after it was removed or installed a snapshot.
     pub(crate) fn discard_parted(&mut self, gainer: GroupId, applied: Option<Slot>) -> Result<(), StoreError> {
         let needed = |parted: &Parted| {
             parted.operation.coordinator != gainer || applied.is_some_and(|applied| applied < parted.committed)
@@ -287,7 +289,7 @@ impl<S: Store> Machine<S> {
         Ok(())
     }
 
-    /// The batch is written: memory follows.
+    /// Makes the in-memory changes after the batch has been written.
     pub(super) fn reshaped(&mut self, change: Change<S>, beside: &mut Beside<'_, S>) {
         self.moved_to(change.tablets);
         self.push_parted(change.parted);

@@ -1,22 +1,21 @@
-//! Snapshots: a replica's whole state in chunks, for one that lags too far behind.
+//! Snapshots: transfer a replica's whole state in chunks to a replica that is too far behind for the log.
 //!
 //! ```text
 //! receiver                                   sender
-//! SnapshotSink::begin (fresh tablet)
+//! SnapshotSink::begin (new tablet)
 //! cursor() = none            -------------->  SnapshotSource over a pinned view
 //! add(chunk): one batch      <--------------  chunk(none): header, lanes ...
 //! cursor() = after           -------------->  chunk(after): lanes, values, idempotency records
-//!    ...  (values of some chunks are held and loaded together, with the cursor; a restart resumes there)
-//! finish(): one batch switches the tablet in, replaces record and lanes, lets go of the old tablets
+//!    ...  (values are buffered and bulk-loaded, then the cursor is saved; a restart resumes there)
+//! finish(): one batch installs the tablet, replaces the records and lanes, and releases the old tablets
 //! ```
 //!
-//! The receiver pulls; the sender keeps nothing but the pinned view. Cursors name positions, not tablets, and what a
-//! snapshot holds is decided by its group, its slot, and whether a sealed part was taken. Indexes do not travel: the receiver builds its own.
-//! Times travel in the group's clock, whatever the clocks were that wrote them ([`super::tablets`]).
+//! The receiver pulls the chunks, and the sender keeps only the pinned view. Cursors refer to positions, not tablets. A
+//! snapshot's content depends only on its group, its slot, and whether a sealed range is omitted. The receiver rebuilds
+//! the indexes. All times are sent in the group's log time ([`super::tablets`]).
 //!
-//! Values come in order and nobody else writes in the fresh tablet. So a store need not sort them, nor merge them with what
-//! it has: many of them are loaded as they are ([`Store::load`]). The cursor is recorded only then. Whoever resumes at an
-//! older one writes the same under the same keys again.
+//! Values arrive sorted, and the new tablet has no other writer, so they can be bulk-loaded ([`Store::load`]). The
+//! cursor is saved only after the load. Resuming from an older cursor is safe, because it rewrites the same pairs.
 
 use super::lanes::{self, LaneKey, Lanes};
 use super::layout::{self, Space, damaged, undecodable, unversioned, versioned};
@@ -34,93 +33,94 @@ use crate::types::{FeatureLevel, GroupId, ReplicaName, Slot, TabletId};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::sync::Arc;
 
-/// Version byte of the record of a snapshot being received.
+/// The format byte of an incoming snapshot's progress record.
 const FORMAT: u8 = 2;
-/// Version byte of a chunk.
+/// The format byte of a chunk.
 const CHUNK_FORMAT: u8 = 3;
-/// Most bytes that are reserved for a chunk's items before they are there, and for the one that makes it full.
+/// The maximum capacity reserved up front for a chunk's items, in bytes.
 const MOST_ROOM: usize = 1 << 20;
 const ROOM_FOR_LAST: usize = 64 << 10;
-/// Bytes of a chunk beside its items, about: few of those that follow the first carry more.
+/// The capacity reserved for a chunk's metadata, in bytes. Usually only the first chunk needs more.
 const ROOM_BESIDE_ITEMS: usize = 1 << 10;
-/// What every chunk ends with: the length of what it says of itself, the version byte, and the checksum.
+/// The length of a chunk's trailer: the metadata length, the format byte and the checksum.
 const END_BYTES: usize = 4 + 1 + 4;
-/// What a chunk carries after its header: sections, in this order. The number begins every cursor.
+/// The tags of a snapshot's sections, in the order in which they are sent. Every cursor starts with a tag.
 const LANES: u8 = 1;
 const VALUES: u8 = 2;
 const IDEMPOTENCY: u8 = 3;
 
-/// Which snapshot. It does not tell whether a sealed part is left out, so a fetch must not go on with another pin.
+/// Identifies a snapshot. The ID does not show whether a sealed range is omitted, so a fetch must not continue from a
+/// different pinned view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotId {
     /// The group.
     pub group: GroupId,
-    /// The last slot that is part of it.
+    /// The last slot that the snapshot includes.
     pub applied: Slot,
-    /// The fingerprint at that slot.
+    /// The state machine's fingerprint at `applied`.
     pub fingerprint: u64,
 }
 
 codec_struct!(SnapshotId { group, applied, fingerprint });
 
-/// What a snapshot holds beside lanes, keys and idempotency records. Travels in the first chunk.
+/// A snapshot's metadata, which is sent in the first chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotHeader {
-    /// The group state, the applied slot and the forgotten stamp included.
+    /// The group state, including the applied slot and the lane eviction watermark.
     pub state: GroupState,
-    /// How many lanes follow.
+    /// The number of lanes in the snapshot.
     pub lanes: u64,
-    /// How many idempotency records follow.
+    /// The group's counter of idempotency records.
     pub idempotency_records: u64,
     /// The fingerprint at the applied slot.
     pub fingerprint: u64,
-    /// What is sealed is not part of it: the gainer beside the sender has it already.
+    /// True if the sealed range is omitted, because the target replica on the sender's node has already imported it.
     pub taken: bool,
 }
 
 codec_struct!(SnapshotHeader { state, lanes, idempotency_records, fingerprint, taken });
 
 impl SnapshotHeader {
-    /// The operation that moves what is left out, if something is.
+    /// Returns the operation whose sealed range the snapshot omits, if any.
     #[must_use]
     pub fn left_out(&self) -> Option<OperationId> {
         self.state.pending.as_ref().map(Pending::operation).filter(|_| self.taken)
     }
 
-    /// Which snapshot this is the header of.
+    /// Returns the snapshot's ID.
     #[must_use]
     pub fn id(&self) -> SnapshotId {
         SnapshotId { group: self.state.group, applied: self.state.applied, fingerprint: self.fingerprint }
     }
 }
 
-/// One piece of a snapshot.
+/// One chunk of a snapshot.
 ///
-/// Its byte form is its items, which are most of it and so stay where they were gathered, then what it says of itself, and
-/// at the end what a reader begins with: how long that is, a version byte, and a checksum of all before.
+/// The encoding starts with the items, so that their buffer can be reused without a copy. The metadata follows. The
+/// trailer holds the metadata length, a format byte, and a checksum of all preceding bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chunk {
-    /// Of which snapshot.
+    /// The snapshot that the chunk belongs to.
     pub id: SnapshotId,
     /// The header, in the first chunk only.
     pub header: Option<SnapshotHeader>,
-    /// The cursor it was asked for with; `None` for the first.
+    /// The cursor that requested this chunk; `None` for the first chunk.
     pub from: Option<Bytes>,
     /// The cursor for the next chunk.
     pub after: Bytes,
-    /// Lanes, keys and idempotency records, each with its section's number.
+    /// Lanes, keys and idempotency records, each preceded by its section tag.
     items: Bytes,
-    /// Whether it is the last.
+    /// True if this is the last chunk.
     pub done: bool,
 }
 
 impl Chunk {
-    /// The byte form. A large chunk that shares its items with nobody gives them away without a copy.
+    /// Encodes the chunk. A large chunk reuses its item buffer without a copy, unless the buffer is shared.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         let mut out = match self.items.try_into_mut() {
             Ok(own) if own.len() * 2 >= own.capacity() => own,
-            // A small one must not hold on to the room that a large one would have needed.
+            // Copy a small chunk, so that it does not keep a large allocation alive.
             Ok(own) => BytesMut::from(&own[..]),
             Err(shared) => BytesMut::from(&shared[..]),
         };
@@ -137,12 +137,12 @@ impl Chunk {
         out.freeze()
     }
 
-    /// The feature level of the group, if the bytes are those of a first chunk.
+    /// Returns the group's feature level if `bytes` encode the first chunk of a snapshot.
     pub(crate) fn feature_level(bytes: &Bytes) -> Option<FeatureLevel> {
         Self::from_bytes(bytes).ok()?.header.map(|header| header.state.feature_level)
     }
 
-    /// Reads the byte form; what it holds shares `bytes`. Nothing is believed before the checksum.
+    /// Verifies the checksum and then decodes the chunk. The result shares the buffer of `bytes`.
     pub fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
         let Some(end) = bytes.len().checked_sub(END_BYTES) else { return Err(DecodeError::Short("snapshot chunk")) };
         let covered = &bytes[..bytes.len() - 4];
@@ -169,17 +169,17 @@ impl Chunk {
     }
 }
 
-/// Where a snapshot is read from: a view pinned when it was made.
+/// Reads the chunks of a snapshot from a pinned view.
 pub struct SnapshotSource<V: Read> {
     view: V,
     header: SnapshotHeader,
     tablets: TabletMap,
-    /// Read from the view when the first chunk is asked for, so that the thread that applies does not wait for it.
+    /// The lanes, loaded from the view for the first chunk so that pinning does not block the applier.
     lanes: Option<Lanes>,
 }
 
 impl<S: Store> Machine<S> {
-    /// Pins the state as it is and makes it ready to be sent.
+    /// Pins the current state as a snapshot.
     pub fn snapshot(&self) -> SnapshotSource<S::View> {
         let mark = self.mark();
         let taken = self.taken_now().is_some() && !planted::on(Bug::TakenInSnapshot);
@@ -198,7 +198,7 @@ impl<S: Store> Machine<S> {
     }
 }
 
-/// A chunk being filled.
+/// A chunk under construction.
 struct Filling {
     items: BytesMut,
     after: BytesMut,
@@ -206,7 +206,7 @@ struct Filling {
 }
 
 impl Filling {
-    /// Adds an item if there is room for it; a first item always has room.
+    /// Adds an item, or returns false if it does not fit. The first item always fits.
     fn add(&mut self, section: u8, cursor: &[u8], item: &[&[u8]]) -> bool {
         let bytes = 1 + item.iter().map(|part| part.len() + 4).sum::<usize>();
         if !self.items.is_empty() && self.items.len() + bytes > self.max_bytes {
@@ -224,18 +224,18 @@ impl Filling {
 }
 
 impl<V: Read> SnapshotSource<V> {
-    /// What the snapshot holds.
+    /// Returns the snapshot's header.
     pub fn header(&self) -> &SnapshotHeader {
         &self.header
     }
 
-    /// Which snapshot it is.
+    /// Returns the snapshot's ID.
     pub fn id(&self) -> SnapshotId {
         self.header.id()
     }
 
-    /// The chunk after `cursor`, of about `max_bytes` (more only if a single item is larger). `None` if the cursor is
-    /// not one of this snapshot.
+    /// Reads the chunk after `cursor`. Its items exceed `max_bytes` only if a single item is larger. Returns `None` if
+    /// the cursor is invalid.
     pub fn chunk(&mut self, cursor: Option<&Bytes>, max_bytes: usize) -> Result<Option<Chunk>, StoreError> {
         let (section, within) = match cursor {
             None => (LANES, None),
@@ -276,7 +276,7 @@ impl<V: Read> SnapshotSource<V> {
         }))
     }
 
-    /// Adds lanes; true if the chunk is full.
+    /// Adds lanes to the chunk. Returns true if the chunk is full.
     fn fill_lanes(&mut self, after: Option<LaneKey>, filling: &mut Filling) -> Result<bool, StoreError> {
         if planted::on(Bug::LanesNotInSnapshot) {
             return Ok(false);
@@ -313,33 +313,33 @@ fn parse_lane_cursor(mut cursor: &[u8]) -> Result<LaneKey, DecodeError> {
     }
 }
 
-/// Why a snapshot was not taken further.
+/// An error from receiving or installing a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The store failed. Nothing of the chunk was taken; it may be added again.
+    /// The store failed. The chunk was not added and may be retried.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The chunk's content does not read. Nothing of it was taken.
+    /// The chunk cannot be decoded and was not added.
     #[error("a chunk does not read: {0}")]
     Chunk(#[from] DecodeError),
-    /// The chunk belongs to another snapshot than the ones before. Nothing of it was taken.
+    /// The chunk belongs to a different snapshot and was not added.
     #[error("a chunk of another snapshot")]
     Other,
-    /// The chunk does not follow the last one. Nothing of it was taken.
+    /// The chunk is out of order and was not added.
     #[error("a chunk out of order")]
     Order,
-    /// Not every chunk is there.
+    /// Some chunks are still missing.
     #[error("the snapshot is not complete")]
     Incomplete,
-    /// All chunks are there, but not all that the header names. Only abandoning it is left.
+    /// The received data does not match the counts in the header. The snapshot must be abandoned.
     #[error("the snapshot does not hold what its header says")]
     Mismatch,
-    /// The replica has applied as much already.
+    /// The replica has already applied the snapshot's slot.
     #[error("the replica has applied slot {0}, no less than the snapshot")]
     Stale(Slot),
 }
 
-/// How far a snapshot was received: durable with what was received.
+/// The progress of an incoming snapshot, which is stored along with the received data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Progress {
     name: ReplicaName,
@@ -363,50 +363,50 @@ impl Progress {
     }
 }
 
-/// Of how many bytes of chunks a sink holds the values until it loads them into the store.
+/// The limits for buffering a snapshot's values before a bulk load, in bytes of chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Holding {
-    /// So many are loaded. Zero: nothing is held.
+    /// The size at which the buffer is written to the store. Zero disables buffering.
     pub most: usize,
-    /// Those of fewer are written in a batch: they are not worth a table of their own.
+    /// The minimum size for a bulk load. A smaller buffer is not worth an SST file and is written as a batch.
     pub least: usize,
 }
 
-/// Values that are being loaded, and the progress to be recorded once they are.
+/// A bulk load in progress, with the progress to save when it finishes.
 struct Batched {
     runs: Vec<Run>,
     progress: Progress,
 }
 
-/// Values whose keys rise.
+/// A run of values in ascending key order.
 struct Run {
     pairs: Arc<[(Vec<u8>, Bytes)]>,
-    /// None once its end was waited for.
+    /// The handle of the load, or `None` once it has been awaited.
     loading: Option<Loading>,
 }
 
-/// Values parted where their keys fall: in a range that goes around the ring the first positions come last.
+/// Splits values into ascending runs. In a range that wraps around the ring, the lowest positions come last.
 fn runs(held: &[(Vec<u8>, Bytes)]) -> impl Iterator<Item = &[(Vec<u8>, Bytes)]> {
     held.chunk_by(|(before, _), (after, _)| before < after)
 }
 
-/// Receives a snapshot into a fresh tablet, beside whatever the replica has.
+/// Receives a snapshot into a new tablet. The replica's existing data is untouched until the installation.
 pub struct SnapshotSink<S: Store> {
     store: S,
     progress: Progress,
-    /// Values that `progress` counts and the store does not have, by their store keys.
+    /// The values, with their store keys, that `progress` counts but the store does not have yet.
     held: Vec<(Vec<u8>, Bytes)>,
-    /// Bytes of the chunks whose values are held.
+    /// The size of the chunks whose values are buffered, in bytes.
     held_bytes: usize,
-    /// What the store is loading meanwhile.
+    /// The bulk load in progress.
     loading: Option<Batched>,
-    /// A crash would not bring back a store that does not know of the tablet.
+    /// True if the allocation of the tablet ID has been flushed.
     durable: bool,
 }
 
 impl<S: Store> SnapshotSink<S> {
-    /// Begins to receive a snapshot for the replica `name` into the unused tablet `tablet`. One begun before for the same
-    /// group is abandoned.
+    /// Starts receiving a snapshot for the replica `name` into the unused `tablet`. Abandons any earlier incoming
+    /// snapshot of the same group.
     pub fn begin(store: S, name: ReplicaName, tablet: TabletId) -> Result<Self, StoreError> {
         let mut batch = S::Batch::default();
         clear(&store, &mut batch, name.group)?;
@@ -428,14 +428,14 @@ impl<S: Store> SnapshotSink<S> {
         Ok(Self { store, progress, held: Vec::new(), held_bytes: 0, loading: None, durable: false })
     }
 
-    /// Goes on after a restart where the store says; `None` if no snapshot was being received.
+    /// Resumes from the progress in the store. Returns `None` if the group has no incoming snapshot.
     pub fn resume(store: S, group: GroupId) -> Result<Option<Self>, StoreError> {
         let Some(record) = store.get(&layout::incoming_record(group))? else { return Ok(None) };
         let progress = Progress::parse(record)?;
         Ok(Some(Self { store, progress, held: Vec::new(), held_bytes: 0, loading: None, durable: false }))
     }
 
-    /// The groups for which a snapshot is being received.
+    /// Returns the replicas that have an incoming snapshot in the store.
     pub fn list(store: &S) -> Result<Vec<ReplicaName>, StoreError> {
         let mut names = Vec::new();
         layout::each_incoming(store, |_, record| {
@@ -445,43 +445,43 @@ impl<S: Store> SnapshotSink<S> {
         Ok(names)
     }
 
-    /// For which replica.
+    /// Returns the receiving replica.
     pub fn name(&self) -> ReplicaName {
         self.progress.name
     }
 
-    /// The operation that moves what the snapshot leaves out, once the first chunk is there.
+    /// Returns the operation whose sealed range the snapshot omits. Always `None` before the first chunk.
     pub fn left_out(&self) -> Option<OperationId> {
         self.progress.header.as_ref().and_then(SnapshotHeader::left_out)
     }
 
-    /// Which snapshot, once the first chunk is there.
+    /// Returns the snapshot's ID, or `None` before the first chunk.
     pub fn id(&self) -> Option<SnapshotId> {
         self.progress.header.as_ref().map(SnapshotHeader::id)
     }
 
-    /// What to ask for next; `None`: the first chunk.
+    /// Returns the cursor of the next chunk to request, or `None` for the first chunk.
     pub fn cursor(&self) -> Option<&Bytes> {
         self.progress.cursor.as_ref()
     }
 
-    /// Whether every chunk is there.
+    /// Returns true if all chunks have been received.
     pub fn is_done(&self) -> bool {
         self.progress.done
     }
 
-    /// Whether it holds values that the store does not have.
+    /// Returns true if some values are still buffered or being loaded.
     pub fn holds(&self) -> bool {
         !self.held.is_empty() || self.loading.is_some()
     }
 
-    /// Takes a chunk, in one store batch with the progress. Tells whether it was the last. After an error nothing of it
-    /// was taken.
+    /// Writes a chunk and the progress in one store batch. Returns true after the last chunk. An error leaves the sink
+    /// unchanged.
     pub fn add(&mut self, chunk: &Chunk) -> Result<bool, SnapshotError> {
         self.add_holding(chunk, Holding { most: 0, least: usize::MAX })
     }
 
-    /// The same, but its values and the progress may be held until there are more.
+    /// Like [`Self::add`], but may buffer the values and the progress for a later bulk load.
     pub fn add_holding(&mut self, chunk: &Chunk, holding: Holding) -> Result<bool, SnapshotError> {
         let (held, held_bytes) = (self.held.len(), self.held_bytes);
         let added = self.take(chunk, holding);
@@ -513,10 +513,10 @@ impl<S: Store> SnapshotSink<S> {
         next.done = chunk.done;
         let settles = self.settles(0, chunk.done, holding);
         let is_worth_a_load = self.held_bytes >= holding.least && !self.held.is_empty();
-        // Nothing comes after the last chunk that a load could go on beside.
+        // The last chunk is loaded synchronously, because no further chunk could overlap with its load.
         let loads_beside = is_worth_a_load && !chunk.done;
         if settles {
-            // The record of the progress follows what is loaded, so there is but one load at a time.
+            // Only one load runs at a time, because the progress must be saved in order after each load.
             self.await_loaded()?;
             if is_worth_a_load {
                 self.take_number_for_good()?;
@@ -542,18 +542,19 @@ impl<S: Store> SnapshotSink<S> {
         Ok(chunk.done)
     }
 
-    /// Whether with `bytes` more, or as these are the last, what is held goes to the store.
+    /// Returns true if the buffer must be written after adding `bytes` bytes. The last chunk always forces a write.
     fn settles(&self, bytes: usize, done: bool, holding: Holding) -> bool {
         done || self.held_bytes + bytes >= holding.most
     }
 
-    /// Whether the chunk could be taken only once the store has loaded what it is loading.
+    /// Returns true if adding the chunk would block on the running bulk load.
     pub fn must_wait(&self, chunk: &Chunk, holding: Holding) -> bool {
         let mut loading = self.loading.iter().flat_map(|batched| &batched.runs).filter_map(|run| run.loading.as_ref());
         loading.any(Loading::goes_on) && self.settles(chunk.items.len(), chunk.done, holding)
     }
 
-    /// What is loaded may survive a crash that the record does not, and then the tablet's number would be used again.
+    /// Flushes the allocation of the tablet ID. Otherwise a crash could keep bulk-loaded data but lose the allocation,
+    /// and the ID would be reused.
     fn take_number_for_good(&mut self) -> Result<(), StoreError> {
         if !self.durable {
             self.store.flush()?;
@@ -562,7 +563,7 @@ impl<S: Store> SnapshotSink<S> {
         Ok(())
     }
 
-    /// Has the store load what is held. Doing so twice is as good as once.
+    /// Starts a bulk load of the buffered values. The load is idempotent.
     fn begin_load(&mut self, progress: Progress) {
         let runs = runs(&self.held).map(|run| {
             let pairs: Arc<[_]> = run.into();
@@ -572,7 +573,7 @@ impl<S: Store> SnapshotSink<S> {
         self.loading = Some(Batched { runs: runs.collect(), progress });
     }
 
-    /// Waits until what is being loaded is loaded, and records it. After an error the next call tries again.
+    /// Waits for the running bulk load and saves the progress. After an error the next call retries the load.
     fn await_loaded(&mut self) -> Result<(), StoreError> {
         let Some(batched) = &mut self.loading else { return Ok(()) };
         for run in &mut batched.runs {
@@ -588,8 +589,8 @@ impl<S: Store> SnapshotSink<S> {
         Ok(())
     }
 
-    /// Puts the snapshot in the place of whatever the replica had, in one batch. A [`Machine`] of the replaced state must
-    /// not be used after this, nor its tablets be read.
+    /// Installs the snapshot in place of the replica's state, in one batch. The previous [`Machine`] and its tablets
+    /// must not be used afterwards.
     pub fn finish(self) -> Result<Machine<S>, SnapshotError> {
         let Progress { name, tablet, header: Some(header), done, .. } = &self.progress else {
             return Err(SnapshotError::Incomplete);
@@ -601,7 +602,7 @@ impl<S: Store> SnapshotSink<S> {
         let (name, tablet) = (*name, *tablet);
         let progress = &self.progress;
         let expected = (header.state.keys, header.state.bytes, header.idempotency_records);
-        // Estimates are taken over as they are: every replica must go on from the same.
+        // Estimated counters are adopted unchecked, because all replicas must continue from the same values.
         let fits = !header.state.counted
             || header.taken
             || (progress.keys, progress.bytes, progress.idempotency_records) == expected;
@@ -614,13 +615,13 @@ impl<S: Store> SnapshotSink<S> {
             if old.name == name && old.state.applied >= header.state.applied {
                 return Err(SnapshotError::Stale(old.state.applied));
             }
-            // What is kept for a gainer beside this replica has nothing to do with how this replica goes on.
+            // Keep the retained ranges, because local target groups still need them after this snapshot.
             let pieces = old.pieces();
             if old.name == name {
                 parted = old.parted;
             }
             let kept = TabletMap(parted.iter().flat_map(|parted| &parted.tablets.0).cloned().collect());
-            // The record of what is being received is still there, and keeps the fresh tablet.
+            // The progress record is still in the store, so the new tablet counts as referenced.
             release(&self.store, &mut batch, &pieces, &[(name.group, Some(&kept))])?;
         }
         for (start, end) in [layout::replica_span(name.group), layout::incoming_span(name.group)] {
@@ -643,15 +644,15 @@ impl<S: Store> SnapshotSink<S> {
         self.store.write(batch)?;
         let mut machine = Machine::assembled(self.store, frame, &mark, lanes);
         if machine.find_next_expiry().is_err() {
-            // The switch is made; that the earliest deadline is not known must not hide it.
+            // The snapshot is already installed, so this error must not fail the call. Zero is a safe lower bound.
             machine.set_next_expiry(Some(LogTime(0)));
         }
         Ok(machine)
     }
 
-    /// Gives up: removes all that was received.
+    /// Abandons the snapshot and deletes all received data.
     pub fn abandon(mut self) -> Result<(), StoreError> {
-        // Its end is waited for: nothing must come after what is removed.
+        // Dropping the handle waits for the load, which must not write after the deletion.
         self.loading = None;
         let mut batch = S::Batch::default();
         clear(&self.store, &mut batch, self.progress.name.group)?;
@@ -659,7 +660,7 @@ impl<S: Store> SnapshotSink<S> {
     }
 }
 
-/// Removes whatever was received of a snapshot for `group`.
+/// Deletes the incoming snapshot of `group`, if there is one.
 fn clear<S: Store>(store: &S, batch: &mut S::Batch, group: GroupId) -> Result<(), StoreError> {
     if let Some(record) = store.get(&layout::incoming_record(group))? {
         let (start, end) = layout::tablet_span(Progress::parse(record)?.tablet);
@@ -670,7 +671,7 @@ fn clear<S: Store>(store: &S, batch: &mut S::Batch, group: GroupId) -> Result<()
     Ok(())
 }
 
-/// Puts a chunk's items where they belong, its values aside, and counts them.
+/// Decodes and counts a chunk's items. Values go into `values`, and everything else into `batch`.
 fn take_items(
     progress: &mut Progress,
     header: &SnapshotHeader,
@@ -738,17 +739,17 @@ fn take_record(
     Ok(())
 }
 
-/// The tablet that a snapshot is being received into.
+/// Returns the tablet named in an incoming snapshot's progress record.
 pub(super) fn incoming_tablet(record: &[u8]) -> Result<TabletId, StoreError> {
     Ok(Progress::parse(Bytes::copy_from_slice(record))?.tablet)
 }
 
-/// Records that a tablet's number is given out, in the batch that first refers to it.
+/// Records the allocation of a tablet ID. Must be part of the first batch that references the tablet.
 pub(super) fn note_number(batch: &mut impl Batch, tablet: TabletId) {
     batch.put(&layout::numbers_record(), &versioned(FORMAT, &tablet));
 }
 
-/// The highest tablet number ever given out: a node's allocator begins above it.
+/// Returns the highest tablet ID ever allocated. The node allocates new IDs above it.
 pub fn highest_tablet(read: &impl Read) -> Result<TabletId, StoreError> {
     let what = "the record of tablet numbers";
     let mut highest = match read.get(&layout::numbers_record())? {

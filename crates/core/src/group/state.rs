@@ -1,7 +1,7 @@
-//! What a group replicates beside its data.
+//! A group's replicated metadata: its members, key range, neighbours and pending operation.
 //!
-//! Three versions, not one: churn of members (`configuration`) does not abort work on ranges (`range`), and neither
-//! does news of the neighbours (`links`).
+//! The configuration, the range and the links have separate versions, so that a membership change or an update about a
+//! neighbour does not abort a range change.
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::ops::{Gain, Obligation, Pending, Recovered};
@@ -14,70 +14,70 @@ use crate::types::{
 use crate::{codec_enum, codec_struct};
 use bytes::{Bytes, BytesMut};
 
-/// The most members, learners included, of one group.
+/// The maximum number of members in a group, including learners.
 pub const MAX_MEMBERS: usize = 64;
 
 /// Whether a member votes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Counts in every majority.
+    /// A member that counts toward quorums.
     Voter,
-    /// Receives the log, counts nowhere.
+    /// A member that receives the log but does not count toward quorums.
     Learner,
 }
 
 codec_enum!(Role { 0 => Voter, 1 => Learner });
 
-/// One replica of a group, as its configuration names it.
+/// One replica in a group's configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
     /// The hosting node.
     pub node: NodeId,
-    /// The configuration that added it.
+    /// The version of the configuration that added the member.
     pub incarnation: Incarnation,
-    /// Whether it votes.
+    /// Whether the member is a voter or a learner.
     pub role: Role,
-    /// Where its node listens for peers: a hint; identity is the id.
+    /// The node's peer address. It is only a hint, because nodes are identified by ID.
     pub address: String,
 }
 
 codec_struct!(Member { node, incarnation, role, address });
 
-/// Who the members are. Body of an [`crate::entry::EntryKind::Configuration`] entry.
+/// A group's membership, and the body of an [`crate::entry::EntryKind::Configuration`] entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Configuration {
-    /// Rises by one with each change.
+    /// The version, which increases by one with each membership change.
     pub version: ConfigurationVersion,
-    /// Sorted by node id; no node twice.
+    /// The members, sorted by node ID, at most one per node.
     pub members: Vec<Member>,
 }
 
 impl Configuration {
-    /// The member on `node`, if any.
+    /// Returns the member on `node`, if any.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.members.iter().find(|member| member.node == node)
     }
 
-    /// Whether this very incarnation votes.
+    /// Returns true if this incarnation of the replica is a voter.
     #[must_use]
     pub fn is_voter(&self, name: ReplicaName) -> bool {
         self.member(name.node)
             .is_some_and(|member| member.incarnation == name.incarnation && member.role == Role::Voter)
     }
 
-    /// Whether this very incarnation is a member, voting or learning.
+    /// Returns true if this incarnation of the replica is a voter or a learner.
     #[must_use]
     pub fn has(&self, name: ReplicaName) -> bool {
         self.member(name.node).is_some_and(|member| member.incarnation == name.incarnation)
     }
 
-    /// The members that vote.
+    /// Returns the voters.
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.role == Role::Voter)
     }
 
-    /// How many voters a majority takes.
+    /// Returns the number of voters that form a majority.
     #[must_use]
     pub fn majority(&self) -> usize {
         self.voters().count() / 2 + 1
@@ -86,7 +86,7 @@ impl Configuration {
 
 codec_struct!(ConfigurationBody { version, members });
 
-/// The plain fields, decoded before they are checked.
+/// The fields of a decoded configuration before validation.
 struct ConfigurationBody {
     version: ConfigurationVersion,
     members: Vec<Member>,
@@ -111,25 +111,25 @@ impl Decode for Configuration {
     }
 }
 
-/// One ring neighbour, as last heard.
+/// The last known state of a ring neighbour.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Link {
     /// The neighbour.
     pub group: GroupId,
-    /// Its range version when it told.
+    /// The neighbour's range version.
     pub range_version: RangeVersion,
-    /// Its configuration version when it told.
+    /// The neighbour's configuration version.
     pub configuration_version: ConfigurationVersion,
-    /// Its range then.
+    /// The neighbour's key range.
     pub range: KeyRange,
-    /// Its members then.
+    /// The neighbour's members.
     pub members: Vec<Member>,
 }
 
 codec_struct!(Link { group, range_version, configuration_version, range, members });
 
 impl Link {
-    /// A group by its parts.
+    /// Builds a link from a group's configuration and range.
     pub(crate) fn of(
         group: GroupId,
         configuration: &Configuration,
@@ -141,7 +141,7 @@ impl Link {
         Self { group, range_version, configuration_version: *version, range, members }
     }
 
-    /// What the link tells a cache, which is not who leads the group.
+    /// Converts the link to a descriptor without a leader.
     #[must_use]
     pub fn descriptor(&self) -> Descriptor {
         Descriptor {
@@ -155,93 +155,93 @@ impl Link {
     }
 }
 
-/// Both neighbours. On a ring of one group both are the group itself.
+/// A group's two ring neighbours. On a ring of one group, both are the group itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Links {
-    /// Rises with each change.
+    /// The version, which increases whenever a link changes.
     pub version: LinksVersion,
-    /// The group whose range ends where this one's starts.
+    /// The group whose range ends where this group's range starts.
     pub predecessor: Link,
-    /// The group whose range starts where this one's ends.
+    /// The group whose range starts where this group's range ends.
     pub successor: Link,
 }
 
 codec_struct!(Links { version, predecessor, successor });
 
-/// Something whose time-to-live has run out, named with its version so that a later write is not touched.
+/// An item whose TTL has expired. It includes the version, so that a later write is not deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Expiry {
     /// A key.
     Key {
         /// The key.
         key: Key,
-        /// The write that set the time-to-live.
+        /// The version of the write that set the TTL.
         version: Version,
     },
     /// An idempotency record.
     Idempotency {
-        /// The key beside which it lies.
+        /// The key that the recorded request wrote.
         key: Key,
-        /// The method that scopes it.
+        /// The method of the recorded request.
         method: u8,
         /// The user's idempotency key.
         idempotency_key: Bytes,
-        /// The write that made the record.
+        /// The version of the write that created the record.
         version: Version,
     },
 }
 
 codec_enum!(Expiry { 1 => Key { key, version }, 2 => Idempotency { key, method, idempotency_key, version } });
 
-/// All that a group replicates, but for its data and its lanes. Equal on every replica at equal slots.
+/// A group's replicated state, except for its data and lanes. Replicas at the same slot have the same state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupState {
-    /// The deployment.
+    /// The cluster.
     pub cluster: ClusterId,
     /// The group.
     pub group: GroupId,
-    /// The last slot that is part of this state.
+    /// The last slot applied to this state.
     pub applied: Slot,
-    /// Members.
+    /// The members.
     pub configuration: Configuration,
-    /// Rises with each change of `range`.
+    /// The version of `range`, which increases with each change.
     pub range_version: RangeVersion,
-    /// The arc the group owns.
+    /// The key range that the group owns.
     pub range: KeyRange,
-    /// Ring neighbours.
+    /// The ring neighbours.
     pub links: Links,
-    /// The group operation that holds the lock.
+    /// The pending group operation. A group takes part in at most one at a time.
     pub pending: Option<Pending>,
-    /// Counts votes and aborts of group operations.
+    /// The number of group operations that the group has voted on or seen aborted.
     pub operations: OperationCounter,
-    /// What is owed after decisions.
+    /// Decisions of group operations that still have to be delivered to other groups.
     pub outbox: Vec<Obligation>,
-    /// Groups that were merged into this one, each with the slot, the last [`crate::ops::MAX_ABSORBED`] of them: a node that was
-    /// away may still have replicas of them.
+    /// The last [`crate::ops::MAX_ABSORBED`] groups merged into this group, each with the slot of the merge. A node
+    /// that was offline may still have replicas of them.
     pub absorbed: Vec<(GroupId, Slot)>,
-    /// The last groups that were split off, each with the slot, at most [`crate::ops::MAX_CHILDREN`] of them.
+    /// The last [`crate::ops::MAX_CHILDREN`] groups split off this group, each with the slot of the split.
     pub children: Vec<(GroupId, Slot)>,
-    /// The last takeovers, at most [`crate::ops::MAX_GAINED`] of them, oldest first.
+    /// The last [`crate::ops::MAX_GAINED`] range transfers into this group, oldest first.
     pub gained: Vec<Gain>,
-    /// Of the operations that the group began up to this slot `gained` no longer tells whether they were committed.
+    /// For operations begun up to this slot, `gained` no longer shows whether they were committed.
     pub forgotten_gains: Slot,
-    /// The groups that it was recovered from, at most [`crate::ops::MAX_RECOVERED`] of them, oldest first.
+    /// The last [`crate::ops::MAX_RECOVERED`] groups that this group was recovered from, oldest first.
     pub recovered: Vec<Recovered>,
-    /// The last slot that changed which positions the group has: a replica that has not applied it may lack data.
+    /// The slot of the last range change. A replica that has not applied this slot may lack data.
     pub reshaped: Slot,
-    /// The version of the last operation applied.
+    /// The group's revision: the version of the last operation applied.
     pub stamp: Version,
-    /// The highest stamp any forgotten lane could have used.
+    /// The lane eviction watermark: the highest revision that any evicted lane could have used.
     pub forgotten: Version,
     /// The replicated clock.
     pub log_time: LogTime,
-    /// What formats the group may use.
+    /// The formats and entry kinds that the group may use.
     pub feature_level: FeatureLevel,
-    /// How many user keys the group holds.
+    /// The number of user keys.
     pub keys: u64,
-    /// How many bytes its user keys and values take.
+    /// The size of the user keys and values, in bytes.
     pub bytes: u64,
-    /// Whether `keys` and `bytes` are exact; after a change of the range they are estimates until somebody has counted.
+    /// True if `keys` and `bytes` are exact. After a range change they are estimates until the next recount.
     pub counted: bool,
 }
 
@@ -272,7 +272,8 @@ codec_struct!(GroupState {
 });
 
 impl GroupState {
-    /// Whether some member has yet to assemble what the group took over from one that it merged with at a slot.
+    /// Returns true if the group `merged`, merged into this group at `merged_at`, has yet to be tombstoned. Until then,
+    /// a member may still need to import its data.
     #[must_use]
     pub fn owes_burial(&self, merged: GroupId, merged_at: Slot) -> bool {
         self.outbox.iter().any(|obligation| {
@@ -280,8 +281,8 @@ impl GroupState {
         })
     }
 
-    /// The state at slot 1 of the first group of a cluster: the whole ring, its own neighbour twice. Every founder
-    /// computes the same one from the binding, so slot 1 needs no ballot.
+    /// Returns the state at slot 1 of a cluster's first group, which owns the whole ring and is its own neighbour. All
+    /// initial members compute the same state during bootstrap, so slot 1 needs no ballot.
     #[must_use]
     pub fn genesis(cluster: ClusterId, group: GroupId, configuration: Configuration, log_time: LogTime) -> Self {
         let link = Link {
@@ -318,7 +319,7 @@ impl GroupState {
         }
     }
 
-    /// The hint about this group that travels to caches.
+    /// Returns the descriptor of this group for routing caches.
     #[must_use]
     pub fn descriptor(&self, leader: Option<NodeId>, ballot: Ballot) -> Descriptor {
         Descriptor {
@@ -332,27 +333,27 @@ impl GroupState {
     }
 }
 
-/// A hint about a group: where its range lies and who its members are. Only the replicated state decides.
+/// A routing hint about a group's range, members and leader. It may be stale; the replicated state is authoritative.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Descriptor {
     /// The group.
     pub group: GroupId,
-    /// Members, with their version.
+    /// The members, with the configuration version.
     pub configuration: Configuration,
-    /// Version of `range`.
+    /// The version of `range`.
     pub range_version: RangeVersion,
-    /// The arc it owns.
+    /// The key range that the group owns.
     pub range: KeyRange,
-    /// Who leads it, if the teller knows.
+    /// The leader, if the sender knows it.
     pub leader: Option<NodeId>,
-    /// The ballot of that knowledge; higher is fresher.
+    /// The ballot that `leader` refers to. A higher ballot is more recent.
     pub ballot: Ballot,
 }
 
 codec_struct!(Descriptor { group, configuration, range_version, range, leader, ballot });
 
 impl Descriptor {
-    /// The group as one that speaks to all its members must know it.
+    /// Converts the descriptor to a link, which omits the leader.
     #[must_use]
     pub fn link(&self) -> Link {
         Link::of(self.group, &self.configuration, self.range_version, &self.range)

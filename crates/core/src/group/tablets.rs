@@ -1,4 +1,4 @@
-//! Where a replica's data lies in its node's store, and in whose time.
+//! The tablet map: assigns each piece of a replica's key range to a tablet in the node's store, with a clock offset.
 //!
 //! ```text
 //!   range      a ........... m ........... t ........ b
@@ -6,11 +6,11 @@
 //!   offset       0                +1500        0
 //! ```
 //!
-//! A piece that came from another group keeps the times that group wrote: log time when a key was modified, deadlines, and
-//! the indexes that are ordered by them. Rewriting them would take as long as the piece is large. Instead the piece knows
-//! by how much its group's clock is ahead of the one that wrote it.
+//! A piece imported from another group keeps that group's timestamps in its records and deadline indexes. Rewriting
+//! them would take time proportional to the piece's size. Instead, the piece stores how far the owner's log time is
+//! ahead of these timestamps.
 //!
-//! Several replicas of a node may share a tablet, each with pieces of its own: that is how a group splits without a copy.
+//! Several replicas on a node may share a tablet, each with its own pieces. This lets a group split without copying.
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
@@ -19,11 +19,10 @@ use crate::time::LogTime;
 use crate::types::TabletId;
 use bytes::{Bytes, BytesMut};
 
-/// No deadline is set beyond this (the year 148,000), so that moving a time between clocks never passes an end of its
-/// numbers, which would turn the far future into the past.
+/// The cap on deadlines (the year 148,000). It keeps a clock offset from wrapping a distant deadline into the past.
 pub(super) const LATEST_DEADLINE: LogTime = LogTime(1 << 62);
 
-/// A tablet, with what the times in a part of it must be moved by.
+/// A tablet, with the clock offset of a piece in it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Place {
     pub(super) tablet: TabletId,
@@ -31,24 +30,24 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// What a time in the store means by the group's clock.
+    /// Converts a stored timestamp to the group's log time.
     pub(super) fn group_time(self, stored: LogTime) -> LogTime {
         shifted(stored, self.offset_micros)
     }
 
-    /// How a time by the group's clock is stored here.
+    /// Converts the group's log time to a stored timestamp.
     pub(super) fn stored_time(self, group: LogTime) -> LogTime {
         shifted(group, self.offset_micros.wrapping_neg())
     }
 
-    /// Nothing that is due at `group` or later is stored below this. Unlike [`Place::stored_time`] it holds for any time, the
-    /// zero that stands for "from the beginning" among them.
+    /// Returns a lower bound on the stored timestamps of deadlines at or after the log time `group`. Unlike
+    /// [`Place::stored_time`] it saturates, so it is valid for any time, including zero.
     pub(super) fn stored_bound(self, group: LogTime) -> LogTime {
         LogTime(group.0.saturating_add_signed(self.offset_micros.saturating_neg()))
     }
 }
 
-/// A time of one clock as another, ahead of it by `offset_micros`, shows it.
+/// Adds a clock offset to a time, with wrapping arithmetic.
 pub(super) fn shifted(time: LogTime, offset_micros: i64) -> LogTime {
     LogTime(time.0.wrapping_add_signed(offset_micros))
 }
@@ -56,11 +55,11 @@ pub(super) fn shifted(time: LogTime, offset_micros: i64) -> LogTime {
 /// A part of a replica's range, and the tablet that holds it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
-    /// Which part.
+    /// The key range of the piece.
     pub range: KeyRange,
-    /// The tablet, which may hold other parts as well, of this or of other replicas.
+    /// The tablet, which may also hold other pieces of this or other replicas.
     pub tablet: TabletId,
-    /// Microseconds by which the group's log time is ahead of the times stored there.
+    /// The microseconds by which the group's log time is ahead of the piece's stored timestamps.
     pub offset_micros: i64,
 }
 
@@ -71,7 +70,7 @@ impl Piece {
         Place { tablet: self.tablet, offset_micros: self.offset_micros }
     }
 
-    /// The parts into which the ends of `range` divide the piece, in ring order.
+    /// Splits the piece at both ends of `range`, and appends the parts to `parts` in ring order.
     fn divided(&self, range: &KeyRange, parts: &mut Vec<Self>) {
         let mut cuts: Vec<&Position> = [&range.start, &range.end]
             .into_iter()
@@ -87,8 +86,7 @@ impl Piece {
     }
 }
 
-/// Which parts of a node's tablets hold a replica's range: pieces in ring order, beginning where the range does, without
-/// gap or overlap.
+/// The tablet pieces that hold a replica's range, in ring order from the start of the range, without gaps or overlaps.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TabletMap(pub Vec<Piece>);
 
@@ -105,19 +103,19 @@ impl Decode for TabletMap {
 }
 
 impl TabletMap {
-    /// A whole range in one tablet, in the group's own time.
+    /// Maps a whole range to one tablet, without a clock offset.
     #[must_use]
     pub fn single(range: KeyRange, tablet: TabletId) -> Self {
         Self(vec![Piece { range, tablet, offset_micros: 0 }])
     }
 
-    /// The piece that holds a position.
+    /// Returns the piece that holds a position.
     #[must_use]
     pub fn find(&self, position: &[u8]) -> Option<&Piece> {
         let piece = match &self.0[..] {
             [only] => only,
             pieces => {
-                // In ring order from the first start, positions below it come last.
+                // The pieces are in ring order, so positions below the first piece's start sort last.
                 let first = &pieces.first()?.range.start.0;
                 let wanted = (*position < **first, position);
                 let after = pieces.partition_point(|piece| {
@@ -130,7 +128,7 @@ impl TabletMap {
         piece.range.contains_bytes(position).then_some(piece)
     }
 
-    /// Each place that pieces lie in, once.
+    /// Returns the distinct pairs of tablet and clock offset.
     pub(super) fn places(&self) -> impl Iterator<Item = Place> {
         let earlier = |index: usize, place| self.0[..index].iter().any(|piece| piece.place() == place);
         self.0
@@ -140,7 +138,7 @@ impl TabletMap {
             .filter_map(move |(index, place)| if earlier(index, place) { None } else { Some(place) })
     }
 
-    /// Whether the pieces are exactly `range`, from its start to its end.
+    /// Returns true if the pieces cover exactly `range`.
     #[must_use]
     pub fn covers(&self, range: &KeyRange) -> bool {
         let ends = self.0.first().zip(self.0.last());
@@ -149,7 +147,7 @@ impl TabletMap {
             && self.0.iter().filter(|piece| piece.range.contains(&range.start)).count() == 1
     }
 
-    /// Divides the pieces into those inside `range` and those outside. A piece across one of its ends is in both, in part.
+    /// Returns the pieces inside `range` and the pieces outside it. A piece that crosses a boundary is split.
     #[must_use]
     pub fn cut(&self, range: &KeyRange) -> (Self, Self) {
         let mut parts = Vec::with_capacity(self.0.len() + 2);
@@ -160,7 +158,7 @@ impl TabletMap {
         (arranged(inside), arranged(outside))
     }
 
-    /// These pieces and those of an arc beside them. If the two meet at both ends, the others come last.
+    /// Joins the pieces of two adjacent ranges. If the ranges meet at both ends, `other` comes last.
     #[must_use]
     pub fn join(self, other: Self) -> Self {
         let (Some(ours), Some(theirs)) = (self.0.last(), other.0.first()) else {
@@ -174,7 +172,7 @@ impl TabletMap {
         Self(coalesced(pieces))
     }
 
-    /// The same pieces for a group whose log time is further ahead by `offset_micros`.
+    /// Adds `offset_micros` to the clock offset of every piece.
     #[must_use]
     pub fn shifted(mut self, offset_micros: i64) -> Self {
         for piece in &mut self.0 {
@@ -184,7 +182,7 @@ impl TabletMap {
     }
 }
 
-/// Pieces that follow one another around the ring, turned so that they begin behind a gap, if there is one.
+/// Rotates pieces in ring order so that they start after a gap, if there is one, and coalesces them.
 fn arranged(mut pieces: Vec<Piece>) -> TabletMap {
     let ends = pieces.iter().map(|piece| &piece.range.end);
     let begins = pieces.last().map(|last| &last.range.end).into_iter().chain(ends);
@@ -193,7 +191,7 @@ fn arranged(mut pieces: Vec<Piece>) -> TabletMap {
     TabletMap(coalesced(pieces))
 }
 
-/// Makes one of neighbours that lie in the same place.
+/// Merges adjacent pieces that have the same tablet and clock offset.
 fn coalesced(pieces: Vec<Piece>) -> Vec<Piece> {
     let mut joined: Vec<Piece> = Vec::with_capacity(pieces.len());
     for piece in pieces {
@@ -212,7 +210,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Boundaries and probes: the first position, single bytes, and what lies between those.
+    /// Maps an index to a test position: the first position, a single byte, or a position between two single bytes.
     fn position(index: u8) -> Position {
         match index {
             0 => Position::first(),
@@ -227,7 +225,7 @@ mod tests {
         KeyRange { start: position(start), end: position(end) }
     }
 
-    /// An arc in up to six pieces, some of which lie in one place.
+    /// Generates a range of up to six pieces, some of which share a tablet and clock offset.
     fn map() -> impl Strategy<Value = (KeyRange, TabletMap)> {
         let cuts = proptest::collection::btree_set(0..POSITIONS, 1..7);
         (cuts, any::<proptest::sample::Index>(), any::<bool>(), proptest::collection::vec((0..3u64, 0..2i64), 7))
@@ -299,7 +297,7 @@ mod tests {
             let (moving, staying) = if upper { (&upper_part, &lower_part) } else { (&lower_part, &upper_part) };
             let (inside, outside) = map.cut(moving);
             prop_assert!(inside.covers(moving) && outside.covers(staying));
-            // On a ring of two arcs both ends meet; then the part that comes last is the one that is joined.
+            // Two halves of the whole ring meet at both ends, so the upper half must be the argument of `join`.
             let joined = if whole.is_whole() && !upper { inside.join(outside) } else { outside.join(inside) };
             prop_assert!(joined.covers(&whole));
             prop_assert_eq!(joined.0, coalesced(map.0));
@@ -311,7 +309,7 @@ mod tests {
             let place = map.0[0].place();
             prop_assert_eq!(place.offset_micros, there.wrapping_add(back));
             prop_assert_eq!(place.group_time(place.stored_time(LogTime(time))), LogTime(time));
-            // A scan that begins at the bound misses nothing that is due from then on, unless its numbers have no room.
+            // A scan from the lower bound misses no later deadline, unless adding the offset overflows.
             let stored = LogTime(time);
             if let Some(shown) = time.checked_add_signed(place.offset_micros) && shown >= from {
                 prop_assert!(place.stored_bound(LogTime(from)) <= stored);

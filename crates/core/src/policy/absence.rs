@@ -1,8 +1,8 @@
-//! How long the members of a node's groups have been absent, and whether a new node has taken their address.
+//! Tracks how long the members of a node's groups have been absent, and whether a new node has taken their address.
 //!
-//! Every replica counts, so a new leader continues the count. The caller persists [`Absences::records`], so a restart
-//! does too. Only time that this node has observed is counted, and only while one of the member's groups has a leader:
-//! a cluster that was switched off, or that waits for its majority, gives up nobody.
+//! Every replica tracks absences, so they survive a leader change. The caller persists [`Absences::records`], so they
+//! survive a restart too. Time counts only while this node is running and one of the member's groups has a leader. A
+//! cluster that was shut down or lacks its majority therefore replaces no members.
 
 use super::nodes::{Health, NodeHint};
 use super::settings::Settings;
@@ -12,13 +12,14 @@ use crate::types::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The most time counted between two observations. A longer gap means that this process was suspended.
+/// The maximum time counted between two observations. A longer gap means that this process was suspended.
 const MAX_STEP: Duration = Duration::from_secs(2);
 
-/// How long a member whose address a new node has taken may take to appear at another address.
+/// The time that a member has to appear at another address after a new node has taken its address.
 const SUCCESSOR_GRACE: Duration = Duration::from_secs(5);
 
-/// After a restart a member has `replace_dead_after` divided by this to appear: the restored record may be outdated.
+/// After a restart, a member has `replace_dead_after` divided by this number to appear, because the restored record may
+/// be outdated.
 const RESTART_GRACE_DIVISOR: u32 = 10;
 
 /// The absence of one member.
@@ -40,7 +41,7 @@ struct Tracked {
     observed: Duration,
 }
 
-/// One node's count. It has at most one entry for each member of the node's groups.
+/// The absences that one node tracks, with at most one entry per member of the node's groups.
 #[derive(Default, Debug)]
 pub struct Absences {
     members: BTreeMap<NodeId, Tracked>,
@@ -55,7 +56,8 @@ impl Absences {
         Self { members: members.collect(), observed_at: None }
     }
 
-    /// The records to persist, in whole seconds. They stop changing once a member is due for replacement.
+    /// Returns the records to persist, in whole seconds. A record stops changing once its member is due for
+    /// replacement.
     #[must_use]
     pub fn records(&self, settings: &Settings) -> AbsenceRecords {
         let records = self.members.iter().map(|(node, Tracked { absence, .. })| {
@@ -88,7 +90,7 @@ impl Absences {
                 _ => before.get(&member.node).copied().unwrap_or_default(),
             };
             let tracked = self.members.entry(member.node).or_insert(earlier);
-            // A successor that was found by an outdated address is dropped once gossip knows better.
+            // Drop a successor that matched only an outdated address, once gossip reports the member's current address.
             let is_elsewhere =
                 |node: &NodeId| hint.is_some() && by_id.get(node).is_some_and(|it| it.address != address);
             tracked.absence.successor = successor.or(tracked.absence.successor.filter(|node| !is_elsewhere(node)));
@@ -99,7 +101,7 @@ impl Absences {
         }
     }
 
-    /// The members that are due for replacement.
+    /// Returns the members that are due for replacement.
     pub(super) fn lost(&self, settings: &Settings, hints: &[NodeHint]) -> AbsenceRecords {
         let limit = settings.replace_dead_after;
         let is_alive = |node: &NodeId| hints.iter().any(|hint| hint.node == *node && hint.health == Health::Alive);

@@ -33,22 +33,22 @@ const SETTLE: Duration = Duration::from_secs(6);
 /// Leaders that saw the same imbalance start within this time of each other, and need not wait for one another.
 const START_SKEW: Duration = Duration::from_secs(3);
 
-/// Plans with splits that may follow each other at full speed. After that the pause between them doubles.
+/// The number of consecutive plans with splits that run without backoff. After that the pause between plans doubles.
 const QUICK_PLANS: u32 = 3;
 
-/// A layout that has carried its load for so many damping times counts as accepted. An imbalance must then exceed the
-/// thresholds by a margin. Without it, noise would sooner or later lift one just below a threshold over it.
+/// The number of damping periods under load after which a layout counts as accepted. An imbalance must then exceed the
+/// thresholds by [`ACCEPTED_MARGIN`]. Otherwise noise would eventually push a borderline imbalance over a threshold.
 const ACCEPTED_AFTER_DAMPINGS: u32 = 3;
 const ACCEPTED_MARGIN: f64 = 1.3;
 
 /// An assignment is dropped if it could not take a step for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often a step is retried after a refusal, and the longest pause before each retry.
+/// The maximum number of retries of a rejected or failed step.
 const MAX_RETRIES: u32 = 5;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Why a busy node does not shed load at the moment.
+/// The reason why a busy node is not shedding load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Blocked {
     /// Load is being moved, or will be once the damping time has passed.
@@ -57,7 +57,7 @@ pub enum Blocked {
     PolicyOff,
     /// A node runs a release that does not measure its load.
     OldRelease,
-    /// All nodes are about as busy.
+    /// All nodes are about equally busy.
     NoIdleNode,
     /// Some node is less busy, but cannot take the load.
     NoEligibleNode,
@@ -68,7 +68,7 @@ pub enum Blocked {
 }
 
 impl Blocked {
-    /// The name in the status JSON.
+    /// Returns the name used in the status JSON.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -130,7 +130,7 @@ pub(super) struct Round<'a> {
     pub(super) own: &'a NodeHint,
     pub(super) nodes: &'a Nodes,
     pub(super) settings: &'a Settings,
-    /// The most assignments that the node's budget allows.
+    /// The maximum number of assignments that the node's budget allows.
     pub(super) limit: usize,
 }
 
@@ -139,23 +139,23 @@ pub(super) struct Round<'a> {
 pub(super) struct Balancer {
     open: Vec<Open>,
     plan_at: Instant,
-    /// Since when every round has found a plan, and since when an urgent one.
+    /// The time since which every round has found a plan.
     held_since: Option<Instant>,
     urgent_since: Option<Instant>,
-    /// Since when another node's moves have made the hints unreliable.
+    /// The time since which another node's moves have made the hints unreliable.
     disturbed_since: Option<Instant>,
     /// The number of nodes that could take load in the last round.
     node_count: usize,
     settled_at: Instant,
     /// The last time at which the set of nodes changed, a plan ended or the node had little load.
     changed_at: Instant,
-    /// Plans that split or failed, since the cluster last changed or was calm.
+    /// The number of plans that split a group or failed since the cluster last changed or was stable.
     streak: u32,
     blocked: Option<Blocked>,
 }
 
 impl Balancer {
-    /// True from the start of a plan until its effect shows in the measurements.
+    /// Returns true from the start of a plan until its effect shows in the measurements.
     pub(super) fn is_unsettled(&self, now: Instant) -> bool {
         !self.open.is_empty() || now < self.settled_at
     }
@@ -164,14 +164,15 @@ impl Balancer {
         self.blocked
     }
 
-    /// Whether [`Self::plan`] is to be called.
+    /// Returns true if it is time to call [`Self::plan`].
     pub(super) fn is_due(&self, now: Instant) -> bool {
         self.open.is_empty() && now >= self.plan_at
     }
 
-    /// Plans, and starts the plan if it has held for long enough. Returns the number of assignments started.
+    /// Computes a plan, and starts it if the imbalance has lasted long enough. Returns the number of assignments
+    /// started.
     ///
-    /// `groups` are the movable groups, or the reason why there is none.
+    /// `groups` are the movable groups, or the reason why there are none.
     pub(super) fn plan(
         &mut self,
         round: &Round<'_>,
@@ -183,7 +184,7 @@ impl Balancer {
         self.plan_at = now.after(PLAN_INTERVAL);
         let node_count = nodes.hints().iter().filter(|hint| hint.usable() && hint.usage.is_some()).count();
         if std::mem::replace(&mut self.node_count, node_count) != node_count {
-            // Nodes that are started together are planned for together.
+            // Restart the damping, so that one plan covers all nodes that join at about the same time.
             (self.held_since, self.urgent_since, self.streak) = (None, None, 0);
             self.changed_at = now;
         }
@@ -235,7 +236,7 @@ impl Balancer {
         self.open.len()
     }
 
-    /// Whether the imbalance has lasted for its damping time, by hints that no other move distorts.
+    /// Returns true if the imbalance has lasted for its damping time while no other move distorted the hints.
     fn has_held(&mut self, round: &Round<'_>, assignments: &[Assignment]) -> bool {
         let Round { now, own, nodes, settings, .. } = *round;
         let is_unsettled = |node: NodeId| {
@@ -258,7 +259,7 @@ impl Balancer {
         held_for >= settings.damping || self.urgent_since.is_some_and(|since| now.since(since) >= URGENT_DAMPING)
     }
 
-    /// The steps that can start now. `idle_owner` finds the group led here that owns a position, if it is not busy.
+    /// Returns the steps that can start now. `idle_owner` returns the owner of a position if it is led here and idle.
     pub(super) fn steps(
         &mut self,
         now: Instant,
@@ -306,7 +307,7 @@ impl Balancer {
         steps
     }
 
-    /// An operation on `group` has ended; it may have been a step.
+    /// Handles the end of an operation on `group`, which may have been a step of the plan.
     pub(super) fn ended(&mut self, now: Instant, group: GroupId, outcome: Outcome, settings: &Settings, rng: &mut Rng) {
         let runs = |open: &Open| open.running.is_some_and(|(running, _)| running == group);
         let Some(index) = self.open.iter().position(runs) else { return };
@@ -335,7 +336,7 @@ impl Balancer {
     }
 }
 
-/// The nodes that gain work by an action.
+/// Returns the nodes that gain work through an action.
 fn targets(action: &Action) -> impl Iterator<Item = NodeId> {
     let (added, leader) = match action {
         Action::ChangeMembers { add, .. } => (add.as_slice(), None),
@@ -349,8 +350,8 @@ fn involved(assignment: &Assignment) -> impl Iterator<Item = NodeId> {
     assignment.voters.iter().copied().chain(targets(&assignment.action))
 }
 
-/// Whether a node can take its part of `action` now. The plan may be older than its free space, and a move that can
-/// wait leaves half of the slots for incoming replicas to repairs.
+/// Returns true if a node can take its part of `action` now. Its free space may have changed since the plan was made,
+/// and half of its capacity for incoming replicas is reserved for repairs.
 fn is_ready_for(to: &NodeHint, action: &Action, bytes: u64, settings: &Settings) -> bool {
     if matches!(action, Action::ChangeMembers { .. }) {
         to.incoming < incoming_limit(settings, false) && has_room(settings, to, bytes)

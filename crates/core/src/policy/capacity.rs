@@ -18,10 +18,10 @@ const TRUSTED_FROM_PERMILLE: u32 = 500;
 /// A node's measured load may exceed the predicted one by this factor before it lowers the node's capacity.
 const SLACK: f64 = 1.15;
 
-/// The most by which measurements may raise the assumed cost of leading.
+/// The maximum factor by which measurements may raise the assumed cost of leading.
 const MAX_LEADERSHIP_WEIGHT: f64 = 20.0;
 
-/// The most member sets that are read to find out which nodes share groups.
+/// The maximum number of member sets that are read to find out which nodes share groups.
 pub const MAX_MEMBER_SETS: usize = 2048;
 
 /// One node that can take work.
@@ -34,7 +34,7 @@ pub(super) struct Estimate<'a> {
     /// The node's work if leadership were spread evenly over it and its partners. Replicas are placed by this, since a
     /// leadership transfer is the cheaper remedy for uneven leadership.
     pub(super) placed_work: f64,
-    /// The other nodes with which it shares a group, sorted.
+    /// The other nodes that share a group with this node, sorted.
     pub(super) partners: Vec<NodeId>,
 }
 
@@ -43,25 +43,25 @@ impl Estimate<'_> {
         self.usage.work as f64
     }
 
-    /// `placed_work` as a fraction of the capacity.
+    /// Returns `placed_work` as a fraction of the capacity.
     pub(super) fn fill(&self) -> f64 {
         self.placed_work / self.capacity
     }
 }
 
-/// The usable nodes that report their usage.
+/// Returns the usable nodes that report their usage.
 fn measured(nodes: &Nodes) -> impl Iterator<Item = (&NodeHint, Usage)> {
     nodes.hints().iter().filter(|hint| hint.usable()).filter_map(|hint| Some((hint, hint.usage?)))
 }
 
-/// The millicores that a node's load amounts to.
+/// Converts a node's load to millicores.
 fn used_millicores(hint: &NodeHint, usage: Usage) -> f64 {
     f64::from(hint.load_permille.max(1)) / 1000.0 * f64::from(usage.cpu_millicores.max(1))
 }
 
-/// The factor by which leadership work costs more than its weights assume: a least-squares fit of the nodes' loads to
-/// their follower work and their leadership work. It is 1 where all nodes lead about equally, since the fit then cannot
-/// tell the two apart.
+/// Returns the factor by which leadership costs more than its weights assume. The factor comes from a least-squares fit
+/// of the nodes' loads to their follower work and leadership work. It is 1 if all nodes lead about equally, because the
+/// fit then cannot separate the two.
 pub(super) fn leadership_weight(nodes: &Nodes) -> f64 {
     let sum = |product: fn([f64; 3]) -> f64| -> f64 {
         let terms = measured(nodes).map(|(hint, usage)| {
@@ -77,8 +77,8 @@ pub(super) fn leadership_weight(nodes: &Nodes) -> f64 {
     if is_determined { (leading / following).clamp(1.0, MAX_LEADERSHIP_WEIGHT) } else { 1.0 }
 }
 
-/// Estimates for all usable nodes that report their usage, with their leadership work multiplied by `weight`. Empty if
-/// none of them has work.
+/// Returns estimates for all usable nodes that report their usage, with their leadership work multiplied by `weight`.
+/// The result is empty if no node has work.
 pub(super) fn estimate<'a>(
     nodes: &'a Nodes,
     weight: f64,
@@ -124,7 +124,7 @@ fn placed_work(own: &Estimate<'_>, all: &BTreeMap<NodeId, Estimate<'_>>) -> f64 
     own.usage.work.saturating_sub(own.usage.leadership_work) as f64 + leadership * own.capacity / capacity
 }
 
-/// Millicores per unit of work: the median over all work in the cluster, which neither idle nor slow nodes distort.
+/// Returns the millicores per unit of work, as a work-weighted median that neither idle nor slow nodes distort.
 fn typical_cost<'a>(nodes: impl Iterator<Item = (&'a NodeHint, Usage)>) -> Option<f64> {
     let cost = |hint: &NodeHint, usage: Usage| used_millicores(hint, usage) / usage.work as f64;
     let working = nodes.filter(|(_, usage)| usage.work > 0);

@@ -1,4 +1,4 @@
-//! What a leader knows of its own group and of the groups beside it.
+//! Policy inputs: a leader's view of its own group and of the ring neighbours.
 
 use super::nodes::{Health, Nodes};
 use crate::codec_struct;
@@ -7,70 +7,70 @@ use crate::types::{GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Which ring neighbour.
+/// One of a group's two ring neighbours.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Side {
-    /// The one whose arc ends where the own one starts.
+    /// The neighbour whose range ends where this group's range starts.
     Predecessor,
-    /// The one whose arc starts where the own one ends.
+    /// The neighbour whose range starts where this group's range ends.
     Successor,
 }
 
-/// What load is measured by.
+/// A measure of load.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Measure {
-    /// Operations observed.
+    /// The rate of operations.
     Operations,
-    /// Bytes kept.
+    /// The size of the stored data.
     Bytes,
 }
 
-/// How much a group holds and does.
+/// A group's size and request rate.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct GroupLoad {
-    /// User keys.
+    /// The number of user keys.
     pub keys: u64,
-    /// Bytes of user keys and values.
+    /// The size of the user keys and values, in bytes.
     pub bytes: u64,
-    /// Reads and writes, averaged over some seconds at least.
+    /// The recent rate of reads and writes.
     pub operations_per_second: u64,
 }
 
 codec_struct!(GroupLoad { keys, bytes, operations_per_second });
 
-/// Why a group is to be left alone.
+/// The reason why a group cannot start another operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Busy {
-    /// An operation among groups holds its lock.
+    /// The group has a pending group operation.
     Locked,
-    /// It becomes like a neighbour that it is to be merged with.
+    /// The group's members are being aligned with a neighbour's before a range transfer.
     Aligning,
-    /// Its members are being changed, or a configuration is not decided.
+    /// A membership change is in progress, or a configuration is not yet decided.
     ChangingMembers,
-    /// Its leader is handing over.
+    /// A leadership transfer is in progress.
     HandingOver,
 }
 
-/// A ring neighbour, as the link and the latest word from its leader tell.
+/// A ring neighbour, according to the link and the latest report from its leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Neighbour<'a> {
     /// The neighbour; the group itself on a ring of one.
     pub group: GroupId,
-    /// Its members.
+    /// The neighbour's members.
     pub members: &'a [Member],
-    /// Its load, if it told.
+    /// The neighbour's load, if it was reported.
     pub load: Option<GroupLoad>,
-    /// Whether it is led by the own node too, which then knows where its operations go.
+    /// True if this node leads the neighbour too, and therefore has a sample of its operations.
     pub led_here: bool,
 }
 
 impl Neighbour<'_> {
-    /// The nodes of its voters.
+    /// Returns the nodes of the neighbour's voters.
     pub(super) fn voters(&self) -> impl Iterator<Item = NodeId> {
         self.members.iter().filter(|member| member.role == Role::Voter).map(|member| member.node)
     }
 
-    /// Whether so many of its voters answer that it can take part in anything.
+    /// Returns true if a majority of the neighbour's voters is alive.
     pub(super) fn answers(&self, nodes: &Nodes) -> bool {
         let alive = |node: &NodeId| nodes.get(*node).is_some_and(|hint| hint.health == Health::Alive);
         self.voters().filter(alive).count() > self.voters().count() / 2
@@ -80,24 +80,24 @@ impl Neighbour<'_> {
 /// A group, as its leader sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupFacts<'a> {
-    /// Members and arc.
+    /// The group's members and key range.
     pub descriptor: &'a Descriptor,
-    /// What it holds and does.
+    /// The group's size and request rate.
     pub load: GroupLoad,
-    /// Its part of the work of the leader's node, in thousandths.
+    /// The group's share of the work on the leader's node, in thousandths.
     pub work_permille: u64,
-    /// What keeps it from starting anything, if something does.
+    /// The activity that keeps the group from starting an operation, if any.
     pub busy: Option<Busy>,
-    /// The neighbour below.
+    /// The previous group on the ring.
     pub predecessor: Neighbour<'a>,
-    /// The neighbour above.
+    /// The next group on the ring.
     pub successor: Neighbour<'a>,
-    /// Round trips among the members, as far as they were measured here.
+    /// The round-trip times between members that this node has measured.
     pub round_trips: &'a RoundTrips,
 }
 
 impl<'a> GroupFacts<'a> {
-    /// The neighbour on `side`, unless it is the group itself.
+    /// Returns the neighbour on `side`, unless it is the group itself.
     #[must_use]
     pub fn neighbour(&self, side: Side) -> Option<&Neighbour<'a>> {
         let neighbour = match side {
@@ -108,20 +108,20 @@ impl<'a> GroupFacts<'a> {
     }
 }
 
-/// Round-trip times, as far as they are known.
+/// The known round-trip times between nodes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RoundTrips {
-    /// By pair of nodes, the smaller id first.
+    /// The times by pair of nodes, with the smaller ID first.
     between: BTreeMap<(NodeId, NodeId), Duration>,
 }
 
 impl RoundTrips {
-    /// Notes the round trip between two nodes.
+    /// Records the round-trip time between two nodes.
     pub fn set_between(&mut self, a: NodeId, b: NodeId, round_trip: Duration) {
         self.between.insert((a.min(b), a.max(b)), round_trip);
     }
 
-    /// The round trip between two nodes; none to oneself.
+    /// Returns the round-trip time between two nodes, which is zero from a node to itself.
     #[must_use]
     pub fn between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
         if a == b { Some(Duration::ZERO) } else { self.between.get(&(a.min(b), a.max(b))).copied() }

@@ -1,9 +1,9 @@
-//! The leader sits where round trips are short.
+//! The latency policy: moves leadership to the member with the shortest round trip to a majority.
 //!
-//! What a write costs beyond disks is the way from the leader to a majority. It is compared for each member that could lead:
-//! what this node measured itself, and, between others, what they tell of each other's zones. The leader moves only for a clear
-//! gain, and [`super::load`] does not spread leaders to where the loss would be as clear, so the two do not send a leader to and
-//! fro.
+//! Apart from disk time, this round trip determines the write latency. The policy compares it for every member that
+//! could lead. It uses this node's own measurements, and the gossiped times between zones for other pairs of nodes.
+//! Leadership moves only for a clear gain. [`super::load`] never moves a leader at an equally clear loss, so the two
+//! policies do not undo each other.
 
 use super::memory::{Condition, Memory};
 use super::roster::{Roster, Seat};
@@ -12,14 +12,14 @@ use crate::rng::Rng;
 use crate::types::NodeId;
 use std::time::Duration;
 
-/// The round trip between two members.
+/// Returns the round-trip time between two members.
 fn round_trip(situation: &Situation<'_>, one: &Seat<'_>, other: &Seat<'_>) -> Option<Duration> {
     let measured = situation.group.round_trips.between(one.node(), other.node());
     measured.or_else(|| one.hint?.round_trip(other.hint?))
 }
 
-/// What a write would cost with each member as the leader: the round trip to the member that completes a majority. `None` if too
-/// few round trips are known.
+/// Returns the round-trip time from `leader` to the member that completes its majority, or `None` if too few times are
+/// known.
 fn cost(situation: &Situation<'_>, roster: &Roster<'_>, leader: NodeId) -> Option<Duration> {
     let leader = roster.seats.iter().find(|seat| seat.node() == leader)?;
     let alive = roster.seats.iter().filter(|seat| seat.is_alive());
@@ -28,7 +28,7 @@ fn cost(situation: &Situation<'_>, roster: &Roster<'_>, leader: NodeId) -> Optio
     to_others.get(roster.size() / 2).copied()
 }
 
-/// Whether going from one cost to the other is a clear gain.
+/// Returns true if the improvement from `from` to `to` reaches both the absolute and the relative threshold.
 fn is_gain(situation: &Situation<'_>, from: Duration, to: Duration) -> bool {
     let settings = situation.settings;
     let part = from.saturating_mul(settings.latency_gain_permille) / 1000;
@@ -36,7 +36,7 @@ fn is_gain(situation: &Situation<'_>, from: Duration, to: Duration) -> bool {
     !gain.is_zero() && gain >= settings.latency_gain.max(part)
 }
 
-/// Whether `node` may lead without a clear loss: from there the leader would be moved to nobody.
+/// Returns true if this policy would not move leadership away from `node`.
 pub(super) fn is_near(situation: &Situation<'_>, roster: &Roster<'_>, node: NodeId) -> bool {
     let able = roster.seats.iter().filter(|seat| seat.may_lead()).map(Seat::node).chain([situation.own.node]);
     let least = able.filter_map(|node| cost(situation, roster, node)).min();

@@ -1,10 +1,10 @@
-//! Splits, merges and boundary moves by fixed thresholds.
+//! The load policy: splits, merges and repartitions groups by fixed thresholds.
 //!
-//! | seen | done | why it does not come back |
+//! | condition | action | why it does not flap |
 //! | --- | --- | --- |
-//! | a group over a split threshold | split at the median of that measure | two halves together are over twice the merge threshold |
-//! | a group and its successor, together under both merge thresholds | merged | together they are under half of a split |
-//! | a neighbour over half of a split, four times busier, same members | the boundary moves, both carry the same | their ratio is 1 |
+//! | a group exceeds a split threshold | split at the median of that measure | the halves together exceed twice the merge threshold |
+//! | a group and its successor together are below both merge thresholds | merge | the result is below half of the split threshold |
+//! | a neighbour with the same members is above half of a split threshold and four times as loaded | move the boundary | both groups then have the same load |
 //!
 //! `spread.rs` evens out replicas, bytes and leaders.
 
@@ -16,13 +16,13 @@ use super::spread::{migrate, spread_leaders};
 use super::{Action, Proposal, Reason, Situation};
 use crate::rng::Rng;
 
-/// A boundary moves only if the neighbour does so many times as much as the own group.
+/// The minimum ratio of a neighbour's load to this group's load for moving their boundary.
 const UNEQUAL_RATIO: u64 = 4;
 
-/// A group with less of its node's work is smaller than any piece that the balancer would split off.
+/// A group with a smaller share of its node's work is smaller than any piece that the balancer would split off.
 const MINOR_WORK_PERMILLE: u64 = 25;
 
-/// What load asks for, the most pressing first.
+/// Returns the load policy's proposals, most urgent first.
 pub(super) fn propose(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -43,14 +43,14 @@ pub(super) fn propose(
     if switches.repartition {
         proposals.extend(repartition(situation, roster, memory, rng));
     }
-    // Where each node serves one group, those that a merger sets free would have it split again.
+    // With one group per node, the nodes freed by a merge would rejoin the group and split it again.
     if switches.merge && !situation.settings.one_group_per_node() {
         proposals.extend(merge(situation, roster, memory, rng));
     }
     proposals
 }
 
-/// A load in thousandths of what is split, by its greater measure.
+/// Returns a load in thousandths of the split threshold, for the measure that gives the higher value.
 fn permille(situation: &Situation<'_>, load: GroupLoad) -> (u64, Measure) {
     let part = |value: u64, whole: u64| value.saturating_mul(1000) / whole.max(1);
     let bytes = part(load.bytes, situation.settings.split_bytes);
@@ -65,7 +65,7 @@ fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
         Measure::Operations => (group.load.operations_per_second, settings.split_operations_per_second),
         Measure::Bytes => (group.load.bytes, settings.split_bytes),
     };
-    // Both halves stay on every member, or the members are shared out between them.
+    // With one group per node the halves divide the members. Otherwise every member must host both halves.
     let room = if settings.one_group_per_node() {
         roster.size() >= 2 * settings.min_size
     } else {
@@ -78,7 +78,8 @@ fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
     Some(Proposal { action: Action::Split { by }, reason: Reason::Hot { by, value, threshold } })
 }
 
-/// Takes over a successor if both have little to do. What comes of it has the own group's members: not if that leaves too few.
+/// Proposes a merge with the successor if both groups are cold. The merged group keeps this group's members, so there
+/// must be enough of them.
 fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
     let large_enough = |theirs: usize| roster.size() >= settings.min_size.min(theirs);
@@ -86,9 +87,9 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
     let (mine, theirs) = (group.load, successor.and_then(|successor| successor.load));
     let bytes = theirs.map(|theirs| mine.bytes.saturating_add(theirs.bytes));
     let operations = theirs.map(|theirs| mine.operations_per_second.saturating_add(theirs.operations_per_second));
-    // The successor would have to take in members that are dead.
+    // A merge aligns the successor with this group's members, so all of them must be alive.
     let alive = roster.seats.iter().all(Seat::is_alive);
-    // Few operations can still be much load, as with large values. The balancer would split the merged group again.
+    // Few operations can still cause high load, as with large values. The balancer would split the merged group again.
     let members = roster.seats.iter().map(Seat::node).chain(successor.iter().flat_map(|known| known.voters()));
     let is_light = members.filter_map(|node| situation.hint(node)).all(|hint| {
         let is_minor = operations.is_some_and(|operations| operations.saturating_mul(10) <= hint.operations_per_second);
@@ -108,8 +109,8 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
     Some(Proposal { action: Action::Merge { successor: successor?.group }, reason })
 }
 
-/// The idle group takes over: whoever gains coordinates. Only between groups on the same nodes, where no data is copied;
-/// elsewhere moving replicas does as much at the same price.
+/// Proposes to take part of a busier neighbour's range. The less busy group proposes, because the target coordinates a
+/// transfer. Both groups must be on the same nodes, so that no data is copied; otherwise moving replicas is as cheap.
 fn repartition(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, settings, now, .. } = *situation;
     let (own, _) = permille(situation, group.load);
@@ -120,11 +121,11 @@ fn repartition(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memo
         });
         let mut load = neighbour.and_then(|neighbour| neighbour.load).unwrap_or_default();
         if !neighbour.is_some_and(|neighbour| neighbour.led_here) {
-            // Nobody here knows where a boundary would halve them.
+            // This node has no sample of the neighbour's operations, so it cannot choose a boundary by them.
             load.operations_per_second = 0;
         }
         let (theirs, by) = permille(situation, load);
-        // Over the threshold it splits by itself.
+        // A neighbour above the split threshold splits by itself.
         let alive = roster.seats.iter().all(Seat::is_alive);
         let unequal =
             same_nodes && alive && (500..=1000).contains(&theirs) && own.saturating_mul(UNEQUAL_RATIO) <= theirs;

@@ -1,15 +1,16 @@
-//! How likely a group is lost.
+//! Estimates the probability that a group loses its majority.
 
 use std::time::Duration;
 
-/// The probability that, of a group of `size` voters, so many die within one repair that no majority is left.
+/// Returns the probability that a group of `size` voters loses its majority within `repair_time`.
 ///
-/// The model: lifetimes are independent and exponential with the given median, so a node dies within a time `t` with
-/// probability `p = 1 - 2^(-t / median)`, however old it is. From the first death to the end of its repair takes
-/// `repair_time`; the group is lost if within such a window more of its `size` members die than it can spare, which is a
-/// binomial tail. Real nodes die together (a rack, a bad release), which is what zones are for, and young ones die
-/// sooner (heavy tails), so this is a lower bound for comparing sizes and times, not a promise. The Scatter paper (Glendenning et
-/// al., SOSP 2011) chooses the size of its groups by such a probability.
+/// The model assumes independent, exponentially distributed lifetimes. A node of any age then fails within time `t`
+/// with probability `p = 1 - 2^(-t / median)`, and the result is a binomial tail. `repair_time` runs from the first
+/// failure to the end of its repair.
+///
+/// Real failures are correlated (a rack, a bad release), and young nodes fail sooner. The result is therefore only a
+/// lower bound for comparing group sizes and repair times. The Scatter paper (Glendenning et al., SOSP 2011) chooses
+/// its group size by such a probability.
 #[must_use]
 pub fn loss_probability(size: usize, median_lifetime: Duration, repair_time: Duration) -> f64 {
     if size == 0 {
@@ -25,28 +26,28 @@ pub fn loss_probability(size: usize, median_lifetime: Duration, repair_time: Dur
     (fatal..=size).map(|dead| binomial(size, dead, dies)).sum::<f64>().clamp(0.0, 1.0)
 }
 
-/// The probability of exactly `hits` in `trials`.
+/// Returns the probability of exactly `hits` successes in `trials` attempts.
 fn binomial(trials: usize, hits: usize, probability: f64) -> f64 {
     let choices: f64 = (0..hits).map(|i| (trials - i) as f64 / (hits - i) as f64).product();
     let power = |base: f64, exponent: usize| base.powi(i32::try_from(exponent).unwrap_or(i32::MAX));
     choices * power(probability, hits) * power(1.0 - probability, trials - hits)
 }
 
-/// A loss probability with what it was computed from, as reasons show it.
+/// A loss probability with its inputs, for display in a proposal's reason.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Loss {
-    /// Voters.
+    /// The number of voters.
     pub size: usize,
-    /// Half of the nodes live longer.
+    /// The median lifetime of a node.
     pub median_lifetime: Duration,
-    /// From a death to the end of its repair.
+    /// The time from a failure to the end of its repair.
     pub repair_time: Duration,
-    /// The probability that no majority outlives such a time.
+    /// The probability of losing the majority within `repair_time`.
     pub probability: f64,
 }
 
 impl Loss {
-    /// Computes it.
+    /// Computes the probability from its inputs.
     #[must_use]
     pub fn new(size: usize, median_lifetime: Duration, repair_time: Duration) -> Self {
         let probability = loss_probability(size, median_lifetime, repair_time);
@@ -62,12 +63,12 @@ mod tests {
 
     #[test]
     fn the_tail_is_that_of_the_binomial() {
-        // Repairs as long as the median: each node dies with probability one half.
+        // If a repair takes the median lifetime, each node fails with probability 1/2.
         assert!((loss_probability(1, HOUR, HOUR) - 0.5).abs() < 1e-12);
         assert!((loss_probability(3, HOUR, HOUR) - 0.5).abs() < 1e-12);
-        // Of two voters none can be spared: 1 - 1/4.
+        // Two voters tolerate no failure: 1 - 1/4.
         assert!((loss_probability(2, HOUR, HOUR) - 0.75).abs() < 1e-12);
-        // Of four, one: 1 - (1 + 4) / 16.
+        // Four voters tolerate one failure: 1 - (1 + 4) / 16.
         assert!((loss_probability(4, HOUR, HOUR) - 11.0 / 16.0).abs() < 1e-12);
     }
 
@@ -78,7 +79,7 @@ mod tests {
         assert!(of(5, HOUR / 12) < of(3, HOUR / 12) && of(3, HOUR / 12) < of(1, HOUR / 12));
         assert!(of(3, HOUR / 60) < of(3, HOUR / 12));
         assert!(of(4, HOUR / 12) > of(3, HOUR / 12), "an even member only adds somebody who may die");
-        // 5 minutes of a day's median: p = 0.0024; 3p^2 - 2p^3.
+        // A 5-minute repair at a median lifetime of one day gives p = 0.0024, and the result is 3p^2 - 2p^3.
         assert!((of(3, HOUR / 12) - 1.73e-5).abs() < 0.02e-5, "{}", of(3, HOUR / 12));
     }
 

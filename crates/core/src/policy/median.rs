@@ -1,4 +1,4 @@
-//! Where to cut: a bounded sample of the positions that are used.
+//! Chooses split points and finds hot spots from a reservoir sample of the accessed positions.
 
 use super::nodes::below;
 use crate::ring::routing::steps_from;
@@ -6,18 +6,18 @@ use crate::ring::{KeyRange, Position};
 use crate::rng::Rng;
 use bytes::Bytes;
 
-/// How many positions are kept. A quantile of so many is off by about 1.5 % of the load (one standard deviation).
+/// The sample size. A quantile is then off by about 1.5 % of the load (one standard deviation).
 pub const SAMPLES: usize = 1024;
 
-/// Whether the `number`th read that a follower could serve goes to the leader instead; one in 128 does. Only the leader
-/// chooses boundaries, and it would otherwise not know where a group is read. Multiples of the golden ratio have no
-/// period, so a client that cycles through its keys is sampled evenly.
+/// Returns true if the `number`th read that a follower could serve should go to the leader instead; one in 128 does.
+/// Only the leader chooses boundaries, and it would otherwise not know which keys are read. Multiples of the golden
+/// ratio have no period, so a client that cycles through its keys is sampled evenly.
 #[must_use]
 pub const fn is_leader_sample(number: u32) -> bool {
     number.wrapping_mul(0x9e37_79b9) < u32::MAX / 128
 }
 
-/// The fewest samples inside a range from which pieces are cut or a hot spot is reported.
+/// The minimum number of samples in a range for cutting pieces or reporting a hot spot.
 const MIN_SAMPLES: usize = 32;
 
 /// A piece may exceed the wanted share by this factor, if a hot key leaves no nearer boundary.
@@ -33,12 +33,12 @@ pub enum HotSpot {
     Partition { share_permille: u32 },
 }
 
-/// After so many samples' worth of positions an old one is forgotten as fast as a new one comes: what is kept tells of the
-/// last few thousand operations, not of all there ever were.
+/// The cap on the count of positions seen. It makes old samples decay, so that the sample reflects the last few
+/// thousand operations.
 const HORIZON: u64 = 8 * SAMPLES as u64;
 
-/// A sample of positions, each operation's with the same chance (Vitter's algorithm R, 1985). Fed with accesses it finds the
-/// median of the observed load, fed with positions of stored keys that of the data.
+/// A reservoir sample of positions (Vitter's algorithm R, 1985). A sample of accesses gives the median of the load, and
+/// a sample of stored keys gives the median of the data.
 #[derive(Clone, Default, Debug)]
 pub struct Sampler {
     kept: Vec<Position>,
@@ -46,7 +46,7 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    /// Takes one operation's position.
+    /// Records the position of one operation.
     pub fn record(&mut self, position: &Position, rng: &mut Rng) {
         self.seen = (self.seen + 1).min(HORIZON);
         if self.kept.len() < SAMPLES {
@@ -59,50 +59,51 @@ impl Sampler {
         }
     }
 
-    /// Forgets everything, as when the range changed hands.
+    /// Discards all samples, for example after a range change.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// How many positions are kept.
+    /// Returns the number of samples.
     #[must_use]
     pub fn len(&self) -> usize {
         self.kept.len()
     }
 
-    /// Whether none is.
+    /// Returns true if there are no samples.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.kept.is_empty()
     }
 
-    /// The boundary that leaves half of the load on either side.
+    /// Returns the boundary that leaves half of the load on each side.
     #[must_use]
     pub fn median(&self, range: &KeyRange) -> Option<Position> {
         self.quantile(range, 500)
     }
 
-    /// The boundary inside `range` that leaves as nearly as can be `permille` of the load before it. Neither end of the range,
-    /// and there is load on both sides; `None` if there is no such boundary, as when a single key has all the load.
+    /// Returns the boundary strictly inside `range` that has about `permille` thousandths of the load before it.
+    /// Returns `None` if no boundary has load on both sides, as when a single key has all the load.
     ///
-    /// It is as short as can be between its neighbours in the sample, so that as a rule it does not cut a partition.
+    /// The boundary is the shortest position between two adjacent samples, so it rarely divides a partition.
     #[must_use]
     pub fn quantile(&self, range: &KeyRange, permille: u16) -> Option<Position> {
         self.cut(range, permille, 0)
     }
 
-    /// The same, if at least a third of the load lies on either side: what a single key does cannot be divided, and a boundary that moves
-    /// around it would move for ever.
+    /// Like [`Self::quantile`], but requires a third of the load on each side. A hot key's load cannot be divided, and
+    /// a boundary would otherwise move back and forth across that key.
     #[must_use]
     pub fn fair_quantile(&self, range: &KeyRange, permille: u16) -> Option<Position> {
         self.cut(range, permille, 3)
     }
 
-    /// The cut that is nearest to what is wanted, of those that leave at least one part in `parts` on either side, if `parts` is not zero.
+    /// Returns the boundary nearest to the quantile that leaves at least `1 / parts` of the load on each side. If
+    /// `parts` is zero, there is no such minimum.
     fn cut(&self, range: &KeyRange, permille: u16, parts: usize) -> Option<Position> {
         let inside = self.sorted(range);
         let wanted = inside.len() * usize::from(permille.min(1000));
-        // A boundary at a sampled position has all those before it, and none equal to it, on its left.
+        // Equal samples cannot be separated, so a boundary must fall between two different samples.
         let cuts = (1..inside.len()).filter(|cut| inside[cut - 1] != inside[*cut]);
         let least = inside.len().checked_div(parts).unwrap_or(0);
         let fair = cuts.filter(|cut| *cut >= least && inside.len() - cut >= least);
@@ -110,14 +111,14 @@ impl Sampler {
         Some(shortest_between(inside[cut - 1], inside[cut]))
     }
 
-    /// The samples inside `range`, in ring order.
+    /// Returns the samples inside `range`, in ring order.
     fn sorted(&self, range: &KeyRange) -> Vec<&Position> {
         let mut inside: Vec<&Position> = self.kept.iter().filter(|position| range.contains(position)).collect();
         inside.sort_unstable_by_key(|position| steps_from(&range.start, position));
         inside
     }
 
-    /// The key or partition that takes more than half of the operations in `range`, if there is one.
+    /// Returns the key or partition that takes more than half of the operations in `range`, if there is one.
     #[must_use]
     pub fn hot_spot(&self, range: &KeyRange) -> Option<HotSpot> {
         let inside = self.sorted(range);
@@ -141,7 +142,7 @@ impl Sampler {
     }
 }
 
-/// A range from whose ends pieces are cut, by a sample of its load.
+/// Cuts pieces off both ends of a range, sized by a sample of its load.
 #[derive(Debug)]
 pub(super) struct Pieces {
     rest: KeyRange,
@@ -152,8 +153,8 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
-    /// Cuts off a piece with about the `wanted` fraction of the original load, and at least `least`. Returns its range
-    /// and its actual fraction. The rest always keeps some load.
+    /// Cuts off a piece with about the `wanted` fraction of the original load, and at least `min`. Returns the piece's
+    /// range and its actual fraction. The remaining range always keeps some load.
     pub(super) fn take(&mut self, wanted: f64, least: f64) -> Option<(KeyRange, f64)> {
         if self.total < MIN_SAMPLES {
             return None;
@@ -179,10 +180,10 @@ impl Pieces {
     }
 }
 
-/// The shortest position after `left` and not after `right`, in ring order.
+/// Returns the shortest position in `(left, right]`, in ring order.
 fn shortest_between(left: &Position, right: &Position) -> Position {
     if left > right {
-        // The last position lies between them, and so does the first.
+        // The interval wraps around the ring, so it contains the empty first position.
         return Position::first();
     }
     let common = left.0.iter().zip(right.0.iter()).take_while(|(left, right)| left == right).count();
@@ -206,7 +207,7 @@ mod tests {
         let mut rng = Rng::new(1);
         let mut sampler = Sampler::default();
         for _ in 0..50_000 {
-            // Squared, so that low positions are used more.
+            // Squaring skews the accesses toward low positions.
             let uniform = rng.next() >> 32;
             sampler.record(&position(&((uniform * uniform) >> 32).to_be_bytes()[4..]), &mut rng);
         }

@@ -1,4 +1,4 @@
-//! What keeps decisions from coming too often: a leader's memory of one group, and a node's budget.
+//! Rate limits for policies: damping and backoff per group, and an operation budget per node.
 
 use super::facts::Side;
 use super::settings::Settings;
@@ -8,41 +8,41 @@ use crate::types::NodeId;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// What must hold for a while before something is done about it.
+/// A condition that must hold for a damping period before a policy acts on it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Condition {
-    /// Nothing at all is known of a member's node.
+    /// Gossip has no information about a member's node.
     Missing(NodeId),
-    /// Members share a zone needlessly.
+    /// Several members are in the same zone.
     ZoneShared,
-    /// There are too many members.
+    /// The group has too many members.
     Surplus,
-    /// The successor is too small.
+    /// The successor has too few members.
     ThinSuccessor,
     /// The group is too large or too busy.
     Hot,
-    /// The group and its successor have little to do.
+    /// The group and its successor are below the merge thresholds.
     Cold,
-    /// A neighbour has far more to do.
+    /// A neighbour has far more load.
     Unequal(Side),
-    /// A member's node has more replicas or bytes than another.
+    /// A member's node has more replicas or bytes than another node.
     Uneven,
-    /// A node is idle.
+    /// A node hosts no replica.
     Idle,
-    /// The own node leads more than another member's.
+    /// This node leads more groups than another member's node.
     TopHeavy,
-    /// Another member is nearer.
+    /// Another member has a shorter round trip to a majority.
     Remote,
 }
 
-/// What became of an operation.
+/// The result of an operation that a policy started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It was carried out.
+    /// The operation succeeded.
     Done,
-    /// A node that was to take a replica in takes in enough already, and said so at once.
+    /// A node rejected a new replica at once, because it is already receiving too many.
     Refused,
-    /// It was given up.
+    /// The operation was abandoned.
     Failed,
 }
 
@@ -52,7 +52,7 @@ struct Held {
     wait: Duration,
 }
 
-/// What one group's leader remembers between decisions. It is lost with the leader: the next one only waits anew.
+/// A leader's damping and backoff state for one group. It is not replicated, so a new leader restarts the timers.
 #[derive(Clone, Default, Debug)]
 pub struct Memory {
     conditions: BTreeMap<Condition, Held>,
@@ -64,7 +64,7 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Notes whether `condition` holds; whether it has held for `least`, and up to half as long again by chance.
+    /// Records whether `condition` holds. Returns true once it has held for `min` plus a random jitter of up to 50 %.
     pub(super) fn has_held(
         &mut self,
         condition: Condition,
@@ -84,12 +84,12 @@ impl Memory {
         now.since(held.since) >= held.wait
     }
 
-    /// Whether chance is asked for the first time about what `node` told at `told`.
+    /// Returns true if this is the first random draw for the hint that `node` reported at `reported_at`.
     pub(super) fn is_first_draw(&mut self, node: NodeId, told: Instant) -> bool {
         self.drawn_for.replace((node, told)) != Some((node, told))
     }
 
-    /// Forgets what was noted of nodes that `keep` does not want.
+    /// Drops the `Missing` timers of the nodes for which `keep` returns false.
     pub(super) fn keep_missing(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.conditions
             .retain(|condition, _| if let Condition::Missing(node) = condition { keep(*node) } else { true });
@@ -99,16 +99,15 @@ impl Memory {
         self.conditions.retain(|condition, _| matches!(condition, Condition::Missing(_)));
     }
 
-    /// An operation on the group was begun, by policy or by an operator.
+    /// Records that a policy or an operator has started an operation on the group.
     pub fn started(&mut self) {
         self.forget_conditions();
     }
 
-    /// An operation on the group came to an end at `now`.
+    /// Records that an operation on the group ended at `now`, which starts the cool-down.
     ///
-    /// One that failed is tried again after a pause that grows with each failure, and is drawn by chance, since two neighbours
-    /// that got in each other's way would only meet again. After a refusal the next try goes elsewhere, so a
-    /// repair need not wait longer; what is no repair rests first.
+    /// A failure causes exponential backoff with jitter, so that two conflicting neighbours do not collide again. A
+    /// rejection does not increase the backoff, because the next attempt picks another node.
     pub fn ended(&mut self, outcome: Outcome, settings: &Settings, now: Instant, rng: &mut Rng) {
         let wait = match outcome {
             Outcome::Done => {
@@ -131,46 +130,46 @@ impl Memory {
         self.repair_at = self.retry_at.min(now.after(settings.retry));
     }
 
-    /// Whether a repair may be tried: it does not wait for long, however often something else has failed.
+    /// Returns true if a repair may start. Repairs wait at most [`Settings::retry`], however many operations failed.
     #[must_use]
     pub fn may_repair(&self, now: Instant) -> bool {
         now >= self.repair_at
     }
 
-    /// Whether a failure is long enough past.
+    /// Returns true if the backoff after the last failure has passed.
     #[must_use]
     pub fn may_try(&self, now: Instant) -> bool {
         now >= self.retry_at
     }
 
-    /// Whether the group rests after an operation.
+    /// Returns true during the cool-down after an operation.
     #[must_use]
     pub fn rests(&self, settings: &Settings, now: Instant) -> bool {
         self.rests_since.is_some_and(|since| now.since(since) < settings.cool_down)
     }
 }
 
-/// How many operations the leaders on one node may start.
+/// A sliding-window limit on the operations that the leaders on one node start.
 #[derive(Clone, Default, Debug)]
 pub struct Budget {
     started: VecDeque<Instant>,
 }
 
 impl Budget {
-    /// Whether one more may start. What is not a repair leaves half of the limit to repairs.
+    /// Returns true if another operation may start. Half of the budget is reserved for repairs.
     #[must_use]
     pub fn allows(&self, settings: &Settings, now: Instant, is_repair: bool) -> bool {
         self.left(settings, now, is_repair) > 0
     }
 
-    /// How many more may start.
+    /// Returns the number of operations that may still start.
     pub(super) fn left(&self, settings: &Settings, now: Instant, is_repair: bool) -> usize {
         let recent = self.started.iter().filter(|at| now.since(**at) < settings.budget_window).count();
         let limit = settings.operations_per_node;
         if is_repair { limit } else { limit.div_ceil(2) }.saturating_sub(recent)
     }
 
-    /// Notes that one started.
+    /// Charges one operation to the budget.
     pub fn take(&mut self, settings: &Settings, now: Instant) {
         while self.started.front().is_some_and(|at| now.since(*at) >= settings.budget_window) {
             self.started.pop_front();

@@ -1,31 +1,33 @@
-//! What a group should do next: replicated state and hints in, proposals out.
+//! Placement policies: decide from replicated state and gossip hints when a group repairs, splits, merges or moves.
 //!
 //! ```text
-//!  replicated state        hints by gossip          settings     damping so far
-//!  (own group, links)      (alive, zone, load …)                 (Memory, Budget)
+//!  replicated state        gossip hints             settings     damping state
+//!  (own group, links)      (alive, zone, load …)                 and budget
 //!          \                     |                     |               /
 //!           `------------------- decide(now, rng) --------------------´
 //!                                   |
-//!               proposals, the most urgent first, each with its reason
+//!               proposals, most urgent first, each with its reason
 //! ```
 //!
-//! The leader of a group asks [`decide`] now and then, about its own group alone, and carries out the first proposal if it
-//! is an order. Nothing here is trusted with safety: a proposal goes the way of an operator's order, is checked again where
-//! it is carried out, and may fail. Hints may be stale or wrong; what that can cost is a needless move.
+//! Each leader periodically calls [`decide`] for its own group and executes the first actionable proposal. Safety does
+//! not depend on the policies: a proposal runs as an ordinary admin operation, which is validated again and may fail. A
+//! stale or wrong hint costs at most a needless move.
 //!
-//! Three policies propose, in this order:
+//! Three policies make proposals, in this order:
 //!
-//! 1. [`resilience`]: enough members, alive, in distinct zones, off draining nodes;
-//! 2. [`load`]: large and hot groups split, cold ones merge, and replicas, bytes and leaders are spread evenly;
-//! 3. [`latency`]: the leader sits where round trips are short.
+//! 1. [`resilience`] keeps enough live members, in distinct zones and off draining nodes.
+//! 2. [`load`] splits large and hot groups, merges cold groups, and spreads replicas, bytes and leaders evenly.
+//! 3. [`latency`] moves leadership to a member with short round trips.
 //!
 //! Measured load is balanced per node, not per group: `plan.rs` divides the node's groups among less busy nodes, and
 //! `balancer.rs` decides when to do so. [`Runner`] drives both kinds of policy, in the node and in the simulator.
 //!
-//! Four things keep them from working against each other, or against their like in other groups. A condition must *hold*
-//! for a while, and a little longer by chance, so that not everybody acts at once. What a threshold sets off leaves its
-//! measure well inside the opposite threshold (*hysteresis*). A group rests after each operation. And the leaders on one
-//! node share a [`Budget`], the last part of which is kept for repairs.
+//! Four mechanisms prevent flapping and conflicts between groups:
+//!
+//! - *Damping*: a condition must hold for some time, with jitter so that leaders do not all act at once.
+//! - *Hysteresis*: an action leaves its measure far from the threshold of the opposite action.
+//! - *Cool-down*: a group pauses after each operation.
+//! - *Budget*: the leaders on one node share a [`Budget`], half of which is reserved for repairs.
 
 mod absence;
 mod balancer;
@@ -65,90 +67,89 @@ use crate::time::Instant;
 use crate::types::{GroupId, NodeId};
 use roster::Roster;
 
-/// What a group may be told to do.
+/// An action that a policy can propose for a group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     /// Change the members in one step.
     ChangeMembers {
         /// Nodes that become voters, with their peer addresses.
         add: Vec<(NodeId, String)>,
-        /// Members that leave.
+        /// The members to remove.
         remove: Vec<NodeId>,
     },
-    /// Let another voter lead.
+    /// Transfer leadership to another voter.
     TransferLeader {
-        /// Who shall lead.
+        /// The new leader.
         to: NodeId,
     },
-    /// Split where the measure is halved. Whoever carries it out finds the position, by [`Sampler::quantile`].
+    /// Split the group into halves of equal load. The runner chooses the boundary.
     Split {
-        /// What is to be halved.
+        /// The measure to halve.
         by: Measure,
     },
-    /// Take over all of the successor.
+    /// Merge the successor into this group.
     Merge {
-        /// Who is taken over.
+        /// The group that is merged away.
         successor: GroupId,
     },
-    /// Take over the adjoining part of a neighbour. Whoever carries it out finds the position, by [`Sampler::quantile`].
+    /// Transfer the adjacent part of a neighbour's range to this group. The runner chooses the boundary.
     Repartition {
-        /// The side on which the own arc grows.
+        /// The side on which this group's range grows.
         toward: Side,
-        /// What is to be balanced.
+        /// The measure to balance.
         by: Measure,
-        /// How much of the neighbour's measure is to come over, in thousandths.
+        /// The share of the neighbour's load to transfer, in thousandths.
         take_permille: u16,
     },
-    /// Nothing, though something would be due: the reason says what it waits for.
+    /// An action is needed but blocked. The proposal's reason explains why.
     Nothing,
 }
 
 impl Action {
-    /// Whether there is something to carry out.
+    /// Returns true unless the action is [`Action::Nothing`].
     #[must_use]
     pub fn is_order(&self) -> bool {
         *self != Self::Nothing
     }
 }
 
-/// What a policy wants, and why.
+/// An action that a policy proposes, with its reason.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Proposal {
-    /// What to do.
+    /// The proposed action.
     pub action: Action,
-    /// Why. Recorded and shown.
+    /// The reason, which is recorded and shown to operators.
     pub reason: Reason,
 }
 
-/// All that a decision looks at.
+/// The inputs of a policy decision.
 #[derive(Clone, Copy, Debug)]
 pub struct Situation<'a> {
-    /// The own group.
+    /// The group to decide about.
     pub group: &'a GroupFacts<'a>,
-    /// The node that asks, as it knows itself: it leads the group.
+    /// The current state of this node, which leads the group.
     pub own: &'a NodeHint,
-    /// What is known of the cluster's nodes.
+    /// The gossip hints about the cluster's nodes.
     pub nodes: &'a Nodes,
-    /// What the operator set.
+    /// The policy settings.
     pub settings: &'a Settings,
-    /// What this node's leaders did of late.
+    /// This node's operation budget.
     pub budget: &'a Budget,
-    /// The node's boot clock, which the hints' times are told in as well.
+    /// The current time on the node's boot clock, which the times in the hints also use.
     pub now: Instant,
 }
 
 impl<'a> Situation<'a> {
-    /// What is known of a node.
     fn hint(&self, node: NodeId) -> Option<&'a NodeHint> {
         if node == self.own.node { Some(self.own) } else { self.nodes.get(node) }
     }
 }
 
-/// What the group should do, the most urgent first. At most the first is to be carried out; whoever does so says so to
-/// `memory` and the budget ([`Memory::started`], [`Memory::ended`], [`Budget::take`]).
+/// Returns the proposals for a group, most urgent first. The caller executes at most one, and reports it with
+/// [`Memory::started`], [`Memory::ended`] and [`Budget::take`].
 ///
-/// A group that is busy proposes nothing, and what its load showed is forgotten: the operation changes it anyway. But a takeover
-/// that is still being prepared gives way to the replacement of the dead, without whom it may never come about.
+/// A busy group proposes nothing, and its damping timers are reset because the operation will change its load. As an
+/// exception, dead members are replaced during the alignment for a range transfer, which might otherwise never finish.
 #[must_use]
 pub fn decide(situation: &Situation<'_>, memory: &mut Memory, rng: &mut Rng) -> Vec<Proposal> {
     let Situation { group, settings, budget, now, .. } = *situation;
@@ -170,7 +171,7 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Memory, rng: &mut Rng) -> 
     if settings.switches.resilience {
         proposals.extend(resilience::repair(situation, &roster, rng));
     }
-    // Beside a repair nothing else is due: it changes what the rest would be judged by.
+    // A repair excludes all other proposals, because it changes their inputs.
     let repairing = proposals.iter().any(|proposal| proposal.action.is_order());
     // A new member, or a node of release 53e02bc, would count the absence of an unknown member from zero.
     let stays = roster.waits_for_news();
@@ -185,7 +186,7 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Memory, rng: &mut Rng) -> 
     if settings.switches.latency {
         proposals.extend(latency::propose(situation, &roster, memory, rng));
     }
-    // What is to be done goes before what is merely to be said.
+    // Actionable proposals come before proposals that only report a blocked action.
     proposals.sort_by_key(|proposal| !proposal.action.is_order());
     proposals
 }

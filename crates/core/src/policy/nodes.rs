@@ -1,4 +1,4 @@
-//! What gossip says about the nodes of the cluster.
+//! Policy inputs: the gossip hints about the cluster's nodes.
 
 use super::{Absence, AbsenceRecords, Action};
 use crate::codec_struct;
@@ -8,84 +8,84 @@ use crate::types::NodeId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Whether a node answers.
+/// A node's state according to the failure detector.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Health {
-    /// It does.
+    /// The node responds.
     Alive,
-    /// It was silent of late. It is neither counted on nor replaced.
+    /// The node has not responded recently. Policies neither rely on it nor replace it.
     Suspect,
-    /// It has been taken for dead.
+    /// The node has been declared dead.
     Dead {
-        /// Since when, on the clock of the node that judges.
+        /// The time at which the node was declared dead, on the observer's clock.
         since: Instant,
     },
 }
 
-/// A node counts as busy from this load on. Only the groups of busy nodes are split to balance load.
+/// The load at which a node counts as busy. Only the groups of busy nodes are split to balance load.
 pub const BUSY_PERMILLE: u32 = 700;
 
 /// A node's measurements of itself, as gossip spreads them.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Usage {
-    /// The use of its CPU or of its disk's time, whichever is higher, in thousandths.
+    /// The utilization of the CPU or the disk, whichever is higher, in thousandths.
     pub load_permille: u32,
-    /// The used part of its disk, in thousandths.
+    /// The used share of the disk space, in thousandths.
     pub disk_space_permille: u32,
-    /// The CPU that it may use, in thousandths of a core.
+    /// The node's CPU limit, in thousandths of a core.
     pub cpu_millicores: u32,
-    /// The work of all its replicas per second; see [`super::Traffic`].
+    /// The work per second of all the node's replicas; see [`super::Traffic`].
     pub work: u64,
-    /// The part of `work` that would move away with the leadership of its groups.
+    /// The part of `work` that leadership transfers would move to other nodes.
     pub leadership_work: u64,
-    /// The node is moving load, so its figures and those of its peers are about to change.
+    /// True if the node is moving load, so that its measurements and its peers' are about to change.
     pub unsettled: bool,
 }
 
 codec_struct!(Usage { load_permille, disk_space_permille, cpu_millicores, work, leadership_work, unsettled });
 
-/// What is known of a node. A hint: nothing depends on its being true but how well things are placed.
+/// The gossiped state of a node. A wrong hint affects only the quality of placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeHint {
     /// The node.
     pub node: NodeId,
-    /// Where it listens for peers.
+    /// The node's peer address.
     pub address: String,
-    /// What fails together with it: a rack, a room, a region. Empty if that was not set: then it shares nothing.
+    /// The node's failure domain, such as a rack or a region. A node with an empty zone shares it with no other node.
     pub zone: String,
-    /// The mean round trip from it to the nodes of some zones.
+    /// The mean round-trip time from this node to the nodes of some zones.
     pub round_trips: Vec<(String, Duration)>,
-    /// Whether it answers.
+    /// The node's state according to the failure detector.
     pub health: Health,
-    /// True if its current process started on an empty disk.
+    /// True if the node's current process started on an empty disk.
     pub is_first_boot: bool,
-    /// How long it has been up. Of nodes with heavy-tailed lifetimes those up for longest live longest.
+    /// The node's uptime. With heavy-tailed lifetimes, the oldest nodes are expected to live longest.
     pub age: Duration,
-    /// How busy it is, in thousandths of what it can do, by its scarcest resource.
+    /// The utilization of the node's scarcest resource, in thousandths.
     pub load_permille: u32,
-    /// Its measurements. `None` for a node of release 53e02bc, whose load is estimated from its operations alone.
+    /// The node's measurements. `None` for release 53e02bc, whose load is estimated from its operations alone.
     pub usage: Option<Usage>,
-    /// Operations it answers.
+    /// The rate of operations that the node serves.
     pub operations_per_second: u64,
-    /// Bytes of user data in all its replicas.
+    /// The size of the user data in all the node's replicas, in bytes.
     pub bytes: u64,
-    /// Replicas it hosts: with those that still catch up, without those whose leaders on this very node have ordered that they
-    /// move away.
+    /// The number of hosted replicas. It includes replicas that are catching up, and excludes replicas that the node's
+    /// own leaders are moving away.
     pub replicas: u32,
-    /// Of those, the ones that still catch up.
+    /// The number of new replicas that are still catching up.
     pub incoming: u32,
-    /// Replicas that lead their group.
+    /// The number of groups that the node leads.
     pub leaders: u32,
-    /// Whether it is to be emptied.
+    /// True if the node is being drained.
     pub draining: bool,
-    /// Free space for data; 0 if it is full, by whatever it counts.
+    /// The free disk space for data, in bytes; 0 if the node considers itself full for any reason.
     pub free_disk_bytes: u64,
-    /// When this was told.
+    /// The time at which the hint was reported.
     pub told: Instant,
 }
 
 impl NodeHint {
-    /// Whether work may be given to it at all.
+    /// Returns true if the node may be given work: it is alive and not draining.
     #[must_use]
     pub fn usable(&self) -> bool {
         match self.health {
@@ -94,8 +94,8 @@ impl NodeHint {
         }
     }
 
-    /// The round trip to another node, as far as either has told how far the other's zone is. None is known within what has no
-    /// name.
+    /// Estimates the round-trip time to `other` from the time that each node reports for the other's zone. Times to an
+    /// unnamed zone are ignored.
     #[must_use]
     pub fn round_trip(&self, other: &Self) -> Option<Duration> {
         let to = |from: &Self, to: &Self| {
@@ -108,7 +108,7 @@ impl NodeHint {
         }
     }
 
-    /// Whether the two are known to fail together.
+    /// Returns true if both nodes are in the same named zone.
     #[must_use]
     pub fn shares_zone(&self, other: &Self) -> bool {
         !self.zone.is_empty() && self.zone == other.zone
@@ -128,7 +128,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Takes the hints; of two about one node the first is kept.
+    /// Builds the set from hints. If a node has several hints, the first is kept.
     #[must_use]
     pub fn new(mut hints: Vec<NodeHint>) -> Self {
         hints.sort_by_key(|hint| hint.node);
@@ -139,7 +139,7 @@ impl Nodes {
         nodes
     }
 
-    /// Adds the members that [`super::Absences`] has given up.
+    /// Adds the members that are due for replacement according to [`super::Absences`].
     pub(super) fn with_lost(self, lost: AbsenceRecords) -> Self {
         Self { lost, ..self }
     }
@@ -157,13 +157,13 @@ impl Nodes {
         self.load_spread_permille = loads().max().unwrap_or(0) - loads().min().unwrap_or(0);
     }
 
-    /// All of them, by id.
+    /// Returns all hints, sorted by node ID.
     #[must_use]
     pub fn hints(&self) -> &[NodeHint] {
         &self.hints
     }
 
-    /// What is known of a node.
+    /// Returns the hint about a node.
     #[must_use]
     pub fn get(&self, node: NodeId) -> Option<&NodeHint> {
         self.index(node).map(|index| &self.hints[index])
@@ -173,36 +173,36 @@ impl Nodes {
         self.hints.binary_search_by_key(&node, |hint| hint.node).ok()
     }
 
-    /// The fewest replicas on any usable node.
+    /// Returns the lowest replica count of any usable node.
     #[must_use]
     pub fn fewest_replicas(&self) -> Option<u32> {
         self.fewest_replicas
     }
 
-    /// The fewest bytes on any usable node.
+    /// Returns the lowest data size of any usable node, in bytes.
     pub(super) fn fewest_bytes(&self) -> Option<u64> {
         self.fewest_bytes
     }
 
-    /// The lowest use of disk space on any usable node.
+    /// Returns the lowest disk space use of any usable node.
     pub(super) fn least_disk_space_permille(&self) -> Option<u32> {
         self.least_disk_space_permille
     }
 
-    /// The difference in load between the busiest and the least busy usable node.
+    /// Returns the difference in load between the busiest and the least busy usable node.
     pub(super) fn load_spread_permille(&self) -> u32 {
         self.load_spread_permille
     }
 
-    /// The median lifetime that the deaths seen speak for, if any were seen: if lifetimes are exponential, the likeliest
-    /// rate is deaths by the time that all nodes lived together, and the median is `ln 2` over it.
+    /// Estimates the median node lifetime, or returns `None` if no node is dead. For exponential lifetimes, the most
+    /// likely failure rate is the number of deaths divided by the total uptime. The median is `ln 2` over that rate.
     #[must_use]
     pub fn median_lifetime(&self) -> Option<Duration> {
         self.median_lifetime
     }
 
-    /// Notes what an order of this node's own will do to the others, until they tell themselves. Without it, all groups
-    /// that one node leads would see the same idle node, and send it everything before it says that it is full.
+    /// Applies the expected effect of this node's own action to the hints, ahead of gossip. Otherwise all groups led
+    /// here would pick the same idle node and overload it.
     pub fn anticipate(&mut self, leader: NodeId, action: &Action, bytes: u64) {
         let mut change = |node, change: &dyn Fn(&mut NodeHint)| {
             if let Some(index) = self.index(node) {
@@ -234,8 +234,9 @@ impl Nodes {
         self.sum_up();
     }
 
-    /// Up to `most` nodes that fit, drawn by chance. If nodes are many, only some are looked at, unless hardly any of those
-    /// fits and one is `needed`. Who merely could do with one should not look further: all who do would find the same few.
+    /// Returns up to `max` random nodes that satisfy `fits`. In a large cluster only a random subset is examined. All
+    /// nodes are examined only if a node is `needed` and the subset has fewer than two matches. Optional moves skip
+    /// this fallback, because all leaders would find the same few nodes.
     pub(super) fn sample(
         &self,
         most: usize,
@@ -266,9 +267,9 @@ impl Nodes {
     }
 }
 
-/// A number below `bound`, which is not zero.
+/// Returns a random number below `bound`, or 0 if `bound` is 0.
 pub(super) fn below(rng: &mut Rng, bound: usize) -> usize {
-    // The remainder of a 64-bit draw is below the bound, which fits.
+    // The remainder is below `bound`, so it always fits in a `usize`.
     usize::try_from(rng.next() % bound.max(1) as u64).unwrap_or(0)
 }
 

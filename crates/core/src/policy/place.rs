@@ -1,48 +1,48 @@
-//! Choosing a node for a new replica.
+//! Replica placement: chooses the node for a new replica.
 //!
-//! Of a few candidates drawn by chance, those in the zone with fewest other members come first; of these, the better of two
-//! drawn by chance is taken (*the power of two choices*, Mitzenmacher 2001). Taking the best of all would send every group's
-//! replica to the same node, since all leaders go by the same, slightly old hints.
+//! A few candidates are drawn at random, and those in the zones with the fewest other members are kept. The better of
+//! two random candidates then wins (*the power of two choices*, Mitzenmacher 2001). Always taking the best node would
+//! send every group's replica to it, because all leaders use the same slightly stale hints.
 
 use super::nodes::{NodeHint, below};
 use super::roster::Roster;
 use super::{Settings, Side, Situation};
 use crate::rng::Rng;
 
-/// How much busier one of two candidates must be before that counts more than the number of its replicas.
+/// The load difference between two candidates above which load matters more than the replica count.
 const BUSIER_PERMILLE: u32 = 200;
 
-/// What is wanted of the node.
+/// The constraints for placing one replica.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Place<'a> {
-    /// The other members.
+    /// The group's other members.
     pub(super) beside: Vec<&'a NodeHint>,
-    /// Of whoever is replaced.
+    /// The zone of the member being replaced.
     pub(super) zone: Option<&'a str>,
-    /// Whether the group lacks a member, and does not merely want a better one.
+    /// True for a repair, false for an optional move.
     pub(super) needed: bool,
 }
 
 impl Place<'_> {
-    /// How many other members would fail together with `hint`.
+    /// Returns the number of other members in the zone of `hint`.
     pub(super) fn crowd(&self, hint: &NodeHint) -> usize {
         self.beside.iter().filter(|other| other.shares_zone(hint)).count()
     }
 }
 
-/// How many replicas a node takes in at once for a group that lacks a member, or for one that merely wants a better one:
-/// repairs do not wait for what can wait. The node itself refuses more, since leaders' hints about it are old.
+/// Returns the number of new replicas that a node may receive at once. Optional moves (`needed` is false) get half of
+/// the limit, so that they do not delay repairs. The receiving node enforces the limit too, because hints are stale.
 #[must_use]
 pub fn incoming_limit(settings: &Settings, needed: bool) -> u32 {
     if needed { settings.max_incoming_per_node } else { settings.max_incoming_per_node.div_ceil(2) }
 }
 
-/// Whether a replica of the group may be put on the node at all.
+/// Returns true if the node may receive a replica of the group.
 pub(super) fn may_host(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint, needed: bool) -> bool {
     hint.replicas < situation.settings.max_replicas_per_node && is_able(situation, roster, hint, needed)
 }
 
-/// Whether a node has room for one more replica of so many bytes.
+/// Returns true if a node has capacity for another replica of `bytes` bytes.
 pub(super) fn has_room(settings: &Settings, hint: &NodeHint, bytes: u64) -> bool {
     hint.replicas < settings.max_replicas_per_node && has_space(settings, hint, bytes)
 }
@@ -60,7 +60,7 @@ fn is_able(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint, need
         && has_space(settings, hint, group.load.bytes)
 }
 
-/// A node for the place, if one fits.
+/// Picks a node for one replica, or returns `None` if no node is eligible.
 pub(super) fn pick<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'_>,
@@ -74,7 +74,7 @@ pub(super) fn pick<'a>(
     if settings.switches.zones {
         let least = found.iter().map(|hint| place.crowd(hint)).min()?;
         found.retain(|hint| place.crowd(hint) == least);
-        // Zones stay evenly filled if a place is filled again where it was lost.
+        // Prefer the replaced member's zone, which keeps the zones evenly filled.
         if let Some(zone) = place.zone.filter(|zone| found.iter().any(|hint| hint.zone == *zone)) {
             found.retain(|hint| hint.zone == zone);
         }
@@ -90,7 +90,7 @@ pub(super) fn pick<'a>(
     Some(better(one, other))
 }
 
-/// As many nodes as are wanted and fit, each placed with regard to the ones before.
+/// Picks up to `wanted` nodes. Each choice treats the earlier choices as members.
 pub(super) fn pick_many<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'_>,
@@ -110,8 +110,8 @@ pub(super) fn pick_many<'a>(
     picked
 }
 
-/// Where each node serves one group, none is idle for long. A group that would be too small takes a member of another then, rather of a
-/// neighbour that can spare it, and so lets go of it.
+/// Borrows a member of another group for a group below the minimum size. This applies only with one group per node,
+/// where no node stays idle. A neighbour with a spare member is preferred, because it will then release that member.
 fn borrow<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'_>,
@@ -134,8 +134,8 @@ fn borrow<'a>(
     found.into_iter().min_by_key(|hint| place.crowd(hint))
 }
 
-/// The one with clearly less to do; else the one with clearly fewer replicas; else the older one, since of nodes whose
-/// lifetimes are heavy-tailed the old ones live longest.
+/// Returns the better candidate: the node with clearly less load, then with clearly fewer replicas, then the older
+/// node. With heavy-tailed lifetimes, older nodes are expected to live longer.
 fn better<'a>(one: &'a NodeHint, other: &'a NodeHint) -> &'a NodeHint {
     let differ = |a: u32, b: u32, by: u32| a.abs_diff(b) > by;
     let ten_percent = one.replicas.max(other.replicas) / 10;

@@ -1,15 +1,14 @@
-//! Plans how a leader's groups should be divided so that the load of the nodes becomes even.
+//! Plans how to divide a leader's groups so that the load of the nodes becomes even.
 //!
-//! A plan assigns *pieces* of the groups led here to other nodes. A piece is a whole group if one of the right size
+//! A plan assigns *pieces* of the groups led here to other nodes. A piece is a whole group if a group of the right size
 //! exists, and otherwise a range that is split off first. There are two kinds of plan:
 //!
-//! 1. **Replicas.** Members that are fuller than the cluster's level are replaced by nodes below it. If all members are
-//!    that full, a piece moves to a whole other member set, so that member sets stay disjoint and batches stay large.
-//! 2. **Leadership.** If no replica needs to move and the own node is busier than other voters, pieces are led by
-//!    those.
+//! 1. **Replicas.** Members above the cluster's mean utilization are replaced by nodes below it. If all members are
+//!    above it, a piece moves to an entirely different member set. Member sets thus stay disjoint and batches large.
+//! 2. **Leadership.** If no replica needs to move, less busy voters take over the leadership of some pieces.
 //!
-//! Leaders do not coordinate. Each removes only its own groups' share of a node's excess, and fills only the same share
-//! of the free room. All leaders can therefore plan at once from the same hints without overshooting.
+//! Leaders do not coordinate. Each leader removes only its own groups' share of a node's excess, and fills only the
+//! same share of the spare capacity. All leaders can therefore plan at once from the same hints without overshooting.
 
 use super::capacity::Estimate;
 use super::median::{Pieces, Sampler};
@@ -23,20 +22,20 @@ use crate::rng::Rng;
 use crate::types::{GroupId, NodeId};
 use std::collections::BTreeMap;
 
-/// Replicas move only from a node that is fuller than the cluster's level by this factor.
+/// Replicas move only from a node whose utilization exceeds the cluster's mean by this factor.
 const OVER: f64 = 1.1;
 
-/// The other members move along with it if they are fuller than the level by this factor.
+/// Other members are replaced in the same move if their utilization exceeds the mean by this factor.
 const ALSO_OVER: f64 = 1.02;
 
-/// A further member is replaced in the same move only if its excess, and the room of its replacement, are at least this
+/// A further member is replaced in the same move only if its excess, and its replacement's headroom, are at least this
 /// fraction of the first pair's. The smallest pair limits the size of the piece.
 const MIN_PAIR_SHARE: f64 = 0.33;
 
 /// The smallest piece that is split off, as a fraction of the node's work. This bounds the number of groups.
 const MIN_PIECE: f64 = 0.05;
 
-/// The most member sets that one plan fills.
+/// The maximum number of member sets that one plan fills.
 const MAX_TARGET_SETS: usize = 4;
 
 /// A group led here that may be moved or split.
@@ -46,7 +45,7 @@ pub(super) struct Movable {
     pub(super) range: KeyRange,
     /// All members; they are voters, usable, and report their usage.
     pub(super) voters: Vec<NodeId>,
-    /// The other voters that may lead without a clear loss of latency.
+    /// The other voters that could lead without clearly higher latency.
     pub(super) near: Vec<NodeId>,
     pub(super) work: GroupWork,
     pub(super) bytes: u64,
@@ -61,7 +60,7 @@ pub(super) struct Assignment {
     pub(super) action: Action,
     pub(super) reason: Reason,
     pub(super) splits: bool,
-    /// The node is busy and the remedy is certain, so the full damping time need not pass.
+    /// True if the node is busy and the move will clearly help, so a shorter damping time applies.
     pub(super) urgent: bool,
 }
 
@@ -70,12 +69,12 @@ pub(super) struct Planner<'a> {
     pub(super) own: NodeId,
     pub(super) settings: &'a Settings,
     pub(super) nodes: &'a BTreeMap<NodeId, Estimate<'a>>,
-    /// The heaviest first.
+    /// The movable groups, with the most work first.
     pub(super) groups: &'a [Movable],
     pub(super) sample: &'a dyn Fn(GroupId) -> Sampler,
     /// The factor by which an imbalance must exceed the usual thresholds; at least 1.
     pub(super) margin: f64,
-    /// The most assignments.
+    /// The maximum number of assignments.
     pub(super) limit: usize,
 }
 
@@ -98,11 +97,11 @@ enum Kind {
 struct Quotas {
     excess: BTreeMap<NodeId, f64>,
     room: BTreeMap<NodeId, f64>,
-    /// The room that all leaders together may fill.
+    /// The headroom of each node that all leaders together may fill.
     whole_room: BTreeMap<NodeId, f64>,
 }
 
-/// Where a piece of one group could go.
+/// A possible destination for a piece of one group.
 struct Route<'a> {
     /// Pairs of a node that loses work and the node that gains it.
     pairs: Vec<(&'a Estimate<'a>, &'a Estimate<'a>)>,
@@ -110,18 +109,18 @@ struct Route<'a> {
     cost: f64,
     excess: f64,
     room: f64,
-    /// Whether a node that loses work is busy. Only then is a group split.
+    /// True if a node that loses work is busy. Only then is a group split.
     busy: bool,
     urgent: bool,
 }
 
 impl Route<'_> {
-    /// The fraction of the group that evens out the load.
+    /// Returns the fraction of the group that would even out the load.
     fn wanted(&self) -> f64 {
         self.excess.min(self.room) / self.cost
     }
 
-    /// Whether the whole group can move without reversing the imbalance.
+    /// Returns true if the whole group can move without reversing the imbalance.
     fn fits_whole(&self) -> bool {
         self.cost <= (0.6 * (self.excess + self.room)).min(1.6 * self.room)
     }
@@ -156,7 +155,7 @@ impl<'a> Planner<'a> {
             }
         }
         let placed = |estimate: &Estimate<'_>| estimate.placed_work;
-        // An emptier node that is a member of every group here cannot take any of them, so its room does not count.
+        // An underused node that is already a member of every group here cannot take any of them, so it is ignored.
         let mean = level(self.nodes.values(), placed);
         let hosts_all = |node: NodeId| self.groups.iter().all(|group| group.voters.contains(&node));
         let counted = || self.nodes.values().filter(|node| node.fill() > mean || !hosts_all(node.hint.node));
@@ -164,11 +163,11 @@ impl<'a> Planner<'a> {
         let fullest = own_work.keys().map(|node| self.nodes[node].fill()).fold(0.0, f64::max);
         let limit = cluster_level.min(fullest / OVER / OVER);
         let targets = self.targets(counted().filter(|to| to.fill() < limit), rng);
-        // One plan fills only a few member sets, so in a large cluster it cannot reach the cluster's level.
+        // One plan fills only a few member sets, so in a large cluster it cannot reach the mean utilization.
         let sources = own_work.keys().map(|node| &self.nodes[node]).filter(|source| source.fill() > cluster_level);
         let level = cluster_level.max(level(sources.chain(targets.iter().copied()), placed));
-        // Too few nodes for a new member set replace single members. Each leader then sheds all of its own node's
-        // excess and leaves other leaders theirs, which makes fewer pieces than a share of everybody's.
+        // With too few targets for a new member set, single members are replaced. Each leader then sheds all of its own
+        // node's excess and none of other leaders' nodes. This creates fewer pieces than shedding a share of each.
         let replaces_sets = targets.len() >= self.settings.target_size;
         let excess = own_work.iter().filter_map(|(node, work)| {
             let source = &self.nodes[node];
@@ -285,12 +284,12 @@ impl<'a> Planner<'a> {
             && busy
             && measured_gap >= gap / 4
             && pairs.iter().all(|(from, to)| (from.fill() - to.fill()) * 1000.0 >= f64::from(gap));
-        // Noise alone must not make a gap near the threshold last for the short damping time.
+        // Urgency needs a wide gap, because noise can hold a gap near the threshold for the short damping time.
         let urgent = busy && measured_gap >= gap.saturating_mul(3) / 2;
         (measured_gap >= gap || hidden).then(|| Route { pairs, cost, excess: mean(&excess), room, busy, urgent })
     }
 
-    /// A replacement for each member that has excess work, as far as there are nodes that keep the zones as diverse.
+    /// Pairs each member that has excess work with a replacement, if there is one that preserves zone diversity.
     fn replacements(&self, group: &Movable, quotas: &Quotas) -> Vec<(&'a Estimate<'a>, &'a Estimate<'a>)> {
         let mut members: Vec<&NodeHint> = group.voters.iter().map(|node| self.nodes[node].hint).collect();
         let mut leaving: Vec<(NodeId, f64)> =
@@ -329,14 +328,14 @@ fn rank(estimate: &Estimate<'_>) -> (u64, NodeId) {
     ((estimate.fill() * 10.0) as u64, estimate.hint.node)
 }
 
-/// The fraction of their capacity at which `nodes` would run if their work were spread evenly.
+/// Returns the utilization at which `nodes` would run if their work were spread evenly.
 fn level<'a>(nodes: impl Iterator<Item = &'a Estimate<'a>>, work: impl Fn(&Estimate<'a>) -> f64) -> f64 {
     let (work, capacity) = nodes.fold((0.0, 0.0), |sum, node| (sum.0 + work(node), sum.1 + node.capacity));
     if capacity > 0.0 { work / capacity } else { 0.0 }
 }
 
 impl Quotas {
-    /// Claims as much of each node's room as this leader's excess is of all the room.
+    /// Claims the same fraction of each node's headroom: this leader's excess divided by the total headroom.
     fn new(excess: BTreeMap<NodeId, f64>, mut whole_room: BTreeMap<NodeId, f64>) -> Self {
         whole_room.retain(|_, room| *room > 0.0);
         let share = (excess.values().sum::<f64>() / whole_room.values().sum::<f64>()).min(1.0);
@@ -344,7 +343,7 @@ impl Quotas {
         Self { excess, room, whole_room }
     }
 
-    /// The room on a node, rounded up to the smallest piece if the node has that much.
+    /// Returns the quota on a node, rounded up to the smallest piece if the node has that much headroom.
     fn room_on(&self, node: NodeId, min_piece: f64) -> f64 {
         self.room[&node].max(self.whole_room[&node].min(min_piece))
     }
@@ -383,7 +382,7 @@ fn assignment(kind: Kind, group: &Movable, route: &Route<'_>, range: KeyRange) -
             (Action::TransferLeader { to: to.node }, reason)
         }
     };
-    // Sharing makes entries smaller for good, and spreading hot reads may make it needless, so it is never urgent.
+    // A split to share leadership is never urgent: it permanently shrinks batches, and member reads may be enough.
     let urgent = route.urgent && !(splits && kind == Kind::Leadership);
     Assignment { range, voters: group.voters.clone(), action, reason, splits, urgent }
 }

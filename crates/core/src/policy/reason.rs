@@ -1,4 +1,4 @@
-//! Why a policy wants something, as it is recorded and shown.
+//! The reasons for policy proposals, as recorded and shown to operators.
 
 use super::facts::{Measure, Side};
 use super::loss::Loss;
@@ -6,70 +6,70 @@ use crate::types::{GroupId, NodeId};
 use std::fmt;
 use std::time::Duration;
 
-/// Why. [`Reason::name`] is for counters and filters, `Display` for people.
+/// The reason for a proposal. [`Reason::name`] is for metrics and filters, and `Display` is for people.
 #[derive(Clone, PartialEq, Debug)]
 #[allow(missing_docs, reason = "each field is what the sentence in `Display` says of it")]
 pub enum Reason {
-    /// A member has been dead for the time set.
+    /// A member has been dead for the configured time.
     MemberLost { node: NodeId, silent_for: Duration, loss: Loss },
     /// A member is dead, and a node with an empty disk has taken its address.
     MemberSuperseded { node: NodeId, successor: NodeId },
-    /// There are too few members.
+    /// The group has too few members.
     BelowTarget { size: usize, target: usize, loss: Loss },
-    /// A member's node is to be emptied.
+    /// A member's node is draining.
     Draining { node: NodeId },
-    /// The leader's own node is to be emptied.
+    /// The leader's node is draining.
     LeaderDraining { node: NodeId },
-    /// A learner is left from a change that failed.
+    /// A learner is left over from a failed membership change.
     LeftoverLearner { node: NodeId },
-    /// Members fail together, and need not.
+    /// Several members share a zone, although a better zone is available.
     ZoneShared { zone: String },
-    /// There are too many members.
+    /// The group has too many members.
     Surplus { size: usize, target: usize },
-    /// The members are to be shared out between two groups that came from one.
+    /// The two halves of a split must divide their members.
     Twin { neighbour: GroupId },
-    /// A member serves more groups than a node should.
+    /// A member's node hosts more replicas than the limit allows.
     Shared { node: NodeId, replicas: u32, limit: u32 },
-    /// Nobody can fill the successor.
+    /// The successor has too few members, and no node is available to join it.
     ThinSuccessor { size: usize, minimum: usize },
-    /// The group can take no more members.
+    /// The group has reached its maximum size.
     AtMaximum { size: usize, maximum: usize },
-    /// A node has nothing to do.
+    /// A node hosts no replica.
     JoiningNode { node: NodeId },
-    /// The group does or holds too much.
+    /// The group exceeds a split threshold.
     Hot { by: Measure, value: u64, threshold: u64 },
-    /// The group and its successor do and hold little.
+    /// The group and its successor together are below the merge thresholds.
     Cold { bytes: u64, operations_per_second: u64 },
-    /// A neighbour does or holds far more; both in thousandths of what is split.
+    /// A neighbour has far more load. Both loads are in thousandths of the split threshold.
     Unequal { side: Side, own_permille: u64, neighbour_permille: u64 },
-    /// A member's node hosts more replicas.
+    /// A member's node hosts more replicas than another node.
     Fuller { from: NodeId, from_replicas: u32, to: NodeId, to_replicas: u32 },
-    /// A member's node is busier.
+    /// A member's node is busier than another node.
     Busier { from: NodeId, from_permille: u32, to: NodeId, to_permille: u32 },
-    /// A member's node holds more data.
+    /// A member's node holds more data than another node.
     Heavier { from: NodeId, from_bytes: u64, to: NodeId, to_bytes: u64 },
-    /// A member's disk is much fuller.
+    /// A member's disk is much fuller than another node's disk.
     DiskFilling { from: NodeId, from_permille: u32, to: NodeId, to_permille: u32 },
-    /// The own node leads more groups.
+    /// This node leads more groups than another voter's node.
     TopHeavy { leaders_here: u32, leaders_there: u32 },
-    /// The own node leads more load.
+    /// This node is busier than another voter's node.
     BusierLeader { here_permille: u32, there_permille: u32 },
-    /// The own node leads more load, in a group that is too busy to move as a whole.
+    /// This node is busier than another voter's node, and the group has too much load to move as a whole.
     Share { here_permille: u32, there_permille: u32 },
-    /// Held back: no boundary divides the group's operations.
+    /// Blocked: no boundary divides the group's operations.
     Indivisible,
-    /// Another member reaches the others, and clients reach it, sooner.
+    /// Another member has a shorter round trip to a majority.
     Nearer { here: Duration, there: Duration },
-    /// Held back: no node fits.
+    /// Blocked: no node is eligible.
     NoCandidate { wanted: usize },
-    /// Held back: too few members would be left.
+    /// Blocked: too few members would remain.
     TooSmall { left: usize, least: usize },
-    /// Held back: those left would have no majority that answers.
+    /// Blocked: the remaining members would have no live majority.
     NoMajorityLeft,
 }
 
 impl Reason {
-    /// One word for it.
+    /// Returns the reason's stable name.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {

@@ -1,21 +1,21 @@
-//! Enough members, alive, in distinct zones, off draining nodes.
+//! The resilience policy: keeps enough live members in each group, in distinct zones and off draining nodes.
 //!
-//! `repair` is what cannot wait: it goes before everything else and uses the whole budget. `tidy` is what only makes
-//! things better, and is damped.
+//! `repair` makes the urgent proposals, which come first and may use the whole budget. `tidy` makes the optional
+//! proposals, which are damped.
 //!
-//! | seen | done |
+//! | condition | action |
 //! | --- | --- |
-//! | a member dead for the time set | replaced in one change, by a node in the zone that was lost if it can be |
-//! | a dead member whose address a node with an empty disk has taken | the same, within seconds |
-//! | fewer members than the target | grown to the target, in one change |
-//! | a draining node | its leaders move at once, its replicas as soon as there is a node for them; without one it waits |
-//! | nobody to replace a dead member | removed if that lets the others spare one more, and the minimum is kept |
-//! | below the minimum without an idle node, where each node serves one group | a member of another group helps out |
-//! | a learner left over | removed |
-//! | two members in one zone | one is moved, if a node in a zone with fewer members is known |
-//! | more members than the target | the worst placed leave |
-//! | a successor below the minimum that nobody fills | taken over |
-//! | the maximum size, where each node serves one group | split; each half keeps one half of the members |
+//! | a member has been dead for the configured time | replace it in one change, preferably from the same zone |
+//! | a node with an empty disk has taken a dead member's address | replace the member within seconds |
+//! | the group is below its target size | grow to the target in one change |
+//! | a node is draining | transfer leadership at once, and move the replica when a node is available |
+//! | a dead member has no replacement | remove it if that improves fault tolerance and keeps the minimum size |
+//! | one group per node: the group is below the minimum size and no node is idle | borrow a member of another group |
+//! | a learner is left over | remove it |
+//! | two members share a zone | move one of them to a zone with fewer members, if possible |
+//! | the group is above its target size | remove the worst placed members |
+//! | the successor is below the minimum size and cannot grow | merge it into this group |
+//! | one group per node: the group has its maximum size | split; each half keeps half of the members |
 
 use super::loss::Loss;
 use super::memory::{Condition, Memory};
@@ -28,17 +28,17 @@ use crate::types::NodeId;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// How fast a new member is taken to catch up, for the loss probability alone.
+/// The assumed catch-up rate of a new member, used only for the loss probability.
 const CATCH_UP_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// What cannot wait.
+/// Proposes an urgent repair: replacing dead members, growing to the target size, or draining a node.
 pub(super) fn repair(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
     replace_lost(situation, roster, rng)
         .or_else(|| grow(situation, roster, rng))
         .or_else(|| drain(situation, roster, rng))
 }
 
-/// What only makes things better.
+/// Proposes an optional improvement to the group's membership.
 pub(super) fn tidy(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -52,7 +52,7 @@ pub(super) fn tidy(
         .or_else(|| merge_thin(situation, roster, memory, rng))
 }
 
-/// The loss probability of a group of this size, under the churn seen or else the one set.
+/// Returns the loss probability for `size` voters, from the observed node lifetime or else the configured lifetime.
 fn loss(situation: &Situation<'_>, size: usize) -> Loss {
     let Situation { group, nodes, settings, .. } = *situation;
     let catch_up = Duration::from_secs(group.load.bytes / CATCH_UP_BYTES_PER_SECOND);
@@ -85,7 +85,7 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
     let wanted = situation.settings.target_size.saturating_sub(roster.size() - nodes.len());
     let zone = first.hint.map(|hint| hint.zone.as_str()).filter(|zone| !zone.is_empty());
     let added = pick_many(situation, roster, Place { beside: roster.staying(&nodes), zone, needed: true }, wanted, rng);
-    // With replacements as many leave as can; without, only if the others can then spare one more.
+    // Remove as many dead members as possible. Without replacements, do so only if it improves fault tolerance.
     let now = roster.tolerance(0, &[]);
     let action = (1..=nodes.len())
         .rev()
@@ -107,7 +107,7 @@ fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option
         return Some(held_back(Reason::NoCandidate { wanted }));
     }
     let reason = Reason::BelowTarget { size, target, loss: loss(situation, size) };
-    // While members are silent, fewer newcomers may be what those that answer can carry.
+    // If the change is rejected while members are unresponsive, try again with fewer new members.
     loop {
         let action = roster.change(situation, &added, Vec::new());
         if action.is_ok() || added.len() == 1 {
@@ -122,7 +122,7 @@ fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Optio
     let first = *draining.first()?;
     let leader = situation.own.node;
     if draining.iter().any(|seat| seat.node() == leader) {
-        // Nobody waits for a hand-over as long as for a node that is stopped.
+        // Transfer leadership first, because a transfer is faster than an election after the node stops.
         let able = roster.seats.iter().filter(|seat| seat.node() != leader && seat.may_lead());
         let best = able.min_by_key(|seat| (seat.hint.map(|hint| hint.leaders), seat.node()));
         if let Some(to) = best.map(Seat::node) {
@@ -135,7 +135,7 @@ fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Optio
     let zone = first.hint.map(|hint| hint.zone.as_str()).filter(|zone| !zone.is_empty());
     let added =
         pick_many(situation, roster, Place { beside: roster.staying(&leaving), zone, needed: true }, wanted, rng);
-    // One leaves for each that comes, and those that are too many anyway.
+    // Remove one member per new member, plus any members above the target size.
     let count = leaving.len() - (wanted - added.len()).min(leaving.len());
     let removed: Vec<NodeId> = leaving.into_iter().take(count).collect();
     if removed.is_empty() {
@@ -151,7 +151,7 @@ fn remove_learners(roster: &Roster<'_>) -> Option<Proposal> {
     Some(Proposal { action, reason: Reason::LeftoverLearner { node } })
 }
 
-/// Takes the place of whoever stands in a crowd.
+/// Proposes to move a member that shares its zone to a zone with fewer members.
 fn spread_zones(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -161,7 +161,7 @@ fn spread_zones(
     let Situation { own, settings, now, .. } = *situation;
     let crowd = |hint: &NodeHint| Place { beside: roster.staying(&[hint.node]), zone: None, needed: false }.crowd(hint);
     let crowded = roster.seats.iter().filter_map(|seat| seat.hint).filter(|hint| crowd(hint) > 0);
-    // Not the leader if another one will do, and rather the fullest node.
+    // Prefer a follower over the leader, and then the node with the most replicas.
     let leaves = crowded.max_by_key(|hint| (crowd(hint), hint.node != own.node, hint.replicas, hint.node));
     let holds = leaves.is_some() && settings.switches.zones;
     if !memory.has_held(Condition::ZoneShared, holds, settings.damping, now, rng) {
@@ -175,7 +175,7 @@ fn spread_zones(
     Some(Proposal { action, reason: Reason::ZoneShared { zone: leaves.zone.clone() } })
 }
 
-/// Lets go of members that are too many.
+/// Proposes to remove surplus members.
 fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
     let (size, target) = (roster.size(), settings.target_size);
@@ -204,12 +204,13 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng
     Some(Proposal { action, reason: Reason::Surplus { size, target } })
 }
 
-/// Where each node serves one group, lets go of one that two groups have taken on, if it can be spared.
+/// With one group per node, proposes to remove a spare member that also serves another group.
 fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
     let Situation { own, group, settings, now, .. } = *situation;
     let members = roster.seats.iter().filter_map(|seat| seat.hint);
     let limit = settings.max_replicas_per_node;
-    // Both would let go of it, and both take it on again when it is idle: the lower one does, if it can.
+    // If both groups removed the node, both would add it again once it is idle. So the group with the lower ID removes
+    // it, if that group has a member to spare.
     let goes_elsewhere = |node: NodeId| {
         let neighbours = [Side::Successor, Side::Predecessor].into_iter().filter_map(|side| group.neighbour(side));
         let lower = neighbours.filter(|neighbour| neighbour.group < group.descriptor.group);
@@ -229,8 +230,8 @@ fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, 
     Some(Proposal { action, reason: Reason::Shared { node: spare.node, replicas: spare.replicas, limit } })
 }
 
-/// Whom to let go so that two groups that came from one share its members out. The lower one keeps the lower half; who comes
-/// second leaves to the other what the other kept.
+/// Returns the members to remove so that the halves of a split divide their members, and the other half's ID. The lower
+/// group keeps the lower node IDs. The group that acts second removes the members that the first group kept.
 fn twins_share(situation: &Situation<'_>, roster: &Roster<'_>) -> Option<(Vec<NodeId>, crate::types::GroupId)> {
     let minimum = situation.settings.min_size;
     let mine: Vec<NodeId> = roster.seats.iter().map(Seat::node).collect();
@@ -250,7 +251,7 @@ fn twins_share(situation: &Situation<'_>, roster: &Roster<'_>) -> Option<(Vec<No
     })
 }
 
-/// Whether the own group is the lower of it and its neighbour. On a ring of two, either is on both sides of the other.
+/// Returns true if this group precedes its neighbour on `side`. On a ring of two groups, the group IDs decide.
 fn is_below(situation: &Situation<'_>, side: Side) -> bool {
     let Situation { group, .. } = situation;
     if group.predecessor.group == group.successor.group {
@@ -260,7 +261,7 @@ fn is_below(situation: &Situation<'_>, side: Side) -> bool {
     }
 }
 
-/// Where nodes serve one group each, a node with nothing to do joins a group; when that is full, it splits.
+/// With one group per node, proposes to add an idle node, or to split if the group is full.
 fn split_at_maximum(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -287,21 +288,21 @@ fn split_at_maximum(
     can_split.then_some(Proposal { action: Action::Split { by }, reason: Reason::AtMaximum { size, maximum } })
 }
 
-/// Takes over a successor that is too small for long: had there been nodes to fill it, it would have been filled.
+/// Proposes a merge with a successor that has stayed below the minimum size because no node could join it.
 fn merge_thin(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
     let minimum = settings.min_size;
     let thin = group.neighbour(Side::Successor).filter(|successor| {
         let theirs: Vec<NodeId> = successor.voters().collect();
-        // It helps only if it is taken to more members, or if theirs become free to join.
+        // A merge helps only if this group is large enough, or if it frees nodes that can then join this group.
         let frees = theirs.iter().any(|node| !roster.has(*node) && situation.hint(*node).is_some_and(NodeHint::usable));
         theirs.len() < minimum
             && successor.answers(nodes)
             && (roster.size() >= minimum || (roster.size() >= theirs.len() && frees))
     });
-    // As long as somebody could fill it, that is the better way.
+    // Growing the successor is better than a merge while any node is available.
     let fillable = thin.is_some() && nodes.hints().iter().any(|hint| may_host(situation, roster, hint, true));
-    // The successor would have to take in members that are dead.
+    // A merge aligns the successor with this group's members, so all of them must be alive.
     let alive = roster.seats.iter().all(Seat::is_alive);
     let holds = thin.is_some() && !fillable && alive;
     let held = memory.has_held(Condition::ThinSuccessor, holds, settings.merge_damping, now, rng);

@@ -1,4 +1,4 @@
-//! A group's members with what the hints say of each, and the one place where changes of members are checked.
+//! A group's members with their health, and the validation of proposed membership changes.
 
 use super::memory::{Condition, Memory};
 use super::nodes::{Health, NodeHint};
@@ -8,16 +8,16 @@ use crate::rng::Rng;
 use crate::types::NodeId;
 use std::time::Duration;
 
-/// What a voter is worth.
+/// The health of a voter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SeatState {
-    /// It answers.
+    /// The voter responds.
     Alive,
-    /// It does not answer, but not for long enough to be given up.
+    /// The voter does not respond, but is not yet due for replacement.
     Doubtful,
-    /// It has been dead for the time set, or a new node has taken its address.
+    /// The voter has been dead for the configured time, or a new node has taken its address.
     Lost {
-        /// For how long.
+        /// How long the voter has been unresponsive.
         silent_for: Duration,
     },
 }
@@ -42,13 +42,13 @@ impl Seat<'_> {
         self.is_alive() && self.hint.is_some_and(|hint| hint.draining)
     }
 
-    /// Whether it may lead, for all that is known. A leader whose disk is full refuses every write.
+    /// Returns true if the voter is eligible to lead. A node with a full disk is not, because it would reject writes.
     pub(super) fn may_lead(&self) -> bool {
         self.is_alive() && self.hint.is_some_and(|hint| hint.usable() && hint.free_disk_bytes > 0)
     }
 }
 
-/// The voters, in order of their nodes, and what is left over beside them.
+/// A group's voters, sorted by node ID, and its learners.
 #[derive(Clone, Debug)]
 pub(super) struct Roster<'a> {
     pub(super) seats: Vec<Seat<'a>>,
@@ -76,25 +76,26 @@ impl<'a> Roster<'a> {
         self.seats.iter().filter(|seat| seat.is_alive()).count()
     }
 
-    /// Whether nothing at all is known of some member, and its leader waits until it may give that one up.
+    /// Returns true if gossip has no information about some voter that is not yet due for replacement.
     pub(super) fn waits_for_news(&self) -> bool {
         self.seats.iter().any(|seat| seat.hint.is_none() && seat.state == SeatState::Doubtful)
     }
 
-    /// Whether enough members answer to decide anything.
+    /// Returns true if a majority of the voters is alive.
     pub(super) fn has_majority(&self) -> bool {
         self.alive() >= majority(self.size())
     }
 
-    /// How many more members may fall silent once `added` have come and `removed` have gone; `None` if no majority is left.
+    /// Returns the number of further failures that the group tolerates after adding `added` voters and removing
+    /// `removed`. Returns `None` if no live majority would remain.
     pub(super) fn tolerance(&self, added: usize, removed: &[NodeId]) -> Option<usize> {
         let staying = self.seats.iter().filter(|seat| !removed.contains(&seat.node()));
         let alive = staying.clone().filter(|seat| seat.is_alive()).count() + added;
         alive.checked_sub(majority(staying.count() + added))
     }
 
-    /// The order to change members so, or why it must not be given: a group never becomes smaller than the minimum, and
-    /// what is left of it has a majority that answers.
+    /// Builds a membership change, or returns the reason why it is not allowed. A group must not shrink below the
+    /// minimum size, and must keep a live majority.
     pub(super) fn change(
         &self,
         situation: &Situation<'_>,
@@ -114,7 +115,7 @@ impl<'a> Roster<'a> {
         Ok(Action::ChangeMembers { add, remove })
     }
 
-    /// What is known of the members other than those that leave.
+    /// Returns the hints about the voters that are not in `leaving`.
     pub(super) fn staying(&self, leaving: &[NodeId]) -> Vec<&'a NodeHint> {
         self.seats.iter().filter(|seat| !leaving.contains(&seat.node())).filter_map(|seat| seat.hint).collect()
     }
@@ -131,7 +132,7 @@ fn seat<'a>(situation: &Situation<'a>, member: &'a Member, memory: &mut Memory, 
     let missing = Condition::Missing(member.node);
     let is_missing = hint.is_none();
     let long_missing = memory.has_held(missing, is_missing, given_up, now, rng);
-    // Whoever asks is alive, whatever gossip says.
+    // This node is alive even if gossip says otherwise.
     let health = if member.node == own.node { Some(Health::Alive) } else { hint.map(|hint| hint.health) };
     let state = match health {
         Some(Health::Alive) => SeatState::Alive,

@@ -1,7 +1,7 @@
-//! Runs the policies for all groups that one node leads. The node and the simulator both drive this type.
+//! Runs the policies for all groups that one node leads. The node and the simulator both drive the [`Runner`].
 //!
-//! The caller feeds [`Runner::meter`], calls [`Runner::poll`] about every [`POLL_INTERVAL`], carries out the commands
-//! that it returns like an operator's, and reports each result to [`Runner::ended`].
+//! The caller feeds [`Runner::meter`] and calls [`Runner::poll`] about every [`POLL_INTERVAL`]. It executes the
+//! returned commands as admin operations, and reports each result to [`Runner::ended`].
 
 use super::balancer::{Balancer, Blocked, Round, Step};
 use super::nodes::{BUSY_PERMILLE, Usage};
@@ -24,21 +24,21 @@ use std::time::Duration;
 /// How often a node polls its runner.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The most groups that load balancing considers: the heaviest ones.
+/// The maximum number of groups that load balancing considers. It takes the groups with the most work.
 const MAX_BALANCED_GROUPS: usize = 32;
 
 /// The applied state of a group that is led here.
 #[derive(Clone, Debug)]
 pub struct LedGroup {
-    /// Its members and range.
+    /// The group's members and range.
     pub descriptor: Descriptor,
-    /// Its ring neighbours.
+    /// The group's ring neighbours.
     pub links: Links,
     /// The number of user keys.
     pub keys: u64,
     /// Bytes of user keys and values.
     pub bytes: u64,
-    /// The operation that occupies it, if any.
+    /// The operation that occupies the group, if any.
     pub busy: Option<Busy>,
     /// The loads that the leaders of the predecessor and the successor reported.
     pub neighbour_loads: [Option<GroupLoad>; 2],
@@ -46,26 +46,26 @@ pub struct LedGroup {
 
 /// The runner's read-only view of its node.
 pub trait Host {
-    /// The node's id.
+    /// Returns the node's ID.
     fn id(&self) -> NodeId;
-    /// The groups that it leads.
+    /// Returns the groups that the node leads.
     fn led(&self) -> Vec<GroupId>;
-    /// The state of a group, if the node leads it.
+    /// Returns the state of a group, if the node leads it.
     fn group(&self, group: GroupId) -> Option<LedGroup>;
-    /// The group with a replica here that owns a position.
+    /// Returns the locally hosted group that owns a position.
     fn owner(&self, position: &Position) -> Option<GroupId>;
-    /// Positions of recent operations on a group.
+    /// Returns a sample of the positions of recent operations on a group.
     fn sample(&self, group: GroupId) -> Sampler;
-    /// The members of groups anywhere in the cluster, at most [`super::MAX_MEMBER_SETS`] sets.
+    /// Returns the member sets of groups anywhere in the cluster, at most [`super::MAX_MEMBER_SETS`].
     fn member_sets(&self) -> Vec<Vec<NodeId>>;
 }
 
-/// Where a range is cut.
+/// The new boundary of a split or repartition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Boundary {
-    /// At this position.
+    /// The given position.
     At(Position),
-    /// At the middle of this group's data. The caller reads its store to find it.
+    /// The middle of the given group's data. The caller finds it by reading the store.
     Middle(GroupId),
 }
 
@@ -77,14 +77,14 @@ pub enum Command {
     ChangeMembers { add: Vec<(NodeId, String)>, remove: Vec<NodeId>, version: ConfigurationVersion },
     /// Transfer leadership.
     TransferLeader { to: NodeId },
-    /// Take over all of the successor.
+    /// Merge the successor into this group.
     Merge,
-    /// Cut a range at `boundary`: the group's own, or with `from` that of a neighbour.
+    /// Split the group at `boundary`. If `from` is set, take that neighbour's range up to `boundary` instead.
     Cut { boundary: Boundary, from: Option<admin::Side>, range_version: RangeVersion },
 }
 
 impl Command {
-    /// The order for a [`Command::Cut`] whose boundary is `at`.
+    /// Returns the admin operation for a [`Command::Cut`] whose boundary is `at`.
     #[must_use]
     pub fn cut(from: Option<admin::Side>, at: Position) -> Order {
         match from {
@@ -99,9 +99,9 @@ impl Command {
 pub struct Decision {
     /// The group.
     pub group: GroupId,
-    /// The action and its reason, to be shown.
+    /// The action and its reason, for display.
     pub proposal: Proposal,
-    /// `None` if the policy only reports what it waits for.
+    /// The command to execute, or `None` if the proposal only reports a blocked action.
     pub command: Option<Command>,
 }
 
@@ -109,11 +109,11 @@ pub struct Decision {
 struct Led {
     memory: Memory,
     decide_at: Instant,
-    /// A command is being carried out.
+    /// True while a command is running.
     running: bool,
-    /// The group's bytes, if that command removes this node from the group.
+    /// The group's size in bytes, if the running command removes this node from the group.
     leaves: Option<u64>,
-    /// Clients should spread their reads over all voters.
+    /// True if clients should spread their reads over all voters.
     read_hot: bool,
 }
 
@@ -135,7 +135,7 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// A runner that decides about each group once in `interval` on average.
+    /// Creates a runner that decides about each group once per `interval` on average.
     #[must_use]
     pub fn new(settings: Settings, interval: Duration, seed: u64) -> Self {
         let (meter, absences, led, budget, balancer) = Default::default();
@@ -149,19 +149,19 @@ impl Runner {
         Usage { work: self.meter.work(), leadership_work, unsettled: self.balancer.is_unsettled(now), ..measured }
     }
 
-    /// Why the node does not shed load, if it is busy or has a plan.
+    /// Returns the reason why the node is not shedding load, if it is busy or has a plan.
     #[must_use]
     pub fn blocked(&self) -> Option<Blocked> {
         self.balancer.blocked()
     }
 
-    /// Whether clients should spread their reads of a group over all its voters.
+    /// Returns true if clients should spread their reads of a group over all its voters.
     #[must_use]
     pub fn is_read_hot(&self, group: GroupId) -> bool {
         self.led.get(&group).is_some_and(|led| led.read_hot)
     }
 
-    /// The load of a group with so many keys and bytes, as its leader reports it to the neighbours.
+    /// Returns the load that a group's leader reports to its neighbours, given the group's size.
     #[must_use]
     pub fn load(&self, group: GroupId, keys: u64, bytes: u64) -> GroupLoad {
         GroupLoad { keys, bytes, operations_per_second: self.meter.operations(group) }
@@ -270,8 +270,8 @@ impl Runner {
         poll.decisions.push(decision);
     }
 
-    /// A group becomes hot when its reads make much of a busy node's load and another voter is less busy. It stays hot
-    /// until the leader could answer all its reads with half as much load.
+    /// Marks a group as read-hot if its reads cause much of a busy node's load and another voter is less busy. The mark
+    /// is cleared when the load of all the group's reads falls below half of that threshold.
     fn mark_hot_reads<H: Host>(&mut self, poll: &Poll<'_, H>) {
         let measured = |node: NodeId| Some(poll.nodes.get(node).filter(|hint| hint.usable())?.usage?.load_permille);
         let load = measured(poll.host.id()).unwrap_or(0);
@@ -316,7 +316,7 @@ impl Runner {
         }
     }
 
-    /// The heaviest groups led here that are healthy and idle, or the reason why there is none.
+    /// Returns the busiest groups led here that are healthy and run no operation, or the reason why there are none.
     fn movable_groups<H: Host>(&mut self, own: &NodeHint, poll: &Poll<'_, H>) -> Result<Vec<Movable>, Blocked> {
         let mut heaviest: Vec<(GroupId, GroupWork)> = self.meter.led().collect();
         heaviest.sort_by_key(|(_, work)| std::cmp::Reverse(work.at_leader()));
@@ -376,7 +376,7 @@ struct Poll<'a, H> {
     decisions: Vec<Decision>,
 }
 
-/// The command for a proposal; `None` if it is no order, or if it needs a boundary that the sample does not offer.
+/// Returns the command for a proposal, or `None` if it has no action or the sample offers no suitable boundary.
 fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &impl Host) -> Option<Command> {
     let Descriptor { group, range, range_version, configuration, .. } = &state.descriptor;
     let cut = |boundary, from| Command::Cut { boundary, from, range_version: *range_version };
@@ -391,7 +391,7 @@ fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &i
         Action::Split { by: Measure::Operations } => {
             let boundary = match at.or_else(|| host.sample(*group).fair_quantile(range, 500)) {
                 Some(at) => Boundary::At(at),
-                // A full group must split to take in more nodes, wherever its load lies.
+                // A full group must split to admit more nodes, even if its load cannot be divided.
                 None if matches!(proposal.reason, Reason::AtMaximum { .. }) => Boundary::Middle(*group),
                 None => return None,
             };
@@ -406,7 +406,8 @@ fn command(proposal: &Proposal, state: &LedGroup, at: Option<Position>, host: &i
             };
             let boundary = match by {
                 Measure::Bytes => Boundary::Middle(link.group),
-                // The middle of the data is no substitute: all load might move, and the neighbour would take it back.
+                // Do not fall back to the middle of the data: all load might move, and the neighbour would take it
+                // back.
                 Measure::Operations => Boundary::At(host.sample(link.group).fair_quantile(&link.range, permille)?),
             };
             cut(boundary, Some(from))

@@ -1,32 +1,32 @@
-//! What an operator may set about the policies.
+//! The operator's settings for the policies.
 
 use std::time::Duration;
 
-/// Each policy, and each part that one may want to do by hand.
+/// Switches that enable individual policies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Switches {
-    /// Members are added, replaced and removed; draining nodes are emptied; thin groups are merged.
+    /// Add, replace and remove members, drain nodes, and merge groups that have too few members.
     pub resilience: bool,
-    /// Members are moved to distinct zones.
+    /// Move members to distinct zones.
     pub zones: bool,
-    /// Hot and large groups are split.
+    /// Split hot and large groups.
     pub split: bool,
-    /// Cold groups are merged.
+    /// Merge cold groups.
     pub merge: bool,
-    /// Boundaries are shifted from busy groups to idle ones.
+    /// Move range boundaries to shift load from busy groups to idle neighbours.
     pub repartition: bool,
-    /// Replicas are moved from full nodes to empty ones.
+    /// Move replicas from fuller nodes to emptier nodes.
     pub migrate: bool,
-    /// Leaders are spread over the nodes.
+    /// Spread leaders over the nodes.
     pub leaders: bool,
-    /// A busy group's voters share its load: each leads a part of it, and all answer its reads.
+    /// Share a busy group's load among its voters: each leads a part of the range, and all serve reads.
     pub share: bool,
-    /// Leaders are moved to where round trips are short.
+    /// Move leadership to members with short round trips.
     pub latency: bool,
 }
 
 impl Switches {
-    /// Everything on.
+    /// All policies enabled.
     pub const ON: Self = Self {
         resilience: true,
         zones: true,
@@ -38,7 +38,7 @@ impl Switches {
         share: true,
         latency: true,
     };
-    /// Everything off: only operators' orders are carried out.
+    /// All policies disabled, so that only operators start admin operations.
     pub const OFF: Self = Self {
         resilience: false,
         zones: false,
@@ -52,57 +52,57 @@ impl Switches {
     };
 }
 
-/// The policies' settings. Nodes may differ in them for a while, as in a rolling change; that costs needless moves at most.
+/// The policy settings. They may differ between nodes during a rolling change, which at worst causes needless moves.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Settings {
-    /// Which policies act.
+    /// The enabled policies.
     pub switches: Switches,
-    /// How many voters a group should have.
+    /// The desired number of voters in a group.
     pub target_size: usize,
-    /// No policy makes a group smaller than this.
+    /// The number of voters below which no policy shrinks a group.
     pub min_size: usize,
-    /// A group larger than this is cut, or split if its members would have nothing else to do.
+    /// The maximum number of voters. With one group per node, a group of this size splits to admit idle nodes.
     pub max_size: usize,
-    /// The most replicas on a node. With 1, the layout of the paper, idle nodes join groups beyond the target size, and
-    /// groups of the maximum size split into two.
+    /// The maximum number of replicas on a node. The value 1 gives the layout of the Scatter paper: idle nodes join
+    /// groups beyond the target size, and groups of the maximum size split.
     pub max_replicas_per_node: u32,
-    /// How long a member is dead before it is replaced: shorter than a restart takes, and every restart copies data.
+    /// How long a member must be dead before it is replaced. If a restart takes longer, every restart copies data.
     pub replace_dead_after: Duration,
-    /// How long nodes live, half of them longer, as long as no death was seen. For the reasons shown, not for decisions.
+    /// The assumed median node lifetime until a death is observed. It appears in reasons but affects no decision.
     pub median_lifetime: Duration,
-    /// Free space that a node keeps.
+    /// The disk space that must stay free after placing a replica, in bytes.
     pub reserved_disk_bytes: u64,
-    /// A node takes in this many new replicas at once, and half as many if they are not needed, only better placed there.
+    /// The maximum number of new replicas that a node receives at once. Optional moves may use only half of it.
     pub max_incoming_per_node: u32,
-    /// How many nodes are looked at for one place.
+    /// The number of candidate nodes sampled for each new replica.
     pub candidates: usize,
-    /// A group with more bytes is split.
+    /// The size in bytes above which a group is split.
     pub split_bytes: u64,
-    /// A group with more operations is split.
+    /// The request rate above which a group is split.
     pub split_operations_per_second: u64,
-    /// Two neighbours with fewer bytes together may merge. At most half of `split_bytes`.
+    /// The combined size below which two neighbours may merge. At most half of `split_bytes`.
     pub merge_bytes: u64,
-    /// Two neighbours with fewer operations together may merge. At most half of `split_operations_per_second`.
+    /// The combined request rate below which two neighbours may merge. At most half of `split_operations_per_second`.
     pub merge_operations_per_second: u64,
-    /// How much busier a node must be than another before load moves.
+    /// The minimum load difference between two nodes for moving load, in thousandths.
     pub load_gap_permille: u32,
-    /// How long a condition must hold.
+    /// How long a condition must hold before a policy acts on it.
     pub damping: Duration,
-    /// How long two neighbours must be cold, or a successor thin, before they merge.
+    /// How long two neighbours must be cold, or a successor must have too few members, before they merge.
     pub merge_damping: Duration,
-    /// How long a group rests after an operation. Repairs do not wait for it.
+    /// The pause after an operation on a group. Repairs ignore it.
     pub cool_down: Duration,
-    /// The wait after an operation that failed; doubles with each failure.
+    /// The initial backoff after a failed operation. It doubles with each failure.
     pub retry: Duration,
-    /// The longest such wait.
+    /// The maximum backoff after failed operations.
     pub retry_limit: Duration,
-    /// How many operations the leaders on one node start within [`Settings::budget_window`]. The last half is for repairs.
+    /// The number of operations that a node may start per [`Settings::budget_window`]. Half is reserved for repairs.
     pub operations_per_node: usize,
-    /// The window of that limit.
+    /// The sliding window for [`Settings::operations_per_node`].
     pub budget_window: Duration,
-    /// A leader moves for shorter round trips only if they become shorter by this much …
+    /// The minimum absolute reduction in round-trip time for moving a leader.
     pub latency_gain: Duration,
-    /// … and by this part of what they are.
+    /// The minimum relative reduction in round-trip time for moving a leader, in thousandths.
     pub latency_gain_permille: u32,
 }
 
@@ -137,22 +137,22 @@ impl Default for Settings {
     }
 }
 
-/// Why settings are not accepted.
+/// The reason why policy settings are invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SettingsError {
-    /// The sizes are not in order.
+    /// The minimum, target and maximum group sizes are out of order or out of range.
     #[error("a group's sizes must be 1 <= minimum <= target <= maximum <= {}", crate::group::state::MAX_MEMBERS)]
     Sizes,
-    /// What is merged would be split again.
+    /// The merge thresholds are so high that a merged group could split again.
     #[error("the merge thresholds must be at most half of the split thresholds")]
     Thresholds,
-    /// A limit of zero would keep everything from happening.
+    /// A limit that must be positive is zero.
     #[error("{0} must be at least 1")]
     Zero(&'static str),
 }
 
 impl Settings {
-    /// Whether the settings make sense together.
+    /// Validates the settings.
     pub fn check(&self) -> Result<(), SettingsError> {
         let sizes = [1, self.min_size, self.target_size, self.max_size, crate::group::state::MAX_MEMBERS];
         if !sizes.is_sorted() {
@@ -174,13 +174,13 @@ impl Settings {
         limits.into_iter().find(|(_, limit)| *limit == 0).map_or(Ok(()), |(name, _)| Err(SettingsError::Zero(name)))
     }
 
-    /// How many members a group takes in before it splits, where each node serves one group: enough for two.
+    /// Returns the size at which a group splits if each node hosts one group. It is large enough for two groups.
     #[must_use]
     pub fn full_size(&self) -> usize {
         self.max_size.max(2 * self.min_size).min(crate::group::state::MAX_MEMBERS)
     }
 
-    /// Whether each node serves one group alone, as in the paper.
+    /// Returns true if each node hosts only one group, as in the Scatter paper.
     #[must_use]
     pub fn one_group_per_node(&self) -> bool {
         self.max_replicas_per_node == 1

@@ -1,14 +1,14 @@
 //! Evens out replicas, bytes and leaders over the nodes.
 //!
-//! | seen at the own node | done | why it does not come back |
+//! | condition on this node | action | why it does not flap |
 //! | --- | --- | --- |
-//! | a disk that is 70 % full, and much fuller than another | a replica moves | it is at most half of the difference |
-//! | clearly more bytes than another | a replica moves | it is at most half of the difference |
-//! | clearly more replicas than another | a replica moves | the difference falls by 2, and was at least 2 |
-//! | 2 leaders more than another member's | the leader moves | the difference falls by 2 |
+//! | the disk is 70 % full and much fuller than another | move a replica | the replica is at most half of the difference |
+//! | clearly more bytes than another node | move a replica | the replica is at most half of the difference |
+//! | clearly more replicas than another node | move a replica | the difference was at least 2 and falls by 2 |
+//! | 2 more leaders than another member's node | transfer leadership | the difference falls by 2 |
 //!
-//! The rules are ranked, with measured load above them all: no move may create an imbalance that a higher rule would
-//! undo.
+//! The rules are listed by priority, and balancing measured load ranks above all of them. No move may create an
+//! imbalance that a higher rule would undo.
 
 use super::facts::GroupLoad;
 use super::latency;
@@ -19,13 +19,13 @@ use super::roster::{Roster, Seat};
 use super::{Action, Proposal, Reason, Settings, Situation};
 use crate::rng::Rng;
 
-/// These rules put load on a node only up to here, which leaves a margin below busy.
+/// The maximum load to which these rules fill a node. It leaves a margin below [`BUSY_PERMILLE`].
 const WARM_PERMILLE: u32 = 600;
 
-/// From this use of its disk's space a node sheds data to emptier disks.
+/// The disk space use at which a node starts to shed data to emptier disks.
 const FILLING_PERMILLE: u32 = 700;
 
-/// Whether a group's load can move between two nodes without giving the balancer a reason to move it back.
+/// Returns true if a group's load can move between two nodes without causing the balancer to move it back.
 fn keeps_load_even(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> bool {
     let GroupLoad { operations_per_second: operations, .. } = situation.group.load;
     let share =
@@ -37,7 +37,7 @@ fn keeps_load_even(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) ->
     is_calm && (share == 0 || to_after <= WARM_PERMILLE && to_after < from_after.saturating_add(gap))
 }
 
-/// A node's data, before or after a move.
+/// A node's data size and disk space use, before or after a move.
 #[derive(Clone, Copy, Debug)]
 struct Data {
     bytes: u64,
@@ -45,7 +45,7 @@ struct Data {
 }
 
 impl Data {
-    /// The data of a node after `change` bytes have come or, if negative, gone.
+    /// Returns a node's data size and disk space use after adding `change` bytes, which may be negative.
     fn of(hint: &NodeHint, change: i64) -> Self {
         let disk_permille = hint.usage.map(|usage| {
             let free_permille = 1000.0 - f64::from(usage.disk_space_permille.min(1000));
@@ -62,26 +62,25 @@ impl Data {
         })
     }
 
-    /// Differences below a fifth, or below the size of a small group, do not matter.
+    /// Returns true if this node has more data than `other`, by over a fifth and by more than a small group.
     fn is_heavier(self, other: Self, settings: &Settings) -> bool {
         self.bytes.saturating_sub(other.bytes) > (self.bytes / 5).max(settings.merge_bytes)
     }
 }
 
-/// Whether a replica of `bytes` would leave the disk of `to` so much fuller than that of `from` that it would move
-/// back.
+/// Returns true if moving `bytes` would leave the disk of `to` full enough for the replica to move back to `from`.
 pub(super) fn would_fill(settings: &Settings, from: &NodeHint, to: &NodeHint, bytes: u64) -> bool {
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
     Data::of(to, bytes).is_filling(Data::of(from, -bytes), settings)
 }
 
-/// The rule by which a replica of the group moves between two nodes, if there is one.
+/// Returns the reason to move the group's replica between two nodes, if any rule applies.
 fn reason_to_move(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> Option<Reason> {
     let settings = situation.settings;
     let bytes = i64::try_from(situation.group.load.bytes).unwrap_or(i64::MAX);
     let (source, target) = (Data::of(from, 0), Data::of(to, 0));
     let (source_after, target_after) = (Data::of(from, -bytes), Data::of(to, bytes));
-    // A group that holds next to nothing would change nothing.
+    // Moving a nearly empty group would not even out the data.
     let matters = situation.group.load.bytes.saturating_mul(4 * u64::from(from.replicas)) >= from.bytes.max(1);
     let (from_bytes, to_bytes) = (from.bytes, to.bytes);
     let by_count =
@@ -104,8 +103,8 @@ fn reason_to_move(situation: &Situation<'_>, from: &NodeHint, to: &NodeHint) -> 
     }
 }
 
-/// Moves a replica off the own node. Each node sheds by itself, because only it knows which moves it has already
-/// started: if other leaders acted on the same old hint, they would empty it.
+/// Proposes to move a replica off this node. Each node sheds its own replicas, because only it knows which moves it has
+/// started. If other leaders acted on the same stale hint, they would empty the node.
 pub(super) fn migrate<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'a>,
@@ -136,13 +135,13 @@ pub(super) fn migrate<'a>(
     Some(Proposal { action, reason })
 }
 
-/// Whether one node has clearly more replicas than another: by 2, and by a tenth, so that ever larger nodes do not
-/// trade ever more replicas over differences that do not matter.
+/// Returns true if `from` exceeds `to` by at least 2 replicas and by at least a tenth. The relative threshold keeps
+/// large nodes from moving replicas over insignificant differences.
 fn fuller(from: u32, to: u32) -> bool {
     from.saturating_sub(to) >= (from / 10).max(2)
 }
 
-/// A node for a replica that leaves `from`, in a zone with no more members than it had there.
+/// Picks a node for a replica that leaves `from`, without reducing zone diversity.
 fn target<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'a>,
@@ -175,7 +174,8 @@ pub(super) fn spread_leaders(
         return None;
     }
     let to = best?;
-    // Many leaders see the same hint. Each draws once per hint, so that about as many act as the node lacks.
+    // Many leaders see the same hint. Each acts with a probability that makes the expected number of transfers match
+    // the target's deficit, and draws only once per hint.
     let (lacks, givers) = (own.leaders.abs_diff(to.leaders).div_ceil(2), to.replicas.saturating_sub(to.leaders));
     let drawn = below(rng, usize::try_from(givers).unwrap_or(1)) < usize::try_from(lacks).unwrap_or(1);
     if !memory.is_first_draw(to.node, to.told) || !drawn {

@@ -1,4 +1,4 @@
-//! Each policy by itself, and all of them together in a toy cluster.
+//! Tests of each policy alone, and of all policies together in a model cluster.
 
 mod absence;
 mod balancing;

@@ -1,8 +1,8 @@
 //! Request rates of the replicas on a node, and the work that they cause.
 //!
-//! A node measures its load as a whole ([`Usage`](super::Usage)). *Work* divides that load among its replicas: it
-//! weighs writes, bytes and reads by their relative CPU cost. Only ratios of work matter, so the weights need not fit a
-//! machine.
+//! A node measures its load as a whole ([`Usage`](super::Usage)). *Work* divides that load among its replicas by
+//! weighting writes, bytes and reads with their relative CPU cost. Only ratios of work matter, so the weights need no
+//! calibration per host.
 
 use crate::time::Instant;
 use crate::types::GroupId;
@@ -17,7 +17,7 @@ const LEADER_WRITE_WORK: u64 = 30;
 const READ_WORK: u64 = 40;
 /// The work of reading one row of a scan.
 const ROW_WORK: u64 = 10;
-/// Written bytes that make one unit of work. The leader pays half as much again for sending them.
+/// The number of written bytes per unit of work. The leader pays 50 % more for sending them.
 const BYTES_PER_WORK: u64 = 16;
 
 /// The shortest interval over which rates are measured.
@@ -28,7 +28,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub struct Traffic {
     /// Commands applied, at a leader or a follower.
     pub writes: u64,
-    /// Bytes of those commands.
+    /// The size of the applied commands, in bytes.
     pub write_bytes: u64,
     /// Reads answered by this replica.
     pub reads: u64,
@@ -53,24 +53,24 @@ impl Traffic {
         self.writes.saturating_mul(WRITE_WORK).saturating_add(self.write_bytes / BYTES_PER_WORK)
     }
 
-    /// The work of the whole group's reads, wherever they are answered.
+    /// Returns the work of the whole group's reads, on all voters.
     pub(super) fn read_work(self) -> u64 {
         self.reads.saturating_add(self.member_reads).saturating_mul(self.work_per_read())
     }
 
-    /// Members report only how many reads they answer. Those are taken to be like the reads here.
+    /// Returns the mean work of a local read. Other members report only a count, so their reads are assumed to match.
     fn work_per_read(self) -> u64 {
         READ_WORK + self.rows.saturating_mul(ROW_WORK) / self.reads.max(1)
     }
 
-    /// The work of this replica.
+    /// Returns the work of this replica.
     fn work(self, leads: bool) -> u64 {
         let leading = self.writes.saturating_mul(LEADER_WRITE_WORK) + self.write_bytes / BYTES_PER_WORK / 2;
         let own = self.write_work().saturating_add(self.reads.saturating_mul(self.work_per_read()));
         own.saturating_add(if leads { leading } else { 0 })
     }
 
-    /// The work of a group with `voters` voters, given the rates at its leader.
+    /// Returns the work of a group with `voters` voters, given the rates at its leader.
     pub(super) fn group_work(self, voters: usize) -> GroupWork {
         let followers = (voters as u64).saturating_sub(1).max(1);
         let reading = self.member_reads.saturating_mul(self.work_per_read()) / followers;
@@ -82,9 +82,9 @@ impl Traffic {
 /// The work that a group causes on the nodes of its voters.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct GroupWork {
-    /// At every voter.
+    /// The work at every voter.
     pub(super) follower: u64,
-    /// In addition at the leader. A leadership transfer moves this part.
+    /// The additional work at the leader, which a leadership transfer moves.
     pub(super) leadership: u64,
 }
 
@@ -97,9 +97,9 @@ impl GroupWork {
 /// The counters of one replica.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaCounters {
-    /// Its group.
+    /// The replica's group.
     pub group: GroupId,
-    /// Whether it is the leader.
+    /// True if the replica is the leader.
     pub leads: bool,
     /// The number of voters in the group.
     pub voters: usize,
@@ -149,38 +149,38 @@ impl Meter {
         true
     }
 
-    /// The smoothed rates of a replica.
+    /// Returns the smoothed rates of a replica.
     #[must_use]
     pub fn traffic(&self, group: GroupId) -> Traffic {
         self.replicas.get(&group).and_then(|metered| metered.smoothed).unwrap_or_default()
     }
 
-    /// Client operations per second that a replica answered in the last interval.
+    /// Returns the client operations per second that a replica answered in the last interval.
     #[must_use]
     pub fn answered(&self, group: GroupId) -> u64 {
         let answered = |of: &Metered| of.last.reads + if of.counters.leads { of.last.writes } else { 0 };
         self.replicas.get(&group).map_or(0, answered)
     }
 
-    /// At a leader: client operations per second of the whole group, including the reads at other voters.
+    /// Returns the client operations per second of a group led here, including the reads at other voters.
     #[must_use]
     pub fn operations(&self, group: GroupId) -> u64 {
         self.answered(group) + self.replicas.get(&group).map_or(0, |metered| metered.last.member_reads)
     }
 
-    /// The work of a replica.
+    /// Returns the work of a replica.
     #[must_use]
     pub fn replica_work(&self, group: GroupId) -> u64 {
         self.replicas.get(&group).map_or(0, |metered| self.traffic(group).work(metered.counters.leads))
     }
 
-    /// The work of all replicas.
+    /// Returns the work of all replicas.
     #[must_use]
     pub fn work(&self) -> u64 {
         self.work
     }
 
-    /// The groups led here that have work.
+    /// Returns the groups led here that have work.
     pub(super) fn led(&self) -> impl Iterator<Item = (GroupId, GroupWork)> {
         let led = self.replicas.iter().filter(|(_, metered)| metered.counters.leads);
         led.map(|(group, metered)| (*group, self.traffic(*group).group_work(metered.counters.voters)))
@@ -188,7 +188,7 @@ impl Meter {
     }
 }
 
-/// A rounded rate that is zero only if the count is.
+/// Returns a rounded rate, which is zero only if `count` is zero.
 fn per_second(count: u64, elapsed: Duration) -> u64 {
     ((count as f64 / elapsed.as_secs_f64()).round() as u64).max(u64::from(count > 0))
 }

@@ -1,5 +1,5 @@
-//! Whether the node has caught up since its start. Whoever restarts one node after the other waits for that: while this one still copies,
-//! the next one may be needed for a majority.
+//! Tracks whether the node has caught up since its start. A rolling restart waits for this, because the next node may
+//! be needed for a majority while this node is still behind.
 
 use super::Membership;
 use crate::message::{Message, PeerMessage};
@@ -9,34 +9,36 @@ use crate::types::{GroupId, Slot};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How much later than the first leader the others may be heard of. A group that has none by then is not waited for: the node can serve
-/// its others.
+/// How long to wait for the other groups' leaders after the first leader is seen. A group without a leader by then is
+/// ignored, because the node can serve its other groups.
 const LEADERS_PATIENCE: Duration = Duration::from_secs(5);
 
-/// For how long a leader is listened to: the first that comes of it may have waited for this node since long before.
+/// How long a leader's messages may raise the catch-up target. The first message may be stale, because it may have been
+/// queued while this node was down.
 const HEARD_FOR: Duration = Duration::from_millis(250);
 
-/// What a leader had decided when it was first heard, and when that was.
+/// The slot that a replica must apply to be caught up, and the time at which its leader was first seen.
 type Heard = Option<(Slot, Instant)>;
 
-/// What the replicas that were here at the start have yet to apply. What comes later does not count, or a busy node would never be done.
+/// The catch-up targets of the replicas that existed at startup. Entries decided later do not count, or a busy node
+/// would never become ready.
 #[derive(Debug)]
 pub struct CatchingUp {
-    /// Each group with what was heard of it.
+    /// The groups that have not caught up yet, each with its target if known.
     awaited: BTreeMap<GroupId, Heard>,
-    /// When some leader was first heard.
+    /// The time at which the leader of any group was first seen.
     heard_at: Option<Instant>,
     /// The time of the first check.
     started_at: Option<Instant>,
 }
 
 impl CatchingUp {
-    /// Waits for these groups.
+    /// Starts tracking `groups`.
     pub fn new(groups: impl Iterator<Item = GroupId>) -> Self {
         Self { awaited: groups.map(|group| (group, None)).collect(), heard_at: None, started_at: None }
     }
 
-    /// What a message says is decided, if that is asked for.
+    /// Returns the group and decided slot of an `Accept`, if that group is still catching up.
     pub fn listen(&self, message: &PeerMessage) -> Option<(GroupId, Slot)> {
         if self.awaited.is_empty() {
             return None;
@@ -47,7 +49,7 @@ impl CatchingUp {
         self.awaited.contains_key(&group).then_some((group, decided))
     }
 
-    /// The group's leader has so much decided.
+    /// Records that the group's leader has decided all slots up to `decided`.
     pub fn hear(&mut self, group: GroupId, decided: Slot, now: Instant) {
         let Some(heard) = self.awaited.get_mut(&group) else { return };
         let (through, at) = heard.get_or_insert((decided, now));
@@ -56,7 +58,7 @@ impl CatchingUp {
         }
     }
 
-    /// Looks at how the replicas stand. Returns what is still awaited, in words; once that is nothing it stays nothing.
+    /// Returns a description of the remaining lag. After it has returned `None` once, it always returns `None`.
     pub(super) fn look(&mut self, replicas: &[ReplicaStatus], now: Instant) -> Option<String> {
         if self.awaited.is_empty() {
             return None;

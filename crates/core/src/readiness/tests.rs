@@ -1,4 +1,4 @@
-//! Readiness of nodes with made-up replicas.
+//! Readiness tests with hand-built replica statuses.
 
 use super::*;
 use crate::types::{Ballot, GroupId, NodeId, ReplicaName, Slot};
@@ -37,7 +37,7 @@ fn it_waits_for_what_was_decided_at_first_and_for_nothing_later() {
     assert!(told.contains("3 of the 9 entries"), "{told}");
     assert!(node.look(&[status(1, "follower", 8, 8)], at(200)).is_some());
     assert_eq!(node.look(&[status(1, "follower", 9, 9)], at(201)), None);
-    // Neither a new lag nor a replica that came later is waited for.
+    // New lag and replicas added after the start do not affect readiness.
     node.hear(GroupId(1), Slot(90), at(202));
     assert_eq!(node.look(&[status(1, "follower", 9, 9), status(2, "joining", 0, 0)], at(202)), None);
 }
@@ -56,7 +56,7 @@ fn only_groups_of_which_the_node_is_a_member_count() {
     for (membership, expected) in
         [(Membership::Former, [true, true]), (Membership::Invited, [false, true]), (Membership::Member, [false, false])]
     {
-        // Group 2 has left the node since its start.
+        // The replica of group 2 has been removed since the node started.
         let mut node = CatchingUp::new((1..=2).map(GroupId));
         let replicas = [ReplicaStatus { membership, ..status(1, "follower", 1, 9) }];
         let ready = [100, 105].map(|second| unready(&mut node, &replicas, at(second)).is_none());

@@ -1,45 +1,45 @@
-//! Arcs of the ring.
+//! Key ranges on the ring.
 
 use super::Position;
 use super::routing::steps_from;
 use crate::codec_struct;
 use std::fmt;
 
-/// The arc `[start, end)`, going up from `start` and wrapping past the last position. `start == end` is the whole ring,
-/// never the empty arc.
+/// The half-open range `[start, end)` of positions, which may wrap around the end of the ring. `start == end` means the
+/// whole ring; there is no empty range.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct KeyRange {
-    /// The first position inside.
+    /// The inclusive start.
     pub start: Position,
-    /// The first position outside.
+    /// The exclusive end.
     pub end: Position,
 }
 
 codec_struct!(KeyRange { start, end });
 
 impl KeyRange {
-    /// The whole ring, cut at its first position.
+    /// Returns the whole ring, starting at its first position.
     #[must_use]
     pub const fn whole() -> Self {
         Self { start: Position::first(), end: Position::first() }
     }
 
-    /// Whether the arc is the whole ring.
+    /// Returns true if the range is the whole ring.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.start == self.end
     }
 
-    /// Whether `position` lies inside.
+    /// Returns true if `position` is in the range.
     #[must_use]
     pub fn contains(&self, position: &Position) -> bool {
         self.contains_bytes(&position.0)
     }
 
-    /// [`KeyRange::contains`] for a position's bare bytes.
+    /// Like [`KeyRange::contains`], but takes the raw bytes of a position.
     #[must_use]
     pub fn contains_bytes(&self, position: &[u8]) -> bool {
-        // An empty boundary is the first position: it needs no comparison, and the common ranges have one.
+        // Fast path for common ranges: an empty boundary is the first position and needs no comparison.
         if self.end.0.is_empty() {
             self.start.0.is_empty() || *self.start.0 <= *position
         } else if self.start < self.end {
@@ -49,7 +49,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether all of `other` lies inside.
+    /// Returns true if this range contains all of `other`.
     #[must_use]
     pub fn encloses(&self, other: &Self) -> bool {
         let steps = |position| steps_from(&self.start, position);
@@ -57,13 +57,13 @@ impl KeyRange {
         self.is_whole() || !other.is_whole() && self.contains(&other.start) && ends_inside
     }
 
-    /// Whether any position lies in both.
+    /// Returns true if the two ranges share a position.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         self.contains(&other.start) || other.contains(&self.start)
     }
 
-    /// The arc as one or two spans `[from, to)` of plain byte order, `None` for "to the last position", in ring order.
+    /// Returns the range as one or two non-wrapping spans `[from, to)`, in ring order. `None` is the end of the ring.
     #[must_use]
     pub fn spans(&self) -> Vec<(Position, Option<Position>)> {
         if self.start < self.end {

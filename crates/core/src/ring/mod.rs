@@ -1,4 +1,4 @@
-//! The ring: positions, ranges of positions, who lies next to whom, and the way to the owner of a position.
+//! The ring: key positions, key ranges, and routing to the group that owns a position.
 
 pub mod key_range;
 pub mod position;

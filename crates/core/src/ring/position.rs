@@ -1,36 +1,36 @@
-//! Keys and where they lie on the ring.
+//! Keys and their positions on the ring.
 
 use crate::codec::{Decode, DecodeError, Encode};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The longest key, in bytes.
+/// The maximum length of a key, in bytes.
 pub const MAX_KEY_BYTES: usize = 4096;
 
-/// Bytes of partition hash in front of the key in a [`Position`].
+/// The length of the partition hash that precedes the key in a [`Position`], in bytes.
 pub(crate) const HASH_BYTES: usize = 8;
 
-/// The longest position of which anybody speaks: that of the longest key.
+/// The maximum length of a position, in bytes: the partition hash plus the longest key.
 pub const MAX_POSITION_BYTES: usize = HASH_BYTES + MAX_KEY_BYTES;
 
-/// Why bytes are not a key.
+/// The reason why a key is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The key has no bytes.
+    /// The key is empty.
     #[error("a key has at least 1 byte")]
     Empty,
-    /// The key is over [`MAX_KEY_BYTES`].
+    /// The key is longer than [`MAX_KEY_BYTES`].
     #[error("a key has at most {MAX_KEY_BYTES} bytes, not {0}")]
     TooLong(usize),
 }
 
-/// A user's key: 1 to [`MAX_KEY_BYTES`] bytes of any value.
+/// A user's key: 1 to [`MAX_KEY_BYTES`] arbitrary bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Bytes);
 
 impl Key {
-    /// Checks the length.
+    /// Creates a key, or fails if its length is invalid.
     pub fn new(bytes: impl Into<Bytes>) -> Result<Self, KeyError> {
         let bytes = bytes.into();
         match bytes.len() {
@@ -40,20 +40,21 @@ impl Key {
         }
     }
 
-    /// The key's bytes.
+    /// Returns the key's bytes.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.0
     }
 
-    /// The key up to, not including, its first `/`, or the whole key. Keys of one partition lie side by side.
+    /// Returns the part of the key before its first `/`, or the whole key. Keys of a partition are adjacent on the
+    /// ring.
     #[must_use]
     pub fn partition(&self) -> &[u8] {
         let end = self.0.iter().position(|byte| *byte == b'/').unwrap_or(self.0.len());
         &self.0[..end]
     }
 
-    /// Where the key lies: `xxh3_64(partition)` as 8 big-endian bytes, then the key.
+    /// Returns the key's position on the ring: `xxh3_64(partition)` as 8 big-endian bytes, followed by the key.
     #[must_use]
     pub fn position(&self) -> Position {
         let mut bytes = BytesMut::with_capacity(HASH_BYTES + self.0.len());
@@ -86,18 +87,18 @@ impl Decode for Key {
     }
 }
 
-/// A point on the ring: any byte string, in lexicographic order, the last wrapping to the first (the empty one).
+/// A point on the ring. Positions are byte strings in lexicographic order, and the ring wraps to the empty string.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Position(pub Bytes);
 
 impl Position {
-    /// The first position: the empty byte string.
+    /// Returns the first position, which is the empty byte string.
     #[must_use]
     pub const fn first() -> Self {
         Self(Bytes::new())
     }
 
-    /// The key that lies here, if this is a key's position and not merely a boundary.
+    /// Returns the key at this position, or `None` if no key maps to it, as with most range boundaries.
     #[must_use]
     pub fn key(&self) -> Option<Key> {
         let key = Key::new(self.0.get(HASH_BYTES..).map(|_| self.0.slice(HASH_BYTES..))?).ok()?;
@@ -112,7 +113,7 @@ impl fmt::Debug for Position {
 }
 
 impl fmt::Display for Position {
-    /// Hexadecimal, as every interface shows boundaries.
+    /// Formats the position in hexadecimal, which all APIs use for range boundaries.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }

@@ -1,22 +1,22 @@
-//! Finding the owner of a position.
+//! Routing: finds the group that owns a position.
 //!
-//! Each group knows its successor for certain, so asking group after group ends at the owner. Everything else only makes
-//! it shorter: a [`RoutingTable`] of descriptors heard of (warm: one hop), and for rings too large for that, [`FarLinks`]
-//! to the groups about 1, 2, 4, 8 … groups ahead (cold: logarithmically many hops). Leaders fill those by asking each other
-//! ([`crate::ops::neighbour_probes`]); their nodes keep them among the routes.
+//! Each group reliably knows its successor, so following successors always reaches the owner. Two caches shorten the
+//! path. A warm [`RoutingTable`] of descriptors gives the owner in one hop. On rings too large for such a table,
+//! [`FarLinks`] to the groups about 1, 2, 4, 8 … groups ahead give the owner in O(log n) hops. Leaders learn far links
+//! from each other ([`crate::ops::neighbour_probes`]), and their nodes add the links to the routing table.
 //!
 //! ```text
-//! asker                                   groups on the ring, in order
-//!   | whom do I know closest before p?      A . . . . . . . B . . . C . D . p in E
-//!   |-- who owns p? ----------------------> A   not I; my far links before p: B; my successor
-//!   |-- who owns p? ----------------------> B   not I; closest before p: C; my successor
-//!   |-- who owns p? ----------------------> C   not I; D, my successor
-//!   |-- who owns p? ----------------------> D   not I; E, my successor, whose arc holds p
-//!   |-- the request ----------------------> E   checks again, at the entry that carries it out
+//! client                                  groups on the ring, in order
+//!   | closest known group before p: A       A . . . . . . . B . . . C . D . p in E
+//!   |-- look up p ------------------------> A   returns B, its closest far link before p, and its successor
+//!   |-- look up p ------------------------> B   returns C, its closest far link before p, and its successor
+//!   |-- look up p ------------------------> C   returns its successor D
+//!   |-- look up p ------------------------> D   returns its successor E, whose range contains p
+//!   |-- request --------------------------> E   checks ownership again when it applies the entry
 //! ```
 //!
-//! The client library drives a [`Search`], and nodes answer with [`best_hints`]. All of it is hints: a stale link costs
-//! a hop and is corrected by the answer.
+//! The client library drives a [`Search`], and nodes answer with [`best_hints`]. Routes are only hints: a stale link
+//! costs one hop and is corrected by the reply.
 
 mod claims;
 mod far_links;
@@ -32,20 +32,20 @@ pub use table::{MAX_SHADOWED, RoutingTable};
 
 use super::Position;
 
-/// The most groups in the routing table of a node.
+/// The maximum number of groups in a node's routing table.
 pub const MAX_NODE_ROUTES: usize = 1 << 14;
 
-/// The most groups in the ring cache of a client.
+/// The maximum number of groups in a client's ring cache.
 pub const MAX_CLIENT_ROUTES: usize = 1 << 16;
 
-/// How far along the ring `position` lies for somebody who walks up from `origin`: a key to compare by.
+/// Returns a sort key that orders positions by their forward distance from `origin` on the ring.
 #[must_use]
 pub fn steps_from<'a>(origin: &Position, position: &'a Position) -> (bool, &'a Position) {
     (position < origin, position)
 }
 
-/// How close before `goal` an arc begins that starts at `start`: a key to compare by, the greatest being the closest. The
-/// owner of `goal` is the group whose start is closest before it.
+/// Returns a sort key that is greatest for the range start closest before `goal`. The range with that start owns
+/// `goal`.
 #[must_use]
 pub fn closeness<'a>(goal: &Position, start: &'a Position) -> (bool, &'a Position) {
     (start <= goal, start)

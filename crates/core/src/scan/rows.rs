@@ -1,7 +1,7 @@
-//! The rows of a page, packed into one byte string: a node writes them once, and nobody on the way allocates for any of them.
+//! The rows of a page, packed into one buffer. The node encodes them once, and no later hop allocates per row.
 //!
 //! ```text
-//! key's length u16 | value's length u32 | version u64 | modified u64 | ttl_ms u64, 0: none | key | value, unless keys only
+//! key length u16 | value length u32 | version u64 | modified u64 | ttl_ms u64 (0: none) | key | value (optional)
 //! ```
 
 use crate::codec::{Decode, DecodeError, Encode};
@@ -9,27 +9,27 @@ use crate::time::LogTime;
 use crate::types::Version;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Bytes of a row before its key.
+/// The length of the header that precedes a row's key, in bytes.
 const HEAD_BYTES: usize = 30;
 
-/// Unused bytes before the first row. Rows are sent from where they lie, behind a few bytes of their frame; from the very beginning of a
-/// page of memory to a few bytes behind the beginning of another, AMD's processors copy several times slower.
+/// The padding before the first row, in bytes. Rows are sent from this buffer after a short frame header. AMD CPUs copy
+/// several times slower if the source is page-aligned and the destination is a few bytes past a page boundary.
 const LEAD_BYTES: usize = 256;
 
-/// One key, as a scan lists it.
+/// One key in the result of a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// The version of its last write.
+    /// The version of the key's last write.
     pub version: Version,
-    /// The group's log time at that write.
+    /// The group's log time at the last write.
     pub modified: LogTime,
-    /// How long the value is.
+    /// The length of the value, in bytes.
     pub bytes: u32,
-    /// About how long it has yet to live, at least 1; `None` if it stays.
+    /// The approximate remaining time to live in milliseconds, at least 1. `None` if the key does not expire.
     pub ttl_ms: Option<u64>,
-    /// The value, unless only keys were asked for.
+    /// The value, or `None` in a keys-only scan.
     pub value: Option<&'a [u8]>,
 }
 
@@ -42,37 +42,37 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// How many there are.
+    /// Returns the number of rows.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there are none.
+    /// Returns true if there are no rows.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// How much memory they take.
+    /// Returns the size of the packed rows, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.packed.len()
     }
 
-    /// The rows, in order.
+    /// Iterates over the rows in scan order.
     pub fn iter(&self) -> impl Iterator<Item = Row<'_>> {
         let mut rest = &self.packed[..];
         std::iter::from_fn(move || take(&mut rest, self.keys_only))
     }
 
-    /// Takes all rows off, as the byte string of their byte form: for a sender that does not copy them.
+    /// Removes all rows and returns their packed buffer, so that they can be sent without a copy.
     pub fn take_packed(&mut self) -> Bytes {
         self.count = 0;
         std::mem::take(&mut self.packed)
     }
 
-    /// Takes the first rows off, until they come to `bytes`.
+    /// Splits off rows from the front until their size reaches `bytes`.
     #[must_use]
     pub fn split_first(&mut self, bytes: usize) -> Self {
         let (mut rest, mut count) = (&self.packed[..], 0);
@@ -84,7 +84,7 @@ impl Rows {
     }
 }
 
-/// Reads the next row, if a whole one is there.
+/// Parses the next row. Returns `None` if no complete row is left.
 fn take<'a>(packed: &mut &'a [u8], keys_only: bool) -> Option<Row<'a>> {
     let (mut head, rest) = packed.split_at_checked(HEAD_BYTES)?;
     let (key, rest) = rest.split_at_checked(head.get_u16_le().into())?;
@@ -115,7 +115,7 @@ impl Decode for Rows {
     }
 }
 
-/// Rows under construction.
+/// A builder for [`Rows`].
 #[derive(Debug)]
 pub struct RowsBuilder {
     packed: Vec<u8>,
@@ -124,31 +124,31 @@ pub struct RowsBuilder {
 }
 
 impl RowsBuilder {
-    /// None yet.
+    /// Creates an empty builder.
     #[must_use]
     pub fn new(keys_only: bool) -> Self {
         Self { packed: vec![0; LEAD_BYTES], keys_only, count: 0 }
     }
 
-    /// Makes room for rows like those that it has, until it [has](Self::has) so many or so many bytes.
+    /// Reserves capacity for a page with the limits `rows` and `bytes`, assuming the average row size so far.
     pub fn reserve(&mut self, rows: usize, bytes: usize) {
         let each = self.content_bytes().div_ceil(self.count.max(1)).max(1);
         let more = rows.min(bytes.div_ceil(each)).saturating_sub(self.count);
         self.packed.reserve(more * (HEAD_BYTES + each));
     }
 
-    /// Bytes of keys and values.
+    /// Returns the total size of the keys and values, in bytes.
     const fn content_bytes(&self) -> usize {
         self.packed.len() - LEAD_BYTES - self.count * HEAD_BYTES
     }
 
-    /// How many rows it has.
+    /// Returns the number of rows.
     #[must_use]
     pub const fn count(&self) -> usize {
         self.count
     }
 
-    /// Adds a key that the store has, so that its length and its value's fit their fields.
+    /// Appends a row. The key and value must come from the store, which ensures that their lengths fit the header.
     pub fn push(&mut self, key: &[u8], version: Version, modified: LogTime, ttl_ms: Option<u64>, value: &[u8]) {
         let mut head = [0; HEAD_BYTES];
         let mut fields = &mut head[..];
@@ -165,13 +165,13 @@ impl RowsBuilder {
         self.count += 1;
     }
 
-    /// Whether there are so many rows, or so many bytes of their keys and values.
+    /// Returns true if the builder has at least `rows` rows, or at least `bytes` bytes of keys and values.
     #[must_use]
     pub const fn has(&self, rows: usize, bytes: usize) -> bool {
         self.count >= rows || self.content_bytes() >= bytes
     }
 
-    /// The rows. They hold at most twice the memory that they need: bounds of queues count only that.
+    /// Returns the rows. The buffer's capacity is at most twice its length, because queue limits count only the length.
     #[must_use]
     pub fn finish(mut self) -> Rows {
         if self.packed.capacity() > 2 * self.packed.len() {

@@ -1,8 +1,8 @@
-//! A store in memory: what the simulator and the tests run on.
+//! An in-memory store for the simulator and the tests.
 //!
-//! Each key keeps the versions that a pinned view may still ask for, so a view costs nothing to take and nothing to the
-//! writer. The store remembers how to undo every batch since the last flush: [`MapStore::crash`] keeps a prefix of them,
-//! as a real store does when its process dies.
+//! Each key keeps the versions that a pinned view may still read (MVCC), so taking a view copies nothing. The store
+//! keeps an undo record for every batch since the last flush. [`MapStore::crash`] keeps a prefix of these batches, as a
+//! real store does when its process dies.
 
 use super::{Batch, Read, Store, StoreError, Summary, Visit};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// How many pairs a scan takes from the map at a time. The lock is not held while the visitor runs.
+/// The number of keys that a scan reads each time it takes the lock. The lock is not held while the visitor runs.
 const SCAN_STEP: usize = 64;
 
 /// An in-memory [`Store`]. Clones share the same data.
@@ -19,41 +19,41 @@ pub struct MapStore {
     shared: Arc<Mutex<Shared>>,
 }
 
-/// What fails until the fault is lifted.
+/// An injected fault, which lasts until it is cleared.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum Fault {
-    /// Nothing.
+    /// No operation fails.
     #[default]
     None,
-    /// Every write and flush.
+    /// Every write and flush fails.
     Writes(StoreError),
-    /// Every read, write and flush.
+    /// Every read, write and flush fails.
     All(StoreError),
 }
 
 #[derive(Default, Debug)]
 struct Shared {
-    /// Per key, rising: the batch that set it, and the value (`None`: removed).
+    /// The versions of each key, oldest first, as batch number and value. `None` is a deletion.
     keys: BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>,
-    /// How many batches were ever written. Undone ones are not counted again.
+    /// The number of the last batch. The numbers of undone batches are not reused.
     written: u64,
-    /// Pinned views: the number of batches each sees, and how many views see that many.
+    /// The number of pinned views, by the last batch that they see.
     pins: BTreeMap<u64, usize>,
-    /// How to undo each batch since the last flush, in order of writing.
+    /// An undo record for each batch since the last flush, oldest first.
     undo: VecDeque<Undo>,
     fault: Fault,
-    /// What was dropped for good, by the batch that did it: whoever writes there again would lose it on a real store.
+    /// The permanently dropped ranges, each with its batch number. A real store would lose later writes to them.
     dropped: Vec<(u64, Bytes, Bytes)>,
 }
 
-/// The keys one batch changed, each with its value before.
+/// The keys that one batch changed, each with its previous value.
 #[derive(Debug)]
 struct Undo {
     batch: u64,
     before: Vec<(Bytes, Option<Bytes>)>,
 }
 
-/// Changes for a [`MapStore`].
+/// A write batch for a [`MapStore`].
 #[derive(Default, Debug)]
 pub struct MapBatch {
     changes: Vec<Change>,
@@ -75,26 +75,25 @@ pub struct MapView {
 }
 
 impl MapStore {
-    /// An empty store.
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many batches a crash could lose.
+    /// Returns the number of batches that a crash could lose.
     #[must_use]
     pub fn unflushed(&self) -> usize {
         lock(&self.shared).undo.len()
     }
 
-    /// How many batches were ever written: a mark for [`MapStore::flush_through`].
+    /// Returns the number of the last batch, for use with [`MapStore::flush_through`].
     #[must_use]
     pub fn written(&self) -> u64 {
         lock(&self.shared).written
     }
 
-    /// Makes the batches up to `mark` durable: a flush that began when [`MapStore::written`] was `mark` and ends at this
-    /// moment.
+    /// Makes the batches up to `mark` durable. This completes a flush that began when [`MapStore::written`] was `mark`.
     pub fn flush_through(&self, mark: u64) -> Result<(), StoreError> {
         let mut shared = lock(&self.shared);
         shared.check_write()?;
@@ -104,8 +103,8 @@ impl MapStore {
         Ok(())
     }
 
-    /// The process dies: of the batches since the last flush only the first `keep` survive, and those are durable. Views
-    /// of the dead process mean nothing any more. Faults are lifted.
+    /// Simulates a crash. The first `keep` unflushed batches become durable, and the others are lost. Existing views
+    /// become invalid, and any injected fault is cleared.
     pub fn crash(&self, keep: usize) {
         let mut shared = lock(&self.shared);
         shared.fault = Fault::None;
@@ -121,19 +120,19 @@ impl MapStore {
         shared.undo.clear();
     }
 
-    /// Makes operations fail from this moment on, or, with [`Fault::None`], work again.
+    /// Injects a fault, or clears it with [`Fault::None`].
     pub fn set_fault(&self, fault: Fault) {
         lock(&self.shared).fault = fault;
     }
 
-    /// How many keys are set.
+    /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
         let shared = lock(&self.shared);
         shared.keys.values().filter(|versions| versions.last().is_some_and(|(_, value)| value.is_some())).count()
     }
 
-    /// Whether no key is set.
+    /// Returns true if the store has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -155,7 +154,7 @@ impl Shared {
         }
     }
 
-    /// Sets a key as of `batch`, drops the versions that no view can see, and tells the value before.
+    /// Sets a key as of `batch` and drops the versions that no view can see. Returns the previous value.
     fn set(&mut self, key: Bytes, value: Option<Bytes>, batch: u64) -> Option<Bytes> {
         let oldest = self.pins.keys().next().copied().unwrap_or(batch);
         let versions = self.keys.entry(key.clone()).or_default();
@@ -164,7 +163,7 @@ impl Shared {
             Some(last) if last.0 == batch => last.1 = value,
             _ => versions.push((batch, value)),
         }
-        // The newest version at or below the oldest pin is still seen; all before it are not.
+        // The newest version at or below the oldest pin is still visible; older versions are not.
         let seen = versions.iter().rposition(|(written, _)| *written <= oldest).unwrap_or(0);
         versions.drain(..seen);
         if versions.len() == 1 && versions[0].1.is_none() {
@@ -214,7 +213,7 @@ impl Shared {
         assert!(!dropped, "{key:?} is written where everything was dropped for good");
     }
 
-    /// Nothing undoes it.
+    /// Writes pairs without an undo record, so they survive a crash.
     fn load(&mut self, pairs: &[(Vec<u8>, Bytes)]) {
         self.written += 1;
         let number = self.written;
@@ -228,7 +227,7 @@ impl Shared {
         at(self.keys.get(key)?, written)
     }
 
-    /// Up to [`SCAN_STEP`] pairs from `start` on, and where to go on if there may be more.
+    /// Returns up to [`SCAN_STEP`] pairs from `start`, and the key to resume after if there may be more.
     fn step(&self, start: Bound<&[u8]>, end: &[u8], written: u64) -> (Vec<(Bytes, Bytes)>, Option<Bytes>) {
         let mut pairs = Vec::new();
         for (looked, (key, versions)) in self.keys.range::<[u8], _>((start, Bound::Excluded(end))).enumerate() {
@@ -243,12 +242,12 @@ impl Shared {
     }
 }
 
-/// The value that a view of `written` batches sees.
+/// Returns the value as of batch number `written`.
 fn at(versions: &[(u64, Option<Bytes>)], written: u64) -> Option<Bytes> {
     versions.iter().rev().find(|(batch, _)| *batch <= written).and_then(|(_, value)| value.clone())
 }
 
-/// Every change of the shared map is whole before its lock is released, so a panic elsewhere leaves nothing broken.
+/// Locks the map and ignores poisoning, because every change is complete before the lock is released.
 fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -332,7 +331,7 @@ impl Read for MapStore {
         Ok(shared.get(key, shared.written))
     }
 
-    /// An index knows of some values only: this one does after every other batch.
+    /// Returns a summary only after every second batch, to mimic a real index that covers only some values.
     fn recall(&self, key: &[u8]) -> Option<Summary> {
         let shared = lock(&self.shared);
         shared.check_read().ok()?;
@@ -527,7 +526,7 @@ mod tests {
         #[test]
         fn behaves_as_copies_of_a_plain_map(steps in proptest::collection::vec(step(), 1..60)) {
             let store = MapStore::new();
-            // The last flushed state, then one more after each batch.
+            // The last flushed state, followed by the state after each later batch.
             let mut history: Vec<Model> = vec![Model::new()];
             let mut pins: Vec<(MapView, Model)> = Vec::new();
             for step in steps {

@@ -1,6 +1,6 @@
-//! The lines of those who wait at a node, one for each key.
+//! A node's wait queues for long polls, one per key.
 //!
-//! They live beside the [`Stage`], on its thread: between looking at a key and noting who waits for it no entry is applied.
+//! The queues run on the thread of the [`Stage`], so no entry is applied between checking a key and enqueuing a waiter.
 
 use super::{Ask, LONGEST_ASK, Until, Woken};
 use crate::applier::{AppliedEntry, Done, Stage};
@@ -17,52 +17,52 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The most requests that wait at one node.
+/// The maximum number of waiters on one node.
 pub const MAX_WAITERS: usize = 1 << 16;
 
-/// How long a writer that was answered keeps its place, and its turn, before it counts as gone.
+/// How long a writer keeps its queue position, and its turn to write, after a reply.
 const AWAY: Duration = Duration::from_millis(500);
 
-/// Why a request cannot wait here.
+/// The reason why a request cannot wait on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Unwaited {
-    /// The group does not serve the key: it is sealed, or another's.
+    /// The group does not serve the key, because the key is sealed or belongs to another group.
     Elsewhere,
-    /// [`MAX_WAITERS`] wait already.
+    /// The node already has [`MAX_WAITERS`] waiters.
     Full,
     /// The store cannot be read.
     Failed(StoreError),
 }
 
-/// One request in a line.
+/// One request in a wait queue.
 #[derive(Debug)]
 struct Place<W> {
     group: GroupId,
     key: Key,
     until: Until,
     ticket: Version,
-    /// The ask that is not answered yet; `None` while a writer is away.
+    /// The reply handle of the pending poll. `None` while a writer is between two polls.
     open: Option<W>,
-    /// When the ask is answered, or the writer that is away counts as gone.
+    /// The time at which the pending poll times out, or at which a writer without a pending poll is dropped.
     ends: Instant,
 }
 
-/// Those who wait for one key.
+/// The waiters for one key.
 #[derive(Default, Debug)]
 struct Line {
-    /// The key's version, if it is there.
+    /// The key's version, or `None` if the key is absent.
     current: Option<Version>,
-    /// When somebody came last.
+    /// The time at which the last waiter was enqueued.
     joined: Instant,
     readers: BTreeSet<u64>,
     writers: BTreeSet<(Version, u64)>,
-    /// The writer that was told to go ahead.
+    /// The writer that was woken and may write now.
     turn: Option<u64>,
-    /// No writer's condition holds of `current`. All of them ask again and again, and none of those asks is to go through the line.
+    /// True if no writer's condition holds for `current`. This avoids a scan of the queue for every repeated poll.
     is_stuck: bool,
 }
 
-/// All who wait at one node. `W` is the way back to whoever asked.
+/// All wait queues of one node. `W` is the handle for replying to a poll.
 #[derive(Debug)]
 pub struct Waits<W> {
     places: BTreeMap<u64, Place<W>>,
@@ -80,30 +80,30 @@ impl<W> Default for Waits<W> {
 }
 
 impl<W> Waits<W> {
-    /// How many requests have a place.
+    /// Returns the number of waiters.
     #[must_use]
     pub fn len(&self) -> usize {
         self.places.len()
     }
 
-    /// Whether none has.
+    /// Returns true if there are no waiters.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.places.is_empty()
     }
 
-    /// When [`Self::tick`] is due.
+    /// Returns the time at which [`Self::tick`] must be called next.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         self.ends.first().map(|(at, _)| *at)
     }
 
-    /// The answers that earlier calls have led to.
+    /// Removes and returns the replies that are ready to be sent.
     pub fn take_answers(&mut self) -> Vec<(W, Result<Woken, Unwaited>)> {
         std::mem::take(&mut self.answers)
     }
 
-    /// A request asks a group that is led here.
+    /// Handles a poll for a group that this node leads.
     pub fn ask<S: Store>(&mut self, stage: &Stage<S>, group: GroupId, ask: Ask, asker: W, now: Now) {
         let (current, is_recorded) = match self.admit(stage, group, &ask) {
             Ok(found) => found,
@@ -114,7 +114,7 @@ impl<W> Waits<W> {
         let kept = earlier.as_ref().map(|place| place.ticket).or(ticket);
         let kept = kept.filter(|_| !planted::on(Bug::TicketForgotten));
         let stamp = stage.state(group).map(|state| state.stamp).unwrap_or_default();
-        // Like a version it follows the clock, so that a later leader's are higher though nothing was written.
+        // Tickets follow the wall clock, so that a later leader issues higher tickets even if nothing was written.
         let ticket = kept.unwrap_or(Version(self.last_ticket.0.saturating_add(1).max(stamp.0).max(now.wall.0)));
         self.last_ticket = self.last_ticket.max(ticket);
         if is_recorded || !until.writes() && until.is_met(current) {
@@ -142,7 +142,7 @@ impl<W> Waits<W> {
         self.tick(now.instant);
     }
 
-    /// The key's version, and whether the write that waits is recorded already.
+    /// Checks that the request may wait. Returns the key's version, and whether its write has an idempotency record.
     fn admit<S: Store>(
         &self,
         stage: &Stage<S>,
@@ -158,14 +158,15 @@ impl<W> Waits<W> {
         Ok((current, machine.remembers(&ask.key, idempotency).map_err(Unwaited::Failed)?))
     }
 
-    /// A request waits no more.
+    /// Removes a waiter, and wakes the next writer if its condition holds.
     pub fn leave(&mut self, waiter: u64, now: Instant) {
         if let Some(place) = self.remove(waiter) {
             self.call_writer(place.group, &place.key, now);
         }
     }
 
-    /// The stage has done a piece of work. To be called after each, before the next ask.
+    /// Wakes the waiters whose keys have changed. Must be called with every output of the applier, before the next
+    /// poll.
     pub fn on_done<S: Store>(&mut self, stage: &Stage<S>, done: &Done, now: Instant) {
         let mut changed = BTreeSet::new();
         for applied in &done.results {
@@ -180,13 +181,13 @@ impl<W> Waits<W> {
         for (group, key) in changed {
             match stage.machine(group).map(|machine| machine.version_of(&key)) {
                 Some(Ok(Some(current))) => self.on_changed(group, &key, current, now),
-                // They hear why when they ask again.
+                // The waiters get the error when they poll again.
                 Some(Ok(None) | Err(_)) | None => self.dissolve(group, &key),
             }
         }
     }
 
-    /// The group is not led here any more: all who wait for its keys ask again, and hear where.
+    /// Releases all waiters of a group that this node no longer leads. Their next poll is redirected.
     pub fn on_deposed(&mut self, group: GroupId) {
         let keys: Vec<Key> = self.lines.get(&group).into_iter().flat_map(BTreeMap::keys).cloned().collect();
         if !planted::on(Bug::DeposedKeepsWaiters) {
@@ -194,7 +195,7 @@ impl<W> Waits<W> {
         }
     }
 
-    /// Answers the asks whose patience is over, and forgets the writers that did not come back.
+    /// Answers the polls that have timed out, and drops the writers that did not poll again in time.
     pub fn tick(&mut self, now: Instant) {
         while let Some(&(_, waiter)) = self.ends.first().filter(|(at, _)| *at <= now) {
             if self.places.get(&waiter).is_some_and(|place| place.open.is_some() && place.until.writes()) {
@@ -212,7 +213,7 @@ impl<W> Waits<W> {
             return;
         }
         line.is_stuck = false;
-        // Each of them has seen what the key was.
+        // Every queued reader saw the previous version, so all of them wake.
         for waiter in std::mem::take(&mut line.readers) {
             if let Some(Place { open: Some(asker), ticket, ends, .. }) = self.places.remove(&waiter) {
                 self.ends.remove(&(ends, waiter));
@@ -222,8 +223,8 @@ impl<W> Waits<W> {
         self.call_writer(group, key, now);
     }
 
-    /// Tells the first writer whose condition holds to go ahead, unless one has the turn. If the first is away, the others wait for it.
-    /// A line that nobody is left in goes.
+    /// Wakes the first writer whose condition holds, unless a writer is already active. If that writer is between two
+    /// polls, the others wait for it. Removes the queue if it is empty.
     fn call_writer(&mut self, group: GroupId, key: &Key, now: Instant) {
         let Some(lines) = self.lines.get_mut(&group) else { return };
         let Some(line) = lines.get_mut(key) else { return };
@@ -246,7 +247,7 @@ impl<W> Waits<W> {
         }
     }
 
-    /// Answers a writer, which keeps its place for a while.
+    /// Replies to a writer, which keeps its queue position for [`AWAY`].
     fn send_away(&mut self, waiter: u64, may_hold: bool, now: Instant) {
         let Some(place) = self.places.get_mut(&waiter) else { return };
         self.answers.extend(place.open.take().map(|asker| (asker, Ok(Woken { may_hold, ticket: place.ticket }))));
@@ -255,7 +256,7 @@ impl<W> Waits<W> {
         self.ends.insert((place.ends, waiter));
     }
 
-    /// Takes a request out of its line; an ask of it that is open hears "not yet".
+    /// Removes a waiter from its queue, and answers its pending poll with "not yet".
     fn remove(&mut self, waiter: u64) -> Option<Place<W>> {
         let mut place = self.places.remove(&waiter)?;
         self.ends.remove(&(place.ends, waiter));
@@ -281,7 +282,7 @@ impl<W> Waits<W> {
     }
 }
 
-/// The keys that an entry may have changed.
+/// Returns the keys that an entry may have changed.
 fn touched(applied: &AppliedEntry) -> Vec<Key> {
     let body = applied.entry.body.clone();
     match applied.entry.kind {

@@ -1,4 +1,4 @@
-//! Replicas with several tablets, and tablets with several replicas.
+//! Tests of replicas that span several tablets, and of tablets that several replicas share.
 
 mod reshape;
 
@@ -19,7 +19,7 @@ fn range(start: u8, end: u8) -> KeyRange {
     KeyRange { start: Position(Bytes::copy_from_slice(&[start])), end: Position(Bytes::copy_from_slice(&[end])) }
 }
 
-/// A replica of `group` over `range`, with its data in `tablets`.
+/// Creates a replica of `group` that owns `range`. Each piece is a range, a tablet ID and a clock offset.
 fn replica(store: &MapStore, group: u64, range: KeyRange, pieces: Vec<(KeyRange, u64, i64)>) -> Machine<MapStore> {
     let piece = |(range, tablet, offset_micros)| Piece { range, tablet: TabletId(tablet), offset_micros };
     let tablets = TabletMap(pieces.into_iter().map(piece).collect());
@@ -40,7 +40,7 @@ fn key(index: u32) -> Key {
     Key::new(format!("k{index}").into_bytes()).unwrap()
 }
 
-/// Puts keys with a time-to-live and an idempotency key each; tells how many of them the group owned.
+/// Writes `count` keys, each with a TTL and an idempotency key. Returns the number of keys that the group owns.
 fn fill(machine: &mut Machine<MapStore>, count: u32) -> u64 {
     let mut owned = 0;
     for index in 0..count {
@@ -84,7 +84,7 @@ fn several_tablets_are_one_replica() {
         let found = kv::read(&store, machine.tablets(), &key(index)).unwrap();
         assert_eq!(found.map(|found| found.value), Some(Bytes::from_static(b"value")));
     }
-    // Sent by several tablets, received into one.
+    // A snapshot of several tablets is received into one tablet.
     let mut sink = SnapshotSink::begin(MapStore::new(), name(1), TabletId(1)).unwrap();
     let mut source = machine.snapshot();
     while !sink.is_done() {
@@ -115,7 +115,7 @@ fn two_replicas_share_a_tablet_without_seeing_each_other() {
     assert_eq!(expire_all(&mut low).len() as u64, in_low + in_low.min(20));
     assert_eq!(fill(&mut low, 40), in_low);
     low.destroy().unwrap();
-    // The tablet stays while the other uses it, but for what was the first one's alone.
+    // The tablet stays while `high` uses it. Only the data of `low` is deleted.
     assert_eq!(stored(&store, 3, Space::Values), in_high);
     assert_eq!(stored(&store, 3, Space::Idempotency), in_high.min(20));
     assert_eq!(high.full_fingerprint().unwrap(), before);
@@ -124,7 +124,7 @@ fn two_replicas_share_a_tablet_without_seeing_each_other() {
     assert!(store.is_empty());
 }
 
-/// One thing to apply: keys put or removed, with or without a time-to-live or an idempotency key, or what is due.
+/// One step of a generated workload.
 #[derive(Clone, Debug)]
 enum Step {
     Put { key: u32, ttl_ms: Option<u64>, idempotency: Option<u8> },
@@ -144,7 +144,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 impl Step {
-    /// The entry, the same for every replica.
+    /// Returns the log entry for this step, which is the same for every replica.
     fn entry(&self, machine: &mut Machine<MapStore>) -> Entry {
         let condition = Condition::Always;
         let (operation, idempotency) = match self {
@@ -208,7 +208,7 @@ proptest! {
     }
 }
 
-/// A whole snapshot, as it is sent.
+/// Returns all encoded chunks of a snapshot.
 fn chunk_bytes(machine: &Machine<MapStore>) -> Vec<Bytes> {
     let mut source = machine.snapshot();
     let mut chunks: Vec<crate::group::Chunk> = Vec::new();
@@ -235,7 +235,7 @@ fn other_tablets_are_taken_with_nothing_remembered_of_the_old() {
     assert_eq!(empty.next_expiry(), full.next_expiry().map(moved));
 }
 
-/// Makes a replica's counters estimates that are off by so much.
+/// Turns a replica's counters into estimates with the given errors.
 fn misjudge(machine: &mut Machine<MapStore>, keys: i64, bytes: i64, records: i64) {
     let state = &mut machine.state;
     state.counted = false;
@@ -282,7 +282,7 @@ proptest! {
             }
         };
         during.for_each(|step| step_on(&mut machine, step));
-        // A snapshot carries the estimate on, and so the same correction is right for whoever took it.
+        // A snapshot carries the estimates, so the same correction is valid for its receiver.
         let mut sink = SnapshotSink::begin(MapStore::new(), name(1), TabletId(1)).unwrap();
         let mut source = machine.snapshot();
         while !sink.is_done() {
@@ -292,7 +292,7 @@ proptest! {
         for machine in [&mut machine, &mut copy] {
             correct(machine, &correction);
             prop_assert!(machine.state.counted);
-            // The audit compares the counters from here on; and what was corrected is durable.
+            // The audit now checks the counters, and the correction survives reopening.
             machine.full_fingerprint().unwrap();
             let again = Machine::open(machine.store.clone(), GroupId(1)).unwrap().unwrap();
             prop_assert_eq!(again.state(), machine.state());
@@ -336,7 +336,7 @@ fn an_estimate_drops_no_more_records_than_there_are() {
     machine.full_fingerprint().unwrap();
 }
 
-/// How many keys a space of a tablet holds.
+/// Returns the number of keys in a tablet's keyspace.
 fn stored(store: &MapStore, tablet: u64, space: Space) -> u64 {
     let tablet = TabletId(tablet);
     let mut count = 0;
@@ -350,7 +350,7 @@ fn stored(store: &MapStore, tablet: u64, space: Space) -> u64 {
     count
 }
 
-/// Puts `count` keys whose time-to-live ends after `ttl_ms`, in entries of 100 that are ten microseconds apart.
+/// Writes `count` keys with a TTL of `ttl_ms`, in entries of 100 keys that are 10 µs apart.
 fn fill_expiring(machine: &mut Machine<MapStore>, count: u32, ttl_ms: u64) {
     for first in (0..count).step_by(100) {
         let command = |index| {
@@ -366,7 +366,7 @@ fn fill_expiring(machine: &mut Machine<MapStore>, count: u32, ttl_ms: u64) {
     }
 }
 
-/// Two replicas that share a tablet. The first has one key, due last; the second many that are due before.
+/// Creates two replicas that share a tablet. The first has a few keys; the second has many keys that expire earlier.
 fn crowded() -> (MapStore, Machine<MapStore>, Machine<MapStore>, LogTime) {
     let store = MapStore::new();
     let mut high = replica(&store, 2, range(0x80, 0x00), vec![(range(0x80, 0x00), 3, 0)]);
@@ -375,7 +375,7 @@ fn crowded() -> (MapStore, Machine<MapStore>, Machine<MapStore>, LogTime) {
     let mut low = replica(&store, 1, range(0x00, 0x80), vec![(range(0x00, 0x80), 3, 500)]);
     fill_expiring(&mut low, 100, 1_000);
     let last = low.state.log_time.after_micros(1_000_000);
-    // As after a restart: nothing is known but that there may be something.
+    // Reset the lower bound on the next deadline, as a restart does.
     low.set_next_expiry(Some(LogTime(0)));
     (store, low, high, last)
 }
@@ -397,9 +397,9 @@ fn entries_of_others_are_passed_so_many_at_a_time() {
     assert!(looks > 1 && looks <= 1 + high.state.keys / super::expiry::MAX_PASSED as u64, "{looks} looks");
     assert_eq!(due.len() as u64, low.state.keys);
     low.full_fingerprint().unwrap();
-    // What is passed and somebody's stays.
+    // Skipped index entries that belong to another replica are kept.
     assert_eq!(high.full_fingerprint().unwrap(), before);
-    // The next deadline found while much of others lies before it is only a bound.
+    // If many foreign entries precede the next deadline, the lookup returns only a lower bound.
     low.set_next_expiry(Some(LogTime(0)));
     low.find_next_expiry().unwrap();
     assert!(low.next_expiry().is_some_and(|next| LogTime(0) < next && next < last));
@@ -432,7 +432,7 @@ fn a_snapshot_lets_go_of_what_only_the_old_state_used() {
     let other = MapStore::new();
     let mut ahead = replica(&other, 1, range(0x00, 0x80), vec![(range(0x00, 0x80), 7, 0)]);
     fill(&mut ahead, 60);
-    // A third replica begins to receive a snapshot and stays there: its tablet is nobody else's to touch.
+    // The snapshot is received into its own tablet, so the shared tablet is unchanged until the installation.
     let mut begun = SnapshotSink::begin(store.clone(), name(1), TabletId(5)).unwrap();
     let mut source = ahead.snapshot();
     while !begun.is_done() {
@@ -446,6 +446,6 @@ fn a_snapshot_lets_go_of_what_only_the_old_state_used() {
     high.destroy().unwrap();
     assert_eq!(stored(&store, 3, Space::Deadlines), 0);
     low.destroy().unwrap();
-    // What numbers were given out stays known.
+    // Only the record of the highest tablet ID remains.
     assert_eq!(store.len(), 1);
 }

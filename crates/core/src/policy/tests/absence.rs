@@ -21,7 +21,7 @@ impl Cluster {
         Self { scene, now: Instant(0), has_leader: true }
     }
 
-    /// Node 4 has the address of member 3.
+    /// Creates a cluster in which node 4 has the address of member 3.
     fn with_address_taken(is_first_boot: bool) -> Self {
         let mut cluster = Self::new();
         cluster.scene.node(4).address = cluster.scene.node(3).address.clone();

@@ -1,7 +1,7 @@
-//! The runner on every node of a modelled cluster under closed-loop load: the rate rises until one node is saturated.
+//! Load balancing tests on a model cluster under closed-loop load: the rate rises until one node is saturated.
 //!
-//! The model is hard on the policies in the ways that real nodes are. Measured load is noisy and not proportional to
-//! work, hints are seconds old, moves take time, and a removed leader picks its successor at random.
+//! The model reproduces the difficulties of real nodes. Measured load is noisy and not proportional to work, hints are
+//! seconds old, moves take time, and a removed leader picks its successor at random.
 
 use super::scene::{descriptor, hint, member};
 use crate::group::{Link, Links};
@@ -21,13 +21,13 @@ const FOLLOWER_WRITE: f64 = 10.0;
 const LEADER_WRITE: f64 = 12.0;
 const READ: f64 = 5.0;
 
-/// How many polls old the hints about other nodes are at most.
+/// The maximum age of the hints about other nodes, in polls.
 const HINT_AGE: usize = 5;
 
 struct Node {
     runner: Runner,
     millicores: u32,
-    /// The factor by which its requests cost more.
+    /// The factor by which requests cost more on this node.
     slowness: f64,
     zone: String,
     is_old_release: bool,
@@ -47,11 +47,11 @@ struct Group {
 struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     groups: Vec<Group>,
-    /// The position of each of a number of equally frequent requests.
+    /// The positions of the requests, which are all equally frequent.
     requests: Vec<Position>,
     writes: f64,
     leader_write: f64,
-    /// The rate that clients ask for at most.
+    /// The maximum request rate of the clients.
     demand: f64,
     rate: f64,
     settings: Settings,
@@ -176,7 +176,7 @@ impl Cluster {
         (end - before(&group.range.start)) as f64 / self.requests.len() as f64
     }
 
-    /// Writes, reads and member reads at one replica, for each request to the cluster.
+    /// Returns the writes, reads and member reads at one replica, per request to the cluster.
     fn traffic(&self, group: &Group, node: NodeId) -> [f64; 3] {
         let (writes, reads) = (self.share(group) * self.writes, self.share(group) * (1.0 - self.writes));
         let own = reads / group.members.len() as f64;
@@ -186,7 +186,7 @@ impl Cluster {
         }
     }
 
-    /// The fraction of a node's CPU that one request per second to the cluster takes.
+    /// Returns the fraction of a node's CPU that one request per second to the cluster takes.
     fn cost(&self, id: NodeId) -> f64 {
         let micros = self.groups.iter().filter(|group| group.members.contains(&id)).map(|group| {
             let [writes, reads, _] = self.traffic(group, id);
@@ -195,7 +195,7 @@ impl Cluster {
         micros.sum::<f64>() * self.nodes[&id].slowness / (f64::from(self.nodes[&id].millicores) * 1000.0)
     }
 
-    /// The rate as a fraction of that with perfectly even load.
+    /// Returns the throughput as a fraction of the throughput under perfectly even load.
     fn efficiency(&self) -> f64 {
         let speed: f64 = self.nodes.values().map(|node| f64::from(node.millicores) * 1000.0 / node.slowness).sum();
         let micros = self.writes * (self.leader_write + 2.0 * FOLLOWER_WRITE) + (1.0 - self.writes) * READ;

@@ -1,4 +1,4 @@
-//! What each policy does about one thing at a time.
+//! Tests of each policy's response to a single condition.
 
 use super::scene::{Scene, member};
 use crate::group::Role;
@@ -165,7 +165,7 @@ fn a_learner_left_over_goes() {
     scene.members.push(member(4));
     scene.members[3].role = Role::Learner;
     assert_eq!(scene.change(1), Some((vec![], vec![4], "leftover_learner")));
-    // It goes whether it is there or not, on a node that is to be emptied, and while a repair finds nobody.
+    // The learner is also removed if it is dead, if its node is draining, and while a repair has no candidate.
     scene.dies(4);
     assert_eq!(scene.change(1), Some((vec![], vec![4], "leftover_learner")));
     *scene.node(4) = super::scene::hint(4);
@@ -214,7 +214,7 @@ fn where_nodes_serve_one_group_idle_nodes_join_and_full_groups_split() {
     scene.node(8).replicas = 0;
     scene.members = (1..=7).map(member).collect();
     assert_eq!(scene.first(1), Some((Action::Split { by: Measure::Operations }, "at_maximum")));
-    // Then each half lets go of the other's members.
+    // After the split, each half removes the other half's members.
     scene.node(8).replicas = 1;
     scene.successor.1 = scene.members.clone();
     assert_eq!(scene.change(1), Some((vec![], vec![4, 5, 6, 7], "twin")));
@@ -273,7 +273,7 @@ fn no_neighbour_has_to_take_in_a_member_that_is_dead() {
     scene.successor.1 = [1, 2, 4].map(member).to_vec();
     scene.load = GroupLoad { keys: 10, bytes: 1 << 20, operations_per_second: 5 };
     scene.successor.2 = scene.load;
-    // Nobody could step in for a member that dies.
+    // No node is available to replace a dead member.
     scene.node(4).replicas = scene.settings.max_replicas_per_node;
     assert_eq!(scene.first(1), Some((Action::Merge { successor: GroupId(2) }, "cold")));
     scene.dies(3);
@@ -380,7 +380,7 @@ fn leaders_spread() {
     assert_eq!(scene.drawn(), None);
 }
 
-/// It refuses every write and lets go of what it leads, so it has the fewest leaders.
+/// A node with a full disk gives up its leaderships, so it has the fewest leaders and looks like the best target.
 #[test]
 fn nobody_lets_a_full_node_lead() {
     let mut scene = Scene::new(3).only(|on| on.leaders = true);
@@ -401,7 +401,7 @@ fn as_many_leaders_move_as_are_lacking() {
     scene.node(2).leaders = 9;
     scene.node(3).leaders = 1;
     scene.node(3).replicas = 41;
-    // Four are lacking, and forty groups beside node 3 are led by others.
+    // Node 3 is four leaders short, and is a follower in forty groups.
     let moved = (0..4000).filter(|seed| scene.first(*seed).is_some()).count();
     assert!((300..500).contains(&moved), "{moved}");
 }
@@ -419,7 +419,7 @@ fn the_leader_moves_nearer_only_for_a_clear_gain() {
     assert_eq!(scene.first(1), Some((Action::TransferLeader { to: NodeId(2) }, "nearer")));
 }
 
-/// A leader measures how far others are from itself. How far they are from each other they tell, by zones.
+/// A leader measures only its own round trips. Times between other members come from their per-zone reports.
 #[test]
 fn what_lies_between_others_is_known_by_their_zones() {
     let mut scene = Scene::new(3);
@@ -430,7 +430,7 @@ fn what_lies_between_others_is_known_by_their_zones() {
     scene.round_trips.set_between(NodeId(1), NodeId(2), millis(40));
     scene.round_trips.set_between(NodeId(1), NodeId(3), millis(40));
     assert_eq!(scene.first(1), None);
-    // One of them is enough: the other has yet to tell.
+    // A report from one of the two nodes is enough.
     scene.node(3).round_trips = vec![("zone-1".to_owned(), millis(40)), ("zone-2".to_owned(), millis(2))];
     assert_eq!(scene.first(1), Some((Action::TransferLeader { to: NodeId(2) }, "nearer")));
     scene.node(2).round_trips = vec![("zone-3".to_owned(), millis(76))];
@@ -556,7 +556,7 @@ fn leaders_do_not_go_round() {
     let mut scene = Scene::new(5).only(|on| (on.leaders, on.latency) = (true, true));
     scene.settings.target_size = 5;
     scene.members = (1..=5).map(member).collect();
-    // From node 3 the leader would be moved on to node 2, and from there back to where it is.
+    // From node 3, leadership would move on to node 2 and then back to node 1.
     let places = [10_i64, 0, 22, -8, 37];
     for (one, here) in (1..).zip(places) {
         for (other, there) in (1..).zip(places) {

@@ -1,5 +1,5 @@
-//! A toy cluster: nodes that die and come, groups without Paxos, orders that take a while and may fail. The model
-//! checks each policy proposal against the true state, applies it, and updates the hints one tick later.
+//! A model cluster without Paxos, in which nodes fail and join, and operations take time and may fail. The model checks
+//! each policy proposal against the true state, applies it, and updates the hints one tick later.
 
 use super::scene::{descriptor, hint, member};
 use crate::policy::{
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub(super) const TICK: Duration = Duration::from_secs(5);
-/// What an operation takes.
+/// The duration of an operation.
 const OPERATION: Duration = Duration::from_secs(20);
 /// Operations per second that make a node fully busy.
 const CAPACITY: u64 = 100_000;
@@ -41,14 +41,14 @@ pub(super) struct Group {
     pub(super) load: GroupLoad,
     memory: Memory,
     under_way: Option<(Instant, Action)>,
-    /// Locked by another group's operation until then.
+    /// The time until which the group takes part in a neighbour's operation.
     locked_until: Instant,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Model {
     pub(super) nodes: BTreeMap<NodeId, Node>,
-    /// In ring order.
+    /// The groups in ring order.
     pub(super) ring: Vec<Group>,
     pub(super) settings: Settings,
     pub(super) now: Instant,
@@ -146,7 +146,7 @@ impl Model {
         self.nodes.iter().map(hint_of).collect()
     }
 
-    /// One tick: what is due ends, orphans elect leaders, every group's leader decides.
+    /// Advances one tick: finishes due operations, replaces dead leaders, and runs the policies for every group.
     pub(super) fn tick(&mut self) {
         self.now = self.now.after(TICK);
         for id in self.ring.iter().map(|group| group.id).collect::<Vec<_>>() {
@@ -236,7 +236,7 @@ impl Model {
         Some(action)
     }
 
-    /// No policy ever proposes what would be wrong to do.
+    /// Asserts that a proposal is valid.
     fn check(&self, index: usize, busy: Option<Busy>, nodes: &Nodes, proposal: &Proposal) {
         assert!(busy.is_none(), "a busy group proposes {proposal:?}");
         assert!(!proposal.reason.to_string().is_empty());
@@ -253,7 +253,7 @@ impl Model {
                     assert!(!group.members.contains(node), "a member already: {proposal:?}");
                     let hint = nodes.get(*node).unwrap();
                     assert!(hint.usable(), "dead or draining: {proposal:?}");
-                    // Where each node serves one group, a group that has too few members borrows.
+                    // With one group per node, a group that has too few members may borrow a member of another group.
                     let staying = group.members.iter().filter(|node| !remove.contains(node)).count();
                     let borrows = self.settings.one_group_per_node() && staying < self.settings.min_size;
                     let most = self.settings.max_replicas_per_node + u32::from(borrows);
@@ -279,7 +279,7 @@ impl Model {
     }
 
     fn begin(&mut self, index: usize, action: Action) {
-        // Handing over takes no longer than a message.
+        // A leadership transfer is instantaneous in the model.
         let takes = if matches!(action, Action::TransferLeader { .. }) { Duration::ZERO } else { OPERATION };
         let until = self.now.after(takes);
         if let Some(side) = other_side(&action) {
@@ -298,7 +298,7 @@ impl Model {
     fn finish(&mut self, id: u64) {
         let Some(index) = self.index(id) else { return };
         if !self.has_majority(&self.ring[index]) {
-            // Nobody is left who would see it through, and nobody waits for it.
+            // A group without a majority cannot finish its operation.
             self.ring[index].under_way = None;
             return;
         }
@@ -375,7 +375,7 @@ impl Model {
         self.ring[index].memory = Memory::default();
     }
 
-    /// Ticks until nothing is ordered or under way for `quiet`; false if that does not come within `patience`.
+    /// Ticks until no operation has run for `quiet`. Returns false if that does not happen within `timeout`.
     pub(super) fn settle(&mut self, quiet: Duration, patience: Duration) -> bool {
         let end = self.now.after(patience);
         let mut calm_since = self.now;

@@ -1,5 +1,5 @@
-//! What holds of all policies together, whatever the cluster: nothing invalid is ever proposed (the model checks each
-//! proposal), and a cluster that is left alone comes to rest where it should.
+//! Property tests of all policies together: every proposal is valid, and an undisturbed cluster converges to a good
+//! placement.
 
 use super::model::{Group, Model};
 use crate::policy::{Action, GroupLoad, Settings};
@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
-/// Long enough that chance would have let somebody act.
+/// An idle period long enough for any randomized policy to have acted.
 const QUIET: Duration = Duration::from_secs(1500);
 
-/// Shorter waits than by default, so that a test sees many rounds.
+/// Returns settings with shorter waits than the defaults, so that a test covers many rounds.
 fn settings() -> Settings {
     Settings {
         min_size: 2,
@@ -36,7 +36,7 @@ fn warm() -> GroupLoad {
     GroupLoad { keys: 100_000, bytes: 1 << 30, operations_per_second: 1000 }
 }
 
-/// A cluster of `nodes` nodes in `zones` zones, with groups placed anyhow.
+/// Creates a cluster of `nodes` nodes in `zones` zones, with randomly placed groups.
 fn cluster(nodes: u64, zones: u64, groups: usize, settings: Settings, seed: u64) -> Model {
     let mut rng = Rng::new(seed);
     let names: Vec<_> =
@@ -57,7 +57,7 @@ fn served(model: &Model) -> impl Iterator<Item = &Group> {
     model.ring.iter().filter(|group| model.has_majority(group))
 }
 
-/// Every group that can do anything is as large as it should be, on usable nodes, in as many zones as there are.
+/// Checks that every group with a majority has its target size, on usable nodes, in as many zones as possible.
 fn check_placed(model: &Model) -> Result<(), TestCaseError> {
     let (usable, target) = (usable(model), model.settings.target_size);
     let zone = |node: &NodeId| model.nodes[node].zone.clone();
@@ -75,7 +75,7 @@ fn check_placed(model: &Model) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// No leader sits on a node that leads 2 groups more than another member's.
+/// Checks that no leader's node leads two or more groups more than another member's node.
 fn check_leaders(model: &Model) -> Result<(), TestCaseError> {
     for group in served(model) {
         for node in group.members.iter().filter(|node| model.nodes[node].is_usable()) {
@@ -166,8 +166,8 @@ proptest! {
             prop_assert!(group.load.bytes <= model.settings.split_bytes, "{:?}", group);
             prop_assert!(group.load.operations_per_second <= model.settings.split_operations_per_second, "{:?}", group);
         }
-        // What was split is never merged again, nor the other way round: each group is made or unmade once. Two neighbours that
-        // try at once get in each other's way and try again, so merges are counted by what came of them.
+        // A split is never undone by a merge, or the reverse. Concurrent merges of neighbours conflict and are retried,
+        // so count the completed merges and not the proposals.
         let splits = model.orders.iter().filter(|order| matches!(order.2, Action::Split { .. })).count();
         let merged = operations.len() + splits - model.ring.len();
         prop_assert!(merged < operations.len().max(1), "{merged} merges after {splits} splits");

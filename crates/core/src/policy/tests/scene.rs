@@ -1,4 +1,4 @@
-//! One group, described in a few words, and what it is told to do.
+//! A test fixture that describes one group and returns the policies' proposals for it.
 
 use crate::group::{Configuration, Descriptor, Member, Role};
 use crate::policy::{
@@ -12,7 +12,7 @@ use crate::types::{Ballot, ConfigurationVersion, GroupId, Incarnation, NodeId, R
 use bytes::Bytes;
 use std::time::Duration;
 
-/// Long after everything that damps has passed.
+/// A time long after all damping periods have passed.
 const LATER: Instant = Instant(100_000 * 1_000_000_000);
 
 pub(super) fn member(node: u64) -> Member {
@@ -53,7 +53,7 @@ pub(super) fn descriptor(group: u64, members: Vec<Member>) -> Descriptor {
     }
 }
 
-/// Group 1 with members 1 to 3, led by node 1; its neighbours are group 2, with the same members and much the same load.
+/// Group 1, with members 1 to 3 and led by node 1. Its only neighbour is group 2, with the same members and load.
 pub(super) struct Scene {
     pub(super) members: Vec<Member>,
     pub(super) nodes: Vec<NodeHint>,
@@ -69,7 +69,7 @@ pub(super) struct Scene {
 }
 
 impl Scene {
-    /// With `nodes` nodes, all alike, and nothing to do.
+    /// Creates a balanced cluster of `nodes` identical nodes.
     pub(super) fn new(nodes: u64) -> Self {
         let load = GroupLoad { keys: 1000, bytes: 1 << 30, operations_per_second: 1000 };
         let members: Vec<_> = (1..=3).map(member).collect();
@@ -134,7 +134,7 @@ impl Scene {
         decide(&situation, &mut self.memory, &mut Rng::new(seed))
     }
 
-    /// What is proposed once everything has held for long.
+    /// Returns the proposals after all damping periods have passed.
     pub(super) fn settled(&mut self, seed: u64) -> Vec<Proposal> {
         self.memory = Memory::default();
         let early = Instant(LATER.0 - 50_000 * 1_000_000_000);
@@ -142,17 +142,17 @@ impl Scene {
         self.decide_at(LATER, seed)
     }
 
-    /// The first proposal then: the action and the name of the reason.
+    /// Returns the action and the reason's name of the first proposal after damping.
     pub(super) fn first(&mut self, seed: u64) -> Option<(Action, &'static str)> {
         self.settled(seed).into_iter().next().map(|proposal| (proposal.action, proposal.reason.name()))
     }
 
-    /// The first proposal then of whoever chance lets act.
+    /// Like [`Self::first`], but tries seeds until a randomized policy acts.
     pub(super) fn drawn(&mut self) -> Option<(Action, &'static str)> {
         (0..200).find_map(|seed| self.first(seed))
     }
 
-    /// A change of members then, as bare numbers.
+    /// Returns the added nodes, removed nodes and reason, if the first proposal after damping is a membership change.
     pub(super) fn change(&mut self, seed: u64) -> Option<(Vec<u64>, Vec<u64>, &'static str)> {
         match self.first(seed) {
             Some((Action::ChangeMembers { add, remove }, reason)) => {

@@ -1,8 +1,9 @@
-//! Which of several claims to a position is believed.
+//! Resolves conflicts between descriptors. A *claim* is a descriptor's statement that its group owns a key range.
 //!
-//! Each part of a descriptor is taken by its own version: members by configuration version, the arc by range version, the
-//! leader by ballot. Where two groups claim a position, the claim with the higher range version is the later one, since
-//! whoever takes over positions takes a version above those of everybody they came from.
+//! Each part of a descriptor is versioned separately: the members by configuration version, the range by range version,
+//! and the leader by ballot. If two groups claim a position, the higher range version wins, because a group that
+//! acquires positions takes a version above those of all previous owners. A winning claim is *active*, and a losing
+//! claim is *shadowed*.
 
 use crate::group::Descriptor;
 use crate::ring::Position;
@@ -10,27 +11,26 @@ use crate::types::{Ballot, GroupId, RangeVersion};
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
-/// The order in which claims are believed: the greatest first.
+/// The priority of a claim. The greater rank wins.
 pub(super) type Rank = (RangeVersion, GroupId);
 
-/// The rank of a descriptor's claim.
 pub(super) fn rank(descriptor: &Descriptor) -> Rank {
     (descriptor.range_version, descriptor.group)
 }
 
-/// What hearing `heard` changes `known`, of the same group, to; `None` if it brings no news.
+/// Merges `received` into `known`, a descriptor of the same group. Returns `None` if `received` has nothing newer.
 #[must_use]
 pub fn merged(known: &Descriptor, heard: &Descriptor) -> Option<Descriptor> {
     let members = heard.configuration.version > known.configuration.version;
     let arc = heard.range_version > known.range_version;
-    // Whoever does not hear that it was replaced may go on calling itself the leader, under a ballot of its own.
+    // A removed leader that has not learned of its removal may still report itself as the leader.
     let configuration = if members { &heard.configuration } else { &known.configuration };
     let belongs = |descriptor: &Descriptor| {
         descriptor
             .leader
             .is_none_or(|leader| configuration.member(leader).is_some() || configuration.members.is_empty())
     };
-    // Under one ballot only its own node can lead, so that name is better than any other.
+    // Only the node that owns a ballot can lead in it, so a descriptor that names this node is preferred.
     let own = |descriptor: &Descriptor| descriptor.leader == Some(descriptor.ballot.node);
     let better = heard.leader.is_some() && (known.leader.is_none() || (own(heard) && !own(known)));
     let later = heard.ballot > known.ballot || (heard.ballot == known.ballot && better);
@@ -55,8 +55,8 @@ pub fn merged(known: &Descriptor, heard: &Descriptor) -> Option<Descriptor> {
     Some(merged)
 }
 
-/// The claims that stand, in ring order from the first position: claims are taken in falling range version, each standing
-/// unless one that stands already overlaps it. No two that stand overlap.
+/// Returns the active claims in ring order. Claims are considered by descending range version, and a claim becomes
+/// active unless it overlaps an active claim.
 pub fn standing<T: Borrow<Descriptor>>(claims: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut claims: Vec<T> = claims.into_iter().collect();
     claims.sort_by_key(|claim| std::cmp::Reverse(rank(claim.borrow())));
@@ -66,7 +66,7 @@ pub fn standing<T: Borrow<Descriptor>>(claims: impl IntoIterator<Item = T>) -> V
         let start = range.start.clone();
         let before = standing.range(..=&start).next_back().or_else(|| standing.last_key_value());
         let covered = before.is_some_and(|(_, route)| route.borrow().range.contains(&start));
-        // Whichever standing arc starts next must not start inside the claim.
+        // The next active range must not start inside the claim.
         let next = standing.range(&start..).next().or_else(|| standing.first_key_value());
         let covers = next.is_some_and(|(next, _)| range.contains(next));
         if !covered && !covers {

@@ -1,12 +1,12 @@
-//! Links to groups far ahead, at exponentially growing distances, so that a large ring is crossed in few hops.
+//! Far links: a finger table of groups at exponentially growing distances, for crossing a large ring in few hops.
 //!
-//! Level `i` is the group about `2^i` groups ahead; level 0 is the successor. Level `i + 1` is learned by asking the group
-//! at level `i` for *its* level `i` (pointer doubling, the routing of Chord and of skip lists). One level is asked for at a
-//! time, in turn, so upkeep is one small message and one answer per group and interval, however large the ring is. Who asks, and
-//! when: [`crate::ops::neighbour_probes`].
+//! Level `i` is the group about `2^i` groups ahead; level 0 is the successor. A leader learns level `i + 1` by asking
+//! the group at level `i` for *its* level `i` (pointer doubling, as in Chord). Levels are refreshed round-robin, so
+//! maintenance costs one small request and reply per group and interval on a ring of any size.
+//! [`crate::ops::neighbour_probes`] sends the requests.
 //!
-//! A group that hears of a split or a merge far away notices it when the level's turn comes; until then the link is a few
-//! groups off, which costs nothing: it is only used if it lies before the position sought.
+//! A distant split or merge is noticed at the level's next refresh. Until then the link is a few groups off. This is
+//! harmless, because a link is used only if its group starts before the position being looked up.
 
 use super::{closeness, merged, steps_from};
 use crate::group::Descriptor;
@@ -15,30 +15,30 @@ use crate::ring::{KeyRange, Position};
 use crate::types::GroupId;
 use std::sync::Arc;
 
-/// The most levels: enough for 2^40 groups.
+/// The maximum number of levels, enough for 2^40 groups.
 pub const MAX_LEVELS: usize = 40;
 
-/// What to ask next, and whom.
+/// A request for one of another group's far links.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Question {
-    /// The group at this level.
+    /// The group to query.
     pub ask: Arc<Descriptor>,
-    /// The level asked for; the answer becomes the asker's next level.
+    /// The requested level. The reply becomes the requester's link at `level + 1`.
     pub level: usize,
 }
 
-/// The way to a position from one group.
+/// The next hop from a group toward a position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Hop<'a> {
-    /// The group itself owns it.
+    /// This group owns the position.
     Here,
-    /// That group owns it or lies closer before it.
+    /// The given group owns the position or starts closer before it.
     Ask(&'a Arc<Descriptor>),
-    /// Nothing known lies between this group and the position, not even a successor.
+    /// No group is known between this group and the position, not even a successor.
     NoWay,
 }
 
-/// What is heard of a level's group, or what is known of it already if that is no older.
+/// Returns `received`, merged with `known` if both describe the same group.
 fn newest(known: Option<&Arc<Descriptor>>, heard: Arc<Descriptor>) -> Arc<Descriptor> {
     match known.filter(|known| known.group == heard.group) {
         Some(known) => merged(known, &heard).map_or_else(|| Arc::clone(known), Arc::new),
@@ -46,17 +46,17 @@ fn newest(known: Option<&Arc<Descriptor>>, heard: Arc<Descriptor>) -> Arc<Descri
     }
 }
 
-/// One group's far links. Hints, kept by its leader; a new leader fills them again.
+/// One group's far links. They are hints in the leader's memory, so a new leader rebuilds them.
 #[derive(Clone, Default, Debug)]
 pub struct FarLinks {
-    /// A level whose group was given up is empty until its turn comes.
+    /// The link at each level. A dropped link is `None` until its level is refreshed.
     levels: Vec<Option<Arc<Descriptor>>>,
-    /// The level asked about next.
+    /// The level to query next.
     cursor: usize,
 }
 
 impl FarLinks {
-    /// Takes the successor, which the group knows for certain, as level 0. On a ring of one group there are no links.
+    /// Sets level 0 to the group's successor. On a ring of one group, removes all links instead.
     pub fn set_successor(&mut self, own: &KeyRange, successor: Arc<Descriptor>) {
         if own.is_whole() || successor.range.start == own.start {
             self.levels.clear();
@@ -67,7 +67,7 @@ impl FarLinks {
         }
     }
 
-    /// Takes what a group says of itself, if it is the one at `level`.
+    /// Updates the link at `level` from the descriptor that the linked group reported about itself.
     pub fn heard(&mut self, level: usize, own: &Descriptor) {
         if let Some(Some(known)) = self.levels.get_mut(level)
             && known.group == own.group
@@ -77,23 +77,23 @@ impl FarLinks {
         }
     }
 
-    /// Gives up all links from `level` on.
+    /// Drops the links at `level` and above.
     pub fn truncate(&mut self, level: usize) {
         self.levels.truncate(level);
     }
 
-    /// The link at `level`, as the answer to another group's question.
+    /// Returns the link at `level`.
     #[must_use]
     pub fn level(&self, level: usize) -> Option<&Arc<Descriptor>> {
         self.levels.get(level)?.as_ref()
     }
 
-    /// All links, the nearest first.
+    /// Returns all links, nearest first.
     pub fn links(&self) -> impl Iterator<Item = &Arc<Descriptor>> {
         self.levels.iter().flatten()
     }
 
-    /// Whom to ask next. Each call moves on to the next level.
+    /// Returns the next query to send. Each call advances to the next level.
     pub fn question(&mut self) -> Option<Question> {
         for _ in 0..self.levels.len() {
             if self.cursor >= self.levels.len().min(MAX_LEVELS - 1) {
@@ -108,9 +108,10 @@ impl FarLinks {
         None
     }
 
-    /// Takes the answer to a question about `level`: what the group at that level has there, `None` if it does not know. An
-    /// answer that does not lie between that group and the asker's own start went round the ring: there are no more levels. So did
-    /// one that names the asker, wherever it began when that was heard.
+    /// Handles the reply to a query about `level`. `link` is the queried group's link at that level, if it has one.
+    ///
+    /// A link that is not between the queried group and this group has wrapped around the ring, so there are no higher
+    /// levels. The same holds for a link to this group itself, even if the link has an outdated range.
     pub fn answered(&mut self, group: GroupId, own: &KeyRange, level: usize, link: Option<Arc<Descriptor>>) {
         let (Some(from), Some(link)) = (self.level(level), link) else { return };
         let steps = |position| steps_from(&own.start, position);
@@ -129,16 +130,15 @@ impl FarLinks {
         }
     }
 
-    /// Gives up the links to a group that does not answer. The successor stays: it is not for hints to say that it is gone.
+    /// Drops the links to an unresponsive group. The successor is kept, because only the replicated state changes it.
     pub fn forget(&mut self, group: GroupId) {
         for level in self.levels.iter_mut().skip(1) {
             level.take_if(|link| link.group == group);
         }
     }
 
-    /// The way to `position` for a request at a group that owns `own`: the link that lies closest before it. Each hop comes
-    /// strictly closer as long as groups start where the links say. Callers that cannot rely on that use
-    /// [`super::Search`].
+    /// Returns the link that starts closest before `position`, for a group that owns `own`. Each hop gets strictly
+    /// closer as long as the links' range starts are current. Callers that cannot rely on this use [`super::Search`].
     #[must_use]
     pub fn next_hop(&self, own: &KeyRange, position: &Position) -> Hop<'_> {
         if own.contains(position) {

@@ -1,4 +1,4 @@
-//! The answering side of a lookup: which descriptors a node returns for a position.
+//! The server side of a lookup: selects the descriptors that a node returns for a position.
 
 use super::closeness;
 use crate::group::Descriptor;
@@ -7,16 +7,16 @@ use crate::types::{GroupId, RangeVersion};
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
-/// The most descriptors in an answer about one position.
+/// The maximum number of descriptors in a lookup reply.
 pub const MAX_HINTS: usize = 8;
 
-/// How many hosted groups on each side of a position, and how many routes before it, an answer is chosen from.
+/// The number of hosted groups on each side of a position, and of routes before it, that a lookup reply considers.
 pub const HINTS_ASIDE: usize = 2;
 
-/// The answer of a node about `position`: at most [`MAX_HINTS`] descriptors, the likeliest owner first.
+/// Returns a node's lookup reply for `position`: at most [`MAX_HINTS`] descriptors, the likeliest owner first.
 ///
 /// `hosted` are the node's groups [`around`] the position, each with both neighbours. `routes` are the node's routes,
-/// far links included, beginning with the one that starts closest before the position.
+/// including far links, beginning with the route that starts closest before the position.
 pub fn best_hints<T: Borrow<Descriptor>>(
     position: &Position,
     hosted: impl IntoIterator<Item = T>,
@@ -28,14 +28,14 @@ pub fn best_hints<T: Borrow<Descriptor>>(
     hints
 }
 
-/// A sort key, greatest for the likeliest owner of `position`: claims to the position by range version, then the other
-/// groups by how close before it they start.
+/// Returns a sort key that is greatest for the likeliest owner of `position`. Groups that claim the position rank
+/// highest, by range version. The other groups rank by how close before the position they start.
 #[must_use]
 pub fn hint_rank<'a>(position: &Position, hint: &'a Descriptor) -> (Option<RangeVersion>, (bool, &'a Position)) {
     (hint.range.contains(position).then_some(hint.range_version), closeness(position, &hint.range.start))
 }
 
-/// The [`HINTS_ASIDE`] items that start next to `position` on each side, of a list that is sorted by `start`.
+/// Returns the [`HINTS_ASIDE`] nearest items on each side of `position`, from a list sorted by `start`.
 pub fn around<'a, T>(by_start: &'a [T], position: &Position, start: impl Fn(&T) -> Position) -> Vec<&'a T> {
     let count = by_start.len();
     let after = by_start.partition_point(|item| start(item) <= *position);
@@ -43,7 +43,7 @@ pub fn around<'a, T>(by_start: &'a [T], position: &Position, start: impl Fn(&T) 
     (first..first + (2 * HINTS_ASIDE).min(count)).map(|index| &by_start[index % count]).collect()
 }
 
-/// Keeps the newest descriptor of each group, in the order of group ids. At equal versions one with a leader wins.
+/// Returns the newest descriptor of each group, by group ID. At equal versions, a descriptor with a leader wins.
 pub fn newest_per_group<T: Borrow<Descriptor>>(descriptors: impl IntoIterator<Item = T>) -> Vec<T> {
     let rank = |known: &Descriptor| (known.range_version, known.configuration.version, known.leader.is_some());
     let mut found: BTreeMap<GroupId, T> = BTreeMap::new();

@@ -1,14 +1,14 @@
-//! The asking side of a lookup: which node to ask next, and when to stop.
+//! The client side of a lookup: decides which node to ask next, and when to stop.
 
 use crate::group::{Descriptor, Role};
 use crate::ring::Position;
 use crate::types::NodeId;
 use std::collections::BTreeSet;
 
-/// The most nodes that one search asks.
+/// The maximum number of nodes that one search asks.
 pub const MAX_HOPS: usize = 64;
 
-/// How many of the groups that start before the position are considered at each hop.
+/// The maximum number of groups before the position that are considered at each hop.
 pub const MAX_CANDIDATES: usize = 16;
 
 /// The search for the owner of a position.
@@ -24,19 +24,19 @@ pub struct Search {
 }
 
 impl Search {
-    /// A search that has asked nobody yet.
+    /// Starts a search for the owner of `position`.
     #[must_use]
     pub const fn new(position: Position) -> Self {
         Self { position, asked: BTreeSet::new() }
     }
 
-    /// The position whose owner is sought.
+    /// Returns the position being looked up.
     #[must_use]
     pub const fn position(&self) -> &Position {
         &self.position
     }
 
-    /// How many nodes were asked.
+    /// Returns the number of nodes asked so far.
     #[must_use]
     pub fn hops(&self) -> usize {
         self.asked.len()
@@ -44,7 +44,7 @@ impl Search {
 
     /// Picks the next node and counts it as asked. Returns `None` when no candidate is left or [`MAX_HOPS`] is reached.
     ///
-    /// `routes` are the caller's standing claims, beginning with the one that starts closest before the position.
+    /// `routes` are the caller's active routes, beginning with the route that starts closest before the position.
     pub fn ask<'a>(&mut self, routes: impl IntoIterator<Item = &'a Descriptor>) -> Option<NodeId> {
         if self.hops() >= MAX_HOPS {
             return None;
@@ -55,8 +55,8 @@ impl Search {
         Some(node)
     }
 
-    /// Whether `answer` ends the search: it names a leader for `owner`, the caller's best route after adding the
-    /// answer.
+    /// Returns true if `answer` ends the search by naming a leader for `owner`. `owner` is the caller's best route
+    /// after adding the answer.
     #[must_use]
     pub fn is_resolved_by(&self, answer: &[Descriptor], owner: &Descriptor) -> bool {
         owner.range.contains(&self.position)
@@ -64,7 +64,7 @@ impl Search {
     }
 }
 
-/// The nodes of a group in the order of asking: the leader, which alone has the far links, then voters, then learners.
+/// Returns a group's nodes in the order to ask them: the leader, which alone has far links, then voters, then learners.
 fn contacts(group: &Descriptor) -> impl Iterator<Item = NodeId> {
     let with_role = move |role| group.configuration.members.iter().filter(move |member| member.role == role);
     group.leader.into_iter().chain(with_role(Role::Voter).chain(with_role(Role::Learner)).map(|member| member.node))

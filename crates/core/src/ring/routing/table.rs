@@ -1,4 +1,4 @@
-//! The table of descriptors that a node or a gateway keeps.
+//! The routing table: the descriptor cache of a node or gateway.
 
 use super::claims::{Rank, merged, rank};
 use crate::group::Descriptor;
@@ -8,34 +8,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The most claims kept that do not stand. They are kept because their members may still help to find the owner, and
-/// because they stand again if the claim that displaced them is forgotten.
+/// The maximum number of shadowed claims. They are kept because their members may still help to find the owner, and
+/// because they become active again if the overlapping claim is removed.
 pub const MAX_SHADOWED: usize = 256;
 
 #[derive(Clone, Debug)]
 struct Entry {
     descriptor: Arc<Descriptor>,
-    /// The tick of its last use.
+    /// The tick of the entry's last use.
     used: u64,
 }
 
-/// Descriptors by group and by start of arc, at most so many; what was used least recently goes first.
+/// A bounded LRU cache of descriptors, indexed by group and by range start.
 ///
-/// The claims that stand are exactly those of [`super::standing`], but each piece of news costs only a few look-ups.
+/// The active claims always equal the result of [`super::standing`], but each update costs only a few lookups.
 #[derive(Clone, Debug)]
 pub struct RoutingTable {
     limit: usize,
     tick: u64,
     groups: BTreeMap<GroupId, Entry>,
-    /// The claims that stand, by start. No two overlap.
+    /// The active claims, by range start. They never overlap.
     routes: BTreeMap<Position, Arc<Descriptor>>,
-    /// The claims that do not.
+    /// The claims that are overlapped by an active claim of higher rank.
     shadowed: BTreeSet<Rank>,
     uses: BTreeMap<u64, GroupId>,
 }
 
 impl RoutingTable {
-    /// An empty table for at most `limit` groups, at least one.
+    /// Creates an empty table for at most `limit` groups. A limit of 0 counts as 1.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self {
@@ -48,56 +48,55 @@ impl RoutingTable {
         }
     }
 
-    /// How many groups are known.
+    /// Returns the number of cached groups.
     #[must_use]
     pub fn len(&self) -> usize {
         self.groups.len()
     }
 
-    /// Whether no group is known.
+    /// Returns true if no group is cached.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
 
-    /// The group that owns `position`, as far as is known.
+    /// Returns the cached owner of `position`.
     #[must_use]
     pub fn owner(&self, position: &Position) -> Option<&Arc<Descriptor>> {
         self.closest_before(position).next().filter(|route| route.range.contains(position))
     }
 
-    /// The groups whose claims stand, the one that starts closest before `position` first, and so on down the ring.
+    /// Iterates backward around the ring over the active routes, from the route that starts closest before `position`.
     pub fn closest_before(&self, position: &Position) -> impl Iterator<Item = &Arc<Descriptor>> {
         let behind = (Bound::Excluded(position), Bound::Unbounded);
         let wrapped = self.routes.range::<Position, _>(behind).rev();
         self.routes.range(..=position).rev().chain(wrapped).map(|(_, route)| route)
     }
 
-    /// The groups whose claims stand right beside a range: the one that ends where it starts, and the one that starts where it
-    /// ends.
+    /// Returns the active routes that end at the start of `range` or start at its end.
     pub fn beside(&self, range: &KeyRange) -> impl Iterator<Item = &Arc<Descriptor>> {
         let before = self.closest_before(&range.start).take(2).find(|route| route.range.end == range.start);
         let after = self.owner(&range.end).filter(|route| route.range.start == range.end);
         before.into_iter().chain(after)
     }
 
-    /// What is known of a group.
+    /// Returns the cached descriptor of a group.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<&Arc<Descriptor>> {
         self.groups.get(&group).map(|entry| &entry.descriptor)
     }
 
-    /// Every group known, whether its claim stands or not.
+    /// Returns all cached descriptors, both active and shadowed.
     pub fn groups(&self) -> impl Iterator<Item = &Arc<Descriptor>> {
         self.groups.values().map(|entry| &entry.descriptor)
     }
 
-    /// The groups whose claims stand, in ring order.
+    /// Returns the active routes in ring order.
     pub fn routes(&self) -> impl Iterator<Item = &Arc<Descriptor>> {
         self.routes.values()
     }
 
-    /// Takes in a descriptor. Returns whether it brought news.
+    /// Merges a descriptor into the table. Returns true if the descriptor had newer information.
     pub fn learn(&mut self, heard: &Descriptor) -> bool {
         let news = match self.group(heard.group) {
             None => Some(heard.clone()),
@@ -111,7 +110,7 @@ impl RoutingTable {
         true
     }
 
-    /// Notes that a group's descriptor was of use, so that it is not the next to go.
+    /// Marks a group's descriptor as recently used, which delays its eviction.
     pub fn touch(&mut self, group: GroupId) {
         let Some(entry) = self.groups.get_mut(&group) else { return };
         self.tick += 1;
@@ -120,15 +119,15 @@ impl RoutingTable {
         self.uses.insert(self.tick, group);
     }
 
-    /// Forgets a group, for example one of which every member says that it hosts no replica.
+    /// Removes a group, for example after all its members have reported that they host no replica.
     pub fn forget(&mut self, group: GroupId) {
         if self.remove(group) {
             self.settle();
         }
     }
 
-    /// Takes a node's own word that it leads a group which nobody else is known to lead, under whatever ballot: a higher
-    /// one that somebody promised need not have come to anything.
+    /// Records a node's own report that it leads `group`, if no leader is cached. The cached ballot is ignored, because
+    /// a higher promised ballot may never have won an election.
     pub fn leader_says(&mut self, group: GroupId, node: NodeId) {
         if let Some(known) = self.group(group).filter(|known| known.leader.is_none()) {
             let news = Descriptor { leader: Some(node), ..Descriptor::clone(known) };
@@ -136,7 +135,8 @@ impl RoutingTable {
         }
     }
 
-    /// Forgets that `node` leads `group` under `ballot`: it said so itself, or hosts the group no more.
+    /// Clears the cached leader of `group` if it is `node` and its ballot is at most `ballot`. Called when the node
+    /// reports that it no longer leads or hosts the group.
     pub fn distrust_leader(&mut self, group: GroupId, node: NodeId, ballot: Ballot) {
         let trusted = |known: &&Arc<Descriptor>| known.leader == Some(node) && known.ballot <= ballot;
         if let Some(known) = self.group(group).filter(trusted) {
@@ -145,7 +145,7 @@ impl RoutingTable {
         }
     }
 
-    /// Puts `news` in the place of what was known of its group.
+    /// Inserts or replaces a group's descriptor.
     fn put(&mut self, news: Descriptor) {
         let news = Arc::new(news);
         let same_claim = self.group(news.group).is_some_and(|known| rank(known) == rank(&news));
@@ -165,7 +165,7 @@ impl RoutingTable {
         self.settle();
     }
 
-    /// Takes a group's claim out of both sets.
+    /// Removes a group's claim from `routes` or `shadowed`.
     fn withdraw(&mut self, group: GroupId) {
         let Some(known) = self.group(group).cloned() else { return };
         let stands = self.routes.get(&known.range.start).is_some_and(|route| route.group == group);
@@ -183,8 +183,8 @@ impl RoutingTable {
         true
     }
 
-    /// Lets every shadowed claim stand that may. One pass in falling rank is enough: what stands above a claim is final
-    /// when its turn comes, and a claim that it displaces had shadowed only claims whose turn comes later.
+    /// Activates every shadowed claim that no higher active claim overlaps. One pass in descending rank is enough: all
+    /// higher claims are final when a claim is visited, and a displaced claim shadowed only claims visited later.
     fn settle(&mut self) {
         let waiting: Vec<Rank> = self.shadowed.iter().rev().copied().collect();
         for rank_of_claim in waiting {
@@ -202,7 +202,7 @@ impl RoutingTable {
         }
     }
 
-    /// The standing claims that overlap `range`.
+    /// Returns the active claims that overlap `range`.
     fn overlapping(&self, range: &KeyRange) -> Vec<Arc<Descriptor>> {
         let before = self.closest_before(&range.start).next().filter(|route| route.range.contains(&range.start));
         let mut found: Vec<_> = before.cloned().into_iter().collect();
@@ -211,13 +211,13 @@ impl RoutingTable {
             let inside = self.routes.range::<Position, _>((Bound::Included(&from), to));
             found.extend(inside.map(|(_, route)| Arc::clone(route)));
         }
-        // The arc that covers the start may itself start inside, if it wraps or starts at the same place.
+        // The route that covers the start of `range` is found twice if it wraps or has the same start.
         found.sort_by_key(|route| route.group);
         found.dedup_by_key(|route| route.group);
         found
     }
 
-    /// Brings the table back to its limits, without dropping `keep`.
+    /// Evicts entries until the table is within its limits. LRU eviction skips `keep`.
     fn bound(&mut self, keep: GroupId) {
         while self.shadowed.len() > MAX_SHADOWED {
             let lowest = self.shadowed.first().map(|(_, group)| *group);

@@ -1,4 +1,4 @@
-//! Rings of many groups, with links that are right, stale or missing.
+//! Routing tests on rings of many groups, with current, stale and missing links.
 
 use super::*;
 use crate::group::{Configuration, Descriptor, Member, Role};
@@ -28,7 +28,7 @@ fn descriptor(group: u64, start: u16, end: u16, range_version: u64) -> Descripto
     }
 }
 
-/// A ring cut at `starts`, which are sorted and distinct; group `i` owns the `i`-th arc.
+/// Builds a ring whose ranges begin at `starts`, which are sorted and distinct. Group `i` owns range `i`.
 fn ring(starts: &[u16], range_version: u64) -> Vec<Arc<Descriptor>> {
     (0..starts.len())
         .map(|i| descriptor(i as u64, starts[i], starts[(i + 1) % starts.len()], range_version))
@@ -36,7 +36,7 @@ fn ring(starts: &[u16], range_version: u64) -> Vec<Arc<Descriptor>> {
         .collect()
 }
 
-/// Lets every group ask until nobody learns more; returns the links and how many rounds it took.
+/// Refreshes all groups' far links until they converge. Returns the links and the number of rounds.
 fn fill(groups: &[Arc<Descriptor>]) -> (Vec<FarLinks>, usize) {
     let mut links = vec![FarLinks::default(); groups.len()];
     let mut rounds = 0;
@@ -64,7 +64,7 @@ fn owner_of(groups: &[Arc<Descriptor>], position: &Position) -> usize {
     groups.iter().position(|group| group.range.contains(position)).unwrap()
 }
 
-/// Hops of a request that groups pass on to each other.
+/// Forwards a request from group to group until it reaches the owner. Returns the number of hops.
 fn pass_on(groups: &[Arc<Descriptor>], links: &[FarLinks], from: usize, position: &Position) -> usize {
     let (mut at, mut hops) = (from, 0);
     loop {
@@ -129,7 +129,7 @@ fn what_lies_right_beside_a_range_is_found_and_nothing_else() {
     assert_eq!(beside(&table, 0), []);
     groups.iter().for_each(|group| assert!(table.learn(group)));
     assert_eq!((beside(&table, 0), beside(&table, 3)), (vec![3, 1], vec![2, 0]));
-    // Whatever overlaps the range, or leaves a gap, is not beside it.
+    // A route that overlaps the range or leaves a gap is not adjacent.
     table.forget(GroupId(0));
     assert!(table.learn(&descriptor(7, 15_000, 25_000, 2)));
     assert_eq!((beside(&table, 0), beside(&table, 3), beside(&table, 1)), (vec![3], vec![], vec![]));
@@ -139,7 +139,7 @@ fn what_lies_right_beside_a_range_is_found_and_nothing_else() {
 fn a_group_never_asks_itself_although_others_remember_where_it_began() {
     let groups = ring(&[0, 10_000, 20_000, 30_000], 1);
     let (mut links, _) = fill(&groups);
-    // The first group gave its beginning away, and its opposite has yet to hear of it.
+    // The first group has given up the start of its range, but the group opposite still has the old descriptor.
     let own = descriptor(0, 5_000, 10_000, 2);
     links[0].answered(own.group, &own.range, 1, Some(Arc::clone(&groups[0])));
     assert_eq!(links[0].links().map(|link| link.group.0).collect::<Vec<_>>(), [1, 2]);
@@ -270,8 +270,8 @@ proptest! {
         pass_on(&groups, &links, 0, &position(goal));
     }
 
-    /// The ring was cut anew. The client's routes and the far links show the old ring, with the same groups elsewhere
-    /// and some that are gone. Both rings are small enough for the bounds of one search.
+    /// All boundaries have changed. The client's routes and the far links describe the old ring, with outdated ranges
+    /// and some groups that no longer exist. Both rings are small enough for the bounds of one search.
     #[test]
     fn a_search_ends_at_the_owner_whatever_the_hints_say(
         old in starts(), new in starts(), goal in any::<u16>(), seed in any::<u64>(),
@@ -314,7 +314,7 @@ fn ask(search: &mut Search, routes: &RoutingTable) -> Option<NodeId> {
     search.ask(closest.iter().map(Arc::as_ref))
 }
 
-/// The nodes that a search for `goal` asks if none of them answers.
+/// Returns the nodes that a search for `goal` asks if none of them answers.
 fn asked_in_vain(known: impl IntoIterator<Item = Descriptor>, goal: u16) -> Vec<u64> {
     let routes = table(&known.into_iter().map(Arc::new).collect::<Vec<_>>());
     let mut search = Search::new(position(goal));
@@ -363,7 +363,7 @@ fn hinted(goal: u16, hosted: Vec<Descriptor>, routes: Vec<Descriptor>) -> Vec<u6
 
 #[test]
 fn hints_begin_with_the_latest_claim_and_go_on_down_the_ring() {
-    // Group 1 took over group 2, whose replica here lags. Group 2 starts closer before the position.
+    // Group 2 was merged into group 1, but its local replica lags. Group 2 starts closer before the position.
     let hosted =
         vec![descriptor(2, 40, 60, 1), descriptor(4, 60, 10, 1), descriptor(1, 20, 60, 2), descriptor(3, 10, 20, 1)];
     assert_eq!(hinted(50, hosted, Vec::new()), [1, 2, 3, 4]);

@@ -10,7 +10,7 @@ use crate::types::{ClusterId, ConfigurationVersion, Incarnation, NodeId, Replica
 
 const GROUP: GroupId = GroupId(1);
 
-/// One group, and those who wait for one key of it. Each is asked for under its own number.
+/// One group and the waiters for one of its keys. Each waiter's ID also serves as its reply handle.
 struct Scene {
     stage: Stage<MapStore>,
     waits: Waits<u64>,
@@ -26,7 +26,7 @@ fn absent(idempotency: Option<Idempotency>) -> Until {
 }
 
 impl Scene {
-    /// The key is there.
+    /// Creates a group in which the key exists.
     fn new() -> Self {
         let mut stage = Stage::open(MapStore::new(), Limits::default(), &BTreeSet::new(), 1, AWAY).expect("a stage");
         let configuration = Configuration { version: ConfigurationVersion(1), members: Vec::new() };
@@ -61,7 +61,7 @@ impl Scene {
         self.waits.ask(&self.stage, GROUP, ask, waiter, self.now);
     }
 
-    /// Until the key is not what it is now.
+    /// Returns the condition that the key differs from its current version.
     fn changed(&self) -> Until {
         Until::Differs { seen: self.stage.read(GROUP, &key()).expect("read").map(|found| found.version) }
     }
@@ -71,7 +71,7 @@ impl Scene {
         self.waits.tick(self.now.instant);
     }
 
-    /// Those who were answered, and whether they may go ahead.
+    /// Returns the waiters that got a reply, each with whether it may proceed.
     fn heard(&mut self) -> Vec<(u64, bool)> {
         self.waits.take_answers().into_iter().map(|(who, woken)| (who, woken.expect("woken").may_hold)).collect()
     }
@@ -107,7 +107,7 @@ fn writers_go_one_at_a_time_by_their_tickets() {
     assert_eq!(scene.heard(), []);
     scene.delete();
     assert_eq!(scene.heard(), [(4, true)]);
-    // It is gone without a word.
+    // Writer 4 disappears without leaving the queue.
     scene.pass(AWAY);
     assert_eq!(scene.heard(), [(1, true)]);
     scene.waits.leave(1, scene.now.instant);

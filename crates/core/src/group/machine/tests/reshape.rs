@@ -1,4 +1,4 @@
-//! What splits and takeovers do to the machines of one node. `tests/reshaping.rs` has them in any order.
+//! Tests of splits and range transfers on one node's state machines. `tests/reshaping.rs` runs them in random order.
 
 use super::*;
 use crate::command::LaneUse;
@@ -32,7 +32,7 @@ fn apply_beside(
     Ok(machine.apply_beside(slot, &entry, beside)?.outcomes.remove(0).1)
 }
 
-/// A put of a key on a lane of its own, with an idempotency key and a time-to-live.
+/// Builds a put with its own lane, an idempotency key and a TTL.
 fn command(index: u32, sequence: u64, value: &str, stamp: Version) -> Command {
     let operation = Operation::Put {
         key: key(index),
@@ -50,7 +50,7 @@ fn run(machine: &mut Machine<MapStore>, command: &Command) -> Outcome {
     apply(machine, EntryKind::Commands, 100, vec![command.to_bytes()].to_bytes()).remove(0)
 }
 
-/// Writes the keys that the group has. What each heard.
+/// Writes all test keys that the group owns, and returns their outcomes.
 fn write_all(machine: &mut Machine<MapStore>, sequence: u64, value: &str) -> BTreeMap<u32, Outcome> {
     machine.limits.max_idempotency_records = 1_000;
     let mut heard = BTreeMap::new();
@@ -65,7 +65,7 @@ fn write_all(machine: &mut Machine<MapStore>, sequence: u64, value: &str) -> BTr
     heard
 }
 
-/// Key, version, when it was modified by the group's clock, value.
+/// The version, modification time (in log time) and value of each key.
 type Shown = BTreeMap<u32, (Version, LogTime, Bytes)>;
 
 fn read_all(machine: &Machine<MapStore>) -> Shown {
@@ -74,7 +74,7 @@ fn read_all(machine: &Machine<MapStore>) -> Shown {
     found.map(|(index, found)| (index, (found.version, found.modified, found.value))).collect()
 }
 
-/// Repeats what was written: the lane tells what it heard then; under another lane the idempotency key does.
+/// Retries each write, and asserts that both the lane and the idempotency record return the original outcome.
 fn repeats(machine: &mut Machine<MapStore>, sequence: u64, value: &str, heard: &BTreeMap<u32, Outcome>) {
     for (index, outcome) in heard {
         let stamp = machine.state().stamp;
@@ -85,7 +85,7 @@ fn repeats(machine: &mut Machine<MapStore>, sequence: u64, value: &str, heard: &
     }
 }
 
-/// What the machine holds is in order, and the store holds the same.
+/// Asserts that the state machine is consistent and matches the store.
 fn audit(machine: &Machine<MapStore>) {
     let again = Machine::open(machine.store.clone(), machine.name.group).unwrap().unwrap();
     assert_eq!(
@@ -97,7 +97,7 @@ fn audit(machine: &Machine<MapStore>) {
     nothing_unused(&machine.store);
 }
 
-/// No data is left that no replica refers to, but for entries in indexes of deadlines.
+/// Asserts that the store has no unreferenced data, except for deadline index entries.
 fn nothing_unused(store: &MapStore) {
     let used = release::references(store, &|_| false).unwrap();
     let refers = |tablet: TabletId, position: &Position| {
@@ -120,7 +120,7 @@ fn nothing_unused(store: &MapStore) {
         .unwrap();
 }
 
-/// Counts what the machine holds and corrects its counters, which its audit then compares.
+/// Recounts the state machine, applies the correction and verifies the counters.
 fn count(machine: &mut Machine<MapStore>) {
     let mut counting = machine.counting();
     let correction = loop {
@@ -132,7 +132,7 @@ fn count(machine: &mut Machine<MapStore>) {
     machine.full_fingerprint().unwrap();
 }
 
-/// The same machine in a store of its own.
+/// Copies a state machine into a new store through a snapshot.
 fn twin(machine: &Machine<MapStore>) -> Machine<MapStore> {
     let mut sink = SnapshotSink::begin(MapStore::new(), machine.name, TabletId(77)).unwrap();
     let mut source = machine.snapshot();
@@ -147,7 +147,7 @@ fn split_body(machine: &Machine<MapStore>, boundary: u8) -> Bytes {
     Split { at: at(boundary), child: GroupId(LOSER), leader: NodeId(1), range_version, keeps_version: false }.to_bytes()
 }
 
-/// Splits a machine; the child is born.
+/// Splits a state machine and returns the child.
 fn split(parent: &mut Machine<MapStore>, boundary: u8) -> Machine<MapStore> {
     let body = split_body(parent, boundary);
     let mut beside = Beside { bears: true, ..Beside::nobody() };
@@ -155,7 +155,7 @@ fn split(parent: &mut Machine<MapStore>, boundary: u8) -> Machine<MapStore> {
     beside.born.unwrap()
 }
 
-/// Two machines over one store, made by a split, whose clocks have gone apart since; and what their keys heard.
+/// The two halves of a split in one store, with clocks that have since diverged, and the outcomes of their writes.
 struct Pair {
     store: MapStore,
     low: Machine<MapStore>,
@@ -176,7 +176,7 @@ fn pair() -> Pair {
     Pair { store, low, high, heard }
 }
 
-/// Locks both for the takeover of `moving`, which is the loser's yes.
+/// Begins the transfer of `moving` at the target and prepares it at the source, which must vote yes.
 fn lock(gainer: &mut Machine<MapStore>, loser: &mut Machine<MapStore>, moving: KeyRange) -> (OperationId, Surrender) {
     let (own, other): (&GroupState, &GroupState) = (gainer.state(), loser.state());
     let takeover = Takeover {
@@ -197,7 +197,7 @@ fn lock(gainer: &mut Machine<MapStore>, loser: &mut Machine<MapStore>, moving: K
     (operation, surrender.clone())
 }
 
-/// The gainer commits. Whether the loser ended.
+/// Commits the transfer at the target. Returns true if this removed the source.
 fn commit(
     gainer: &mut Machine<MapStore>,
     loser: &mut Machine<MapStore>,
@@ -209,13 +209,13 @@ fn commit(
     beside.ended
 }
 
-/// The loser hears that it was committed at `committed`, while the gainer beside it has applied `gainer`.
+/// Applies at the source the outcome "committed at slot `committed`". `target` is the local target's applied slot.
 fn resolve(loser: &mut Machine<MapStore>, operation: OperationId, committed: Slot, gainer: Option<Slot>) {
     let body = Resolve { operation, committed: Some(committed) }.to_bytes();
     apply_beside(loser, EntryKind::Resolve, 0, body, &mut Beside { gainer, ..Beside::nobody() }).unwrap();
 }
 
-/// What was read, on a clock that is ahead by so much.
+/// Shifts all modification times by `offset_micros`.
 fn shifted(read: &Shown, offset_micros: i64) -> Shown {
     let moved = |time: LogTime| LogTime(time.0.wrapping_add_signed(offset_micros));
     read.iter().map(|(index, (version, time, value))| (*index, (*version, moved(*time), value.clone()))).collect()
@@ -225,7 +225,7 @@ fn clock(machine: &Machine<MapStore>) -> i64 {
     machine.state().log_time.0 as i64
 }
 
-/// What would be expired, and when by the group's clock.
+/// Returns every item that will expire, with its deadline in log time.
 fn deadlines(machine: &Machine<MapStore>) -> Vec<(String, LogTime)> {
     let mut all = Vec::new();
     let mut clone = twin(machine);
@@ -250,7 +250,7 @@ fn a_split_shares_what_there_is() {
     let (before, due, records) = (read_all(&parent), deadlines(&parent), parent.idempotency_records());
     let (keys, written) = (store.len(), store.written());
     let mut child = split(&mut parent, 0x80);
-    // One batch, and nothing but the child's records and its lanes is new.
+    // The split takes one batch, and adds only the child's two records and its lanes.
     assert_eq!(store.written(), written + 1);
     assert_eq!(store.len(), keys + 3);
     assert_eq!(child.name(), name(LOSER));
@@ -273,7 +273,7 @@ fn a_split_shares_what_there_is() {
             .map(|(i, o)| (*i, o.clone()))
             .collect();
         repeats(machine, 1, "first", &own);
-        // The other half of the keys is somebody else's, whatever the lane knows.
+        // A key in the other half is rejected, even though the lane still has its outcome.
         let foreign = (0..KEYS).find(|index| !own.contains_key(index)).unwrap();
         let stamp = machine.state().stamp;
         assert_eq!(run(machine, &command(foreign, 1, "first", stamp)), Outcome::NotOwner);
@@ -282,7 +282,7 @@ fn a_split_shares_what_there_is() {
     }
     low.extend(high);
     assert_eq!(low, before);
-    // Neither disturbs the other.
+    // Expiring and destroying the parent does not affect the child.
     let before = child.full_fingerprint().unwrap();
     assert!(!expire_all(&mut parent).is_empty());
     assert_eq!(child.full_fingerprint().unwrap(), before);
@@ -308,7 +308,7 @@ fn a_child_that_is_there_already_is_not_overwritten() {
     let mut parent = replica(&store, GAINER, range(0, 0), vec![(range(0, 0), 3, 0)]);
     write_all(&mut parent, 1, "first");
     let low = read_all(&parent).len();
-    // It came by a snapshot of another member, which had gone on.
+    // The child arrives as a snapshot from another member, which is further ahead.
     let mut elsewhere = split(&mut twin(&parent), 0x80);
     write_all(&mut elsewhere, 2, "second");
     let mut sink = SnapshotSink::begin(store.clone(), name(LOSER), TabletId(9)).unwrap();
@@ -326,7 +326,7 @@ fn a_child_that_is_there_already_is_not_overwritten() {
     audit(&parent);
     audit(&child);
     assert_eq!(stored(&store, 3, Space::Values), read_all(&parent).len() as u64);
-    // A replica that was here once and is gone leaves the part to nobody.
+    // Destroying the child leaves no unreferenced data.
     child.limits.max_idempotency_records = 1_000;
     child.destroy().unwrap();
     audit(&parent);
@@ -346,7 +346,7 @@ fn a_split_that_does_not_fit_changes_no_machine() {
     audit(&parent);
 }
 
-/// Merges one of the pair into the other and compares with what both held before.
+/// Merges one half of a split into the other, and compares the result with the previous contents of both.
 fn merge(low_gains: bool) {
     let Pair { store, low, high, heard } = pair();
     let (mut gainer, mut loser) = if low_gains { (low, high) } else { (high, low) };
@@ -366,7 +366,7 @@ fn merge(low_gains: bool) {
     assert_eq!(read_all(&gainer), expected);
     assert!(gainer.state().range.is_whole());
     audit(&gainer);
-    // The loser is no more, but for the note where it went.
+    // Only the merge marker of the source remains.
     assert!(Machine::open(store.clone(), name_of_loser.group).unwrap().is_none());
     let merger = Merger { into: gainer.name.group, at: committed };
     assert_eq!(merged_replicas(&store).unwrap(), [(name_of_loser, merger)]);
@@ -394,7 +394,7 @@ fn a_merge_brings_together_what_a_split_parted() {
 #[test]
 fn deadlines_that_moved_come_when_they_would_have_come() {
     let Pair { mut low, mut high, .. } = pair();
-    // How long each has, by its own clock.
+    // The remaining TTL of each item, by its group's clock.
     let left = |machine: &Machine<MapStore>| {
         let now = machine.state().log_time.0;
         deadlines(machine).into_iter().map(|(name, at)| (name, at.0.wrapping_sub(now))).collect::<Vec<_>>()
@@ -408,7 +408,8 @@ fn deadlines_that_moved_come_when_they_would_have_come() {
     assert_eq!(left(&low), expected);
 }
 
-/// Shifts the boundary of the pair while the gainer is up to date, or lags; `assembles`: late, or never.
+/// Moves the boundary between the two halves of a split. With `lags`, the source applies the outcome before the target
+/// commits. The target then imports the range only if `imports` is set.
 fn shift(low_gains: bool, lags: bool, assembles: bool) {
     let Pair { store, low, high, heard } = pair();
     let (mut gainer, mut loser) = if low_gains { (low, high) } else { (high, low) };
@@ -417,7 +418,7 @@ fn shift(low_gains: bool, lags: bool, assembles: bool) {
     let moves = |index: &u32| moving.contains(&key(*index).position());
     let locked = lock(&mut gainer, &mut loser, moving.clone());
     let (operation, offset) = (locked.0, clock(&gainer) - locked.1.log_time.0 as i64);
-    // Sealed: neither written nor shown, by the loser least of all.
+    // The source neither serves nor writes the sealed range.
     let sealed = (0..KEYS).find(moves).unwrap();
     assert!(loser.served().find(&key(sealed).position().0).is_none());
     let stamp = loser.state().stamp;
@@ -431,7 +432,7 @@ fn shift(low_gains: bool, lags: bool, assembles: bool) {
     let kept: Shown = theirs.iter().filter(|(index, _)| !moves(index)).map(|(i, f)| (*i, f.clone())).collect();
     assert_eq!(read_all(&loser), kept);
     audit(&loser);
-    // The loser goes on, on what it has kept.
+    // The source keeps serving its remaining range.
     apply(&mut loser, EntryKind::Noop, 5_000, Bytes::new());
     let again = write_all(&mut loser, 3, "third");
     assert_eq!(again.len(), kept.len());
@@ -490,19 +491,20 @@ fn what_a_gainer_that_lags_is_to_take_is_kept_for_it() {
     }
 }
 
-/// Several shifts before a gainer has caught up with the first: each is taken over in its turn.
+/// The source transfers two ranges before the local target applies the first transfer. The target imports both in
+/// order.
 #[test]
 fn what_was_parted_twice_is_taken_over_twice() {
     let Pair { store, low: mut gainer, high: mut loser, .. } = pair();
     let before = (read_all(&gainer).len(), read_all(&loser).len());
-    // The same on another node.
+    // The same two groups on another node, where the target does not lag.
     let Pair { low: mut ahead, high: mut loser_ahead, .. } = pair();
     let mut decides = Vec::new();
     for boundary in [0xa0, 0xc0] {
         let start = loser_ahead.state().range.start.clone();
         let from = ahead.state().applied;
         let locked = lock(&mut ahead, &mut loser_ahead, KeyRange { start, end: at(boundary) });
-        // The loser here is as far as any; the gainer here has not even begun.
+        // On this node the source is up to date, but the target has not begun the transfer.
         let link = ahead.state().link();
         let Some(Pending::Loses { takeover, .. }) = loser_ahead.state().pending.clone() else { panic!() };
         let prepare = Prepare { operation: locked.0, takeover: takeover.clone(), gainer: link };
@@ -535,7 +537,7 @@ fn what_was_parted_twice_is_taken_over_twice() {
     assert!(store.is_empty());
 }
 
-/// One gainer has what is sealed; another, which lagged, takes over what was parted for it before.
+/// One target imports the sealed range. Then a lagging target imports a range that was retained for it earlier.
 #[test]
 fn what_is_taken_over_stays_so_while_an_older_part_goes() {
     let Pair { store, low: mut first, high: mut loser, .. } = pair();
@@ -559,7 +561,7 @@ fn what_is_taken_over_stays_so_while_an_older_part_goes() {
     commit(&mut first, &mut loser, parted);
     assert!(loser.parted().is_empty());
 
-    // What the second gainer makes of it must not pass for what was sealed, after a restart neither.
+    // The second target may change the sealed range, so the source must not offer it again, even after a restart.
     let again = Machine::open(store, GroupId(LOSER)).unwrap().unwrap();
     for loser in [&loser, &again] {
         assert_eq!(loser.snapshot().header().left_out(), Some(operation));
@@ -576,7 +578,7 @@ fn lanes_that_have_to_make_room_are_the_longest_unused_of_both() {
     low.limits.max_lanes = 10;
     let moving = high.state().range.clone();
     let locked = lock(&mut low, &mut high, moving);
-    // Each lane as who used it last has it, by when that was.
+    // Collect the latest state of each lane, and order the lanes by revision.
     let mut all = BTreeMap::new();
     for lane in low.lanes.iter().chain(high.lanes.iter()) {
         let known = all.entry(lane.key).or_insert((lane.sequence, lane.stamp));
@@ -597,7 +599,7 @@ fn lanes_that_have_to_make_room_are_the_longest_unused_of_both() {
     assert_eq!(again.state().forgotten, low.state().forgotten);
 }
 
-/// What is sealed goes over as it was at the seal, whatever the loser does until it hears the outcome.
+/// The sealed range is transferred as it was at the seal, whatever the source applies before it learns the outcome.
 #[test]
 fn no_idempotency_record_is_dropped_of_what_is_sealed() {
     let Pair { store, low: mut gainer, high: mut loser, .. } = pair();
@@ -615,7 +617,7 @@ fn no_idempotency_record_is_dropped_of_what_is_sealed() {
     }
     assert_eq!(held(Space::Idempotency), before + 10);
     assert_eq!(loser.idempotency_records(), records + 10);
-    // Nothing comes of it: the oldest go with the next that is made, and none is passed over.
+    // After an abort, new records evict the oldest records again, including those that were sealed.
     apply(&mut loser, EntryKind::Resolve, 0, Resolve { operation: locked.0, committed: None }.to_bytes());
     for sequence in 20..25 {
         let stamp = loser.state().stamp;
@@ -625,7 +627,7 @@ fn no_idempotency_record_is_dropped_of_what_is_sealed() {
     audit(&loser);
 }
 
-/// Runs an entry that concerns two machines, first against stores that fail in every way.
+/// Applies an entry under each kind of store fault and asserts that nothing changes. Then applies it without a fault.
 fn fails_first(
     machine: &mut Machine<MapStore>,
     loser: Option<&mut Machine<MapStore>>,
@@ -701,7 +703,7 @@ fn a_store_that_fails_leaves_everything_as_it_was() {
     audit(&low);
 }
 
-/// [`audit`] without what a test has changed in memory alone.
+/// Like [`audit`], but does not compare the group state, which the test has changed only in memory.
 fn audit_data(machine: &Machine<MapStore>) {
     machine.full_fingerprint().unwrap();
     nothing_unused(&machine.store);
@@ -722,7 +724,7 @@ fn a_discard_that_fails_is_tried_again() {
     audit(&loser);
 }
 
-/// A gainer that came by a snapshot ends what is left of the loser here.
+/// If the target learned of a merge from a snapshot, the local source is removed without an import.
 #[test]
 fn a_merged_group_is_ended_without_its_gainer() {
     let Pair { store, low, high, .. } = pair();
