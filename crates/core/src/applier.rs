@@ -29,7 +29,7 @@ use crate::group::{
 use crate::input::{Input, MachineReport};
 use crate::node::Machines;
 use crate::ops::{Decide, Pending, Recover, Split};
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Store, StoreError};
 use crate::time::Instant;
@@ -159,7 +159,7 @@ impl<S: Store> Stage<S> {
         let merged = merged_replicas(&store)?;
         // A state machine that was merged away is never created again, so no data is retained for it.
         let has_ended =
-            |group: &GroupId| merged.iter().any(|(name, _)| name.group == *group) && !planted::on(Bug::MergedIsUnborn);
+            |group: &GroupId| merged.iter().any(|(name, _)| name.group == *group).or_bug(Bug::MergedIsUnborn, || false);
         let is_unborn = |group: &GroupId| !machines.contains_key(group) && !has_ended(group);
         let unborn = replicas.iter().copied().filter(is_unborn).collect();
         let mut stage = Self {
@@ -306,7 +306,7 @@ impl<S: Store> Stage<S> {
         match result {
             Ok(()) => Ok(done),
             Err(error) => {
-                self.unfinished = if planted::on(Bug::DoneLostWithError) { Done::default() } else { done };
+                self.unfinished = done.or_bug(Bug::DoneLostWithError, Done::default);
                 Err(error)
             }
         }
@@ -512,7 +512,7 @@ impl<S: Store> Stage<S> {
     fn may_bear(&self, child: GroupId) -> Result<bool, StoreError> {
         let awaited = self.sinks.name(child).is_none_or(|name| name.incarnation == Incarnation(1));
         let came = self.machines.contains_key(&child) || was_merged(&self.store, child)?;
-        Ok(!came && awaited || planted::on(Bug::ChildOverwritten))
+        Ok((!came && awaited).or_bug(Bug::ChildOverwritten, || true))
     }
 
     /// Closes a group's read gate until its new tablet map is published.

@@ -11,7 +11,7 @@ pub use rows::{Row, Rows, RowsBuilder};
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key, MAX_KEY_BYTES, MAX_POSITION_BYTES, Position};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -139,10 +139,8 @@ impl Scan {
         if !self.reverse || self.is_empty() {
             return self.from.clone();
         }
-        match &self.to {
-            Some(to) if planted::on(Bug::ReverseAsksCursorsOwner) => to.clone(),
-            to => right_before(to.as_ref()),
-        }
+        right_before(self.to.as_ref())
+            .or_bug(Bug::ReverseAsksCursorsOwner, || self.to.clone().unwrap_or_else(|| right_before(None)))
     }
 
     /// Encodes a cursor for `rest`, the remainder of this scan after a page. A cursor consists of a version byte, a

@@ -7,7 +7,7 @@ use super::{Done, Stage};
 use crate::durable::Merger;
 use crate::group::Machine;
 use crate::input::Input;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
 use crate::types::{GroupId, ReplicaName, Slot};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,15 +39,15 @@ impl<S: Store> Stage<S> {
     /// differently and stall: it does not know which targets needed no import, and it mistakes blank replicas for
     /// children that are still to be created. The entry's effects must therefore be durable before they are reported.
     pub(super) fn note_ending(&mut self) {
-        let is_careless = planted::on(Bug::EndedOwing) || planted::on(Bug::EndingUnflushed);
-        self.endings.must_flush |= self.endings.may_owe && !is_careless;
+        self.endings.must_flush |=
+            self.endings.may_owe.or_bug(Bug::EndedOwing, || false).or_bug(Bug::EndingUnflushed, || false);
     }
 
     /// Requests a flush for a merge whose target was stalled. The target may have been tombstoned in the meantime. The
     /// source's log is then deleted at once, so the children created from that log must be durable.
     pub(super) fn note_merge_by(&mut self, gainer: GroupId) {
         let stood_still = self.queues.get(&gainer).is_some_and(|queue| queue.stalled.is_some());
-        self.endings.must_flush |= stood_still && !planted::on(Bug::LateMergeUnflushed);
+        self.endings.must_flush |= stood_still.or_bug(Bug::LateMergeUnflushed, || false);
     }
 
     /// Records that a transfer's outcome is being applied. A replay of that entry may retain a range for the target.
@@ -165,18 +165,20 @@ impl<S: Store> Stage<S> {
     #[must_use]
     pub fn is_spent(&self, group: GroupId) -> bool {
         match self.machines.get(&group).map(Machine::name) {
-            Some(name) if self.endings.leaving.contains(&name) => !planted::on(Bug::BuriedGainerAwaited),
-            Some(name) if !planted::on(Bug::SpentInherited) => self.spent.get(&group) == Some(&name.incarnation),
-            Some(_) | None => self.spent.contains_key(&group),
+            Some(name) if self.endings.leaving.contains(&name) => true.or_bug(Bug::BuriedGainerAwaited, || false),
+            Some(name) => (self.spent.get(&group) == Some(&name.incarnation))
+                .or_bug(Bug::SpentInherited, || self.spent.contains_key(&group)),
+            None => self.spent.contains_key(&group),
         }
     }
 
     /// Returns true if `machine` retains a range that a local target group has not imported yet. After a crash the logs
     /// replay independently, so the target's commit may come after later entries of the source or of another target.
     pub(super) fn owes(&self, machine: &Machine<S>) -> bool {
-        let is_needed = |gainer| !self.is_spent(gainer) || planted::on(Bug::SpentGainerOwed);
-        machine.owes(|gainer| self.gainer_applied(gainer).filter(|_| is_needed(gainer)))
-            && !planted::on(Bug::EndedOwing)
+        let is_needed = |gainer| !self.is_spent(gainer).or_bug(Bug::SpentGainerOwed, || false);
+        machine
+            .owes(|gainer| self.gainer_applied(gainer).filter(|_| is_needed(gainer)))
+            .or_bug(Bug::EndedOwing, || false)
     }
 
     /// Returns the applied slot of a local target group, or slot 0 if its state machine is still to be recreated.

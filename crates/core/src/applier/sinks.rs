@@ -4,7 +4,7 @@ use super::{Done, Stage};
 use crate::group::{Chunk, Holding, Machine, SnapshotError, SnapshotSink};
 use crate::input::Input;
 use crate::ops::OperationId;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
 use crate::types::{GroupId, ReplicaName, TabletId};
 use bytes::Bytes;
@@ -216,7 +216,7 @@ impl<S: Store> Stage<S> {
             return Ok(Some(Input::SnapshotStored { group, snapshot, cursor: None, awaits }));
         }
         match added {
-            Ok(false) if !planted::on(Bug::SnapshotNotAtomic) => {
+            Ok(is_last) if !is_last.or_bug(Bug::SnapshotNotAtomic, || true) => {
                 let cursor = Some(chunk.after.clone());
                 Ok(Some(Input::SnapshotStored { group, snapshot, cursor, awaits: None }))
             }

@@ -3,7 +3,7 @@
 use crate::group::{Chunk, SnapshotSource};
 use crate::input::Input;
 use crate::message::Piece;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::store::{Read, StoreError};
 use crate::time::Instant;
 use crate::types::{GroupId, ReplicaName, Slot};
@@ -73,11 +73,11 @@ impl<V: Read> Sources<V> {
     pub(super) fn admits(&mut self, to: ReplicaName, now: Instant) -> bool {
         let idle_for = self.patience / IDLE_PART;
         let is_idle = |at: Instant| now.since(at) > idle_for;
-        let gives_way = |at: Instant| is_idle(at) || planted::on(Bug::SnapshotLosesPlace);
+        let gives_way = |at: Instant| is_idle(at).or_bug(Bug::SnapshotLosesPlace, || true);
         self.waiting.retain(|(_, asked)| !is_idle(*asked));
         let place = self.waiting.iter().position(|(waiting, _)| *waiting == to).unwrap_or(self.waiting.len());
         let idle = self.pinned.values().filter(|source| gives_way(source.used)).count();
-        let before = if planted::on(Bug::SnapshotsOvertaken) { 0 } else { place };
+        let before = place.or_bug(Bug::SnapshotsOvertaken, || 0);
         if before + self.pinned.len() < MOST + idle {
             self.waiting.remove(place);
             return true;

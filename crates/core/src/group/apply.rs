@@ -18,7 +18,7 @@ use crate::command::{Command, LaneUse, MAX_BATCH_OPERATIONS, MAX_IDEMPOTENCY_KEY
 use crate::entry::{Entry, EntryKind};
 use crate::ops::transitions::Reshaped;
 use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
 use crate::time::LogTime;
 use crate::types::{FeatureLevel, Slot, Version};
@@ -109,7 +109,7 @@ impl<S: Store> Applying<'_, S> {
 
     /// Allocates a version that is above all earlier versions of this group and not behind the leader's clock.
     pub(super) fn next_version(&mut self) -> Version {
-        let next = if planted::on(Bug::SharedVersion) { self.state.stamp } else { self.state.stamp.next() };
+        let next = self.state.stamp.next().or_bug(Bug::SharedVersion, || self.state.stamp);
         self.state.stamp = next.max(self.clock);
         self.state.stamp
     }
@@ -148,9 +148,7 @@ impl<S: Store> Applying<'_, S> {
         let version = self.next_version();
         let outcome = self.operate_once(&command, version)?;
         let forgotten = self.lanes.record(lane, self.state.stamp, &outcome, self.limits);
-        if let Some(forgotten) = forgotten
-            && !planted::on(Bug::LaneEvictedSilently)
-        {
+        if let Some(forgotten) = forgotten.or_bug(Bug::LaneEvictedSilently, || None) {
             self.state.forgotten = self.state.forgotten.max(forgotten);
         }
         Ok(outcome)
@@ -166,13 +164,13 @@ impl<S: Store> Applying<'_, S> {
             if attempt.sequence == known.sequence {
                 return Some(known.outcome.clone());
             }
-            if attempt.sequence < known.sequence && !planted::on(Bug::LowerSequenceApplied) {
+            if (attempt.sequence < known.sequence).or_bug(Bug::LowerSequenceApplied, || false) {
                 return Some(Outcome::Unknown);
             }
         }
         // A range transfer can restore an older state of a lane that was evicted here. A higher sequence number on a
         // known lane may therefore still be a retry.
-        let tells = known.is_some() && (!self.state.is_corrected() || planted::on(Bug::KnownLaneTrusted));
+        let tells = known.is_some() && !self.state.is_corrected().or_bug(Bug::KnownLaneTrusted, || false);
         if attempt.stamp <= self.state.forgotten && !tells {
             return Some(Outcome::Forgotten { stamp: acceptable });
         }

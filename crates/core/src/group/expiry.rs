@@ -22,7 +22,7 @@ use super::release;
 use super::tablets::Place;
 use crate::codec::Decode;
 use crate::ops::Pending;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::ring::Position;
 use crate::store::{Batch, Store, StoreError, Visit};
 use crate::time::LogTime;
@@ -50,11 +50,9 @@ impl<S: Store> Applying<'_, S> {
                     if !self.locate(&key)? {
                         continue;
                     }
-                    if let Some(current) = self.current(&key)?
-                        && (current.version == version || planted::on(Bug::ExpiryUnchecked))
-                        && (planted::on(Bug::ExpiryUnchecked)
-                            || current.deadline.is_some_and(|deadline| deadline <= self.state.log_time))
-                    {
+                    let Some(current) = self.current(&key)? else { continue };
+                    let is_due = current.deadline.is_some_and(|deadline| deadline <= self.state.log_time);
+                    if (current.version == version && is_due).or_bug(Bug::ExpiryUnchecked, || true) {
                         self.next_version();
                         self.delete(&key, current);
                     }

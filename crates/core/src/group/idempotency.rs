@@ -16,7 +16,7 @@ use crate::codec::Decode;
 use crate::codec_struct;
 use crate::command::{Command, Idempotency, Outcome};
 use crate::ops::Pending;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::ring::{Key, Position};
 use crate::store::{Batch, Store, StoreError, Visit};
 use crate::time::LogTime;
@@ -120,8 +120,9 @@ impl Changes {
 /// Builds the suffix of a record's store key.
 fn rest_of(key: &Key, method: u8, idempotency_key: &[u8]) -> Vec<u8> {
     let mut rest = Vec::with_capacity(key.bytes().len() + idempotency_key.len() + 16);
-    let scope = if planted::on(Bug::IdempotencyNotScoped) { Key::new("scope").ok() } else { None };
-    layout::put_ordered(&scope.as_ref().unwrap_or(key).position().0, &mut rest);
+    let position =
+        key.position().or_bug(Bug::IdempotencyNotScoped, || Key::new("scope").expect("a valid key").position());
+    layout::put_ordered(&position.0, &mut rest);
     rest.push(method);
     rest.extend_from_slice(idempotency_key);
     rest

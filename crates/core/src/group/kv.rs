@@ -5,7 +5,7 @@ use super::layout::{self, SPACE_PREFIX, Space, damaged};
 use super::machine::{Limits, Machine};
 use super::tablets::{LATEST_DEADLINE, TabletMap, shifted};
 use crate::command::{Condition, Found, Operation, Outcome, Write};
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Batch, Read, Store, StoreError, Summary};
 use crate::time::LogTime;
@@ -85,7 +85,7 @@ impl Current {
     /// Builds the metadata from a record's summary. Returns `None` if the record has a deadline, which a summary lacks.
     fn recalled(key: &Key, summary: Summary) -> Option<Self> {
         let [format, version @ ..] = summary.head;
-        if format != FORMAT && !planted::on(Bug::RecalledWithoutDeadline) {
+        if (format != FORMAT).or_bug(Bug::RecalledWithoutDeadline, || false) {
             return None;
         }
         let bytes = entry_bytes(key, summary.length.checked_sub(HEAD_BYTES)?);
@@ -201,8 +201,7 @@ impl<S: Store> Applying<'_, S> {
         layout::begin(at, TabletId(0), Space::Values);
         key.put_position(at);
         let position = &at[SPACE_PREFIX..];
-        let sealed = self.state.pending.as_ref().and_then(|pending| pending.sealed());
-        let sealed = sealed.filter(|_| !planted::on(Bug::SealIgnored));
+        let sealed = self.state.pending.as_ref().and_then(|pending| pending.sealed()).or_bug(Bug::SealIgnored, || None);
         if !self.state.range.contains_bytes(position) || sealed.is_some_and(|sealed| sealed.contains_bytes(position)) {
             return Ok(false);
         }

@@ -4,7 +4,7 @@ use super::TabletMap;
 use super::kv::Head;
 use super::layout::{self, SPACE_PREFIX, Space, damaged};
 use super::tablets::Place;
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::ring::{HASH_BYTES, Position};
 use crate::scan::{
     MAX_PAGE_BYTES, MAX_PAGE_EXAMINED_BYTES, MAX_PAGE_RECORDS, MAX_PAGE_ROWS, Page, PageLimits, RowsBuilder, Scan,
@@ -38,17 +38,16 @@ pub fn read_page(
         let holds_edge =
             |(from, to): &(Position, Option<Position>)| *from <= edge && to.as_ref().is_none_or(|to| edge < *to);
         let (spans, others): (Vec<_>, Vec<_>) = piece.range.spans().into_iter().partition(holds_edge);
-        let Some(mut span) = spans.into_iter().next() else { break };
-        if planted::on(Bug::PagePassesGroupEnd) {
-            span = (Position::first(), None);
-        }
-        let (from, to) = left.within(span);
+        let Some(span) = spans.into_iter().next() else { break };
+        let (from, to) = left.within(span.or_bug(Bug::PagePassesGroupEnd, || (Position::first(), None)));
         if let Some(at) = filling.fill(view, piece.place(), &from, to.as_ref())? {
             rest = Some(left.cut_at(at));
             break;
         }
-        for (from, to) in others.iter().filter(|_| planted::on(Bug::ArcListedWhole)) {
-            filling.fill(view, piece.place(), from, to.as_ref())?;
+        if planted::on(Bug::ArcListedWhole) {
+            for (from, to) in &others {
+                filling.fill(view, piece.place(), from, to.as_ref())?;
+            }
         }
         let next = if scan.is_reverse() { Some(from) } else { to }.map(|at| left.cut_at(at));
         if next == rest {

@@ -20,7 +20,7 @@
 //! published before the leader's barrier is applied. A read without a lease has no barrier. It is rejected while the
 //! data is *moving*: from before the data is replaced until the new map is published.
 
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::time::Instant;
 use crate::types::Slot;
 
@@ -40,7 +40,7 @@ impl Glance {
     /// Returns true if the lease is still valid (step 2). `now` must have been read after the read request began.
     #[must_use]
     pub fn holds(&self, now: Instant) -> bool {
-        planted::on(Bug::ReadWithoutLease) && self.deadline != Instant(0) || now < self.deadline
+        (now < self.deadline).or_bug(Bug::ReadWithoutLease, || self.deadline != Instant(0))
     }
 
     /// Returns the remaining duration of the lease.
@@ -102,7 +102,7 @@ impl ReadGate {
     /// Returns true if the generation is unchanged, so the read's result may be returned (step 5).
     #[must_use]
     pub fn confirms(&self, glance: Glance) -> bool {
-        planted::on(Bug::GenerationNotChecked) || self.generation.load(Ordering::SeqCst) == glance.generation
+        (self.generation.load(Ordering::SeqCst) == glance.generation).or_bug(Bug::GenerationNotChecked, || true)
     }
 
     /// Performs steps 1 to 3, and returns a permit if the read may proceed.

@@ -21,7 +21,7 @@ use crate::durable::Merger;
 use crate::entry::Entry;
 use crate::ops::transitions::Reshaped;
 use crate::ops::{OperationId, Pending, Surrender, Takeover};
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::ring::KeyRange;
 use crate::store::{Batch, Store, StoreError};
 use crate::time::LogTime;
@@ -91,20 +91,18 @@ impl<S: Store> Machine<S> {
 
     /// Returns the pieces that may be read: the group's range without any sealed part.
     pub fn served(&self) -> TabletMap {
-        match self.state().pending.as_ref().and_then(Pending::sealed) {
-            Some(sealed) if !planted::on(Bug::SealedRead) => self.tablets().cut(sealed).1,
-            Some(_) | None => self.tablets().clone(),
+        match self.state().pending.as_ref().and_then(Pending::sealed).or_bug(Bug::SealedRead, || None) {
+            Some(sealed) => self.tablets().cut(sealed).1,
+            None => self.tablets().clone(),
         }
     }
 
     /// Returns true if a local target can import the range of `operation`, because it is sealed or retained here.
     pub fn surrenders(&self, operation: OperationId, seal: Slot) -> bool {
-        if planted::on(Bug::AssembledBeforeSeal) {
-            return true;
-        }
-        let sealed = self.state().pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-        let sealed = sealed && self.taken_now().is_none();
-        sealed && self.state().applied >= seal || self.parted().iter().any(|parted| parted.operation == operation)
+        let is_pending = self.state().pending.as_ref().is_some_and(|pending| pending.operation() == operation);
+        let is_sealed = is_pending && self.taken_now().is_none() && self.state().applied >= seal;
+        let is_retained = self.parted().iter().any(|parted| parted.operation == operation);
+        (is_sealed || is_retained).or_bug(Bug::AssembledBeforeSeal, || true)
     }
 
     /// Returns the name of this node's replica in a newly created group.
@@ -151,11 +149,8 @@ impl<S: Store> Machine<S> {
             let mark = Mark::new(&child, records, xxh3_64(&child.to_bytes()));
             let frame = Frame { name, tablets: inside, parted: Vec::new(), taken: None, state: child };
             put_records(batch, &frame, &mark);
-            let lanes = if planted::on(Bug::LanesNotSplit) {
-                Lanes::new()
-            } else {
-                self.lanes_ref().copy(batch, name.group, mark.applied)
-            };
+            let no_lanes = Lanes::new();
+            let lanes = self.lanes_ref().or_bug(Bug::LanesNotSplit, || &no_lanes).copy(batch, name.group, mark.applied);
             let mut machine = Self::assembled(self.store().clone(), frame, &mark, lanes).with_limits(self.limits());
             machine.set_next_expiry(self.earliest_expiry());
             born = Some(machine);

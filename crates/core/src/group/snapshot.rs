@@ -25,7 +25,7 @@ use super::{GroupState, TabletMap, idempotency, kv};
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
 use crate::ops::{OperationId, Pending};
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::ring::Position;
 use crate::store::{Batch, Loading, Read, Store, StoreError, Visit};
 use crate::time::LogTime;
@@ -182,12 +182,12 @@ impl<S: Store> Machine<S> {
     /// Pins the current state as a snapshot.
     pub fn snapshot(&self) -> SnapshotSource<S::View> {
         let mark = self.mark();
-        let taken = self.taken_now().is_some() && !planted::on(Bug::TakenInSnapshot);
+        let taken = self.taken_now().is_some().or_bug(Bug::TakenInSnapshot, || false);
         SnapshotSource {
             view: self.store().view(),
             header: SnapshotHeader {
                 state: self.state().clone(),
-                lanes: if planted::on(Bug::LanesNotInSnapshot) { 0 } else { self.lanes() as u64 },
+                lanes: (self.lanes() as u64).or_bug(Bug::LanesNotInSnapshot, || 0),
                 idempotency_records: mark.idempotency_records,
                 fingerprint: mark.fingerprint,
                 taken,
@@ -595,8 +595,7 @@ impl<S: Store> SnapshotSink<S> {
         let Progress { name, tablet, header: Some(header), done, .. } = &self.progress else {
             return Err(SnapshotError::Incomplete);
         };
-        let torn = planted::on(Bug::SnapshotNotAtomic);
-        if !done && !torn {
+        if !(*done).or_bug(Bug::SnapshotNotAtomic, || true) {
             return Err(SnapshotError::Incomplete);
         }
         let (name, tablet) = (*name, *tablet);
@@ -606,7 +605,7 @@ impl<S: Store> SnapshotSink<S> {
         let fits = !header.state.counted
             || header.taken
             || (progress.keys, progress.bytes, progress.idempotency_records) == expected;
-        if (progress.lanes != header.lanes || !fits) && !torn {
+        if (progress.lanes != header.lanes || !fits).or_bug(Bug::SnapshotNotAtomic, || false) {
             return Err(SnapshotError::Mismatch);
         }
         let mut batch = S::Batch::default();
@@ -633,7 +632,7 @@ impl<S: Store> SnapshotSink<S> {
             parts.push(bytes.ok_or_else(|| damaged("lanes of a snapshot are missing"))?);
         }
         let lanes = Lanes::adopt(parts, &mut batch, name.group, header.state.applied)?;
-        if lanes.len() as u64 != header.lanes && !torn {
+        if (lanes.len() as u64 != header.lanes).or_bug(Bug::SnapshotNotAtomic, || false) {
             return Err(SnapshotError::Mismatch);
         }
         let taken = header.left_out();
@@ -752,11 +751,9 @@ pub(super) fn note_number(batch: &mut impl Batch, tablet: TabletId) {
 /// Returns the highest tablet ID ever allocated. The node allocates new IDs above it.
 pub fn highest_tablet(read: &impl Read) -> Result<TabletId, StoreError> {
     let what = "the record of tablet numbers";
-    let mut highest = match read.get(&layout::numbers_record())? {
-        Some(record) if !planted::on(Bug::TabletNumberReused) => {
-            TabletId::from_all(unversioned(record, FORMAT, what)?).map_err(undecodable(what))?
-        }
-        Some(_) | None => TabletId(0),
+    let mut highest = match read.get(&layout::numbers_record())?.or_bug(Bug::TabletNumberReused, || None) {
+        Some(record) => TabletId::from_all(unversioned(record, FORMAT, what)?).map_err(undecodable(what))?,
+        None => TabletId(0),
     };
     layout::each_replica(read, |_, record| {
         let frame = Frame::parse(Bytes::copy_from_slice(record))?;

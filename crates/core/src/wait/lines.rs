@@ -8,7 +8,7 @@ use crate::codec::Decode;
 use crate::command::{Command, Outcome};
 use crate::entry::EntryKind;
 use crate::group::Expiry;
-use crate::planted::{self, Bug};
+use crate::planted::{self, Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Store, StoreError};
 use crate::time::{Instant, Now};
@@ -111,8 +111,7 @@ impl<W> Waits<W> {
         };
         let Ask { waiter, key, until, ticket, patience_ms } = ask;
         let earlier = self.remove(waiter);
-        let kept = earlier.as_ref().map(|place| place.ticket).or(ticket);
-        let kept = kept.filter(|_| !planted::on(Bug::TicketForgotten));
+        let kept = earlier.as_ref().map(|place| place.ticket).or(ticket).or_bug(Bug::TicketForgotten, || None);
         let stamp = stage.state(group).map(|state| state.stamp).unwrap_or_default();
         // Tickets follow the wall clock, so that a later leader issues higher tickets even if nothing was written.
         let ticket = kept.unwrap_or(Version(self.last_ticket.0.saturating_add(1).max(stamp.0).max(now.wall.0)));
@@ -208,8 +207,8 @@ impl<W> Waits<W> {
 
     fn on_changed(&mut self, group: GroupId, key: &Key, current: Option<Version>, now: Instant) {
         let Some(line) = self.lines.get_mut(&group).and_then(|lines| lines.get_mut(key)) else { return };
-        let is_unnoted = planted::on(Bug::NotedAfterLook) && now.since(line.joined) < AWAY / 25;
-        if std::mem::replace(&mut line.current, current) == current || is_unnoted {
+        let is_unchanged = std::mem::replace(&mut line.current, current) == current;
+        if is_unchanged.or_bug(Bug::NotedAfterLook, || is_unchanged || now.since(line.joined) < AWAY / 25) {
             return;
         }
         line.is_stuck = false;
@@ -297,9 +296,10 @@ fn touched(applied: &AppliedEntry) -> Vec<Key> {
             }
             keys
         }
-        EntryKind::Expire if !planted::on(Bug::ExpiryWakesNobody) => {
+        EntryKind::Expire => {
             let due = Vec::<Expiry>::from_all(body).unwrap_or_default().into_iter();
-            due.filter_map(|due| if let Expiry::Key { key, .. } = due { Some(key) } else { None }).collect()
+            let keys = due.filter_map(|due| if let Expiry::Key { key, .. } = due { Some(key) } else { None });
+            keys.collect::<Vec<_>>().or_bug(Bug::ExpiryWakesNobody, Vec::new)
         }
         _ => Vec::new(),
     }

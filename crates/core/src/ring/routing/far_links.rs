@@ -10,7 +10,7 @@
 
 use super::{closeness, merged, steps_from};
 use crate::group::Descriptor;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::ring::{KeyRange, Position};
 use crate::types::GroupId;
 use std::sync::Arc;
@@ -118,13 +118,12 @@ impl FarLinks {
         let other = link.group != group && link.range.start != own.start;
         let ahead = other && steps(&link.range.start) > steps(&from.range.start);
         let next = level + 1;
-        if ahead && self.level(next).is_some() && planted::on(Bug::FarLinkKept) {
-            return;
-        }
         if !ahead {
             self.levels.truncate(next);
         } else if next < self.levels.len() {
-            self.levels[next] = Some(newest(self.level(next), link));
+            let known = self.level(next);
+            let updated = newest(known, Arc::clone(&link)).or_bug(Bug::FarLinkKept, || known.cloned().unwrap_or(link));
+            self.levels[next] = Some(updated);
         } else if next < MAX_LEVELS {
             self.levels.push(Some(link));
         }
