@@ -466,7 +466,7 @@ impl<S: Store> Stage<S> {
     }
 
     /// Updates the applier after an entry: puts back or removes the source state machine, and registers a new child.
-    #[expect(clippy::too_many_arguments, reason = "what one entry came to, given once")]
+    #[expect(clippy::too_many_arguments, reason = "a single caller passes the results of one entry")]
     fn place_others(
         &mut self,
         group: GroupId,

@@ -18,10 +18,10 @@ pub const MAX_LIST: usize = 1 << 20;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// The input ends in the middle of a value.
-    #[error("the bytes end inside a {0}")]
+    #[error("unexpected end of input in a {0}")]
     Short(&'static str),
     /// A length exceeds its limit.
-    #[error("{what}: a length of {length} is over the limit of {limit}")]
+    #[error("{what}: length {length} exceeds the limit of {limit}")]
     TooLong {
         /// The type being decoded.
         what: &'static str,
@@ -39,7 +39,7 @@ pub enum DecodeError {
         tag: u64,
     },
     /// The input has trailing bytes.
-    #[error("{0} bytes left over")]
+    #[error("{0} trailing bytes")]
     Trailing(usize),
     /// A checksum does not match.
     #[error("{0}: checksum does not match")]

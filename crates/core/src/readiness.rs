@@ -55,7 +55,7 @@ pub fn leaderless(replicas: &[ReplicaStatus]) -> Option<String> {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    (!named.is_empty()).then(|| format!("no leader is known of group {}{more}", named.join(", ")))
+    (!named.is_empty()).then(|| format!("no leader is known for group {}{more}", named.join(", ")))
 }
 
 fn members(replicas: &[ReplicaStatus]) -> impl Iterator<Item = &ReplicaStatus> {

@@ -35,19 +35,19 @@ const CURSOR_FORMAT: u8 = 1;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ScanError {
     /// A prefix or bound exceeds the maximum key length.
-    #[error("`prefix`, `start` and `end` have at most {MAX_KEY_BYTES} bytes")]
+    #[error("`prefix`, `start` and `end` may have at most {MAX_KEY_BYTES} bytes")]
     TooLong,
     /// The bounds are not in the same partition.
     #[error(
-        "`start` and `end` must be alike up to a first slash, such as start=users/a&end=users/m: only the keys of one \
-         partition are in order"
+        "`start` and `end` must be equal up to the first slash, as in start=users/a&end=users/m: keys are ordered \
+         only within a partition"
     )]
     Partitions,
     /// The end is before the start.
-    #[error("`start` must come before `end`, in reverse too")]
+    #[error("`start` must come before `end`, even in a reverse scan")]
     Order,
     /// The cursor is corrupt or belongs to another scan.
-    #[error("the `cursor` is damaged, or belongs to another `prefix`, `start`, `end` or `reverse`")]
+    #[error("the `cursor` is corrupt, or belongs to another `prefix`, `start`, `end` or `reverse`")]
     Cursor,
 }
 
@@ -233,7 +233,7 @@ impl Decode for Scan {
         let (from, to) = (Position::decode(bytes)?, Option::<Position>::decode(bytes)?);
         let (prefix, reverse) = (Bytes::decode(bytes)?, bool::decode(bytes)?);
         if to.iter().chain([&from]).any(|end| end.0.len() > MAX_POSITION_BYTES) || prefix.len() > MAX_KEY_BYTES {
-            return Err(DecodeError::Invalid("a scan between positions longer than any key's"));
+            return Err(DecodeError::Invalid("a scan bound exceeds the maximum key length"));
         }
         Ok(Self { from, to, prefix, reverse })
     }
@@ -319,7 +319,7 @@ mod tests {
             }
         }
         let beyond = users.cursor(&Scan::all());
-        assert_eq!(users.resume(&beyond), Err(ScanError::Cursor), "though its checksum is right");
+        assert_eq!(users.resume(&beyond), Err(ScanError::Cursor), "a valid checksum must not widen the scan");
     }
 
     proptest! {

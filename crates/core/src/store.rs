@@ -20,7 +20,7 @@ pub enum StoreError {
     #[error("the store failed: {0}")]
     Failed(String),
     /// A record is corrupt.
-    #[error("the store is damaged: {0}")]
+    #[error("the store is corrupt: {0}")]
     Damaged(String),
     /// The disk has no space for the write.
     #[error("the store has no space left")]

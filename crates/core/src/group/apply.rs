@@ -82,7 +82,7 @@ pub(super) struct Applying<'a, S: Store> {
 impl<S: Store> Applying<'_, S> {
     /// Applies the entry at `slot`. Returns one outcome per command, in order.
     pub(super) fn entry(&mut self, slot: Slot, entry: &Entry) -> Result<Vec<Outcome>, StoreError> {
-        assert_eq!(slot, self.state.applied.next(), "entries are applied in the order of their slots, without a gap");
+        assert_eq!(slot, self.state.applied.next(), "entries must be applied in slot order without gaps");
         self.state.log_time = self.state.log_time.after_micros(entry.clock.advance_micros);
         self.clock = entry.clock.stamp.min(MAX_CLOCK_STAMP);
         let mut outcomes = Vec::new();

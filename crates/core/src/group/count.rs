@@ -143,7 +143,7 @@ impl<V: Read> Counting<V> {
             Visit::Continue
         })?;
         if bad {
-            return Err(damaged("a record met while counting"));
+            return Err(damaged("a record read during a recount"));
         }
         self.missing = missing;
         if records >= max_records || bytes >= max_bytes {

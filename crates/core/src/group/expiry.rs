@@ -171,7 +171,7 @@ impl<S: Store> Machine<S> {
             }
             Visit::Continue
         })?;
-        if failed { Err(damaged("an index of deadlines")) } else { Ok(()) }
+        if failed { Err(damaged("a deadline index")) } else { Ok(()) }
     }
 
     /// Deletes the skipped index entries that belong to no replica. Returns true if there were any.

@@ -156,7 +156,7 @@ impl Lanes {
         limits: &Limits,
     ) -> Option<Version> {
         let lane = Lane { key: (lane.session, lane.lane), sequence: lane.sequence, stamp, outcome: outcome.clone() };
-        put_set(&lane, &mut self.unsaved);
+        append(&lane, &mut self.unsaved);
         self.unsaved_count += 1;
         self.set(lane);
         self.evict(limits)
@@ -192,7 +192,7 @@ impl Lanes {
         if let Some(sweep) = &mut self.sweep {
             let end = self.nodes.len().min(sweep.next + SWEEP_STEP + self.unsaved_count);
             for node in self.nodes[sweep.next..end].iter().filter(|node| node.live) {
-                put_set(&node.lane, &mut self.unsaved);
+                append(&node.lane, &mut self.unsaved);
                 self.unsaved_count += 1;
             }
             sweep.next = end;
@@ -231,7 +231,7 @@ impl Lanes {
         let mut states = BTreeMap::new();
         read.scan(&start, &end, &mut |key, value| {
             let taken = layout::parse_lanes_record(key)
-                .ok_or(DecodeError::Invalid("a key of lanes"))
+                .ok_or(DecodeError::Invalid("invalid key in the lane log"))
                 .and_then(|record| Ok((record, replay(&mut states, Bytes::copy_from_slice(value))?)));
             match taken {
                 Ok((record, count)) => {
@@ -317,7 +317,7 @@ impl Lanes {
             };
             lane.stamp = stamp.unwrap_or(lane.stamp);
             if own != Some(&lane) {
-                put_set(&lane, &mut self.unsaved);
+                append(&lane, &mut self.unsaved);
                 self.unsaved_count += 1;
                 all.insert(lane.key, lane);
             }
@@ -413,7 +413,7 @@ impl Lanes {
 }
 
 /// Appends a change that sets `lane` to a record.
-fn put_set(lane: &Lane, out: &mut BytesMut) {
+pub(super) fn append(lane: &Lane, out: &mut BytesMut) {
     out.put_u8(1);
     lane.encode(out);
 }
@@ -423,11 +423,6 @@ pub(super) fn begin_record() -> BytesMut {
     let mut out = BytesMut::with_capacity(4096);
     out.put_u8(FORMAT);
     out
-}
-
-/// Appends a lane to a record.
-pub(super) fn append(lane: &Lane, out: &mut BytesMut) {
-    put_set(lane, out);
 }
 
 /// Trims the [encoded lanes](Lanes::encode_all) to the newest that fit in `max_bytes`. Also returns the highest
@@ -456,7 +451,7 @@ pub(crate) fn newest_lanes(all: &Bytes, most_bytes: usize) -> Result<(Bytes, Opt
 fn replay(lanes: &mut BTreeMap<LaneKey, Lane>, mut record: Bytes) -> Result<usize, DecodeError> {
     match u8::decode(&mut record)? {
         FORMAT => {}
-        tag => return Err(DecodeError::Tag { what: "record of lanes", tag: u64::from(tag) }),
+        tag => return Err(DecodeError::Tag { what: "lane log record", tag: u64::from(tag) }),
     }
     let mut count = 0;
     while record.has_remaining() {
@@ -522,7 +517,7 @@ mod tests {
         let lane = |session: u8| own.get((ClientId(session.into()), 0)).map(|lane| (lane.sequence, lane.stamp));
         assert_eq!((lane(1), lane(2)), (Some((9, Version(1000))), Some((1, Version(2000)))));
         let forgotten = own.record(&attempt(3, 1), Version(2001), &Outcome::NotFound, &limits);
-        assert_eq!(forgotten, Some(Version(1000)), "a late repeat of the eighth does not pass for new");
+        assert_eq!(forgotten, Some(Version(1000)), "a late retry of sequence 8 must not count as new");
     }
 
     #[test]

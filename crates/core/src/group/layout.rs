@@ -203,7 +203,7 @@ fn each_first(
             Visit::Stop
         })?;
         let Some((number, own, value)) = found else { return Ok(()) };
-        let number = number.filter(|_| own).ok_or_else(|| damaged("a record without its owner's"))?;
+        let number = number.filter(|_| own).ok_or_else(|| damaged("a group's first record is missing"))?;
         visit(number, &value)?;
         start = after(letter, number);
         if start.len() == 1 {
@@ -369,7 +369,7 @@ pub(super) fn undecodable(what: &'static str) -> impl Fn(DecodeError) -> StoreEr
 pub(super) fn unversioned(record: Bytes, version: u8, what: &'static str) -> Result<Bytes, StoreError> {
     match record.first() {
         Some(first) if *first == version => Ok(record.slice(1..)),
-        _ => Err(StoreError::Damaged(format!("{what}: not of a version that this build reads"))),
+        _ => Err(StoreError::Damaged(format!("{what}: unsupported format version"))),
     }
 }
 

@@ -81,7 +81,7 @@ codec_struct!(Frame { name, tablets, parted, taken, state });
 
 impl Frame {
     pub(super) fn parse(bytes: Bytes) -> Result<Self, StoreError> {
-        Self::from_all(unversioned(bytes, FORMAT, "a replica's frame")?).map_err(undecodable("a replica's frame"))
+        Self::from_all(unversioned(bytes, FORMAT, "a replica's metadata")?).map_err(undecodable("a replica's metadata"))
     }
 
     /// Returns all tablet pieces that the replica references, including retained pieces, in no particular order.
@@ -112,7 +112,8 @@ codec_struct!(Mark { applied, stamp, forgotten, log_time, keys, bytes, idempoten
 
 impl Mark {
     fn parse(bytes: Bytes) -> Result<Self, StoreError> {
-        Self::from_all(unversioned(bytes, FORMAT, "a replica's mark")?).map_err(undecodable("a replica's mark"))
+        Self::from_all(unversioned(bytes, FORMAT, "a replica's apply state")?)
+            .map_err(undecodable("a replica's apply state"))
     }
 
     pub(super) fn new(state: &GroupState, idempotency_records: u64, fingerprint: u64) -> Self {
@@ -151,8 +152,8 @@ pub(super) fn merged_record(name: ReplicaName, merger: Merger) -> Bytes {
 pub(crate) fn merged_replicas(store: &impl Read) -> Result<Vec<(ReplicaName, Merger)>, StoreError> {
     let mut merged = Vec::new();
     layout::each_merged(store, |record| {
-        let record = unversioned(Bytes::copy_from_slice(record), FORMAT, "a merged replica")?;
-        merged.push(<(ReplicaName, Merger)>::from_all(record).map_err(undecodable("a merged replica"))?);
+        let record = unversioned(Bytes::copy_from_slice(record), FORMAT, "a merge marker")?;
+        merged.push(<(ReplicaName, Merger)>::from_all(record).map_err(undecodable("a merge marker"))?);
         Ok(())
     })?;
     Ok(merged)
@@ -218,7 +219,7 @@ pub struct Machine<S: Store> {
 impl<S: Store> Machine<S> {
     /// Creates a replica with `state` and no data in the store. `tablet` must never have been used.
     pub fn create(store: S, name: ReplicaName, state: GroupState, tablet: TabletId) -> Result<Self, StoreError> {
-        assert_eq!(name.group, state.group, "a replica's name is of its group");
+        assert_eq!(name.group, state.group, "the replica and its state must belong to the same group");
         if store.get(&layout::replica_record(name.group, ReplicaRecord::Frame))?.is_some() {
             return Err(StoreError::Failed(format!("this store already has a replica of group {}", name.group)));
         }
@@ -473,7 +474,7 @@ impl<S: Store> Machine<S> {
             return Ok(());
         }
         let again = Self::open(self.store.clone(), self.name.group)?;
-        let again = again.ok_or_else(|| damaged("the replica's record has vanished"))?;
+        let again = again.ok_or_else(|| damaged("the replica's record is missing"))?;
         *self = again.with_limits(self.limits.clone());
         Ok(())
     }
@@ -603,7 +604,7 @@ impl<S: Store> Machine<S> {
     pub(super) fn moved_to(&mut self, tablets: TabletMap) {
         // The map is empty only if the state machine gave up its whole range and is about to be removed.
         let holds = tablets.covers(&self.state.range) || tablets.0.is_empty();
-        assert!(holds, "tablets hold the range, all of it and nothing else");
+        assert!(holds, "the tablet map must cover exactly the group's range");
         self.tablets = tablets;
         self.scratch.recent.clear();
         self.idempotency_front = (LogTime(0), Version(0));
@@ -661,17 +662,17 @@ impl Audit {
 
     fn check(&self, state: &GroupState, idempotency_records: u64, next: Option<LogTime>) -> Result<(), StoreError> {
         if self.bad {
-            return Err(damaged("a record or an index entry does not read"));
+            return Err(damaged("a record or an index entry cannot be decoded"));
         }
         if self.wanted != self.found {
-            return Err(damaged("the indexes of deadlines do not fit the data"));
+            return Err(damaged("the deadline indexes do not match the data"));
         }
         let counters = (state.keys, state.bytes, idempotency_records);
         if self.counted && (self.keys, self.bytes, self.idempotency_records) != counters {
-            return Err(damaged("the counters do not fit the data"));
+            return Err(damaged("the counters do not match the data"));
         }
         if self.earliest.is_some_and(|earliest| next.is_none_or(|next| next > earliest)) {
-            return Err(damaged("a deadline lies before the earliest known"));
+            return Err(damaged("a deadline is earlier than the cached lower bound"));
         }
         Ok(())
     }
@@ -693,7 +694,7 @@ pub(super) fn read_records(read: &impl Read, group: GroupId) -> Result<Option<(F
     let Some(frame) = read.get(&layout::replica_record(group, ReplicaRecord::Frame))? else { return Ok(None) };
     let mark = read.get(&layout::replica_record(group, ReplicaRecord::Mark))?;
     let mut frame = Frame::parse(frame)?;
-    let mark = Mark::parse(mark.ok_or_else(|| damaged("a replica without a mark"))?)?;
+    let mark = Mark::parse(mark.ok_or_else(|| damaged("a replica's apply state is missing"))?)?;
     mark.restore(&mut frame.state);
     Ok(Some((frame, mark)))
 }

@@ -197,14 +197,14 @@ mod tests {
         let store = Knowing(filled(&positions));
         let found = middle(&store, &tablets, &whole, 10).unwrap().unwrap();
         let before = names.iter().filter(|name| name.as_bytes() < &found.0[..]).count();
-        assert!((95..=105).contains(&before), "{before} of 200 lie before {found:?}");
+        assert!((95..=105).contains(&before), "{before} of 200 keys are before {found:?}");
         // This range starts inside the partition, so keys 150 to 199 come before keys 0 to 149.
         let start = Position(Bytes::copy_from_slice(b"!hashhas/users/0150"));
         let range = KeyRange { start: start.clone(), end: start };
         let tablets = TabletMap::single(range.clone(), TabletId(1));
         let found = middle(&store, &tablets, &range, 10).unwrap().unwrap();
         let before = names.iter().filter(|name| name.as_bytes() < &found.0[..]).count();
-        assert!((45..=55).contains(&before), "{before} of 200 lie before {found:?}");
+        assert!((45..=55).contains(&before), "{before} of 200 keys are before {found:?}");
     }
 
     #[test]

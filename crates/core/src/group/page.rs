@@ -177,12 +177,12 @@ mod tests {
         let tablets = TabletMap::single(KeyRange::whole(), TabletId(0)).shifted(1_000);
         let told = |now| {
             let page = read_page(&store().view(), &tablets, &Scan::all(), PageLimits::default(), LogTime(now));
-            let page = page.expect("it reads").expect("it is here");
+            let page = page.expect("the read succeeds").expect("the group owns the scan's start");
             assert_eq!((page.rows.len(), &page.rest), (24, &None));
             page.rows.iter().next().map(|row| (row.modified.0, row.ttl_ms))
         };
         assert_eq!(told(3_500), Some((2_000, Some(7))));
-        assert_eq!(told(20_000), Some((2_000, Some(1))), "it is there until the entry that expires it");
+        assert_eq!(told(20_000), Some((2_000, Some(1))), "a key is visible until its Expire entry");
     }
 
     #[test]
@@ -193,7 +193,7 @@ mod tests {
         for (scan, keys_only, rows) in [(Scan::all(), true, 8), (Scan::all().reversed(), true, 8), (no_match, false, 0)]
         {
             let limits = PageLimits { keys_only, ..PageLimits::default() };
-            let read = |scan: &Scan| read_page(&view, &tablets, scan, limits, LogTime(0)).expect("it reads");
+            let read = |scan: &Scan| read_page(&view, &tablets, scan, limits, LogTime(0)).expect("the read succeeds");
             let pages = std::iter::successors(read(&scan), |page| read(page.rest.as_ref()?));
             assert_eq!(pages.map(|page| page.rows.len()).collect::<Vec<_>>(), [rows; 3]);
         }

@@ -183,7 +183,7 @@ impl<S: Store> Machine<S> {
         beside: &Beside<'_, S>,
         batch: &mut S::Batch,
     ) -> Result<Change<S>, StoreError> {
-        let loser = beside.loser.as_deref().ok_or_else(|| damaged("a takeover without the loser beside it"))?;
+        let loser = beside.loser.as_deref().ok_or_else(|| damaged("a range transfer has no local source"))?;
         let parted = loser.parted().iter().find(|parted| parted.operation == operation).cloned();
         let pieces = match &parted {
             Some(parted) => parted.tablets.clone(),
@@ -195,7 +195,7 @@ impl<S: Store> Machine<S> {
             let limits = self.limits();
             let keeps_stamps = self.state().is_corrected();
             let forgotten = self.lanes_mut().gain(lanes, keeps_stamps, &limits);
-            let forgotten = forgotten.map_err(undecodable("lanes of a takeover"))?;
+            let forgotten = forgotten.map_err(undecodable("lanes of a range transfer"))?;
             self.raise_forgotten(forgotten);
         }
         self.set_idempotency_records(self.idempotency_records().wrapping_add(surrender.idempotency_records));

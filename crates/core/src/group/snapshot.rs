@@ -39,6 +39,7 @@ const FORMAT: u8 = 2;
 const CHUNK_FORMAT: u8 = 3;
 /// The maximum capacity reserved up front for a chunk's items, in bytes.
 const MOST_ROOM: usize = 1 << 20;
+/// Extra capacity for the item that fills a chunk, in bytes.
 const ROOM_FOR_LAST: usize = 64 << 10;
 /// The capacity reserved for a chunk's metadata, in bytes. Usually only the first chunk needs more.
 const ROOM_BESIDE_ITEMS: usize = 1 << 10;
@@ -320,22 +321,22 @@ pub enum SnapshotError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The chunk cannot be decoded and was not added.
-    #[error("a chunk does not read: {0}")]
+    #[error("cannot decode the chunk: {0}")]
     Chunk(#[from] DecodeError),
     /// The chunk belongs to a different snapshot and was not added.
-    #[error("a chunk of another snapshot")]
+    #[error("the chunk belongs to another snapshot")]
     Other,
     /// The chunk is out of order and was not added.
-    #[error("a chunk out of order")]
+    #[error("the chunk is out of order")]
     Order,
     /// Some chunks are still missing.
     #[error("the snapshot is not complete")]
     Incomplete,
     /// The received data does not match the counts in the header. The snapshot must be abandoned.
-    #[error("the snapshot does not hold what its header says")]
+    #[error("the snapshot does not match its header")]
     Mismatch,
     /// The replica has already applied the snapshot's slot.
-    #[error("the replica has applied slot {0}, no less than the snapshot")]
+    #[error("the snapshot is stale: the replica has already applied slot {0}")]
     Stale(Slot),
 }
 
@@ -358,7 +359,7 @@ codec_struct!(Progress { name, tablet, header, cursor, lane_parts, lanes, keys, 
 
 impl Progress {
     fn parse(record: Bytes) -> Result<Self, StoreError> {
-        let what = "the record of a snapshot being received";
+        let what = "an incoming snapshot's progress";
         Self::from_all(unversioned(record, FORMAT, what)?).map_err(undecodable(what))
     }
 }
@@ -708,7 +709,7 @@ fn take_value(
     let position = Position(Bytes::decode(items)?);
     let record = Bytes::decode(items)?;
     let key = position.key().filter(|_| header.state.range.contains(&position));
-    let key = key.ok_or(DecodeError::Invalid("a key that the snapshot's range does not hold"))?;
+    let key = key.ok_or(DecodeError::Invalid("a key outside the snapshot's range"))?;
     let (head, value_at) = kv::Head::parse(&record).ok_or(DecodeError::Invalid("a value record"))?;
     if let Some(deadline) = head.deadline {
         let at = (deadline, head.version);
@@ -729,7 +730,7 @@ fn take_record(
     let bytes = Bytes::decode(items)?;
     let key = idempotency::parse_rest(&rest).map(|(key, ..)| key);
     key.filter(|key| header.state.range.contains(&key.position()))
-        .ok_or(DecodeError::Invalid("an idempotency key that the snapshot's range does not hold"))?;
+        .ok_or(DecodeError::Invalid("an idempotency key outside the snapshot's range"))?;
     let record =
         idempotency::Record::parse(bytes.clone()).map_err(|_| DecodeError::Invalid("an idempotency record"))?;
     batch.put(&layout::in_space(progress.tablet, Space::Idempotency, &rest), &bytes);
@@ -750,7 +751,7 @@ pub(super) fn note_number(batch: &mut impl Batch, tablet: TabletId) {
 
 /// Returns the highest tablet ID ever allocated. The node allocates new IDs above it.
 pub fn highest_tablet(read: &impl Read) -> Result<TabletId, StoreError> {
-    let what = "the record of tablet numbers";
+    let what = "the highest tablet ID";
     let mut highest = match read.get(&layout::numbers_record())?.or_bug(Bug::TabletNumberReused, || None) {
         Some(record) => TabletId::from_all(unversioned(record, FORMAT, what)?).map_err(undecodable(what))?,
         None => TabletId(0),

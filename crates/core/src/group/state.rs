@@ -105,7 +105,7 @@ impl Decode for Configuration {
         let sorted = members.windows(2).all(|pair| pair[0].node < pair[1].node);
         let configuration = Self { version, members };
         if !sorted || configuration.members.len() > MAX_MEMBERS || configuration.voters().next().is_none() {
-            return Err(DecodeError::Invalid("a configuration is sorted, small and has a voter"));
+            return Err(DecodeError::Invalid("a configuration is unsorted, too large or has no voter"));
         }
         Ok(configuration)
     }

@@ -166,7 +166,7 @@ impl TabletMap {
         };
         let after = ours.range.end == theirs.range.start;
         let before = || other.0.last().map(|piece| &piece.range.end) == self.0.first().map(|piece| &piece.range.start);
-        assert!(after || before(), "only pieces that lie side by side are joined");
+        assert!(after || before(), "only adjacent pieces can be joined");
         let (mut pieces, rest) = if after { (self.0, other.0) } else { (other.0, self.0) };
         pieces.extend(rest);
         Self(coalesced(pieces))

@@ -46,6 +46,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum number of retries of a rejected or failed step.
 const MAX_RETRIES: u32 = 5;
+/// The maximum pause before a retry.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The reason why a busy node is not shedding load.
@@ -141,6 +142,7 @@ pub(super) struct Balancer {
     plan_at: Instant,
     /// The time since which every round has found a plan.
     held_since: Option<Instant>,
+    /// The time since which every round has found an urgent plan.
     urgent_since: Option<Instant>,
     /// The time since which another node's moves have made the hints unreliable.
     disturbed_since: Option<Instant>,

@@ -78,7 +78,7 @@ mod tests {
         let of = |size, repair| loss_probability(size, day, repair);
         assert!(of(5, HOUR / 12) < of(3, HOUR / 12) && of(3, HOUR / 12) < of(1, HOUR / 12));
         assert!(of(3, HOUR / 60) < of(3, HOUR / 12));
-        assert!(of(4, HOUR / 12) > of(3, HOUR / 12), "an even member only adds somebody who may die");
+        assert!(of(4, HOUR / 12) > of(3, HOUR / 12), "a fourth voter adds risk but no fault tolerance");
         // A 5-minute repair at a median lifetime of one day gives p = 0.0024, and the result is 3p^2 - 2p^3.
         assert!((of(3, HOUR / 12) - 1.73e-5).abs() < 0.02e-5, "{}", of(3, HOUR / 12));
     }

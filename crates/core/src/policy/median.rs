@@ -244,7 +244,7 @@ mod tests {
             sampler.record(&position(&[9]), &mut rng);
         }
         assert_eq!(sampler.median(&KeyRange::whole()), Some(position(&[9])));
-        assert_eq!(sampler.fair_quantile(&KeyRange::whole(), 500), None, "nearly all would be on one side");
+        assert_eq!(sampler.fair_quantile(&KeyRange::whole(), 500), None, "nearly all load would be on one side");
         for _ in 0..900 {
             sampler.record(&position(&[9]), &mut rng);
         }
@@ -260,7 +260,7 @@ mod tests {
             sampler.record(&key.position(), &mut rng);
         }
         let median = sampler.median(&KeyRange::whole()).unwrap();
-        assert!(median.0.len() <= 8, "{median} cuts a partition of fifty");
+        assert!(median.0.len() <= 8, "{median} divides a partition");
     }
 
     fn sample_of(keys: impl Iterator<Item = String>) -> Sampler {

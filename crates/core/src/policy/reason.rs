@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The reason for a proposal. [`Reason::name`] is for metrics and filters, and `Display` is for people.
 #[derive(Clone, PartialEq, Debug)]
-#[allow(missing_docs, reason = "each field is what the sentence in `Display` says of it")]
+#[allow(missing_docs, reason = "the `Display` texts explain the fields")]
 pub enum Reason {
     /// A member has been dead for the configured time.
     MemberLost { node: NodeId, silent_for: Duration, loss: Loss },
@@ -113,12 +113,14 @@ impl fmt::Display for Reason {
             Self::MemberSuperseded { node, successor } => {
                 write!(f, "node {node} is dead, and node {successor} has started at its address with an empty disk")
             }
-            Self::BelowTarget { size, target, loss } => write!(f, "{size} members of {target}; {loss}"),
-            Self::Draining { node } => write!(f, "node {node} is to be emptied"),
-            Self::LeaderDraining { node } => write!(f, "node {node} leads and is to be emptied"),
-            Self::LeftoverLearner { node } => write!(f, "node {node} only learns, and no change is under way"),
-            Self::ZoneShared { zone } => write!(f, "more than one member is in zone {zone}, and need not be"),
-            Self::Surplus { size, target } => write!(f, "{size} members are more than {target}"),
+            Self::BelowTarget { size, target, loss } => write!(f, "the group has {size} of {target} members; {loss}"),
+            Self::Draining { node } => write!(f, "node {node} is draining"),
+            Self::LeaderDraining { node } => write!(f, "the leader's node {node} is draining"),
+            Self::LeftoverLearner { node } => {
+                write!(f, "node {node} is a learner, but no membership change is running")
+            }
+            Self::ZoneShared { zone } => write!(f, "several members share zone {zone}, and a better zone is available"),
+            Self::Surplus { size, target } => write!(f, "{size} members exceed the target of {target}"),
             Self::Twin { neighbour } => {
                 write!(f, "group {neighbour} came from the same split and has the same members")
             }
@@ -126,23 +128,25 @@ impl fmt::Display for Reason {
                 write!(f, "node {node} hosts {replicas} replicas, more than {limit}")
             }
             Self::ThinSuccessor { size, minimum } => {
-                write!(f, "the successor has {size} members, fewer than {minimum}, and nobody fills it")
+                write!(f, "the successor has {size} members, fewer than {minimum}, and no node can join it")
             }
-            Self::AtMaximum { size, maximum } => write!(f, "{size} members; at most {maximum} serve one group"),
-            Self::JoiningNode { node } => write!(f, "node {node} has nothing to do"),
+            Self::AtMaximum { size, maximum } => write!(f, "the group has {size} members; the maximum is {maximum}"),
+            Self::JoiningNode { node } => write!(f, "node {node} hosts no replica"),
             Self::Hot { by: Measure::Operations, value, threshold } => {
-                write!(f, "{value} operations/s are more than {threshold}")
+                write!(f, "{value} operations/s exceed the split threshold of {threshold}")
             }
-            Self::Hot { by: Measure::Bytes, value, threshold } => write!(f, "{value} bytes are more than {threshold}"),
+            Self::Hot { by: Measure::Bytes, value, threshold } => {
+                write!(f, "{value} bytes exceed the split threshold of {threshold}")
+            }
             Self::Cold { bytes, operations_per_second } => {
-                write!(f, "with the successor only {bytes} bytes and {operations_per_second} operations/s")
+                write!(f, "the group and its successor total {bytes} bytes and {operations_per_second} operations/s")
             }
             Self::Unequal { side, own_permille, neighbour_permille } => {
                 let side = match side {
                     Side::Predecessor => "predecessor",
                     Side::Successor => "successor",
                 };
-                write!(f, "the {side} is at {neighbour_permille} ‰ of a split, this group at {own_permille} ‰")
+                write!(f, "the {side} is at {neighbour_permille} ‰ of the split limit, this group at {own_permille} ‰")
             }
             Self::Fuller { from, from_replicas, to, to_replicas } => {
                 write!(f, "node {from} hosts {from_replicas} replicas, node {to} only {to_replicas}")
@@ -151,10 +155,10 @@ impl fmt::Display for Reason {
                 write!(f, "node {from} is {from_permille} ‰ busy, node {to} only {to_permille} ‰")
             }
             Self::TopHeavy { leaders_here, leaders_there } => {
-                write!(f, "this node leads {leaders_here} groups, the other {leaders_there}")
+                write!(f, "this node leads {leaders_here} groups, another voter only {leaders_there}")
             }
             Self::BusierLeader { here_permille, there_permille } => {
-                write!(f, "this node is {here_permille} ‰ busy, the other {there_permille} ‰")
+                write!(f, "this node is {here_permille} ‰ busy, another voter only {there_permille} ‰")
             }
             Self::Heavier { from, from_bytes, to, to_bytes } => {
                 write!(f, "node {from} holds {from_bytes} bytes, node {to} only {to_bytes}")
@@ -172,10 +176,10 @@ impl fmt::Display for Reason {
             Self::Nearer { here, there } => {
                 write!(f, "round trips of {} µs instead of {} µs", there.as_micros(), here.as_micros())
             }
-            Self::NoCandidate { wanted: 1 } => write!(f, "a node is wanted, and none fits"),
-            Self::NoCandidate { wanted } => write!(f, "{wanted} nodes are wanted, and none fits"),
+            Self::NoCandidate { wanted: 1 } => write!(f, "a node is needed, but none is eligible"),
+            Self::NoCandidate { wanted } => write!(f, "{wanted} nodes are needed, but none is eligible"),
             Self::TooSmall { left, least } => write!(f, "{left} members would be left, fewer than {least}"),
-            Self::NoMajorityLeft => f.write_str("those left would have no majority that answers"),
+            Self::NoMajorityLeft => f.write_str("the remaining members would have no live majority"),
         }
     }
 }
@@ -186,8 +190,8 @@ impl fmt::Display for Loss {
         let (lifetime, repair) = (median_lifetime.as_secs(), repair_time.as_secs());
         write!(
             f,
-            "at a median lifetime of {lifetime} s, {size} members lose their majority within one repair of {repair} s with \
-             probability {probability:.1e}"
+            "at a median lifetime of {lifetime} s, {size} members lose their majority within one repair of \
+             {repair} s with probability {probability:.1e}"
         )
     }
 }

@@ -92,9 +92,9 @@ fn in_words(left: &BTreeMap<GroupId, (Heard, Slot)>) -> Option<String> {
     let lags = left.iter().find_map(|(group, (through, applied))| Some((group, (*through)?.0, applied)));
     (groups > 0).then(|| match lags {
         Some((group, through, applied)) => format!(
-            "the node catches up with {groups} of its groups: of {group} it has applied {applied} of the {through} entries that were \
-             decided when it came back"
+            "the node is catching up in {groups} of its groups: in group {group} it has applied {applied} of the \
+             {through} entries that were decided when it restarted"
         ),
-        None => format!("the node waits to hear from the leaders of {groups} of its groups"),
+        None => format!("the node is waiting for the leaders of {groups} of its groups"),
     })
 }

@@ -27,13 +27,13 @@ fn at(seconds: u64) -> Instant {
 #[test]
 fn it_waits_for_what_was_decided_at_first_and_for_nothing_later() {
     let mut node = CatchingUp::new([GroupId(1)].into_iter());
-    assert!(node.look(&[status(1, "candidate", 3, 3)], at(100)).is_some(), "nobody leads");
+    assert!(node.look(&[status(1, "candidate", 3, 3)], at(100)).is_some(), "the group has no leader");
     // A message that was queued for the previous process arrives first.
     node.hear(GroupId(1), Slot(2), at(100));
     assert!(node.look(&[status(1, "follower", 3, 3)], at(100)).is_some());
     node.hear(GroupId(1), Slot(9), at(100));
     node.hear(GroupId(1), Slot(20), at(101));
-    let told = node.look(&[status(1, "follower", 3, 3)], at(101)).expect("it lags");
+    let told = node.look(&[status(1, "follower", 3, 3)], at(101)).expect("the replica lags");
     assert!(told.contains("3 of the 9 entries"), "{told}");
     assert!(node.look(&[status(1, "follower", 8, 8)], at(200)).is_some());
     assert_eq!(node.look(&[status(1, "follower", 9, 9)], at(201)), None);

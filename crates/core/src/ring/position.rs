@@ -18,10 +18,10 @@ pub const MAX_POSITION_BYTES: usize = HASH_BYTES + MAX_KEY_BYTES;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum KeyError {
     /// The key is empty.
-    #[error("a key has at least 1 byte")]
+    #[error("a key must have at least 1 byte")]
     Empty,
     /// The key is longer than [`MAX_KEY_BYTES`].
-    #[error("a key has at most {MAX_KEY_BYTES} bytes, not {0}")]
+    #[error("a key may have at most {MAX_KEY_BYTES} bytes, not {0}")]
     TooLong(usize),
 }
 
@@ -83,7 +83,7 @@ impl Encode for Key {
 
 impl Decode for Key {
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
-        Self::new(Bytes::decode(from)?).map_err(|_| DecodeError::Invalid("a key of a length that keys do not have"))
+        Self::new(Bytes::decode(from)?).map_err(|_| DecodeError::Invalid("invalid key length"))
     }
 }
 

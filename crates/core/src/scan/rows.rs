@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(full.packed.capacity(), room);
         let short = reserved().finish().take_packed();
         let (bytes, held) = (short.len(), short.try_into_mut().expect("the only handle").capacity());
-        assert!(held <= 2 * bytes, "{held} for {bytes}");
+        assert!(held <= 2 * bytes, "capacity {held} for {bytes} bytes");
     }
 
     proptest! {

@@ -210,7 +210,7 @@ impl Shared {
 
     fn check_not_dropped(&self, key: &[u8]) {
         let dropped = self.dropped.iter().any(|(_, start, end)| start <= key && key < end);
-        assert!(!dropped, "{key:?} is written where everything was dropped for good");
+        assert!(!dropped, "write of {key:?} into a dropped range");
     }
 
     /// Writes pairs without an undo record, so they survive a crash.
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "dropped for good")]
+    #[should_panic(expected = "into a dropped range")]
     fn what_was_dropped_is_not_written_again() {
         let store = MapStore::new();
         drop_range(&store, b"a", b"c");

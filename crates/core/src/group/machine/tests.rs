@@ -391,10 +391,10 @@ fn entries_of_others_are_passed_so_many_at_a_time() {
         if !due.is_empty() {
             break due;
         }
-        assert!(low.next_expiry().unwrap() > known && low.next_expiry().unwrap() <= last, "each look gets further");
+        assert!(low.next_expiry().unwrap() > known && low.next_expiry().unwrap() <= last, "each scan advances");
         looks += 1;
     };
-    assert!(looks > 1 && looks <= 1 + high.state.keys / super::expiry::MAX_PASSED as u64, "{looks} looks");
+    assert!(looks > 1 && looks <= 1 + high.state.keys / super::expiry::MAX_PASSED as u64, "{looks} scans");
     assert_eq!(due.len() as u64, low.state.keys);
     low.full_fingerprint().unwrap();
     // Skipped index entries that belong to another replica are kept.
@@ -417,7 +417,7 @@ fn entries_of_nobody_are_removed_when_they_are_met() {
         low.expired_at(last, 1_000).unwrap();
     }
     let left = stored(&store, 3, Space::Deadlines) - ours;
-    assert!(left < 500, "{left} are left");
+    assert!(left < 500, "{left} orphaned entries are left");
     low.full_fingerprint().unwrap();
     low.destroy().unwrap();
     assert!(store.is_empty());

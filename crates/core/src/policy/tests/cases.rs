@@ -73,7 +73,7 @@ fn a_suspect_is_neither_replaced_nor_chosen() {
     scene.node(3).health = Health::Suspect;
     assert_eq!(scene.first(1), None);
     scene.dies(2);
-    assert_eq!(scene.first(1), None, "one of three answers: nothing can be decided");
+    assert_eq!(scene.first(1), None, "one live voter of three is no majority");
     scene.node(3).health = Health::Alive;
     scene.node(4).health = Health::Suspect;
     assert_eq!(scene.first(1), Some((Action::Nothing, "no_candidate")));
@@ -88,7 +88,7 @@ fn the_replacement_comes_from_the_zone_that_was_lost() {
         assert_eq!(scene.change(seed), Some((vec![6], vec![3], "member_lost")));
     }
     scene.node(6).draining = true;
-    assert_eq!(scene.change(1), Some((vec![9], vec![3], "member_lost")), "else from another one of its own");
+    assert_eq!(scene.change(1), Some((vec![9], vec![3], "member_lost")), "falls back to an unused zone");
 }
 
 #[test]
@@ -97,9 +97,9 @@ fn without_a_replacement_a_member_leaves_only_if_that_helps() {
     scene.settings.target_size = 5;
     scene.members = (1..=5).map(member).collect();
     scene.dies(5);
-    assert_eq!(scene.first(1), Some((Action::Nothing, "no_candidate")), "four spare no more than five with one dead");
+    assert_eq!(scene.first(1), Some((Action::Nothing, "no_candidate")), "removing one dead member adds no tolerance");
     scene.dies(4);
-    assert_eq!(scene.change(1), Some((vec![], vec![4, 5], "member_lost")), "three spare one, five with two dead none");
+    assert_eq!(scene.change(1), Some((vec![], vec![4, 5], "member_lost")), "removing two dead members adds tolerance");
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn newcomers_are_idle_old_and_have_room() {
     *scene.node(7) = super::scene::hint(7);
     scene.node(7).age = Duration::from_secs(360_000);
     for seed in 0..20 {
-        assert_eq!(scene.change(seed), Some((vec![7], vec![], "below_target")), "who has lived long lives on");
+        assert_eq!(scene.change(seed), Some((vec![7], vec![], "below_target")), "the older node is preferred");
     }
 }
 
@@ -143,10 +143,10 @@ fn a_draining_node_is_emptied_leaders_first() {
     scene.node(2).draining = true;
     assert_eq!(scene.change(1), Some((vec![4], vec![2], "draining")));
     scene.nodes.pop();
-    assert_eq!(scene.first(1), Some((Action::Nothing, "no_candidate")), "data is not stranded");
+    assert_eq!(scene.first(1), Some((Action::Nothing, "no_candidate")), "the drain waits for a replacement");
     scene.members.push(member(9));
     scene.nodes.push(super::scene::hint(9));
-    assert_eq!(scene.change(1), Some((vec![], vec![2], "draining")), "one too many is let go without another");
+    assert_eq!(scene.change(1), Some((vec![], vec![2], "draining")), "a surplus member needs no replacement");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_learner_left_over_goes() {
 fn members_move_to_distinct_zones() {
     let mut scene = Scene::new(5);
     scene.zones(&["a", "a", "b", "b", "c"]);
-    assert_eq!(scene.change(1), Some((vec![5], vec![2], "zone_shared")), "not the leader");
+    assert_eq!(scene.change(1), Some((vec![5], vec![2], "zone_shared")), "the follower moves, not the leader");
     scene.settings.switches.zones = false;
     assert_eq!(scene.first(1), None);
     scene.settings.switches.zones = true;
@@ -197,7 +197,7 @@ fn a_thin_successor_that_nobody_fills_is_taken_over() {
     scene.successor.1.pop();
     assert_eq!(scene.first(1), Some((Action::Merge { successor: GroupId(2) }, "thin_successor")));
     scene.nodes.push(super::scene::hint(4));
-    assert_eq!(scene.first(1), None, "somebody may still fill it");
+    assert_eq!(scene.first(1), None, "node 4 can still join the successor");
 }
 
 #[test]
@@ -230,10 +230,10 @@ fn a_hot_group_splits_by_what_it_has_too_much_of() {
     scene.load.bytes = 40 << 30;
     assert_eq!(scene.first(1), Some((Action::Split { by: Measure::Bytes }, "hot")));
     scene.node(2).replicas = 10_000;
-    assert_eq!(scene.first(1), None, "a member's node has no room for another replica");
+    assert_eq!(scene.first(1), None, "a member's node is at its replica limit");
     scene.node(2).replicas = 10;
     scene.load.keys = 1;
-    assert_eq!(scene.first(1), None, "one key cannot be cut");
+    assert_eq!(scene.first(1), None, "a single key cannot be split");
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn cold_neighbours_merge_and_others_do_not() {
     scene.members.truncate(2);
     assert_eq!(scene.first(1), None, "too few members would be left");
     scene.successor.1.truncate(2);
-    assert_eq!(scene.first(1), Some((Action::Merge { successor: GroupId(2) }, "cold")), "none less than before");
+    assert_eq!(scene.first(1), Some((Action::Merge { successor: GroupId(2) }, "cold")), "neither group shrinks");
     scene.successor.0 = 1;
     assert_eq!(scene.first(1), None, "a group alone on the ring");
 }
@@ -298,11 +298,11 @@ fn full_nodes_shed_replicas_to_a_new_one() {
     scene.node(4).replicas = 0;
     scene.node(4).load_permille = 0;
     scene.node(3).replicas = 20;
-    assert_eq!(scene.change(1), Some((vec![4], vec![1], "joining_node")), "each its own");
+    assert_eq!(scene.change(1), Some((vec![4], vec![1], "joining_node")), "a node sheds only its own replicas");
     scene.node(4).replicas = 8;
     assert_eq!(scene.change(1), Some((vec![4], vec![1], "fuller")));
     scene.node(4).replicas = 9;
-    assert_eq!(scene.first(1), None, "moving it would only turn them round");
+    assert_eq!(scene.first(1), None, "the move would reverse the imbalance");
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn a_node_that_leads_nothing_is_helped() {
     scene.node(3).replicas = 20;
     scene.node(3).leaders = 0;
     let helped = (0..1000).filter(|seed| scene.change(*seed) == Some((vec![4], vec![3], "fuller"))).count();
-    assert!((20..100).contains(&helped), "about one in twenty acts: {helped}");
+    assert!((20..100).contains(&helped), "about one leader in twenty acts: {helped}");
 }
 
 #[test]
@@ -364,7 +364,7 @@ fn groups_with_few_operations_do_not_merge_while_those_keep_a_node_busy() {
     scene.node(1).operations_per_second = 5000;
     assert_eq!(scene.first(1), Some((Action::Merge { successor: GroupId(2) }, "cold")), "other groups make the load");
     scene.work_permille = 300;
-    assert_eq!(scene.first(1), None, "its few operations write large values");
+    assert_eq!(scene.first(1), None, "the group's few operations write large values");
 }
 
 #[test]
@@ -412,7 +412,7 @@ fn the_leader_moves_nearer_only_for_a_clear_gain() {
     let millis = Duration::from_millis;
     scene.round_trips.set_between(NodeId(1), NodeId(2), millis(40));
     scene.round_trips.set_between(NodeId(1), NodeId(3), millis(40));
-    assert_eq!(scene.first(1), None, "what is not known is not acted upon");
+    assert_eq!(scene.first(1), None, "the round trip between nodes 2 and 3 is unknown");
     scene.round_trips.set_between(NodeId(2), NodeId(3), millis(35));
     assert_eq!(scene.first(1), None);
     scene.round_trips.set_between(NodeId(2), NodeId(3), millis(2));
@@ -434,7 +434,7 @@ fn what_lies_between_others_is_known_by_their_zones() {
     scene.node(3).round_trips = vec![("zone-1".to_owned(), millis(40)), ("zone-2".to_owned(), millis(2))];
     assert_eq!(scene.first(1), Some((Action::TransferLeader { to: NodeId(2) }, "nearer")));
     scene.node(2).round_trips = vec![("zone-3".to_owned(), millis(76))];
-    assert_eq!(scene.first(1), None, "39 ms between them is no clear gain");
+    assert_eq!(scene.first(1), None, "a mean of 39 ms is no clear gain");
     // Nodes without a zone may be anywhere.
     scene.node(2).zone = String::new();
     scene.node(3).zone = String::new();

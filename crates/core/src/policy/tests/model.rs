@@ -244,9 +244,9 @@ impl Model {
         match &proposal.action {
             Action::ChangeMembers { add, remove } => {
                 let named: BTreeSet<_> = add.iter().map(|(node, _)| node).chain(remove).collect();
-                assert_eq!(named.len(), add.len() + remove.len(), "a node twice: {proposal:?}");
+                assert_eq!(named.len(), add.len() + remove.len(), "duplicate node: {proposal:?}");
                 assert!(!named.is_empty());
-                assert!(remove.iter().all(|node| group.members.contains(node)), "no member: {proposal:?}");
+                assert!(remove.iter().all(|node| group.members.contains(node)), "not a member: {proposal:?}");
                 let left = group.members.len() + add.len() - remove.len();
                 assert!(left >= self.settings.min_size.min(group.members.len()), "too small: {proposal:?}");
                 for (node, _) in add {
@@ -258,7 +258,7 @@ impl Model {
                     let borrows = self.settings.one_group_per_node() && staying < self.settings.min_size;
                     let most = self.settings.max_replicas_per_node + u32::from(borrows);
                     assert!(hint.replicas < most, "full: {proposal:?}");
-                    assert!(hint.incoming < self.settings.max_incoming_per_node, "overrun: {proposal:?}");
+                    assert!(hint.incoming < self.settings.max_incoming_per_node, "too many incoming: {proposal:?}");
                 }
                 let staying = group.members.iter().filter(|node| !remove.contains(node));
                 let alive = staying.filter(|node| self.is_alive(**node)).count() + add.len();

@@ -107,7 +107,7 @@ proptest! {
             node.dead_since = dead.contains(&(id.0 - 1)).then_some(model.now);
             node.draining = draining.contains(&(id.0 - 1));
         }
-        prop_assert!(model.settle(QUIET, HOUR * 4), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 4), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
         check_placed(&model)?;
         check_leaders(&model)?;
     }
@@ -132,7 +132,7 @@ proptest! {
                 _ => {}
             }
         }
-        prop_assert!(model.settle(QUIET, HOUR * 4), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 4), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
         check_placed(&model)?;
         check_leaders(&model)?;
     }
@@ -140,9 +140,9 @@ proptest! {
     #[test]
     fn replicas_and_leaders_are_evened_out(nodes in 4..10_u64, groups in 12..30_usize, seed in any::<u64>()) {
         let mut model = cluster(nodes, 0, groups, settings(), seed);
-        prop_assert!(model.settle(QUIET, HOUR * 8), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
         model.join("");
-        prop_assert!(model.settle(QUIET, HOUR * 8), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
         let spread = |count: &dyn Fn(NodeId) -> u32| {
             let counts: Vec<u32> = model.nodes.keys().map(|node| count(*node)).collect();
             counts.iter().max().unwrap() - counts.iter().min().unwrap()
@@ -161,7 +161,7 @@ proptest! {
             let load = GroupLoad { keys: 1 << 30, bytes: *bytes, operations_per_second: *operations };
             model.found((1..=3).map(NodeId), load);
         }
-        prop_assert!(model.settle(QUIET, HOUR * 8), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
         for group in &model.ring {
             prop_assert!(group.load.bytes <= model.settings.split_bytes, "{:?}", group);
             prop_assert!(group.load.operations_per_second <= model.settings.split_operations_per_second, "{:?}", group);
@@ -180,11 +180,11 @@ proptest! {
         let settings = Settings { min_size: 3, max_size: 7, max_replicas_per_node: 1, ..settings() };
         let mut model = cluster(nodes, 0, 0, settings, seed);
         model.found((1..=3).map(NodeId), warm());
-        prop_assert!(model.settle(QUIET, HOUR * 8), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
         let (now, node) = (model.now, NodeId(dies.index(usize::try_from(nodes).unwrap()) as u64 + 1));
         let node = model.nodes.get_mut(&node).unwrap();
         (node.draining, node.dead_since) = (drains, (!drains).then_some(now));
-        prop_assert!(model.settle(QUIET, HOUR * 8), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
         let usable = usable(&model);
         for group in &model.ring {
             prop_assert!(group.members.len() >= 3, "{:?}", model.ring);
@@ -192,7 +192,7 @@ proptest! {
         }
         for node in usable.into_iter().filter(|node| model.replicas(*node) > 1) {
             let can_spare = |group: &&Group| group.members.contains(&node) && group.members.len() > 3;
-            prop_assert!(!model.ring.iter().any(|group| can_spare(&group)), "{node} serves two: {:?}", model.ring);
+            prop_assert!(!model.ring.iter().any(|group| can_spare(&group)), "{node} is shared: {:?}", model.ring);
         }
     }
 
@@ -201,7 +201,7 @@ proptest! {
         let settings = Settings { min_size: 3, max_size: maximum, max_replicas_per_node: 1, ..settings() };
         let mut model = cluster(nodes, 0, 0, settings, seed);
         model.found((1..=3).map(NodeId), warm());
-        prop_assert!(model.settle(QUIET, HOUR * 8), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
         prop_assert!(model.nodes.keys().all(|node| model.replicas(*node) == 1), "{:?}", model.ring);
         prop_assert!(model.ring.len() > 1);
     }
@@ -211,7 +211,7 @@ proptest! {
         let settings = Settings { min_size: 3, max_size: 7, max_replicas_per_node: 1, ..settings() };
         let mut model = cluster(nodes, 0, 0, settings, seed);
         model.found((1..=3).map(NodeId), warm());
-        prop_assert!(model.settle(QUIET, HOUR * 8), "no rest: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
         for node in model.nodes.keys() {
             prop_assert_eq!(model.replicas(*node), 1, "node {}: {:?}", node, model.ring);
         }

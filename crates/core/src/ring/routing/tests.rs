@@ -74,7 +74,7 @@ fn pass_on(groups: &[Arc<Descriptor>], links: &[FarLinks], from: usize, position
             Hop::NoWay => panic!("a group without a successor"),
         }
         hops += 1;
-        assert!(hops <= groups.len(), "the request goes in circles");
+        assert!(hops <= groups.len(), "routing loop");
     }
 }
 
@@ -179,11 +179,11 @@ fn a_displaced_claim_stands_again_when_its_rival_is_forgotten() {
     let mut table = RoutingTable::new(10);
     table.learn(&descriptor(1, 0, 0, 1));
     table.learn(&descriptor(2, 100, 0, 2));
-    assert_eq!(table.owner(&position(50)), None, "the parent's old claim overlaps and falls");
-    assert_eq!(table.group(GroupId(1)).map(|known| known.group), Some(GroupId(1)), "its members may still help");
+    assert_eq!(table.owner(&position(50)), None, "the parent's old claim is shadowed");
+    assert_eq!(table.group(GroupId(1)).map(|known| known.group), Some(GroupId(1)), "a shadowed claim is kept");
     table.forget(GroupId(2));
     assert_eq!(table.owner(&position(150)).map(|route| route.group), Some(GroupId(1)));
-    assert!(!table.learn(&descriptor(1, 0, 0, 1)), "no news");
+    assert!(!table.learn(&descriptor(1, 0, 0, 1)), "the descriptor is already known");
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn a_leader_is_believed_and_distrusted_by_its_ballot() {
     assert_eq!(table.owner(&position(5)).and_then(|route| route.leader), None);
     table.leader_says(GroupId(1), NodeId(9));
     assert_eq!(table.owner(&position(5)).and_then(|route| route.leader), Some(NodeId(9)));
-    assert!(table.learn(&heard), "the ballot's own node is the better name");
+    assert!(table.learn(&heard), "the ballot's owner is preferred as the leader");
 }
 
 #[derive(Clone, Debug)]
@@ -285,7 +285,7 @@ proptest! {
         let mut routes = table(stale.iter().filter(|_| rng.next().is_multiple_of(4)).chain([first]));
         let mut search = Search::new(goal.clone());
         let found = loop {
-            let node = ask(&mut search, &routes).expect("the search goes on until the owner is found");
+            let node = ask(&mut search, &routes).expect("the search continues until the owner is found");
             let index = usize::try_from(node.0).unwrap();
             let Some(group) = groups.get(index) else { continue };
             if group.range.contains(&goal) {

@@ -28,11 +28,11 @@ fn absent(idempotency: Option<Idempotency>) -> Until {
 impl Scene {
     /// Creates a group in which the key exists.
     fn new() -> Self {
-        let mut stage = Stage::open(MapStore::new(), Limits::default(), &BTreeSet::new(), 1, AWAY).expect("a stage");
+        let mut stage = Stage::open(MapStore::new(), Limits::default(), &BTreeSet::new(), 1, AWAY).expect("an applier");
         let configuration = Configuration { version: ConfigurationVersion(1), members: Vec::new() };
         let state = GroupState::genesis(ClusterId(1), GROUP, configuration, LogTime(1));
         let replica = ReplicaName { group: GROUP, node: NodeId(1), incarnation: Incarnation(1) };
-        stage.order(&MachineOrder::Create { replica, state: state.into() }, Instant(0)).expect("a machine");
+        stage.order(&MachineOrder::Create { replica, state: state.into() }, Instant(0)).expect("a state machine");
         let mut scene = Self { stage, waits: Waits::default(), now: Now::default() };
         scene.put(None);
         scene

@@ -114,7 +114,7 @@ fn nothing_unused(store: &MapStore) {
                     return Visit::Continue;
                 }
             };
-            assert!(refers(tablet, &position), "{position} in tablet {tablet} is nobody's");
+            assert!(refers(tablet, &position), "{position} in tablet {tablet} is unreferenced");
             Visit::Continue
         })
         .unwrap();
@@ -193,7 +193,7 @@ fn lock(gainer: &mut Machine<MapStore>, loser: &mut Machine<MapStore>, moving: K
     let operation = gainer.state().pending.as_ref().unwrap().operation();
     let link: Link = gainer.state().link();
     apply(loser, EntryKind::Prepare, 0, Prepare { operation, takeover, gainer: link }.to_bytes());
-    let Some(Pending::Loses { surrender, .. }) = &loser.state().pending else { panic!("the loser votes no") };
+    let Some(Pending::Loses { surrender, .. }) = &loser.state().pending else { panic!("the source voted no") };
     (operation, surrender.clone())
 }
 
@@ -357,7 +357,7 @@ fn merge(low_gains: bool) {
     let offset = clock(&gainer) - locked.1.log_time.0 as i64;
     assert_ne!(offset, 0);
     let (name_of_loser, operation) = (loser.name(), locked.0);
-    assert!(commit(&mut gainer, &mut loser, locked), "the loser ends");
+    assert!(commit(&mut gainer, &mut loser, locked), "a merge removes the source");
     let committed = gainer.state().applied;
     drop(loser);
 
@@ -372,7 +372,7 @@ fn merge(low_gains: bool) {
     assert_eq!(merged_replicas(&store).unwrap(), [(name_of_loser, merger)]);
     assert_eq!(gainer.state().outbox[0].operation(), operation);
     let all = deadlines(&gainer);
-    assert!(own_due.iter().all(|own| all.contains(own)), "the gainer's own deadlines are what they were");
+    assert!(own_due.iter().all(|own| all.contains(own)), "the target's own deadlines are unchanged");
     due += own_due.len();
     assert_eq!(all.len(), due);
     repeats(&mut gainer, 2, "second", &heard);
@@ -444,9 +444,9 @@ fn shift(low_gains: bool, lags: bool, assembles: bool) {
         assert!(loser.parted().is_empty());
     } else if lags {
         loser.discard_parted(GroupId(99), None).unwrap();
-        assert_eq!(loser.parted().len(), 1, "that is another's");
+        assert_eq!(loser.parted().len(), 1, "the range is retained for a different target");
         loser.discard_parted(gainer.name.group, Some(Slot(committed.0 - 1))).unwrap();
-        assert_eq!(loser.parted().len(), 1, "it is still to come");
+        assert_eq!(loser.parted().len(), 1, "the target has not applied the commit yet");
         loser.discard_parted(gainer.name.group, Some(committed)).unwrap();
         assert!(loser.parted().is_empty());
         audit(&loser);
