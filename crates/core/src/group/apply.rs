@@ -10,7 +10,7 @@
 use super::idempotency;
 use super::kv::Recent;
 use super::lanes::Lanes;
-use super::machine::Limits;
+use super::limits::Limits;
 use super::tablets::Place;
 use super::{Configuration, GroupState, Link, TabletMap};
 use crate::codec::{Decode, Encode};

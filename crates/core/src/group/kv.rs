@@ -2,7 +2,8 @@
 
 use super::apply::Applying;
 use super::layout::{self, SPACE_PREFIX, Space, damaged};
-use super::machine::{Limits, Machine};
+use super::limits::Limits;
+use super::machine::Machine;
 use super::tablets::{LATEST_DEADLINE, TabletMap, shifted};
 use crate::command::{Condition, Found, Operation, Outcome, Write};
 use crate::planted::{Bug, OrBug};

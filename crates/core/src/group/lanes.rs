@@ -6,7 +6,7 @@
 //! table's size, and no batch has to write all lanes.
 
 use super::layout;
-use super::machine::Limits;
+use super::limits::Limits;
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
 use crate::command::{LaneUse, Outcome};

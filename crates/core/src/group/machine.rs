@@ -4,172 +4,28 @@
 //! [`Machine::fingerprint`] checks this cheaply, and [`Machine::full_fingerprint`] by a full scan. The in-memory state
 //! always matches the store, because the data, the applied slot and the lanes are written in one batch.
 
+mod audit;
+
 use super::apply::{Applying, Scratch};
 use super::lanes::Lanes;
-use super::layout::{self, ReplicaRecord, Space, damaged, undecodable, unversioned, versioned};
+use super::layout::{self, ReplicaRecord, damaged};
+use super::limits::Limits;
+use super::records::{Frame, Mark, Parted, merged_record, put_records, read_records};
 use super::release::release;
-use super::reshape::{Beside, Change, Parted};
-use super::snapshot::{Holding, note_number};
-use super::{Configuration, GroupState, TabletMap, expiry, idempotency, kv};
-use crate::codec::{Decode, Encode};
-use crate::codec_struct;
+use super::reshape::{Beside, Change};
+use super::tablet_ids::note_number;
+use super::{Configuration, GroupState, TabletMap, expiry};
+use crate::codec::Encode;
 use crate::command::Outcome;
 use crate::durable::Merger;
 use crate::entry::Entry;
 use crate::ops::{OperationId, Pending};
-use crate::store::{Batch, Read, Store, StoreError, Visit};
+use crate::store::{Batch, Store, StoreError};
 use crate::time::LogTime;
 use crate::types::{GroupId, ReplicaName, Slot, TabletId, Version};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use std::sync::Arc;
-use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
-
-/// The format byte of the records in this module.
-const FORMAT: u8 = 2;
-
-/// The limits on a group's deduplication state and caches. Unless marked as local, a limit affects the replicated state
-/// and must be equal on all replicas. Only tests and the simulator change the defaults.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Limits {
-    /// The maximum number of lanes in a group.
-    pub max_lanes: usize,
-    /// The maximum memory size of the lanes, in bytes. Their smaller encoding must fit in one range transfer entry.
-    pub max_lane_bytes: usize,
-    /// The maximum lead of a client's revision over the group's, in microseconds.
-    pub max_stamp_ahead_micros: u64,
-    /// The lifetime of an idempotency record, in microseconds of log time.
-    pub idempotency_life_micros: u64,
-    /// The maximum number of idempotency records in a group. It can be exceeded after a merge or during a seal.
-    pub max_idempotency_records: u64,
-    /// The lane log is compacted when it has this many changes more than four per lane. This limit is local.
-    pub lane_log_slack: usize,
-    /// The number of recently written keys whose version and size are cached. This limit is local.
-    pub recent_keys: usize,
-    /// The buffer sizes for an incoming snapshot. These limits are local.
-    pub holding: Holding,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            max_lanes: 1 << 16,
-            max_lane_bytes: 12 << 20,
-            max_stamp_ahead_micros: 3_600_000_000,
-            idempotency_life_micros: 24 * 3_600_000_000,
-            max_idempotency_records: 1 << 17,
-            lane_log_slack: 4096,
-            recent_keys: 1 << 14,
-            holding: Holding { most: 8 << 20, least: 1 << 20 },
-        }
-    }
-}
-
-/// A replica's stored metadata, which changes rarely. The [`Mark`] overrides the fields of `state` that change with
-/// every batch.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Frame {
-    pub(super) name: ReplicaName,
-    pub(super) tablets: TabletMap,
-    /// Ranges that this group has transferred, but that the local replica of the target has not imported yet.
-    pub(super) parted: Vec<Parted>,
-    /// The operation whose sealed range the local target has already imported. The target may have changed that data.
-    pub(super) taken: Option<OperationId>,
-    pub(super) state: GroupState,
-}
-
-codec_struct!(Frame { name, tablets, parted, taken, state });
-
-impl Frame {
-    pub(super) fn parse(bytes: Bytes) -> Result<Self, StoreError> {
-        Self::from_all(unversioned(bytes, FORMAT, "a replica's metadata")?).map_err(undecodable("a replica's metadata"))
-    }
-
-    /// Returns all tablet pieces that the replica references, including retained pieces, in no particular order.
-    pub(super) fn pieces(&self) -> TabletMap {
-        let parted = self.parted.iter().flat_map(|parted| &parted.tablets.0);
-        TabletMap(self.tablets.0.iter().chain(parted).cloned().collect())
-    }
-
-    pub(super) fn record(&self) -> Bytes {
-        versioned(FORMAT, self)
-    }
-}
-
-/// The applied slot and the counters, which are written with every batch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Mark {
-    pub(super) applied: Slot,
-    pub(super) stamp: Version,
-    pub(super) forgotten: Version,
-    pub(super) log_time: LogTime,
-    pub(super) keys: u64,
-    pub(super) bytes: u64,
-    pub(super) idempotency_records: u64,
-    pub(super) fingerprint: u64,
-}
-
-codec_struct!(Mark { applied, stamp, forgotten, log_time, keys, bytes, idempotency_records, fingerprint });
-
-impl Mark {
-    fn parse(bytes: Bytes) -> Result<Self, StoreError> {
-        Self::from_all(unversioned(bytes, FORMAT, "a replica's apply state")?)
-            .map_err(undecodable("a replica's apply state"))
-    }
-
-    pub(super) fn new(state: &GroupState, idempotency_records: u64, fingerprint: u64) -> Self {
-        Self {
-            applied: state.applied,
-            stamp: state.stamp,
-            forgotten: state.forgotten,
-            log_time: state.log_time,
-            keys: state.keys,
-            bytes: state.bytes,
-            idempotency_records,
-            fingerprint,
-        }
-    }
-
-    fn restore(&self, state: &mut GroupState) {
-        state.applied = self.applied;
-        state.stamp = self.stamp;
-        state.forgotten = self.forgotten;
-        state.log_time = self.log_time;
-        state.keys = self.keys;
-        state.bytes = self.bytes;
-    }
-
-    pub(super) fn record(&self) -> Bytes {
-        versioned(FORMAT, self)
-    }
-}
-
-/// Encodes the marker of a replica that was merged into another group.
-pub(super) fn merged_record(name: ReplicaName, merger: Merger) -> Bytes {
-    versioned(FORMAT, &(name, merger))
-}
-
-/// Returns every replica that has a merge marker in the store.
-pub(crate) fn merged_replicas(store: &impl Read) -> Result<Vec<(ReplicaName, Merger)>, StoreError> {
-    let mut merged = Vec::new();
-    layout::each_merged(store, |record| {
-        let record = unversioned(Bytes::copy_from_slice(record), FORMAT, "a merge marker")?;
-        merged.push(<(ReplicaName, Merger)>::from_all(record).map_err(undecodable("a merge marker"))?);
-        Ok(())
-    })?;
-    Ok(merged)
-}
-
-/// Returns true if the store has a merge marker for `group`.
-pub(crate) fn was_merged(store: &impl Read, group: GroupId) -> Result<bool, StoreError> {
-    Ok(store.get(&layout::merged_record(group))?.is_some())
-}
-
-/// Deletes a group's merge marker, once the replica has a tombstone.
-pub(crate) fn forget_merged<S: Store>(store: &S, group: GroupId) -> Result<(), StoreError> {
-    let mut batch = S::Batch::default();
-    batch.delete(&layout::merged_record(group));
-    store.write(batch)
-}
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The result of applying a batch of entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -479,52 +335,6 @@ impl<S: Store> Machine<S> {
         Ok(())
     }
 
-    /// Hashes all replicated state by a full scan of the store, for tests and simulation. Fails if an index or a
-    /// counter does not match the data.
-    pub fn full_fingerprint(&self) -> Result<u64, StoreError> {
-        let mut hash = Xxh3::new();
-        hash.update(&self.state.to_bytes());
-        let mut out = BytesMut::new();
-        for lane in self.lanes.iter() {
-            lane.encode(&mut out);
-        }
-        hash.update(&out);
-        let mut audit = Audit::default();
-        // Skip the sealed range, because the target group may already have changed it on some nodes.
-        let sealed = self.state.pending.as_ref().and_then(Pending::sealed);
-        let tablets = sealed.map_or_else(|| self.tablets.clone(), |sealed| self.tablets.cut(sealed).1);
-        for space in [Space::Values, Space::Idempotency] {
-            layout::walk(&self.store, &tablets, space, None, &mut |rest, value| {
-                hash.update(&(rest.len() as u64).to_le_bytes());
-                hash.update(rest);
-                hash.update(&(value.len() as u64).to_le_bytes());
-                hash.update(value);
-                audit.record(space, rest, value);
-                Visit::Continue
-            })?;
-        }
-        for place in tablets.places() {
-            for space in [Space::Deadlines, Space::IdempotencyDeadlines] {
-                let (start, end) = (layout::in_space(place.tablet, space, &[]), layout::space_end(place.tablet, space));
-                self.store.scan(&start, &end, &mut |key, _| {
-                    let rest = &key[layout::SPACE_PREFIX..];
-                    match expiry::parse(space, rest).zip(layout::parse_deadline(rest)) {
-                        Some(((stored, position, _), ((_, version), due))) => {
-                            if tablets.find(&position.0).is_some_and(|piece| piece.place() == place) {
-                                audit.index(space, (place.group_time(stored), version), due);
-                            }
-                        }
-                        None => audit.bad = true,
-                    }
-                    Visit::Continue
-                })?;
-            }
-        }
-        audit.counted = self.state.counted && sealed.is_none();
-        audit.check(&self.state, self.idempotency_records, self.earliest_expiry())?;
-        Ok(hash.digest())
-    }
-
     /// Deletes the state machine of a group that another group has replaced, and leaves only a merge marker.
     pub(crate) fn end(self, merger: Merger) -> Result<(), StoreError> {
         let mut batch = S::Batch::default();
@@ -613,90 +423,6 @@ impl<S: Store> Machine<S> {
     pub(super) fn mark(&self) -> Mark {
         Mark::new(&self.state, self.idempotency_records, self.fingerprint)
     }
-}
-
-/// Cross-checks data, indexes and counters. Sets are compared by sums of hashes, because their scan orders differ.
-#[derive(Default, Debug)]
-struct Audit {
-    keys: u64,
-    bytes: u64,
-    idempotency_records: u64,
-    wanted: u64,
-    found: u64,
-    earliest: Option<LogTime>,
-    bad: bool,
-    /// True if the counters must be exact.
-    counted: bool,
-}
-
-impl Audit {
-    fn record(&mut self, space: Space, rest: &[u8], value: &[u8]) {
-        if space == Space::Values {
-            let position = crate::ring::Position(Bytes::copy_from_slice(rest));
-            match (position.key(), kv::Head::parse(value)) {
-                (Some(key), Some((head, at))) => {
-                    self.keys += 1;
-                    self.bytes += kv::entry_bytes(&key, value.len() - at);
-                    if let Some(deadline) = head.deadline {
-                        self.want(Space::Deadlines, (deadline, head.version), rest);
-                    }
-                }
-                _ => self.bad = true,
-            }
-        } else if let Ok(record) = idempotency::Record::parse(Bytes::copy_from_slice(value)) {
-            self.idempotency_records += 1;
-            self.want(Space::IdempotencyDeadlines, (record.deadline, record.version), rest);
-        } else {
-            self.bad = true;
-        }
-    }
-
-    fn want(&mut self, space: Space, age: (LogTime, Version), due: &[u8]) {
-        self.wanted = self.wanted.wrapping_add(audit_hash(space, age, due));
-    }
-
-    fn index(&mut self, space: Space, age: (LogTime, Version), due: &[u8]) {
-        self.found = self.found.wrapping_add(audit_hash(space, age, due));
-        self.earliest = self.earliest.into_iter().chain([age.0]).min();
-    }
-
-    fn check(&self, state: &GroupState, idempotency_records: u64, next: Option<LogTime>) -> Result<(), StoreError> {
-        if self.bad {
-            return Err(damaged("a record or an index entry cannot be decoded"));
-        }
-        if self.wanted != self.found {
-            return Err(damaged("the deadline indexes do not match the data"));
-        }
-        let counters = (state.keys, state.bytes, idempotency_records);
-        if self.counted && (self.keys, self.bytes, self.idempotency_records) != counters {
-            return Err(damaged("the counters do not match the data"));
-        }
-        if self.earliest.is_some_and(|earliest| next.is_none_or(|next| next > earliest)) {
-            return Err(damaged("a deadline is earlier than the cached lower bound"));
-        }
-        Ok(())
-    }
-}
-
-fn audit_hash(space: Space, age: (LogTime, Version), due: &[u8]) -> u64 {
-    let key = layout::deadline_key(TabletId(0), space, age, due);
-    xxh3_64_with_seed(&key, 0)
-}
-
-/// Writes a replica's metadata and apply state into `batch`.
-pub(super) fn put_records(batch: &mut impl Batch, frame: &Frame, mark: &Mark) {
-    batch.put(&layout::replica_record(frame.name.group, ReplicaRecord::Frame), &frame.record());
-    batch.put(&layout::replica_record(frame.name.group, ReplicaRecord::Mark), &mark.record());
-}
-
-/// Reads a replica's metadata and apply state. Returns `None` if the replica does not exist.
-pub(super) fn read_records(read: &impl Read, group: GroupId) -> Result<Option<(Frame, Mark)>, StoreError> {
-    let Some(frame) = read.get(&layout::replica_record(group, ReplicaRecord::Frame))? else { return Ok(None) };
-    let mark = read.get(&layout::replica_record(group, ReplicaRecord::Mark))?;
-    let mut frame = Frame::parse(frame)?;
-    let mark = Mark::parse(mark.ok_or_else(|| damaged("a replica's apply state is missing"))?)?;
-    mark.restore(&mut frame.state);
-    Ok(Some((frame, mark)))
 }
 
 #[cfg(test)]

@@ -7,28 +7,30 @@ mod idempotency;
 pub mod kv;
 mod lanes;
 mod layout;
+mod limits;
 pub mod machine;
 mod middle;
 mod page;
 pub mod read_gate;
+mod records;
 mod release;
 mod reshape;
 pub mod snapshot;
-
 pub mod state;
+mod tablet_ids;
 pub mod tablets;
 
 pub use count::{Correction, Counting};
 pub use kv::{read, read_served};
 pub(crate) use lanes::newest_lanes;
-pub use machine::{Applied, Limits, Machine};
-pub(crate) use machine::{forget_merged, merged_replicas, was_merged};
+pub use limits::{Holding, Limits};
+pub use machine::{Applied, Machine};
 pub use middle::middle;
 pub use page::read_page;
+pub(crate) use records::{forget_merged, merged_replicas, was_merged};
 pub use release::{StoreSpan, unused_spans};
 pub use reshape::Beside;
-pub use snapshot::{
-    Chunk, Holding, SnapshotError, SnapshotHeader, SnapshotId, SnapshotSink, SnapshotSource, highest_tablet,
-};
+pub use snapshot::{Chunk, SnapshotError, SnapshotHeader, SnapshotId, SnapshotSink, SnapshotSource};
 pub use state::{Configuration, Descriptor, Expiry, GroupState, Link, Links, MAX_MEMBERS, Member, Role};
+pub use tablet_ids::highest_tablet;
 pub use tablets::{Piece, TabletMap};

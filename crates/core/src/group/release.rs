@@ -8,8 +8,9 @@
 //! reused. The data is therefore dropped permanently ([`Batch::drop_range`]), and the store reclaims its space lazily.
 
 use super::layout::{self, Space};
-use super::machine::Frame;
+use super::records::Frame;
 use super::snapshot;
+use super::tablet_ids::highest_tablet;
 use super::tablets::{Piece, TabletMap};
 use crate::ring::{KeyRange, Position};
 use crate::store::{Batch, Read, Store, StoreError};
@@ -133,7 +134,7 @@ pub fn unused_spans(read: &impl Read) -> Result<Vec<StoreSpan>, StoreError> {
     let mut tablets: Vec<TabletId> = used.iter().map(|piece| piece.tablet).collect();
     tablets.sort_unstable();
     tablets.dedup();
-    let end = snapshot::highest_tablet(read)?.next();
+    let end = highest_tablet(read)?.next();
     let mut spans = Vec::new();
     let mut next = TabletId(0);
     for tablet in tablets {

@@ -12,11 +12,11 @@
 use super::count::half;
 use super::lanes::Lanes;
 use super::layout::{self, damaged, undecodable};
-use super::machine::{Applied, Frame, Machine, Mark, put_records};
+use super::machine::{Applied, Machine};
+use super::records::{Frame, Mark, Parted, merged_record, put_records};
 use super::release::release;
 use super::{GroupState, TabletMap};
 use crate::codec::Encode;
-use crate::codec_struct;
 use crate::durable::Merger;
 use crate::entry::Entry;
 use crate::ops::transitions::Reshaped;
@@ -27,17 +27,6 @@ use crate::store::{Batch, Store, StoreError};
 use crate::time::LogTime;
 use crate::types::{GroupId, Incarnation, ReplicaName, Slot};
 use xxhash_rust::xxh3::xxh3_64;
-
-/// A range that the source group has transferred, and retains until the local replica of the target imports it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Parted {
-    pub(super) operation: OperationId,
-    /// The slot in the target's log that commits the transfer.
-    pub(super) committed: Slot,
-    pub(super) tablets: TabletMap,
-}
-
-codec_struct!(Parted { operation, committed, tablets });
 
 /// The other local state machines that an entry involves, and the entry's effects on them.
 pub struct Beside<'a, S: Store> {
@@ -212,7 +201,7 @@ impl<S: Store> Machine<S> {
             let changing = [(self.name().group, Some(&kept)), (takeover.loser, None)];
             release(self.store(), batch, &loser.frame().pieces(), &changing)?;
             let merger = Merger { into: operation.coordinator, at: self.state().applied };
-            batch.put(&layout::merged_record(takeover.loser), &super::machine::merged_record(loser.name(), merger));
+            batch.put(&layout::merged_record(takeover.loser), &merged_record(loser.name(), merger));
         } else {
             let mut frame = loser.frame();
             // A retained range belongs to an older operation. Importing it must not overwrite the marker of the pending

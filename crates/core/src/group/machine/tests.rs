@@ -5,9 +5,11 @@ mod reshape;
 use super::*;
 use crate::command::{Command, Condition, Idempotency, Operation};
 use crate::entry::{EntryClock, EntryKind};
-use crate::group::{Correction, Expiry, Member, Piece, Role, SnapshotSink};
+use crate::group::layout::Space;
+use crate::group::{Correction, Expiry, Member, Piece, Role, SnapshotSink, kv};
 use crate::ring::{Key, KeyRange, Position};
 use crate::store::map::MapStore;
+use crate::store::{Read, Visit};
 use crate::types::{ClusterId, ConfigurationVersion, Incarnation, NodeId};
 use proptest::prelude::*;
 

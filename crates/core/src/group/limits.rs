@@ -1,0 +1,47 @@
+//! The limits of a state machine.
+
+/// The limits on a group's deduplication state and caches. Unless marked as local, a limit affects the replicated state
+/// and must be equal on all replicas. Only tests and the simulator change the defaults.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Limits {
+    /// The maximum number of lanes in a group.
+    pub max_lanes: usize,
+    /// The maximum memory size of the lanes, in bytes. Their smaller encoding must fit in one range transfer entry.
+    pub max_lane_bytes: usize,
+    /// The maximum lead of a client's revision over the group's, in microseconds.
+    pub max_stamp_ahead_micros: u64,
+    /// The lifetime of an idempotency record, in microseconds of log time.
+    pub idempotency_life_micros: u64,
+    /// The maximum number of idempotency records in a group. It can be exceeded after a merge or during a seal.
+    pub max_idempotency_records: u64,
+    /// The lane log is compacted when it has this many changes more than four per lane. This limit is local.
+    pub lane_log_slack: usize,
+    /// The number of recently written keys whose version and size are cached. This limit is local.
+    pub recent_keys: usize,
+    /// The buffer sizes for an incoming snapshot. These limits are local.
+    pub holding: Holding,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            max_lanes: 1 << 16,
+            max_lane_bytes: 12 << 20,
+            max_stamp_ahead_micros: 3_600_000_000,
+            idempotency_life_micros: 24 * 3_600_000_000,
+            max_idempotency_records: 1 << 17,
+            lane_log_slack: 4096,
+            recent_keys: 1 << 14,
+            holding: Holding { most: 8 << 20, least: 1 << 20 },
+        }
+    }
+}
+
+/// The limits for buffering a snapshot's values before a bulk load, in bytes of chunks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Holding {
+    /// The size at which the buffer is written to the store. Zero disables buffering.
+    pub most: usize,
+    /// The minimum size for a bulk load. A smaller buffer is not worth an SST file and is written as a batch.
+    pub least: usize,
+}

@@ -1,0 +1,149 @@
+//! A replica's records in the store: its metadata, its apply state and its merge marker.
+
+use super::layout::{self, ReplicaRecord, damaged, undecodable, unversioned, versioned};
+use super::{GroupState, TabletMap};
+use crate::codec::Decode;
+use crate::codec_struct;
+use crate::durable::Merger;
+use crate::ops::OperationId;
+use crate::store::{Batch, Read, Store, StoreError};
+use crate::time::LogTime;
+use crate::types::{GroupId, ReplicaName, Slot, Version};
+use bytes::Bytes;
+
+/// The format byte of the records in this module.
+const FORMAT: u8 = 2;
+
+/// A range that the source group has transferred, and retains until the local replica of the target imports it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Parted {
+    pub(super) operation: OperationId,
+    /// The slot in the target's log that commits the transfer.
+    pub(super) committed: Slot,
+    pub(super) tablets: TabletMap,
+}
+
+codec_struct!(Parted { operation, committed, tablets });
+
+/// A replica's stored metadata, which changes rarely. The [`Mark`] overrides the fields of `state` that change with
+/// every batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Frame {
+    pub(super) name: ReplicaName,
+    pub(super) tablets: TabletMap,
+    /// Ranges that this group has transferred, but that the local replica of the target has not imported yet.
+    pub(super) parted: Vec<Parted>,
+    /// The operation whose sealed range the local target has already imported. The target may have changed that data.
+    pub(super) taken: Option<OperationId>,
+    pub(super) state: GroupState,
+}
+
+codec_struct!(Frame { name, tablets, parted, taken, state });
+
+impl Frame {
+    pub(super) fn parse(bytes: Bytes) -> Result<Self, StoreError> {
+        Self::from_all(unversioned(bytes, FORMAT, "a replica's metadata")?).map_err(undecodable("a replica's metadata"))
+    }
+
+    /// Returns all tablet pieces that the replica references, including retained pieces, in no particular order.
+    pub(super) fn pieces(&self) -> TabletMap {
+        let parted = self.parted.iter().flat_map(|parted| &parted.tablets.0);
+        TabletMap(self.tablets.0.iter().chain(parted).cloned().collect())
+    }
+
+    pub(super) fn record(&self) -> Bytes {
+        versioned(FORMAT, self)
+    }
+}
+
+/// The applied slot and the counters, which are written with every batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Mark {
+    pub(super) applied: Slot,
+    pub(super) stamp: Version,
+    pub(super) forgotten: Version,
+    pub(super) log_time: LogTime,
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+    pub(super) idempotency_records: u64,
+    pub(super) fingerprint: u64,
+}
+
+codec_struct!(Mark { applied, stamp, forgotten, log_time, keys, bytes, idempotency_records, fingerprint });
+
+impl Mark {
+    fn parse(bytes: Bytes) -> Result<Self, StoreError> {
+        Self::from_all(unversioned(bytes, FORMAT, "a replica's apply state")?)
+            .map_err(undecodable("a replica's apply state"))
+    }
+
+    pub(super) fn new(state: &GroupState, idempotency_records: u64, fingerprint: u64) -> Self {
+        Self {
+            applied: state.applied,
+            stamp: state.stamp,
+            forgotten: state.forgotten,
+            log_time: state.log_time,
+            keys: state.keys,
+            bytes: state.bytes,
+            idempotency_records,
+            fingerprint,
+        }
+    }
+
+    pub(super) fn restore(&self, state: &mut GroupState) {
+        state.applied = self.applied;
+        state.stamp = self.stamp;
+        state.forgotten = self.forgotten;
+        state.log_time = self.log_time;
+        state.keys = self.keys;
+        state.bytes = self.bytes;
+    }
+
+    pub(super) fn record(&self) -> Bytes {
+        versioned(FORMAT, self)
+    }
+}
+
+/// Encodes the marker of a replica that was merged into another group.
+pub(super) fn merged_record(name: ReplicaName, merger: Merger) -> Bytes {
+    versioned(FORMAT, &(name, merger))
+}
+
+/// Returns every replica that has a merge marker in the store.
+pub(crate) fn merged_replicas(store: &impl Read) -> Result<Vec<(ReplicaName, Merger)>, StoreError> {
+    let mut merged = Vec::new();
+    layout::each_merged(store, |record| {
+        let record = unversioned(Bytes::copy_from_slice(record), FORMAT, "a merge marker")?;
+        merged.push(<(ReplicaName, Merger)>::from_all(record).map_err(undecodable("a merge marker"))?);
+        Ok(())
+    })?;
+    Ok(merged)
+}
+
+/// Returns true if the store has a merge marker for `group`.
+pub(crate) fn was_merged(store: &impl Read, group: GroupId) -> Result<bool, StoreError> {
+    Ok(store.get(&layout::merged_record(group))?.is_some())
+}
+
+/// Deletes a group's merge marker, once the replica has a tombstone.
+pub(crate) fn forget_merged<S: Store>(store: &S, group: GroupId) -> Result<(), StoreError> {
+    let mut batch = S::Batch::default();
+    batch.delete(&layout::merged_record(group));
+    store.write(batch)
+}
+
+/// Writes a replica's metadata and apply state into `batch`.
+pub(super) fn put_records(batch: &mut impl Batch, frame: &Frame, mark: &Mark) {
+    batch.put(&layout::replica_record(frame.name.group, ReplicaRecord::Frame), &frame.record());
+    batch.put(&layout::replica_record(frame.name.group, ReplicaRecord::Mark), &mark.record());
+}
+
+/// Reads a replica's metadata and apply state. Returns `None` if the replica does not exist.
+pub(super) fn read_records(read: &impl Read, group: GroupId) -> Result<Option<(Frame, Mark)>, StoreError> {
+    let Some(frame) = read.get(&layout::replica_record(group, ReplicaRecord::Frame))? else { return Ok(None) };
+    let mark = read.get(&layout::replica_record(group, ReplicaRecord::Mark))?;
+    let mut frame = Frame::parse(frame)?;
+    let mark = Mark::parse(mark.ok_or_else(|| damaged("a replica's apply state is missing"))?)?;
+    mark.restore(&mut frame.state);
+    Ok(Some((frame, mark)))
+}

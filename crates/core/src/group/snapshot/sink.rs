@@ -1,0 +1,444 @@
+//! The receiving side of a snapshot: stores chunks in a new tablet and installs it atomically.
+
+use super::chunk::{Chunk, IDEMPOTENCY, LANES, SnapshotHeader, SnapshotId, VALUES};
+use crate::codec::{Decode, DecodeError};
+use crate::codec_struct;
+use crate::group::lanes::{self, Lanes};
+use crate::group::layout::{self, Space, damaged, undecodable, unversioned, versioned};
+use crate::group::limits::Holding;
+use crate::group::machine::Machine;
+use crate::group::records::{Frame, Mark, put_records, read_records};
+use crate::group::release::release;
+use crate::group::tablet_ids::note_number;
+use crate::group::{TabletMap, idempotency, kv};
+use crate::ops::OperationId;
+use crate::planted::{Bug, OrBug};
+use crate::ring::Position;
+use crate::store::{Batch, Loading, Store, StoreError};
+use crate::time::LogTime;
+use crate::types::{GroupId, ReplicaName, Slot, TabletId};
+use bytes::{Buf, Bytes};
+use std::sync::Arc;
+
+/// The format byte of an incoming snapshot's progress record.
+const FORMAT: u8 = 2;
+/// An error from receiving or installing a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum SnapshotError {
+    /// The store failed. The chunk was not added and may be retried.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The chunk cannot be decoded and was not added.
+    #[error("cannot decode the chunk: {0}")]
+    Chunk(#[from] DecodeError),
+    /// The chunk belongs to a different snapshot and was not added.
+    #[error("the chunk belongs to another snapshot")]
+    Other,
+    /// The chunk is out of order and was not added.
+    #[error("the chunk is out of order")]
+    Order,
+    /// Some chunks are still missing.
+    #[error("the snapshot is not complete")]
+    Incomplete,
+    /// The received data does not match the counts in the header. The snapshot must be abandoned.
+    #[error("the snapshot does not match its header")]
+    Mismatch,
+    /// The replica has already applied the snapshot's slot.
+    #[error("the snapshot is stale: the replica has already applied slot {0}")]
+    Stale(Slot),
+}
+
+/// The progress of an incoming snapshot, which is stored along with the received data.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Progress {
+    name: ReplicaName,
+    tablet: TabletId,
+    header: Option<SnapshotHeader>,
+    cursor: Option<Bytes>,
+    lane_parts: u32,
+    lanes: u64,
+    keys: u64,
+    bytes: u64,
+    idempotency_records: u64,
+    done: bool,
+}
+
+codec_struct!(Progress { name, tablet, header, cursor, lane_parts, lanes, keys, bytes, idempotency_records, done });
+
+impl Progress {
+    fn parse(record: Bytes) -> Result<Self, StoreError> {
+        let what = "an incoming snapshot's progress";
+        Self::from_all(unversioned(record, FORMAT, what)?).map_err(undecodable(what))
+    }
+}
+
+/// A bulk load in progress, with the progress to save when it finishes.
+struct Batched {
+    runs: Vec<Run>,
+    progress: Progress,
+}
+
+/// A run of values in ascending key order.
+struct Run {
+    pairs: Arc<[(Vec<u8>, Bytes)]>,
+    /// The handle of the load, or `None` once it has been awaited.
+    loading: Option<Loading>,
+}
+
+/// Splits values into ascending runs. In a range that wraps around the ring, the lowest positions come last.
+fn runs(held: &[(Vec<u8>, Bytes)]) -> impl Iterator<Item = &[(Vec<u8>, Bytes)]> {
+    held.chunk_by(|(before, _), (after, _)| before < after)
+}
+
+/// Receives a snapshot into a new tablet. The replica's existing data is untouched until the installation.
+pub struct SnapshotSink<S: Store> {
+    store: S,
+    progress: Progress,
+    /// The values, with their store keys, that `progress` counts but the store does not have yet.
+    held: Vec<(Vec<u8>, Bytes)>,
+    /// The size of the chunks whose values are buffered, in bytes.
+    held_bytes: usize,
+    /// The bulk load in progress.
+    loading: Option<Batched>,
+    /// True if the allocation of the tablet ID has been flushed.
+    durable: bool,
+}
+
+impl<S: Store> SnapshotSink<S> {
+    /// Starts receiving a snapshot for the replica `name` into the unused `tablet`. Abandons any earlier incoming
+    /// snapshot of the same group.
+    pub fn begin(store: S, name: ReplicaName, tablet: TabletId) -> Result<Self, StoreError> {
+        let mut batch = S::Batch::default();
+        clear(&store, &mut batch, name.group)?;
+        let progress = Progress {
+            name,
+            tablet,
+            header: None,
+            cursor: None,
+            lane_parts: 0,
+            lanes: 0,
+            keys: 0,
+            bytes: 0,
+            idempotency_records: 0,
+            done: false,
+        };
+        batch.put(&layout::incoming_record(name.group), &versioned(FORMAT, &progress));
+        note_number(&mut batch, tablet);
+        store.write(batch)?;
+        Ok(Self { store, progress, held: Vec::new(), held_bytes: 0, loading: None, durable: false })
+    }
+
+    /// Resumes from the progress in the store. Returns `None` if the group has no incoming snapshot.
+    pub fn resume(store: S, group: GroupId) -> Result<Option<Self>, StoreError> {
+        let Some(record) = store.get(&layout::incoming_record(group))? else { return Ok(None) };
+        let progress = Progress::parse(record)?;
+        Ok(Some(Self { store, progress, held: Vec::new(), held_bytes: 0, loading: None, durable: false }))
+    }
+
+    /// Returns the replicas that have an incoming snapshot in the store.
+    pub fn list(store: &S) -> Result<Vec<ReplicaName>, StoreError> {
+        let mut names = Vec::new();
+        layout::each_incoming(store, |_, record| {
+            names.push(Progress::parse(Bytes::copy_from_slice(record))?.name);
+            Ok(())
+        })?;
+        Ok(names)
+    }
+
+    /// Returns the receiving replica.
+    pub fn name(&self) -> ReplicaName {
+        self.progress.name
+    }
+
+    /// Returns the operation whose sealed range the snapshot omits. Always `None` before the first chunk.
+    pub fn left_out(&self) -> Option<OperationId> {
+        self.progress.header.as_ref().and_then(SnapshotHeader::left_out)
+    }
+
+    /// Returns the snapshot's ID, or `None` before the first chunk.
+    pub fn id(&self) -> Option<SnapshotId> {
+        self.progress.header.as_ref().map(SnapshotHeader::id)
+    }
+
+    /// Returns the cursor of the next chunk to request, or `None` for the first chunk.
+    pub fn cursor(&self) -> Option<&Bytes> {
+        self.progress.cursor.as_ref()
+    }
+
+    /// Returns true if all chunks have been received.
+    pub fn is_done(&self) -> bool {
+        self.progress.done
+    }
+
+    /// Returns true if some values are still buffered or being loaded.
+    pub fn holds(&self) -> bool {
+        !self.held.is_empty() || self.loading.is_some()
+    }
+
+    /// Writes a chunk and the progress in one store batch. Returns true after the last chunk. An error leaves the sink
+    /// unchanged.
+    pub fn add(&mut self, chunk: &Chunk) -> Result<bool, SnapshotError> {
+        self.add_holding(chunk, Holding { most: 0, least: usize::MAX })
+    }
+
+    /// Like [`Self::add`], but may buffer the values and the progress for a later bulk load.
+    pub fn add_holding(&mut self, chunk: &Chunk, holding: Holding) -> Result<bool, SnapshotError> {
+        let (held, held_bytes) = (self.held.len(), self.held_bytes);
+        let added = self.take(chunk, holding);
+        if added.is_err() {
+            self.held.truncate(held);
+            self.held_bytes = held_bytes;
+        }
+        added
+    }
+
+    fn take(&mut self, chunk: &Chunk, holding: Holding) -> Result<bool, SnapshotError> {
+        let header = self.progress.header.as_ref().or(chunk.header.as_ref()).ok_or(SnapshotError::Order)?;
+        if chunk.id != header.id() || chunk.id.group != self.progress.name.group {
+            return Err(SnapshotError::Other);
+        }
+        let first = self.progress.header.is_none();
+        if self.progress.done || chunk.from != self.progress.cursor || first != chunk.header.is_some() {
+            return Err(SnapshotError::Order);
+        }
+        if chunk.after.is_empty() && !chunk.done {
+            return Err(SnapshotError::Order);
+        }
+        let mut next = self.progress.clone();
+        let mut batch = S::Batch::default();
+        take_items(&mut next, header, chunk.items.clone(), &mut batch, &mut self.held)?;
+        self.held_bytes += chunk.items.len();
+        next.header = Some(header.clone());
+        next.cursor = Some(chunk.after.clone());
+        next.done = chunk.done;
+        let settles = self.settles(0, chunk.done, holding);
+        let is_worth_a_load = self.held_bytes >= holding.least && !self.held.is_empty();
+        // The last chunk is loaded synchronously, because no further chunk could overlap with its load.
+        let loads_beside = is_worth_a_load && !chunk.done;
+        if settles {
+            // Only one load runs at a time, because the progress must be saved in order after each load.
+            self.await_loaded()?;
+            if is_worth_a_load {
+                self.take_number_for_good()?;
+            }
+            if is_worth_a_load && !loads_beside {
+                runs(&self.held).try_for_each(|run| self.store.load(run))?;
+            } else if !is_worth_a_load {
+                self.held.iter().for_each(|(key, value)| batch.put(key, value));
+            }
+            if !loads_beside {
+                batch.put(&layout::incoming_record(next.name.group), &versioned(FORMAT, &next));
+            }
+        }
+        self.store.write(batch)?;
+        if settles {
+            if loads_beside {
+                self.begin_load(next.clone());
+            }
+            self.held.clear();
+            self.held_bytes = 0;
+        }
+        self.progress = next;
+        Ok(chunk.done)
+    }
+
+    /// Returns true if the buffer must be written after adding `bytes` bytes. The last chunk always forces a write.
+    fn settles(&self, bytes: usize, done: bool, holding: Holding) -> bool {
+        done || self.held_bytes + bytes >= holding.most
+    }
+
+    /// Returns true if adding the chunk would block on the running bulk load.
+    pub fn must_wait(&self, chunk: &Chunk, holding: Holding) -> bool {
+        let mut loading = self.loading.iter().flat_map(|batched| &batched.runs).filter_map(|run| run.loading.as_ref());
+        loading.any(Loading::goes_on) && self.settles(chunk.items.len(), chunk.done, holding)
+    }
+
+    /// Flushes the allocation of the tablet ID. Otherwise a crash could keep bulk-loaded data but lose the allocation,
+    /// and the ID would be reused.
+    fn take_number_for_good(&mut self) -> Result<(), StoreError> {
+        if !self.durable {
+            self.store.flush()?;
+            self.durable = true;
+        }
+        Ok(())
+    }
+
+    /// Starts a bulk load of the buffered values. The load is idempotent.
+    fn begin_load(&mut self, progress: Progress) {
+        let runs = runs(&self.held).map(|run| {
+            let pairs: Arc<[_]> = run.into();
+            let loading = self.store.load_beside(pairs.clone());
+            Run { pairs, loading: Some(loading) }
+        });
+        self.loading = Some(Batched { runs: runs.collect(), progress });
+    }
+
+    /// Waits for the running bulk load and saves the progress. After an error the next call retries the load.
+    fn await_loaded(&mut self) -> Result<(), StoreError> {
+        let Some(batched) = &mut self.loading else { return Ok(()) };
+        for run in &mut batched.runs {
+            match run.loading.take() {
+                Some(loading) => loading.wait()?,
+                None => self.store.load(&run.pairs)?,
+            }
+        }
+        let mut batch = S::Batch::default();
+        batch.put(&layout::incoming_record(batched.progress.name.group), &versioned(FORMAT, &batched.progress));
+        self.store.write(batch)?;
+        self.loading = None;
+        Ok(())
+    }
+
+    /// Installs the snapshot in place of the replica's state, in one batch. The previous [`Machine`] and its tablets
+    /// must not be used afterwards.
+    pub fn finish(self) -> Result<Machine<S>, SnapshotError> {
+        let Progress { name, tablet, header: Some(header), done, .. } = &self.progress else {
+            return Err(SnapshotError::Incomplete);
+        };
+        if !(*done).or_bug(Bug::SnapshotNotAtomic, || true) {
+            return Err(SnapshotError::Incomplete);
+        }
+        let (name, tablet) = (*name, *tablet);
+        let progress = &self.progress;
+        let expected = (header.state.keys, header.state.bytes, header.idempotency_records);
+        // Estimated counters are adopted unchecked, because all replicas must continue from the same values.
+        let fits = !header.state.counted
+            || header.taken
+            || (progress.keys, progress.bytes, progress.idempotency_records) == expected;
+        if (progress.lanes != header.lanes || !fits).or_bug(Bug::SnapshotNotAtomic, || false) {
+            return Err(SnapshotError::Mismatch);
+        }
+        let mut batch = S::Batch::default();
+        let mut parted = Vec::new();
+        if let Some((old, _)) = read_records(&self.store, name.group)? {
+            if old.name == name && old.state.applied >= header.state.applied {
+                return Err(SnapshotError::Stale(old.state.applied));
+            }
+            // Keep the retained ranges, because local target groups still need them after this snapshot.
+            let pieces = old.pieces();
+            if old.name == name {
+                parted = old.parted;
+            }
+            let kept = TabletMap(parted.iter().flat_map(|parted| &parted.tablets.0).cloned().collect());
+            // The progress record is still in the store, so the new tablet counts as referenced.
+            release(&self.store, &mut batch, &pieces, &[(name.group, Some(&kept))])?;
+        }
+        for (start, end) in [layout::replica_span(name.group), layout::incoming_span(name.group)] {
+            batch.delete_range(&start, &end);
+        }
+        let mut parts = Vec::with_capacity(progress.lane_parts as usize);
+        for part in 0..progress.lane_parts {
+            let bytes = self.store.get(&layout::incoming_lanes(name.group, part))?;
+            parts.push(bytes.ok_or_else(|| damaged("lanes of a snapshot are missing"))?);
+        }
+        let lanes = Lanes::adopt(parts, &mut batch, name.group, header.state.applied)?;
+        if (lanes.len() as u64 != header.lanes).or_bug(Bug::SnapshotNotAtomic, || false) {
+            return Err(SnapshotError::Mismatch);
+        }
+        let taken = header.left_out();
+        let state = header.state.clone();
+        let mark = Mark::new(&state, header.idempotency_records, header.fingerprint);
+        let frame = Frame { name, tablets: TabletMap::single(state.range.clone(), tablet), parted, taken, state };
+        put_records(&mut batch, &frame, &mark);
+        self.store.write(batch)?;
+        let mut machine = Machine::assembled(self.store, frame, &mark, lanes);
+        if machine.find_next_expiry().is_err() {
+            // The snapshot is already installed, so this error must not fail the call. Zero is a safe lower bound.
+            machine.set_next_expiry(Some(LogTime(0)));
+        }
+        Ok(machine)
+    }
+
+    /// Abandons the snapshot and deletes all received data.
+    pub fn abandon(mut self) -> Result<(), StoreError> {
+        // Dropping the handle waits for the load, which must not write after the deletion.
+        self.loading = None;
+        let mut batch = S::Batch::default();
+        clear(&self.store, &mut batch, self.progress.name.group)?;
+        self.store.write(batch)
+    }
+}
+
+/// Deletes the incoming snapshot of `group`, if there is one.
+fn clear<S: Store>(store: &S, batch: &mut S::Batch, group: GroupId) -> Result<(), StoreError> {
+    if let Some(record) = store.get(&layout::incoming_record(group))? {
+        let (start, end) = layout::tablet_span(Progress::parse(record)?.tablet);
+        batch.drop_range(&start, &end);
+        let (start, end) = layout::incoming_span(group);
+        batch.delete_range(&start, &end);
+    }
+    Ok(())
+}
+
+/// Decodes and counts a chunk's items. Values go into `values`, and everything else into `batch`.
+fn take_items(
+    progress: &mut Progress,
+    header: &SnapshotHeader,
+    mut items: Bytes,
+    batch: &mut impl Batch,
+    values: &mut Vec<(Vec<u8>, Bytes)>,
+) -> Result<(), DecodeError> {
+    let mut received_lanes = lanes::begin_record();
+    let lanes_before = progress.lanes;
+    while items.has_remaining() {
+        match u8::decode(&mut items)? {
+            LANES => {
+                let lane = lanes::Lane::from_all(Bytes::decode(&mut items)?)?;
+                lanes::append(&lane, &mut received_lanes);
+                progress.lanes += 1;
+            }
+            VALUES => values.push(take_value(progress, header, &mut items, batch)?),
+            IDEMPOTENCY => take_record(progress, header, &mut items, batch)?,
+            tag => return Err(DecodeError::Tag { what: "snapshot item", tag: u64::from(tag) }),
+        }
+    }
+    if progress.lanes > lanes_before {
+        batch.put(&layout::incoming_lanes(progress.name.group, progress.lane_parts), &received_lanes);
+        progress.lane_parts += 1;
+    }
+    Ok(())
+}
+
+fn take_value(
+    progress: &mut Progress,
+    header: &SnapshotHeader,
+    items: &mut Bytes,
+    batch: &mut impl Batch,
+) -> Result<(Vec<u8>, Bytes), DecodeError> {
+    let position = Position(Bytes::decode(items)?);
+    let record = Bytes::decode(items)?;
+    let key = position.key().filter(|_| header.state.range.contains(&position));
+    let key = key.ok_or(DecodeError::Invalid("a key outside the snapshot's range"))?;
+    let (head, value_at) = kv::Head::parse(&record).ok_or(DecodeError::Invalid("a value record"))?;
+    if let Some(deadline) = head.deadline {
+        let at = (deadline, head.version);
+        batch.put(&layout::deadline_key(progress.tablet, Space::Deadlines, at, &position.0), &[]);
+    }
+    progress.keys += 1;
+    progress.bytes += kv::entry_bytes(&key, record.len() - value_at);
+    Ok((layout::in_space(progress.tablet, Space::Values, &position.0), record))
+}
+
+fn take_record(
+    progress: &mut Progress,
+    header: &SnapshotHeader,
+    items: &mut Bytes,
+    batch: &mut impl Batch,
+) -> Result<(), DecodeError> {
+    let rest = Bytes::decode(items)?;
+    let bytes = Bytes::decode(items)?;
+    let key = idempotency::parse_rest(&rest).map(|(key, ..)| key);
+    key.filter(|key| header.state.range.contains(&key.position()))
+        .ok_or(DecodeError::Invalid("an idempotency key outside the snapshot's range"))?;
+    let record =
+        idempotency::Record::parse(bytes.clone()).map_err(|_| DecodeError::Invalid("an idempotency record"))?;
+    batch.put(&layout::in_space(progress.tablet, Space::Idempotency, &rest), &bytes);
+    batch.put(&idempotency::index_key(progress.tablet, (record.deadline, record.version), &rest), &[]);
+    progress.idempotency_records += 1;
+    Ok(())
+}
+
+/// Returns the tablet named in an incoming snapshot's progress record.
+pub(in crate::group) fn incoming_tablet(record: &[u8]) -> Result<TabletId, StoreError> {
+    Ok(Progress::parse(Bytes::copy_from_slice(record))?.tablet)
+}
