@@ -1,0 +1,70 @@
+//! The applier's output: inputs for the node, and outcomes for clients.
+
+use crate::command::Outcome;
+use crate::entry::Entry;
+use crate::group::Machine;
+use crate::input::{Input, MachineReport};
+use crate::store::Store;
+use crate::types::{GroupId, RequestId, Slot};
+
+/// The outcome of a client request that waited for its entry to be applied.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Answered {
+    /// The request.
+    pub request: RequestId,
+    /// The group that applied the command.
+    pub group: GroupId,
+    /// The slot of the command's entry.
+    pub slot: Slot,
+    /// The outcome, or `None` if a snapshot replaced the entry on this replica. A retry then gets the recorded outcome.
+    pub outcome: Option<Outcome>,
+}
+
+/// An entry that was applied.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AppliedEntry {
+    /// The entry's group.
+    pub group: GroupId,
+    /// The entry's slot.
+    pub slot: Slot,
+    /// The entry.
+    pub entry: Entry,
+    /// The outcomes of the entry's commands, in order.
+    pub outcomes: Vec<Outcome>,
+}
+
+/// The output of one call to the applier.
+#[derive(Default, Debug)]
+pub struct Done {
+    /// Inputs for the node.
+    pub inputs: Vec<Input>,
+    /// Outcomes for waiting clients.
+    pub outcomes: Vec<Answered>,
+    /// Every entry that was applied, for observers such as the wait queues.
+    pub results: Vec<AppliedEntry>,
+    /// The groups whose tablet maps changed. The caller must publish each new map to the reader threads and then call
+    /// [`Stage::published`].
+    pub moved: Vec<GroupId>,
+    /// True if `inputs` only reports applied slots.
+    pub quiet: bool,
+}
+
+impl Done {
+    pub(super) fn one(input: Input) -> Self {
+        Self { inputs: vec![input], ..Self::default() }
+    }
+}
+
+pub(super) fn report<S: Store>(machine: &Machine<S>) -> MachineReport {
+    let state = machine.state();
+    MachineReport {
+        incarnation: machine.name().incarnation,
+        applied: state.applied,
+        stamp: state.stamp,
+        log_time: state.log_time,
+        next_expiry: machine.next_expiry(),
+        feature_level: state.feature_level,
+        state: machine.shape().clone(),
+        counted: state.counted,
+    }
+}

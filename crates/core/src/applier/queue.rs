@@ -1,0 +1,162 @@
+//! Queues decided entries per group, and applies them until the state machine stalls.
+
+use super::Stage;
+use super::output::{Answered, AppliedEntry, Done, report};
+use crate::command::Outcome;
+use crate::effects::Apply;
+use crate::entry::Entry;
+use crate::input::Input;
+use crate::store::{Store, StoreError};
+use crate::types::{GroupId, RequestId, Slot};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The decided entries that a state machine has not applied yet.
+#[derive(Default, Debug)]
+pub(super) struct Queue {
+    entries: VecDeque<(Slot, Entry)>,
+    /// The total size of `entries`, in bytes.
+    bytes: usize,
+    waiting: BTreeMap<Slot, Vec<RequestId>>,
+    /// The last slot whose requests were added to `waiting`. It keeps a retried call from answering a request twice.
+    noted: Slot,
+    /// The slot at which the state machine is stalled, as last reported to the node.
+    pub(super) stalled: Option<Slot>,
+}
+
+impl Queue {
+    fn take_first(&mut self) -> Option<(Slot, Entry)> {
+        let first = self.entries.pop_front()?;
+        self.bytes -= first.1.weight();
+        Some(first)
+    }
+}
+
+impl<S: Store> Stage<S> {
+    /// Applies decided entries until the state machine stalls. After an error the caller must retry with the same work.
+    pub fn apply(&mut self, apply: &Apply) -> Result<Done, StoreError> {
+        self.enqueue(apply);
+        let mut done = std::mem::take(&mut self.unfinished);
+        let result = self.settle_interrupted(&mut done).and_then(|()| self.work_off(apply.group, &mut done));
+        let mut done = self.hand_over(done, result)?;
+        // Applied slots are reported first. The node then logs its progress before other replicas, such as a split's
+        // child, act on the results.
+        done.inputs.sort_by_key(|input| !matches!(input, Input::Applied { .. }));
+        done.quiet = done.inputs.iter().all(|input| matches!(input, Input::Applied { .. }));
+        Ok(done)
+    }
+
+    /// Returns the size in bytes of the decided entries that are queued for stalled state machines.
+    #[must_use]
+    pub fn standing_bytes(&self) -> usize {
+        if !self.any_stalled {
+            return 0;
+        }
+        self.queues.values().filter(|queue| queue.stalled.is_some()).map(|queue| queue.bytes).sum()
+    }
+
+    /// Appends decided entries to their state machine's queue, skipping those already queued or applied.
+    fn enqueue(&mut self, apply: &Apply) {
+        let Some(machine) = self.machines.get(&apply.group) else { return };
+        let applied = machine.state().applied;
+        let queue = self.queues.entry(apply.group).or_default();
+        let last = queue.entries.back().map_or(applied, |(slot, _)| *slot);
+        for (slot, entry) in apply.entries.iter().filter(|(slot, _)| *slot > last) {
+            queue.bytes += entry.weight();
+            queue.entries.push_back((*slot, entry.clone()));
+        }
+        // Requests for slots that a snapshot has covered in the meantime need a reply too.
+        for (slot, requests) in &apply.waiting {
+            if *slot > queue.noted {
+                queue.noted = *slot;
+                queue.waiting.insert(*slot, requests.clone());
+            }
+        }
+    }
+
+    /// Applies a group's queued entries, then retries all stalled state machines until none makes progress.
+    pub(super) fn work_off(&mut self, group: GroupId, done: &mut Done) -> Result<(), StoreError> {
+        self.work_off_one(group, done)?;
+        loop {
+            let before = done.inputs.len();
+            let stalled = self.queues.iter().filter(|(_, queue)| queue.stalled.is_some());
+            let stalled: Vec<GroupId> = stalled.map(|(group, _)| *group).collect();
+            self.any_stalled = !stalled.is_empty();
+            for group in stalled {
+                self.work_off_one(group, done)?;
+            }
+            if done.inputs.len() == before {
+                return Ok(());
+            }
+        }
+    }
+
+    fn work_off_one(&mut self, group: GroupId, done: &mut Done) -> Result<(), StoreError> {
+        let Some(before) = self.machines.get(&group).map(|machine| machine.state().applied) else {
+            self.queues.remove(&group);
+            return Ok(());
+        };
+        let result = self.run_queue(group, done);
+        let Some(machine) = self.machines.get(&group) else { return result };
+        let applied = machine.state().applied;
+        if applied > before {
+            let moved = done.moved.contains(&group);
+            if let Some(word) = self.words.get(&group).filter(|_| !moved) {
+                word.set_applied(applied);
+            }
+            done.inputs.push(Input::Applied { group, report: report(machine) });
+        }
+        // After a store error, a stalled state machine stays marked as stalled so that it is retried.
+        result?;
+        let Some(queue) = self.queues.get_mut(&group) else { return Ok(()) };
+        let next = queue.entries.front().map(|(slot, _)| *slot);
+        if let Some(slot) = next.filter(|slot| queue.stalled != Some(*slot)) {
+            done.inputs.push(Input::Stalled { group, slot });
+        }
+        queue.stalled = next;
+        Ok(())
+    }
+
+    /// Applies a group's queued entries until an entry has to wait for another state machine.
+    fn run_queue(&mut self, group: GroupId, done: &mut Done) -> Result<(), StoreError> {
+        loop {
+            let (Some(queue), Some(machine)) = (self.queues.get_mut(&group), self.machines.get_mut(&group)) else {
+                return Ok(());
+            };
+            let applied = machine.state().applied;
+            while queue.entries.front().is_some_and(|(slot, _)| *slot <= applied) {
+                queue.take_first();
+            }
+            // Entries covered by a snapshot were applied on other replicas, so their outcomes are unknown here.
+            while let Some(first) = queue.waiting.first_entry().filter(|first| *first.key() <= applied) {
+                let (slot, requests) = first.remove_entry();
+                let answered = requests.into_iter();
+                let answered = answered.map(|request| Answered { request, group, slot, outcome: None });
+                done.outcomes.extend(answered);
+            }
+            let alone = queue.entries.iter().take_while(|(_, entry)| !entry.kind.moves_positions()).count();
+            if alone > 0 {
+                let run = &queue.entries.make_contiguous()[..alone];
+                let result = machine.apply(run)?;
+                self.answer(group, result.outcomes, done);
+                continue;
+            }
+            let Some((slot, entry)) = queue.entries.front().cloned() else { return Ok(()) };
+            if !self.apply_with_others(group, slot, &entry, done)? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Dequeues the applied entries, and adds their outcomes to the output.
+    pub(super) fn answer(&mut self, group: GroupId, results: Vec<(Slot, Vec<Outcome>)>, done: &mut Done) {
+        let Some(queue) = self.queues.get_mut(&group) else { return };
+        for (slot, outcomes) in results {
+            let Some((_, entry)) = queue.take_first() else { return };
+            for (index, request) in queue.waiting.remove(&slot).unwrap_or_default().into_iter().enumerate() {
+                let outcome = outcomes.get(index).cloned().unwrap_or(Outcome::Unknown);
+                done.outcomes.push(Answered { request, group, slot, outcome: Some(outcome) });
+            }
+            done.results.push(AppliedEntry { group, slot, entry, outcomes });
+        }
+    }
+}

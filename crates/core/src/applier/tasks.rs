@@ -1,0 +1,138 @@
+//! Executes the core's tasks for state machines: creation, removal, expiry scans, recounts and snapshots.
+
+use super::Stage;
+use super::output::{Done, report};
+use super::sources::Reading;
+use crate::codec::Encode;
+use crate::effects::MachineOrder;
+use crate::group::{GroupState, Machine, forget_merged};
+use crate::input::Input;
+use crate::planted::{self, Bug};
+use crate::store::{Store, StoreError};
+use crate::time::Instant;
+use crate::types::{GroupId, ReplicaName, TabletId};
+
+/// The maximum number of expired items in one `Expire` entry.
+const MAX_EXPIRED: usize = 1_000;
+
+impl<S: Store> Stage<S> {
+    /// Executes a task from the core. After an error the caller may retry with the same task.
+    pub fn order(&mut self, order: &MachineOrder, now: Instant) -> Result<Done, StoreError> {
+        self.let_go(now);
+        match order {
+            MachineOrder::Expired { group, due } => {
+                let (expired, next_expiry) = match self.machines.get_mut(group) {
+                    Some(machine) => (machine.expired_at(*due, MAX_EXPIRED)?, machine.next_expiry()),
+                    None => (Vec::new(), None),
+                };
+                Ok(Done::one(Input::Expired { group: *group, body: expired.to_bytes(), next_expiry }))
+            }
+            MachineOrder::Count { group, count } => {
+                let counted = self.counts.advance(*group, self.machines.get(group), *count, now)?;
+                Ok(Done::one(counted))
+            }
+            MachineOrder::ReadSnapshot { group, to, snapshot, cursor, bytes } => {
+                let number = self.pinned(*group, *to, *snapshot, now);
+                Ok(Done::one(self.sources.reading((*group, *to), number, cursor.as_ref(), *bytes, now).read()?))
+            }
+            MachineOrder::Create { replica, state } => {
+                self.carry_out(|stage, done| stage.create(*replica, state, done))
+            }
+            MachineOrder::StoreSnapshot { replica, snapshot, chunk, .. } => {
+                self.carry_out(|stage, done| stage.store_snapshot(*replica, *snapshot, chunk, done))
+            }
+            MachineOrder::Spent { replica } => self.carry_out(|stage, done| Ok(stage.note_spent(*replica, done))),
+            MachineOrder::Destroy { replica } => self.carry_out(|stage, done| stage.remove(*replica, done)),
+        }
+    }
+
+    /// Runs `work`, then the follow-up work for the group that it returns. A retry after an error skips `work` if it
+    /// has already succeeded.
+    pub(super) fn carry_out(
+        &mut self,
+        work: impl FnOnce(&mut Self, &mut Done) -> Result<GroupId, StoreError>,
+    ) -> Result<Done, StoreError> {
+        let mut done = std::mem::take(&mut self.unfinished);
+        let result = self.followed.map_or_else(|| work(self, &mut done), Ok);
+        let result = result.and_then(|group| {
+            self.followed = Some(group);
+            if !done.moved.is_empty() || self.sinks.has_useless() {
+                self.settle(&mut done)?;
+                self.work_off(group, &mut done)?;
+            }
+            self.followed = None;
+            Ok(())
+        });
+        self.hand_over(done, result)
+    }
+
+    /// Records that a replica needs no more imports. State machines that stalled to retain data for it can then resume.
+    fn note_spent(&mut self, replica: ReplicaName, done: &mut Done) -> GroupId {
+        let ReplicaName { group, incarnation, .. } = replica;
+        if self.gainer_applied(group).is_some() && self.spent.insert(group, incarnation) != Some(incarnation) {
+            done.moved.push(group);
+        }
+        group
+    }
+
+    fn remove(&mut self, replica: ReplicaName, done: &mut Done) -> Result<GroupId, StoreError> {
+        self.sinks.abandon(replica);
+        self.sinks.clear_useless(&self.store)?;
+        forget_merged(&self.store, replica.group)?;
+        self.unborn.remove(&replica.group);
+        if !planted::on(Bug::SpentInherited) {
+            self.spent.remove(&replica.group);
+        }
+        self.destroy(replica)?;
+        done.moved.push(replica.group);
+        Ok(replica.group)
+    }
+
+    pub(super) fn tablet(&mut self) -> TabletId {
+        let tablet = self.next_tablet;
+        self.next_tablet = tablet.next();
+        tablet
+    }
+
+    fn create(&mut self, name: ReplicaName, state: &GroupState, done: &mut Done) -> Result<GroupId, StoreError> {
+        if !self.machines.contains_key(&name.group) {
+            let tablet = self.tablet();
+            let machine = Machine::create(self.store.clone(), name, state.clone(), tablet)?;
+            self.unborn.remove(&name.group);
+            self.machines.insert(name.group, machine.with_limits(self.limits.clone()));
+        }
+        self.store.flush()?;
+        self.tell_installed(name.group, done);
+        Ok(name.group)
+    }
+
+    pub(super) fn tell_installed(&self, group: GroupId, done: &mut Done) {
+        let installed = self.machines.get(&group).map(|machine| Input::Installed { group, report: report(machine) });
+        done.inputs.extend(installed);
+        done.moved.push(group);
+    }
+
+    /// Prepares a [`MachineOrder::ReadSnapshot`] so that the I/O layer can run it on another thread.
+    pub fn reading(&mut self, order: &MachineOrder, now: Instant) -> Option<Reading<S::View>> {
+        let MachineOrder::ReadSnapshot { group, to, snapshot, cursor, bytes } = order else { return None };
+        self.let_go(now);
+        let number = self.pinned(*group, *to, *snapshot, now);
+        Some(self.sources.reading((*group, *to), number, cursor.as_ref(), *bytes, now))
+    }
+
+    /// Returns the ID of the snapshot to read, and pins a new snapshot if `snapshot` is zero. Returns zero if too many
+    /// snapshots are pinned; the receiver then retries later.
+    fn pinned(&mut self, group: GroupId, to: ReplicaName, snapshot: u64, now: Instant) -> u64 {
+        match self.machines.get(&group).filter(|_| snapshot == 0) {
+            Some(machine) if self.sources.admits(to, now) => self.sources.pin(group, machine.snapshot(), now),
+            Some(_) => 0,
+            None => snapshot,
+        }
+    }
+
+    /// Releases idle views, because a pinned view keeps overwritten data on disk.
+    fn let_go(&mut self, now: Instant) {
+        self.sources.let_go(now);
+        self.counts.let_go(now);
+    }
+}
