@@ -8,11 +8,11 @@
 //! from them.
 
 use super::capacity::{estimate, leadership_weight};
+use super::host::{Host, LedGroup};
 use super::median::HotSpot;
 use super::nodes::{BUSY_PERMILLE, NodeHint, Nodes};
 use super::place::{has_room, incoming_limit};
 use super::plan::{Assignment, Movable, Plan, Planner};
-use super::runner::{Host, LedGroup};
 use super::{Action, Measure, Outcome, Proposal, Settings};
 use crate::ring::Position;
 use crate::rng::Rng;

@@ -33,6 +33,7 @@ mod absence;
 mod balancer;
 mod capacity;
 mod facts;
+mod host;
 pub mod latency;
 pub mod load;
 pub mod loss;
@@ -41,11 +42,13 @@ mod memory;
 mod nodes;
 mod place;
 mod plan;
+mod proposal;
 mod reason;
 pub mod resilience;
 mod roster;
 mod runner;
 mod settings;
+mod situation;
 mod spread;
 mod traffic;
 
@@ -53,97 +56,20 @@ pub use absence::{Absence, AbsenceRecords, Absences};
 pub use balancer::Blocked;
 pub use capacity::MAX_MEMBER_SETS;
 pub use facts::{Busy, GroupFacts, GroupLoad, Measure, Neighbour, RoundTrips, Side};
+pub use host::{Host, LedGroup};
 pub use median::{HotSpot, SAMPLES, Sampler, is_leader_sample};
 pub use memory::{Budget, Condition, Memory, Outcome};
 pub use nodes::{BUSY_PERMILLE, Health, NodeHint, Nodes, Usage};
 pub use place::incoming_limit;
+pub use proposal::{Action, Proposal};
 pub use reason::Reason;
-pub use runner::{Boundary, Command, Decision, Host, LedGroup, POLL_INTERVAL, Runner};
+pub use runner::{Boundary, Command, Decision, POLL_INTERVAL, Runner};
 pub use settings::{Settings, SettingsError, Switches};
+pub use situation::Situation;
 pub use traffic::{Meter, ReplicaCounters, Traffic};
 
 use crate::rng::Rng;
-use crate::time::Instant;
-use crate::types::{GroupId, NodeId};
 use roster::Roster;
-
-/// An action that a policy can propose for a group.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Action {
-    /// Change the members in one step.
-    ChangeMembers {
-        /// Nodes that become voters, with their peer addresses.
-        add: Vec<(NodeId, String)>,
-        /// The members to remove.
-        remove: Vec<NodeId>,
-    },
-    /// Transfer leadership to another voter.
-    TransferLeader {
-        /// The new leader.
-        to: NodeId,
-    },
-    /// Split the group into halves of equal load. The runner chooses the boundary.
-    Split {
-        /// The measure to halve.
-        by: Measure,
-    },
-    /// Merge the successor into this group.
-    Merge {
-        /// The group that is merged away.
-        successor: GroupId,
-    },
-    /// Transfer the adjacent part of a neighbour's range to this group. The runner chooses the boundary.
-    Repartition {
-        /// The side on which this group's range grows.
-        toward: Side,
-        /// The measure to balance.
-        by: Measure,
-        /// The share of the neighbour's load to transfer, in thousandths.
-        take_permille: u16,
-    },
-    /// An action is needed but blocked. The proposal's reason explains why.
-    Nothing,
-}
-
-impl Action {
-    /// Returns true unless the action is [`Action::Nothing`].
-    #[must_use]
-    pub fn is_order(&self) -> bool {
-        *self != Self::Nothing
-    }
-}
-
-/// An action that a policy proposes, with its reason.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Proposal {
-    /// The proposed action.
-    pub action: Action,
-    /// The reason, which is recorded and shown to operators.
-    pub reason: Reason,
-}
-
-/// The inputs of a policy decision.
-#[derive(Clone, Copy, Debug)]
-pub struct Situation<'a> {
-    /// The group to decide about.
-    pub group: &'a GroupFacts<'a>,
-    /// The current state of this node, which leads the group.
-    pub own: &'a NodeHint,
-    /// The gossip hints about the cluster's nodes.
-    pub nodes: &'a Nodes,
-    /// The policy settings.
-    pub settings: &'a Settings,
-    /// This node's operation budget.
-    pub budget: &'a Budget,
-    /// The current time on the node's boot clock, which the times in the hints also use.
-    pub now: Instant,
-}
-
-impl<'a> Situation<'a> {
-    fn hint(&self, node: NodeId) -> Option<&'a NodeHint> {
-        if node == self.own.node { Some(self.own) } else { self.nodes.get(node) }
-    }
-}
 
 /// Returns the proposals for a group, most urgent first. The caller executes at most one, and reports it with
 /// [`Memory::started`], [`Memory::ended`] and [`Budget::take`].

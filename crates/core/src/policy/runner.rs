@@ -4,15 +4,16 @@
 //! returned commands as admin operations, and reports each result to [`Runner::ended`].
 
 use super::balancer::{Balancer, Blocked, Round, Step};
+use super::host::{Host, LedGroup};
 use super::nodes::{BUSY_PERMILLE, Usage};
 use super::plan::Movable;
 use super::roster::{Roster, Seat};
 use super::traffic::{GroupWork, Meter};
 use super::{
     Absences, Action, Budget, Busy, GroupFacts, GroupLoad, Measure, Memory, Neighbour, NodeHint, Nodes, Outcome,
-    Proposal, Reason, RoundTrips, Sampler, Settings, Side, Situation, decide, latency,
+    Proposal, Reason, RoundTrips, Settings, Side, Situation, decide, latency,
 };
-use crate::group::{Descriptor, Link, Links};
+use crate::group::{Descriptor, Link};
 use crate::ops::admin::{self, Order};
 use crate::ring::Position;
 use crate::rng::Rng;
@@ -26,39 +27,6 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum number of groups that load balancing considers. It takes the groups with the most work.
 const MAX_BALANCED_GROUPS: usize = 32;
-
-/// The applied state of a group that is led here.
-#[derive(Clone, Debug)]
-pub struct LedGroup {
-    /// The group's members and range.
-    pub descriptor: Descriptor,
-    /// The group's ring neighbours.
-    pub links: Links,
-    /// The number of user keys.
-    pub keys: u64,
-    /// Bytes of user keys and values.
-    pub bytes: u64,
-    /// The operation that occupies the group, if any.
-    pub busy: Option<Busy>,
-    /// The loads that the leaders of the predecessor and the successor reported.
-    pub neighbour_loads: [Option<GroupLoad>; 2],
-}
-
-/// The runner's read-only view of its node.
-pub trait Host {
-    /// Returns the node's ID.
-    fn id(&self) -> NodeId;
-    /// Returns the groups that the node leads.
-    fn led(&self) -> Vec<GroupId>;
-    /// Returns the state of a group, if the node leads it.
-    fn group(&self, group: GroupId) -> Option<LedGroup>;
-    /// Returns the locally hosted group that owns a position.
-    fn owner(&self, position: &Position) -> Option<GroupId>;
-    /// Returns a sample of the positions of recent operations on a group.
-    fn sample(&self, group: GroupId) -> Sampler;
-    /// Returns the member sets of groups anywhere in the cluster, at most [`super::MAX_MEMBER_SETS`].
-    fn member_sets(&self) -> Vec<Vec<NodeId>>;
-}
 
 /// The new boundary of a split or repartition.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,0 +1,40 @@
+//! The interface through which the policies read the state of their node.
+
+use super::facts::{Busy, GroupLoad};
+use super::median::Sampler;
+use crate::group::{Descriptor, Links};
+use crate::ring::Position;
+use crate::types::{GroupId, NodeId};
+
+/// The applied state of a group that is led here.
+#[derive(Clone, Debug)]
+pub struct LedGroup {
+    /// The group's members and range.
+    pub descriptor: Descriptor,
+    /// The group's ring neighbours.
+    pub links: Links,
+    /// The number of user keys.
+    pub keys: u64,
+    /// Bytes of user keys and values.
+    pub bytes: u64,
+    /// The operation that occupies the group, if any.
+    pub busy: Option<Busy>,
+    /// The loads that the leaders of the predecessor and the successor reported.
+    pub neighbour_loads: [Option<GroupLoad>; 2],
+}
+
+/// The runner's read-only view of its node.
+pub trait Host {
+    /// Returns the node's ID.
+    fn id(&self) -> NodeId;
+    /// Returns the groups that the node leads.
+    fn led(&self) -> Vec<GroupId>;
+    /// Returns the state of a group, if the node leads it.
+    fn group(&self, group: GroupId) -> Option<LedGroup>;
+    /// Returns the locally hosted group that owns a position.
+    fn owner(&self, position: &Position) -> Option<GroupId>;
+    /// Returns a sample of the positions of recent operations on a group.
+    fn sample(&self, group: GroupId) -> Sampler;
+    /// Returns the member sets of groups anywhere in the cluster, at most [`super::MAX_MEMBER_SETS`].
+    fn member_sets(&self) -> Vec<Vec<NodeId>>;
+}
