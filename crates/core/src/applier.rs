@@ -11,9 +11,9 @@
 //! Each step changes the store first and memory second, and follow-up work is recorded before it starts.
 
 mod counts;
-mod endings;
 mod output;
 mod queue;
+mod removal;
 mod reshape;
 mod sinks;
 mod sources;
@@ -33,9 +33,9 @@ use crate::ring::Key;
 use crate::store::{Store, StoreError};
 use crate::types::{GroupId, Incarnation, ReplicaName, Slot, TabletId};
 use counts::Counts;
-use endings::Endings;
 use output::report;
 use queue::Queue;
+use removal::Endings;
 use sinks::Sinks;
 use sources::Sources;
 use std::collections::{BTreeMap, BTreeSet};

@@ -14,9 +14,9 @@
 //! A [`Woken`] is only a hint. The result of a long poll always comes from an ordinary linearizable read or write, even
 //! after a timeout. The client sends that request itself, so nothing is written for a client that has gone away.
 
-mod lines;
+mod queues;
 
-pub use lines::{MAX_WAITERS, Unwaited, Waits};
+pub use queues::{MAX_WAITERS, Unwaited, Waits};
 
 use crate::command::{Condition, Idempotency};
 use crate::ring::Key;

@@ -3,7 +3,7 @@
 use super::apply::Applying;
 use super::layout::{self, SPACE_PREFIX, Space, damaged};
 use super::limits::Limits;
-use super::machine::Machine;
+use super::state_machine::Machine;
 use super::tablets::{LATEST_DEADLINE, TabletMap, shifted};
 use crate::command::{Condition, Found, Operation, Outcome, Write};
 use crate::planted::{Bug, OrBug};

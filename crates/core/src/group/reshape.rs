@@ -12,9 +12,9 @@
 use super::count::half;
 use super::lanes::Lanes;
 use super::layout::{self, damaged, undecodable};
-use super::machine::{Applied, Machine};
 use super::records::{Frame, Mark, Parted, merged_record, put_records};
 use super::release::release;
+use super::state_machine::{Applied, Machine};
 use super::{GroupState, TabletMap};
 use crate::codec::Encode;
 use crate::durable::Merger;

@@ -9,10 +9,10 @@
 
 use super::capacity::{estimate, leadership_weight};
 use super::host::{Host, LedGroup};
-use super::median::HotSpot;
 use super::nodes::{BUSY_PERMILLE, NodeHint, Nodes};
-use super::place::{has_room, incoming_limit};
+use super::placement::{has_room, incoming_limit};
 use super::plan::{Assignment, Movable, Plan, Planner};
+use super::sampler::HotSpot;
 use super::{Action, Measure, Outcome, Proposal, Settings};
 use crate::ring::Position;
 use crate::rng::Rng;

@@ -1,7 +1,7 @@
 //! The interface through which the policies read the state of their node.
 
 use super::facts::{Busy, GroupLoad};
-use super::median::Sampler;
+use super::sampler::Sampler;
 use crate::group::{Descriptor, Links};
 use crate::ring::Position;
 use crate::types::{GroupId, NodeId};

@@ -5,7 +5,7 @@
 //! Leadership moves only for a clear gain. [`super::load`] never moves a leader at an equally clear loss, so the two
 //! policies do not undo each other.
 
-use super::memory::{Condition, Memory};
+use super::damping::{Condition, Memory};
 use super::roster::{Roster, Seat};
 use super::{Action, Proposal, Reason, Situation};
 use crate::rng::Rng;

@@ -8,8 +8,8 @@
 //!
 //! `spread.rs` evens out replicas, bytes and leaders.
 
+use super::damping::{Condition, Memory};
 use super::facts::{GroupLoad, Measure, Side};
-use super::memory::{Condition, Memory};
 use super::nodes::BUSY_PERMILLE;
 use super::roster::{Roster, Seat};
 use super::spread::{migrate, spread_leaders};

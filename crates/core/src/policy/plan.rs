@@ -11,9 +11,9 @@
 //! same share of the spare capacity. All leaders can therefore plan at once from the same hints without overshooting.
 
 use super::capacity::Estimate;
-use super::median::{Pieces, Sampler};
 use super::nodes::{BUSY_PERMILLE, NodeHint, below};
-use super::place::{Place, has_room};
+use super::placement::{Place, has_room};
+use super::sampler::{Pieces, Sampler};
 use super::spread::would_fill;
 use super::traffic::GroupWork;
 use super::{Action, Reason, Settings};

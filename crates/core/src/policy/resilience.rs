@@ -17,10 +17,10 @@
 //! | the successor is below the minimum size and cannot grow | merge it into this group |
 //! | one group per node: the group has its maximum size | split; each half keeps half of the members |
 
+use super::damping::{Condition, Memory};
 use super::loss::Loss;
-use super::memory::{Condition, Memory};
 use super::nodes::NodeHint;
-use super::place::{Place, may_host, pick, pick_many};
+use super::placement::{Place, may_host, pick, pick_many};
 use super::roster::{Roster, Seat, SeatState};
 use super::{Action, Measure, Proposal, Reason, Side, Situation};
 use crate::rng::Rng;

@@ -1,6 +1,6 @@
 //! A group's members with their health, and the validation of proposed membership changes.
 
-use super::memory::{Condition, Memory};
+use super::damping::{Condition, Memory};
 use super::nodes::{Health, NodeHint};
 use super::{Action, Reason, Situation};
 use crate::group::{Member, Role};

@@ -1,7 +1,7 @@
 //! The combined inputs of one policy decision.
 
+use super::damping::Budget;
 use super::facts::GroupFacts;
-use super::memory::Budget;
 use super::nodes::{NodeHint, Nodes};
 use super::settings::Settings;
 use crate::time::Instant;

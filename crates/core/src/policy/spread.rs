@@ -10,11 +10,11 @@
 //! The rules are listed by priority, and balancing measured load ranks above all of them. No move may create an
 //! imbalance that a higher rule would undo.
 
+use super::damping::{Condition, Memory};
 use super::facts::GroupLoad;
 use super::latency;
-use super::memory::{Condition, Memory};
 use super::nodes::{BUSY_PERMILLE, NodeHint, below};
-use super::place::{Place, pick};
+use super::placement::{Place, pick};
 use super::roster::{Roster, Seat};
 use super::{Action, Proposal, Reason, Settings, Situation};
 use crate::rng::Rng;

@@ -3,6 +3,6 @@
 mod absence;
 mod balancing;
 mod cases;
+mod fixture;
 mod model;
 mod properties;
-mod scene;

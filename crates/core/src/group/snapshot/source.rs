@@ -5,7 +5,7 @@ use crate::codec::{DecodeError, Encode};
 use crate::group::TabletMap;
 use crate::group::lanes::{LaneKey, Lanes};
 use crate::group::layout::{self, Space};
-use crate::group::machine::Machine;
+use crate::group::state_machine::Machine;
 use crate::planted::{self, Bug, OrBug};
 use crate::store::{Read, Store, StoreError, Visit};
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -1,6 +1,6 @@
 //! The replacement of member 3 across restarts, leader changes and lost disks. Node 4 is a spare.
 
-use super::scene::Scene;
+use super::fixture::Scene;
 use crate::policy::{Absences, Health, Memory};
 use crate::time::Instant;
 use crate::types::NodeId;
@@ -111,7 +111,7 @@ fn a_swapped_or_former_address_and_a_stopped_successor_are_no_evidence() {
     assert_eq!(moved.run(200), None);
 
     let mut stopped = Cluster::with_address_taken(true);
-    stopped.scene.nodes.push(super::scene::hint(5));
+    stopped.scene.nodes.push(super::fixture::hint(5));
     assert_eq!(stopped.run(1), None);
     stopped.scene.dies(4);
     assert_eq!(stopped.run(200), None);

@@ -3,7 +3,7 @@
 //! The model reproduces the difficulties of real nodes. Measured load is noisy and not proportional to work, hints are
 //! seconds old, moves take time, and a removed leader picks its successor at random.
 
-use super::scene::{descriptor, hint, member};
+use super::fixture::{descriptor, hint, member};
 use crate::group::{Link, Links};
 use crate::policy::{
     Blocked, Boundary, Busy, Command, GroupLoad, Host, LedGroup, NodeHint, Outcome, POLL_INTERVAL, ReplicaCounters,

@@ -1,6 +1,6 @@
 //! Tests of each policy's response to a single condition.
 
-use super::scene::{Scene, member};
+use super::fixture::{Scene, member};
 use crate::group::Role;
 use crate::policy::{
     Action, Busy, GroupLoad, Health, Measure, Outcome, Settings, SettingsError, Side, Switches, Usage,
@@ -126,7 +126,7 @@ fn newcomers_are_idle_old_and_have_room() {
     scene.node(6).replicas = 10;
     scene.node(7).load_permille = 900;
     assert_eq!(scene.change(1), Some((vec![6], vec![], "below_target")));
-    *scene.node(7) = super::scene::hint(7);
+    *scene.node(7) = super::fixture::hint(7);
     scene.node(7).age = Duration::from_secs(360_000);
     for seed in 0..20 {
         assert_eq!(scene.change(seed), Some((vec![7], vec![], "below_target")), "the older node is preferred");
@@ -145,7 +145,7 @@ fn a_draining_node_is_emptied_leaders_first() {
     scene.nodes.pop();
     assert_eq!(scene.first(1), Some((Action::Nothing, "no_candidate")), "the drain waits for a replacement");
     scene.members.push(member(9));
-    scene.nodes.push(super::scene::hint(9));
+    scene.nodes.push(super::fixture::hint(9));
     assert_eq!(scene.change(1), Some((vec![], vec![2], "draining")), "a surplus member needs no replacement");
 }
 
@@ -168,7 +168,7 @@ fn a_learner_left_over_goes() {
     // The learner is also removed if it is dead, if its node is draining, and while a repair has no candidate.
     scene.dies(4);
     assert_eq!(scene.change(1), Some((vec![], vec![4], "leftover_learner")));
-    *scene.node(4) = super::scene::hint(4);
+    *scene.node(4) = super::fixture::hint(4);
     scene.node(4).draining = true;
     assert_eq!(scene.change(1), Some((vec![], vec![4], "leftover_learner")));
     scene.dies(3);
@@ -196,7 +196,7 @@ fn a_thin_successor_that_nobody_fills_is_taken_over() {
     let mut scene = Scene::new(3).only(|on| on.resilience = true);
     scene.successor.1.pop();
     assert_eq!(scene.first(1), Some((Action::Merge { successor: GroupId(2) }, "thin_successor")));
-    scene.nodes.push(super::scene::hint(4));
+    scene.nodes.push(super::fixture::hint(4));
     assert_eq!(scene.first(1), None, "node 4 can still join the successor");
 }
 
@@ -209,7 +209,7 @@ fn where_nodes_serve_one_group_idle_nodes_join_and_full_groups_split() {
     assert_eq!(scene.first(1), None);
     scene.node(4).replicas = 0;
     assert_eq!(scene.change(1), Some((vec![4], vec![], "joining_node")));
-    scene.nodes = (1..=8).map(super::scene::hint).collect();
+    scene.nodes = (1..=8).map(super::fixture::hint).collect();
     scene.nodes.iter_mut().for_each(|hint| hint.replicas = 1);
     scene.node(8).replicas = 0;
     scene.members = (1..=7).map(member).collect();

@@ -1,7 +1,7 @@
 //! A model cluster without Paxos, in which nodes fail and join, and operations take time and may fail. The model checks
 //! each policy proposal against the true state, applies it, and updates the hints one tick later.
 
-use super::scene::{descriptor, hint, member};
+use super::fixture::{descriptor, hint, member};
 use crate::policy::{
     Action, Budget, Busy, GroupFacts, GroupLoad, Health, Memory, Neighbour, NodeHint, Nodes, Outcome, Proposal,
     RoundTrips, Settings, Side, Situation, decide,
