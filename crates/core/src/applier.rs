@@ -32,10 +32,10 @@ use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
 use crate::store::{Store, StoreError};
 use crate::types::{GroupId, Incarnation, ReplicaName, Slot, TabletId};
-use counts::Counts;
+use counts::Recounts;
 use output::report;
 use queue::Queue;
-use removal::Endings;
+use removal::Removals;
 use sinks::Sinks;
 use sources::Sources;
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,26 +47,26 @@ pub struct Stage<S: Store> {
     store: S,
     limits: Limits,
     machines: BTreeMap<GroupId, Machine<S>>,
-    words: BTreeMap<GroupId, Arc<ReadGate>>,
+    read_gates: BTreeMap<GroupId, Arc<ReadGate>>,
     /// Groups that had a log but no state machine at startup, and still have none. A split's child that was not flushed
     /// before a crash is created again when its parent's log is replayed.
-    unborn: BTreeSet<GroupId>,
+    awaiting_creation: BTreeSet<GroupId>,
     /// State machines that no longer need to import the data of range transfers. Each is stored with its incarnation,
     /// because a later incarnation may replace it.
-    spent: BTreeMap<GroupId, Incarnation>,
+    imports_waived: BTreeMap<GroupId, Incarnation>,
     queues: BTreeMap<GroupId, Queue>,
     /// True if any state machine was stalled after the last apply.
     any_stalled: bool,
     /// The output produced before a store error, kept for the retry.
     unfinished: Done,
     /// The group whose task has been executed, but whose follow-up work is still pending after a store error.
-    followed: Option<GroupId>,
-    endings: Endings,
+    pending_follow_up: Option<GroupId>,
+    removals: Removals,
     /// The replicas that had been merged away at startup.
     merged: Vec<(ReplicaName, Merger)>,
     sources: Sources<S::View>,
     sinks: Sinks<S>,
-    counts: Counts<S::View>,
+    counts: Recounts<S::View>,
     next_tablet: TabletId,
 }
 
@@ -80,7 +80,7 @@ impl<S: Store> Stage<S> {
         limits: Limits,
         replicas: &BTreeSet<GroupId>,
         nonce: u64,
-        patience: Duration,
+        idle_timeout: Duration,
     ) -> Result<Self, StoreError> {
         let mut machines = BTreeMap::new();
         for name in Machine::<S>::list(&store)? {
@@ -91,39 +91,39 @@ impl<S: Store> Stage<S> {
         let next_tablet = highest_tablet(&store)?.next();
         let merged = merged_replicas(&store)?;
         // A state machine that was merged away is never created again, so no data is retained for it.
-        let has_ended =
+        let is_merged =
             |group: &GroupId| merged.iter().any(|(name, _)| name.group == *group).or_bug(Bug::MergedIsUnborn, || false);
-        let is_unborn = |group: &GroupId| !machines.contains_key(group) && !has_ended(group);
-        let unborn = replicas.iter().copied().filter(is_unborn).collect();
-        let mut stage = Self {
-            unborn,
-            spent: BTreeMap::new(),
+        let awaits_creation = |group: &GroupId| !machines.contains_key(group) && !is_merged(group);
+        let awaiting_creation = replicas.iter().copied().filter(awaits_creation).collect();
+        let mut applier = Self {
+            awaiting_creation,
+            imports_waived: BTreeMap::new(),
             merged,
             sinks: Sinks::open(&store, limits.holding)?,
             store,
             limits,
             machines,
-            words: BTreeMap::new(),
+            read_gates: BTreeMap::new(),
             queues: BTreeMap::new(),
             any_stalled: false,
             unfinished: Done::default(),
-            followed: None,
-            endings: Endings::default(),
-            sources: Sources::new(nonce, patience),
-            counts: Counts::new(nonce, patience),
+            pending_follow_up: None,
+            removals: Removals::default(),
+            sources: Sources::new(nonce, idle_timeout),
+            counts: Recounts::new(nonce, idle_timeout),
             next_tablet,
         };
-        stage.note_durable();
+        applier.mark_durable();
         // A replica may have been removed before its partial snapshot was deleted.
-        stage.sinks.drop_strays(replicas);
-        let gainers: BTreeSet<GroupId> = stage.machines.values().flat_map(Machine::parted_for).collect();
-        for gainer in gainers {
-            stage.discard_parted(gainer)?;
+        applier.sinks.abandon_orphans(replicas);
+        let targets: BTreeSet<GroupId> = applier.machines.values().flat_map(Machine::parted_for).collect();
+        for target in targets {
+            applier.discard_retained(target)?;
         }
-        let mut done = Done::default();
-        stage.settle(&mut done)?;
-        stage.merged.extend(done.inputs.iter().filter_map(merger_of));
-        Ok(stage)
+        let mut output = Done::default();
+        applier.run_removals(&mut output)?;
+        applier.merged.extend(output.inputs.iter().filter_map(merger_of));
+        Ok(applier)
     }
 
     /// Returns the states of all state machines, for [`crate::Node::recover`].
@@ -134,11 +134,11 @@ impl<S: Store> Stage<S> {
     }
 
     /// Registers a replica's read gate, which the applier then keeps up to date.
-    pub fn attach(&mut self, group: GroupId, word: Arc<ReadGate>) {
+    pub fn attach(&mut self, group: GroupId, gate: Arc<ReadGate>) {
         if let Some(machine) = self.machines.get(&group) {
-            word.set_applied(machine.state().applied);
+            gate.set_applied(machine.state().applied);
         }
-        let former = self.words.insert(group, Arc::clone(&word)).filter(|former| !Arc::ptr_eq(former, &word));
+        let former = self.read_gates.insert(group, Arc::clone(&gate)).filter(|former| !Arc::ptr_eq(former, &gate));
         if let Some(former) = former {
             // The old gate belongs to an earlier incarnation whose data will be deleted. No other code closes it.
             former.begin_move();
@@ -177,11 +177,11 @@ impl<S: Store> Stage<S> {
 
     /// Reopens the read gate of a group in [`Done::moved`], after the I/O layer has published its new tablet map.
     pub fn published(&self, group: GroupId) {
-        if let Some(word) = self.words.get(&group) {
+        if let Some(gate) = self.read_gates.get(&group) {
             if let Some(machine) = self.machines.get(&group) {
-                word.set_applied(machine.state().applied);
+                gate.set_applied(machine.state().applied);
             }
-            word.end_move();
+            gate.end_move();
         }
     }
 
@@ -194,11 +194,11 @@ impl<S: Store> Stage<S> {
     }
 
     /// Returns the output on success. After an error, keeps the output for the retry.
-    fn hand_over(&mut self, done: Done, result: Result<(), StoreError>) -> Result<Done, StoreError> {
+    fn finish_output(&mut self, output: Done, result: Result<(), StoreError>) -> Result<Done, StoreError> {
         match result {
-            Ok(()) => Ok(done),
+            Ok(()) => Ok(output),
             Err(error) => {
-                self.unfinished = done.or_bug(Bug::DoneLostWithError, Done::default);
+                self.unfinished = output.or_bug(Bug::DoneLostWithError, Done::default);
                 Err(error)
             }
         }
@@ -206,8 +206,8 @@ impl<S: Store> Stage<S> {
 
     /// Closes a group's read gate until its new tablet map is published.
     fn begin_move(&self, group: GroupId) {
-        if let Some(word) = self.words.get(&group) {
-            word.begin_move();
+        if let Some(gate) = self.read_gates.get(&group) {
+            gate.begin_move();
         }
     }
 }
@@ -215,7 +215,7 @@ impl<S: Store> Stage<S> {
 /// Returns the source replica and the merge target of an `Input::Merged`.
 fn merger_of(input: &Input) -> Option<(ReplicaName, Merger)> {
     match input {
-        Input::Merged { loser, into, at } => Some((*loser, Merger { into: *into, at: *at })),
+        Input::Merged { loser: source, into, at } => Some((*source, Merger { into: *into, at: *at })),
         _ => None,
     }
 }

@@ -13,7 +13,7 @@ use crate::time::Instant;
 use crate::types::Incarnation;
 
 /// The maximum number of groups listed in a message.
-const MAX_NAMED: usize = 5;
+const MAX_LISTED_GROUPS: usize = 5;
 
 /// A replica's own view of whether it belongs to its group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,8 +29,8 @@ pub enum Membership {
 impl Membership {
     pub(crate) fn of(replica: &Replica) -> Self {
         // One peer's report is not enough to delete data, but it is reliable: peers report only decided changes.
-        let was_told = replica.told_merged || replica.dismissed || replica.removal.is_some();
-        if was_told || matches!(replica.role, Role::Retired(_) | Role::Merged(_)) {
+        let is_reported_removed = replica.told_merged || replica.dismissed || replica.removal.is_some();
+        if is_reported_removed || matches!(replica.role, Role::Retired(_) | Role::Merged(_)) {
             return Self::Former;
         }
         let is_initial = replica.name.incarnation == Incarnation(1);
@@ -42,7 +42,7 @@ impl Membership {
 /// Returns the reason why the node is not ready: none of its groups has a leader, or it is still catching up after its
 /// start. A single leaderless group does not make the node unready, because the node can serve its other groups.
 pub fn unready(catching_up: &mut CatchingUp, replicas: &[ReplicaStatus], now: Instant) -> Option<String> {
-    let lag = catching_up.look(replicas, now);
+    let lag = catching_up.lag(replicas, now);
     if members(replicas).any(|status| status.leader.is_some()) { lag } else { leaderless(replicas).or(lag) }
 }
 
@@ -50,7 +50,7 @@ pub fn unready(catching_up: &mut CatchingUp, replicas: &[ReplicaStatus], now: In
 #[must_use]
 pub fn leaderless(replicas: &[ReplicaStatus]) -> Option<String> {
     let mut groups = members(replicas).filter(|status| status.leader.is_none()).map(|status| status.replica.group);
-    let named: Vec<String> = groups.by_ref().take(MAX_NAMED).map(|group| group.to_string()).collect();
+    let named: Vec<String> = groups.by_ref().take(MAX_LISTED_GROUPS).map(|group| group.to_string()).collect();
     let more = match groups.count() {
         0 => String::new(),
         more => format!(" and {more} more"),

@@ -22,8 +22,8 @@ impl Rng {
     }
 
     /// Returns a random duration from `min` to `max`, inclusive.
-    pub fn span(&mut self, least: std::time::Duration, most: std::time::Duration) -> std::time::Duration {
-        let (least, most) = (crate::time::nanos(least), crate::time::nanos(most.max(least)));
-        std::time::Duration::from_nanos(least + self.next() % (most - least + 1))
+    pub fn span(&mut self, min: std::time::Duration, max: std::time::Duration) -> std::time::Duration {
+        let (min, max) = (crate::time::nanos(min), crate::time::nanos(max.max(min)));
+        std::time::Duration::from_nanos(min + self.next() % (max - min + 1))
     }
 }

@@ -83,14 +83,14 @@ impl Scan {
             return Ok(Self { prefix, ..Self::all() });
         }
         let from = position(&prefix)?;
-        Ok(Self { to: Some(behind_all_of(&from)), from, ..Self::all() })
+        Ok(Self { to: Some(prefix_end(&from)), from, ..Self::all() })
     }
 
     /// Creates a scan of the keys in `[start, end)` within one partition, in key order. A missing bound defaults to the
     /// start or end of the partition.
     pub fn between(start: Option<&[u8]>, end: Option<&[u8]>) -> Result<Self, ScanError> {
-        let slashed = |bound: &[u8]| Some(bound[..=bound.iter().position(|byte| *byte == b'/')?].to_vec());
-        let partition = start.or(end).and_then(slashed).ok_or(ScanError::Partitions)?;
+        let partition_prefix = |bound: &[u8]| Some(bound[..=bound.iter().position(|byte| *byte == b'/')?].to_vec());
+        let partition = start.or(end).and_then(partition_prefix).ok_or(ScanError::Partitions)?;
         if end.is_some_and(|end| !end.starts_with(&partition)) {
             return Err(ScanError::Partitions);
         }
@@ -100,7 +100,7 @@ impl Scan {
         let from = position(start.unwrap_or(&partition))?;
         let to = match end {
             Some(end) => position(end)?,
-            None => behind_all_of(&position(&partition)?),
+            None => prefix_end(&position(&partition)?),
         };
         Ok(Self { from, to: Some(to), ..Self::all() })
     }
@@ -139,8 +139,8 @@ impl Scan {
         if !self.reverse || self.is_empty() {
             return self.from.clone();
         }
-        right_before(self.to.as_ref())
-            .or_bug(Bug::ReverseAsksCursorsOwner, || self.to.clone().unwrap_or_else(|| right_before(None)))
+        last_position_before(self.to.as_ref())
+            .or_bug(Bug::ReverseAsksCursorsOwner, || self.to.clone().unwrap_or_else(|| last_position_before(None)))
     }
 
     /// Encodes a cursor for `rest`, the remainder of this scan after a page. A cursor consists of a version byte, a
@@ -197,7 +197,7 @@ fn position(key: &[u8]) -> Result<Position, ScanError> {
 }
 
 /// Returns the first position after all positions with the prefix `position`, which must contain a slash.
-fn behind_all_of(position: &Position) -> Position {
+fn prefix_end(position: &Position) -> Position {
     let mut bytes = position.0.to_vec();
     while bytes.pop_if(|last| *last == u8::MAX).is_some() {}
     if let Some(last) = bytes.last_mut() {
@@ -208,7 +208,7 @@ fn behind_all_of(position: &Position) -> Position {
 
 /// Returns the highest position below `to`, or the highest of all for `None`. Such a position exists because no
 /// position is longer than [`MAX_POSITION_BYTES`].
-fn right_before(to: Option<&Position>) -> Position {
+fn last_position_before(to: Option<&Position>) -> Position {
     let mut bytes = to.map(|to| to.0.to_vec()).unwrap_or_default();
     match bytes.pop() {
         Some(0) => return Position(bytes.into()),
@@ -280,12 +280,12 @@ mod tests {
         Key::new(text.to_vec()).expect("a key")
     }
 
-    fn bytes(most: usize) -> impl Strategy<Value = Vec<u8>> {
-        prop::collection::vec(prop::sample::select(&[0, 1, b'/', b'0', 0xfe, 0xff][..]), 0..most)
+    fn bytes(max_len: usize) -> impl Strategy<Value = Vec<u8>> {
+        prop::collection::vec(prop::sample::select(&[0, 1, b'/', b'0', 0xfe, 0xff][..]), 0..max_len)
     }
 
     #[test]
-    fn bounds_are_of_one_partition_and_in_order() {
+    fn bounds_must_be_ordered_and_in_one_partition() {
         let between = |start: &str, end: &str| {
             let [start, end] = [start, end].map(|bound| Some(bound.as_bytes()).filter(|bound| !bound.is_empty()));
             Scan::between(start, end).map(drop)
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_goes_with_its_own_scan_alone() {
+    fn cursor_is_valid_only_for_its_scan() {
         let users = Scan::prefix("users/").expect("a scan");
         for scan in [users.clone(), users.clone().reversed(), Scan::all(), Scan::all().reversed()] {
             let rest = scan.cut_at(key(b"users/7").position());
@@ -312,9 +312,9 @@ mod tests {
             assert_eq!(scan.clone().reversed().resume(&cursor), Err(ScanError::Cursor));
             assert_eq!(Scan::prefix("users").and_then(|other| other.resume(&cursor)), Err(ScanError::Cursor));
             for at in 0..cursor.len() {
-                let mut damaged = cursor.clone();
-                damaged[at] ^= 4;
-                assert_eq!(scan.resume(&damaged), Err(ScanError::Cursor));
+                let mut corrupt = cursor.clone();
+                corrupt[at] ^= 4;
+                assert_eq!(scan.resume(&corrupt), Err(ScanError::Cursor));
                 assert_eq!(scan.resume(&cursor[..at]), Err(ScanError::Cursor));
             }
         }
@@ -324,18 +324,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_prefix_asks_for_the_keys_that_begin_with_it(prefix in bytes(4), other in bytes(5)) {
+        fn prefix_scan_contains_exactly_matching_keys(prefix in bytes(4), other in bytes(5)) {
             prop_assume!(!other.is_empty());
             let scan = Scan::prefix(prefix.clone()).expect("a scan");
             prop_assert_eq!(scan.contains(&key(&other)), other.starts_with(&prefix));
         }
 
         #[test]
-        fn no_boundary_lies_between_an_end_and_the_position_before_it(to in bytes(4), boundary in bytes(5)) {
+        fn last_position_before_leaves_no_gap(to in bytes(4), boundary in bytes(5)) {
             prop_assume!(!to.is_empty());
             let (to, boundary) = (Position(to.into()), Position(boundary.into()));
-            prop_assert_eq!(boundary <= right_before(Some(&to)), boundary < to);
-            prop_assert!(boundary <= right_before(None));
+            prop_assert_eq!(boundary <= last_position_before(Some(&to)), boundary < to);
+            prop_assert!(boundary <= last_position_before(None));
         }
     }
 }

@@ -109,25 +109,25 @@ pub trait Batch {
 /// A handle to an asynchronous [`Store::load`].
 pub enum Loading {
     /// The load runs in the background. Dropping the handle waits for it, so the load cannot undo a later deletion.
-    Begun(LoadingBeside),
+    Begun(BackgroundLoad),
     /// The load runs only when the caller waits for it.
-    Due(WaitLoaded),
+    Due(WaitForLoad),
 }
 
 /// A function that blocks until a load has finished.
-type WaitLoaded = Box<dyn FnOnce() -> Result<(), StoreError> + Send>;
+type WaitForLoad = Box<dyn FnOnce() -> Result<(), StoreError> + Send>;
 
 /// A bulk load that runs in the background.
-pub struct LoadingBeside {
-    wait: Option<WaitLoaded>,
-    has_ended: Arc<AtomicBool>,
+pub struct BackgroundLoad {
+    wait: Option<WaitForLoad>,
+    is_finished: Arc<AtomicBool>,
 }
 
 impl Loading {
-    /// Wraps a background load. `wait` blocks until the load has finished, and returns promptly once `has_ended` is
+    /// Wraps a background load. `wait` blocks until the load has finished, and returns promptly once `is_finished` is
     /// set.
-    pub fn begun(has_ended: Arc<AtomicBool>, wait: impl FnOnce() -> Result<(), StoreError> + Send + 'static) -> Self {
-        Self::Begun(LoadingBeside { wait: Some(Box::new(wait)), has_ended })
+    pub fn begun(is_finished: Arc<AtomicBool>, wait: impl FnOnce() -> Result<(), StoreError> + Send + 'static) -> Self {
+        Self::Begun(BackgroundLoad { wait: Some(Box::new(wait)), is_finished })
     }
 
     /// Creates a load that `store` performs when the caller waits for it.
@@ -137,9 +137,9 @@ impl Loading {
 
     /// Returns true if the load is still running in the background.
     #[must_use]
-    pub fn goes_on(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         match self {
-            Self::Begun(beside) => !beside.has_ended.load(Ordering::Acquire),
+            Self::Begun(load) => !load.is_finished.load(Ordering::Acquire),
             Self::Due(_) => false,
         }
     }
@@ -147,13 +147,13 @@ impl Loading {
     /// Blocks until the load has finished.
     pub fn wait(self) -> Result<(), StoreError> {
         match self {
-            Self::Begun(mut beside) => beside.wait.take().map_or(Ok(()), |wait| wait()),
+            Self::Begun(mut load) => load.wait.take().map_or(Ok(()), |wait| wait()),
             Self::Due(load) => load(),
         }
     }
 }
 
-impl Drop for LoadingBeside {
+impl Drop for BackgroundLoad {
     fn drop(&mut self) {
         if let Some(wait) = self.wait.take() {
             // The caller dropped the handle, so it does not need the result.

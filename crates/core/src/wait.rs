@@ -95,15 +95,15 @@ codec_struct!(Woken { may_hold, ticket });
 pub struct Waiting {
     waiter: u64,
     key: Key,
-    ends: Instant,
+    deadline: Instant,
     ticket: Option<Version>,
 }
 
 impl Waiting {
     /// Starts a long poll on `key` that ends at `deadline`. The `waiter` ID must be unique.
     #[must_use]
-    pub const fn new(waiter: u64, key: Key, ends: Instant) -> Self {
-        Self { waiter, key, ends, ticket: None }
+    pub const fn new(waiter: u64, key: Key, deadline: Instant) -> Self {
+        Self { waiter, key, deadline, ticket: None }
     }
 
     /// Returns the waiter's ID.
@@ -115,7 +115,7 @@ impl Waiting {
     /// Returns the time left. The result of a read or write that starts after the deadline is final.
     #[must_use]
     pub fn left(&self, now: Instant) -> Duration {
-        self.ends.since(now)
+        self.deadline.since(now)
     }
 
     /// Returns the next poll, or `None` after the deadline. A writer's first poll has a zero timeout, so that the
@@ -123,8 +123,8 @@ impl Waiting {
     #[must_use]
     pub fn ask(&self, until: &Until, now: Instant) -> Option<Ask> {
         let left = Some(self.left(now)).filter(|left| !left.is_zero())?;
-        let patience = if until.writes() && self.ticket.is_none() { Duration::ZERO } else { left.min(LONGEST_ASK) };
-        let patience_ms = patience.as_micros().div_ceil(1_000) as u32;
+        let timeout = if until.writes() && self.ticket.is_none() { Duration::ZERO } else { left.min(LONGEST_ASK) };
+        let patience_ms = timeout.as_micros().div_ceil(1_000) as u32;
         Some(Ask { waiter: self.waiter, key: self.key.clone(), until: until.clone(), ticket: self.ticket, patience_ms })
     }
 

@@ -10,41 +10,41 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The maximum number of concurrent recounts, each of which pins a view. Other groups wait.
-const MOST: usize = 4;
+const MAX_RECOUNTS: usize = 4;
 
 /// The maximum number of records in one slice. It bounds the delay for applying entries.
-const RECORDS: usize = 1_000;
+const SLICE_RECORDS: usize = 1_000;
 /// The size limit of one slice, in bytes.
-const BYTES: usize = 1 << 20;
+const SLICE_BYTES: usize = 1 << 20;
 
 struct Count<V: Read> {
     number: u64,
-    used: Instant,
+    last_used: Instant,
     counting: Counting<V>,
 }
 
 /// All recounts in progress.
-pub(super) struct Counts<V: Read> {
-    under_way: BTreeMap<GroupId, Count<V>>,
+pub(super) struct Recounts<V: Read> {
+    active: BTreeMap<GroupId, Count<V>>,
     next: u64,
-    patience: Duration,
+    idle_timeout: Duration,
 }
 
-impl<V: Read> Counts<V> {
+impl<V: Read> Recounts<V> {
     /// Creates an empty set. `nonce` makes recount IDs unique to this boot.
-    pub(super) fn new(nonce: u64, patience: Duration) -> Self {
-        Self { under_way: BTreeMap::new(), next: (nonce << 16).max(1), patience }
+    pub(super) fn new(nonce: u64, idle_timeout: Duration) -> Self {
+        Self { active: BTreeMap::new(), next: (nonce << 16).max(1), idle_timeout }
     }
 
     /// Drops the recounts that have been idle for too long, because a pinned view keeps overwritten data on disk.
-    pub(super) fn let_go(&mut self, now: Instant) {
-        let patience = self.patience;
-        self.under_way.retain(|_, count| now.since(count.used) <= patience);
+    pub(super) fn release_idle_views(&mut self, now: Instant) {
+        let idle_timeout = self.idle_timeout;
+        self.active.retain(|_, count| now.since(count.last_used) <= idle_timeout);
     }
 
     /// Drops the recount of a removed state machine.
     pub(super) fn forget(&mut self, group: GroupId) {
-        self.under_way.remove(&group);
+        self.active.remove(&group);
     }
 
     /// Counts the next slice of recount `number`, or starts a new recount if `number` is zero.
@@ -57,30 +57,30 @@ impl<V: Read> Counts<V> {
     ) -> Result<Input, StoreError> {
         let gone = Input::Counted { group, count: 0, correction: None };
         let Some(machine) = machine.filter(|machine| !machine.state().counted) else {
-            self.under_way.remove(&group);
+            self.active.remove(&group);
             return Ok(gone);
         };
         if number == 0 {
-            self.under_way.remove(&group);
-            if self.under_way.len() >= MOST {
+            self.active.remove(&group);
+            if self.active.len() >= MAX_RECOUNTS {
                 return Ok(gone);
             }
-            let count = Count { number: self.next, used: now, counting: machine.counting() };
+            let count = Count { number: self.next, last_used: now, counting: machine.counting() };
             self.next += 1;
-            self.under_way.insert(group, count);
+            self.active.insert(group, count);
         }
-        let Some(count) = self.under_way.get_mut(&group).filter(|count| number == 0 || count.number == number) else {
+        let Some(count) = self.active.get_mut(&group).filter(|count| number == 0 || count.number == number) else {
             return Ok(gone);
         };
         if count.counting.range_version() != machine.state().range_version {
-            self.under_way.remove(&group);
+            self.active.remove(&group);
             return Ok(gone);
         }
-        count.used = now;
-        let correction = count.counting.advance(RECORDS, BYTES)?;
+        count.last_used = now;
+        let correction = count.counting.advance(SLICE_RECORDS, SLICE_BYTES)?;
         let count = count.number;
         if correction.is_some() {
-            self.under_way.remove(&group);
+            self.active.remove(&group);
         }
         let correction = correction.map(|correction| correction.to_bytes());
         Ok(Input::Counted { group, count, correction })

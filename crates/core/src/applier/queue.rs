@@ -18,13 +18,13 @@ pub(super) struct Queue {
     bytes: usize,
     waiting: BTreeMap<Slot, Vec<RequestId>>,
     /// The last slot whose requests were added to `waiting`. It keeps a retried call from answering a request twice.
-    noted: Slot,
+    registered_through: Slot,
     /// The slot at which the state machine is stalled, as last reported to the node.
     pub(super) stalled: Option<Slot>,
 }
 
 impl Queue {
-    fn take_first(&mut self) -> Option<(Slot, Entry)> {
+    fn pop_front(&mut self) -> Option<(Slot, Entry)> {
         let first = self.entries.pop_front()?;
         self.bytes -= first.1.weight();
         Some(first)
@@ -35,14 +35,14 @@ impl<S: Store> Stage<S> {
     /// Applies decided entries until the state machine stalls. After an error the caller must retry with the same work.
     pub fn apply(&mut self, apply: &Apply) -> Result<Done, StoreError> {
         self.enqueue(apply);
-        let mut done = std::mem::take(&mut self.unfinished);
-        let result = self.settle_interrupted(&mut done).and_then(|()| self.work_off(apply.group, &mut done));
-        let mut done = self.hand_over(done, result)?;
+        let mut output = std::mem::take(&mut self.unfinished);
+        let result = self.resume_removals(&mut output).and_then(|()| self.drain_queues(apply.group, &mut output));
+        let mut output = self.finish_output(output, result)?;
         // Applied slots are reported first. The node then logs its progress before other replicas, such as a split's
         // child, act on the results.
-        done.inputs.sort_by_key(|input| !matches!(input, Input::Applied { .. }));
-        done.quiet = done.inputs.iter().all(|input| matches!(input, Input::Applied { .. }));
-        Ok(done)
+        output.inputs.sort_by_key(|input| !matches!(input, Input::Applied { .. }));
+        output.quiet = output.inputs.iter().all(|input| matches!(input, Input::Applied { .. }));
+        Ok(output)
     }
 
     /// Returns the size in bytes of the decided entries that are queued for stalled state machines.
@@ -66,97 +66,97 @@ impl<S: Store> Stage<S> {
         }
         // Requests for slots that a snapshot has covered in the meantime need a reply too.
         for (slot, requests) in &apply.waiting {
-            if *slot > queue.noted {
-                queue.noted = *slot;
+            if *slot > queue.registered_through {
+                queue.registered_through = *slot;
                 queue.waiting.insert(*slot, requests.clone());
             }
         }
     }
 
     /// Applies a group's queued entries, then retries all stalled state machines until none makes progress.
-    pub(super) fn work_off(&mut self, group: GroupId, done: &mut Done) -> Result<(), StoreError> {
-        self.work_off_one(group, done)?;
+    pub(super) fn drain_queues(&mut self, group: GroupId, output: &mut Done) -> Result<(), StoreError> {
+        self.drain_queue(group, output)?;
         loop {
-            let before = done.inputs.len();
+            let before = output.inputs.len();
             let stalled = self.queues.iter().filter(|(_, queue)| queue.stalled.is_some());
             let stalled: Vec<GroupId> = stalled.map(|(group, _)| *group).collect();
             self.any_stalled = !stalled.is_empty();
             for group in stalled {
-                self.work_off_one(group, done)?;
+                self.drain_queue(group, output)?;
             }
-            if done.inputs.len() == before {
+            if output.inputs.len() == before {
                 return Ok(());
             }
         }
     }
 
-    fn work_off_one(&mut self, group: GroupId, done: &mut Done) -> Result<(), StoreError> {
+    fn drain_queue(&mut self, group: GroupId, output: &mut Done) -> Result<(), StoreError> {
         let Some(before) = self.machines.get(&group).map(|machine| machine.state().applied) else {
             self.queues.remove(&group);
             return Ok(());
         };
-        let result = self.run_queue(group, done);
+        let result = self.run_queue(group, output);
         let Some(machine) = self.machines.get(&group) else { return result };
         let applied = machine.state().applied;
         if applied > before {
-            let moved = done.moved.contains(&group);
-            if let Some(word) = self.words.get(&group).filter(|_| !moved) {
-                word.set_applied(applied);
+            let moved = output.moved.contains(&group);
+            if let Some(gate) = self.read_gates.get(&group).filter(|_| !moved) {
+                gate.set_applied(applied);
             }
-            done.inputs.push(Input::Applied { group, report: report(machine) });
+            output.inputs.push(Input::Applied { group, report: report(machine) });
         }
         // After a store error, a stalled state machine stays marked as stalled so that it is retried.
         result?;
         let Some(queue) = self.queues.get_mut(&group) else { return Ok(()) };
         let next = queue.entries.front().map(|(slot, _)| *slot);
         if let Some(slot) = next.filter(|slot| queue.stalled != Some(*slot)) {
-            done.inputs.push(Input::Stalled { group, slot });
+            output.inputs.push(Input::Stalled { group, slot });
         }
         queue.stalled = next;
         Ok(())
     }
 
     /// Applies a group's queued entries until an entry has to wait for another state machine.
-    fn run_queue(&mut self, group: GroupId, done: &mut Done) -> Result<(), StoreError> {
+    fn run_queue(&mut self, group: GroupId, output: &mut Done) -> Result<(), StoreError> {
         loop {
             let (Some(queue), Some(machine)) = (self.queues.get_mut(&group), self.machines.get_mut(&group)) else {
                 return Ok(());
             };
             let applied = machine.state().applied;
             while queue.entries.front().is_some_and(|(slot, _)| *slot <= applied) {
-                queue.take_first();
+                queue.pop_front();
             }
             // Entries covered by a snapshot were applied on other replicas, so their outcomes are unknown here.
             while let Some(first) = queue.waiting.first_entry().filter(|first| *first.key() <= applied) {
                 let (slot, requests) = first.remove_entry();
                 let answered = requests.into_iter();
                 let answered = answered.map(|request| Answered { request, group, slot, outcome: None });
-                done.outcomes.extend(answered);
+                output.outcomes.extend(answered);
             }
-            let alone = queue.entries.iter().take_while(|(_, entry)| !entry.kind.moves_positions()).count();
-            if alone > 0 {
-                let run = &queue.entries.make_contiguous()[..alone];
+            let independent = queue.entries.iter().take_while(|(_, entry)| !entry.kind.moves_positions()).count();
+            if independent > 0 {
+                let run = &queue.entries.make_contiguous()[..independent];
                 let result = machine.apply(run)?;
-                self.answer(group, result.outcomes, done);
+                self.report_outcomes(group, result.outcomes, output);
                 continue;
             }
             let Some((slot, entry)) = queue.entries.front().cloned() else { return Ok(()) };
-            if !self.apply_with_others(group, slot, &entry, done)? {
+            if !self.apply_range_change(group, slot, &entry, output)? {
                 return Ok(());
             }
         }
     }
 
     /// Dequeues the applied entries, and adds their outcomes to the output.
-    pub(super) fn answer(&mut self, group: GroupId, results: Vec<(Slot, Vec<Outcome>)>, done: &mut Done) {
+    pub(super) fn report_outcomes(&mut self, group: GroupId, results: Vec<(Slot, Vec<Outcome>)>, output: &mut Done) {
         let Some(queue) = self.queues.get_mut(&group) else { return };
         for (slot, outcomes) in results {
-            let Some((_, entry)) = queue.take_first() else { return };
+            let Some((_, entry)) = queue.pop_front() else { return };
             for (index, request) in queue.waiting.remove(&slot).unwrap_or_default().into_iter().enumerate() {
                 let outcome = outcomes.get(index).cloned().unwrap_or(Outcome::Unknown);
-                done.outcomes.push(Answered { request, group, slot, outcome: Some(outcome) });
+                output.outcomes.push(Answered { request, group, slot, outcome: Some(outcome) });
             }
-            done.results.push(AppliedEntry { group, slot, entry, outcomes });
+            output.results.push(AppliedEntry { group, slot, entry, outcomes });
         }
     }
 }

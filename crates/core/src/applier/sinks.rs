@@ -11,31 +11,31 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of incoming snapshots that may buffer values in memory at once.
-const MAX_HOLDING: usize = 4;
+const MAX_BUFFERING_SINKS: usize = 4;
 
 /// All incoming snapshots.
 pub(super) struct Sinks<S: Store> {
-    under_way: BTreeMap<GroupId, SnapshotSink<S>>,
+    active: BTreeMap<GroupId, SnapshotSink<S>>,
     /// Chunks that wait for the bulk load of earlier chunks to finish.
     deferred: BTreeMap<GroupId, (ReplicaName, u64, Chunk)>,
     holding: Holding,
     /// Groups whose snapshot is complete but not yet durably installed.
-    switching: BTreeSet<GroupId>,
+    installing: BTreeSet<GroupId>,
     /// Groups with an abandoned partial snapshot in the store.
-    useless: BTreeSet<GroupId>,
+    abandoned: BTreeSet<GroupId>,
 }
 
 impl<S: Store> Sinks<S> {
     /// Resumes the incoming snapshots that the previous process left in the store.
     pub(super) fn open(store: &S, holding: Holding) -> Result<Self, StoreError> {
-        let mut under_way = BTreeMap::new();
+        let mut active = BTreeMap::new();
         for name in SnapshotSink::<S>::list(store)? {
             if let Some(sink) = SnapshotSink::resume(store.clone(), name.group)? {
-                under_way.insert(name.group, sink);
+                active.insert(name.group, sink);
             }
         }
-        let (deferred, switching, useless) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
-        Ok(Self { under_way, deferred, holding, switching, useless })
+        let (deferred, installing, abandoned) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        Ok(Self { active, deferred, holding, installing, abandoned })
     }
 
     /// Abandons the incoming snapshot of `replica`. A snapshot for another incarnation in the same group is kept.
@@ -48,36 +48,36 @@ impl<S: Store> Sinks<S> {
 
     /// Abandons a group's incoming snapshot and marks its data for deletion.
     pub(super) fn drop_sink(&mut self, group: GroupId) {
-        if self.under_way.remove(&group).is_some() {
-            self.useless.insert(group);
+        if self.active.remove(&group).is_some() {
+            self.abandoned.insert(group);
         }
     }
 
     /// Abandons the incoming snapshots of groups that have no local replica.
-    pub(super) fn drop_strays(&mut self, replicas: &BTreeSet<GroupId>) {
-        let strays: Vec<GroupId> = self.under_way.keys().filter(|group| !replicas.contains(group)).copied().collect();
-        strays.into_iter().for_each(|group| self.drop_sink(group));
+    pub(super) fn abandon_orphans(&mut self, replicas: &BTreeSet<GroupId>) {
+        let orphans: Vec<GroupId> = self.active.keys().filter(|group| !replicas.contains(group)).copied().collect();
+        orphans.into_iter().for_each(|group| self.drop_sink(group));
     }
 
     /// Returns true if an abandoned snapshot still has to be deleted.
-    pub(super) fn has_useless(&self) -> bool {
-        !self.useless.is_empty()
+    pub(super) fn has_abandoned(&self) -> bool {
+        !self.abandoned.is_empty()
     }
 
     /// Deletes the abandoned snapshots from the store. Safe to retry.
-    pub(super) fn clear_useless(&mut self, store: &S) -> Result<(), StoreError> {
-        while let Some(group) = self.useless.first().copied() {
+    pub(super) fn delete_abandoned(&mut self, store: &S) -> Result<(), StoreError> {
+        while let Some(group) = self.abandoned.first().copied() {
             if let Some(sink) = SnapshotSink::resume(store.clone(), group)? {
                 sink.abandon()?;
             }
-            self.useless.remove(&group);
+            self.abandoned.remove(&group);
         }
         Ok(())
     }
 
     /// Removes and returns a group's sink. After a failed installation, reopens the sink from the store.
     fn take(&mut self, store: &S, group: GroupId) -> Result<Option<SnapshotSink<S>>, StoreError> {
-        match self.under_way.remove(&group) {
+        match self.active.remove(&group) {
             Some(sink) => Ok(Some(sink)),
             None => SnapshotSink::resume(store.clone(), group),
         }
@@ -85,26 +85,26 @@ impl<S: Store> Sinks<S> {
 
     /// Returns the replica of `group` that is receiving a snapshot, if any.
     pub(super) fn name(&self, group: GroupId) -> Option<ReplicaName> {
-        self.under_way.get(&group).map(SnapshotSink::name)
+        self.active.get(&group).map(SnapshotSink::name)
     }
 
     fn begin(&mut self, store: S, name: ReplicaName, tablet: TabletId) -> Result<(), StoreError> {
         // Dropping an earlier sink waits for its bulk load, which must finish before its data is deleted.
-        self.under_way.remove(&name.group);
-        self.useless.remove(&name.group);
-        self.under_way.insert(name.group, SnapshotSink::begin(store, name, tablet)?);
+        self.active.remove(&name.group);
+        self.abandoned.remove(&name.group);
+        self.active.insert(name.group, SnapshotSink::begin(store, name, tablet)?);
         Ok(())
     }
 
     /// Returns the buffer limits for a group's sink. The sink may not buffer if too many other sinks do.
-    fn holding(&self, group: GroupId) -> Holding {
-        let others = self.under_way.iter().filter(|(of, sink)| **of != group && sink.holds()).count();
-        let most = if others < MAX_HOLDING { self.holding.most } else { 0 };
+    fn buffer_limits(&self, group: GroupId) -> Holding {
+        let others = self.active.iter().filter(|(of, sink)| **of != group && sink.holds()).count();
+        let most = if others < MAX_BUFFERING_SINKS { self.holding.most } else { 0 };
         Holding { most, ..self.holding }
     }
 
     fn must_wait(&self, group: GroupId, chunk: &Chunk) -> bool {
-        self.under_way.get(&group).is_some_and(|sink| sink.must_wait(chunk, self.holding(group)))
+        self.active.get(&group).is_some_and(|sink| sink.must_wait(chunk, self.buffer_limits(group)))
     }
 
     fn next_deferred(&self) -> Option<GroupId> {
@@ -122,11 +122,13 @@ impl<S: Store> Stage<S> {
 
     /// Stores one deferred chunk, if any is ready. After an error the caller must retry.
     pub fn store_deferred(&mut self) -> Result<Done, StoreError> {
-        let Some(group) = self.followed.or_else(|| self.sinks.next_deferred()) else { return Ok(Done::default()) };
-        self.carry_out(|stage, done| {
-            if let Some((name, snapshot, chunk)) = stage.sinks.deferred.get(&group).cloned() {
-                stage.store_chunk(name, snapshot, &chunk, done)?;
-                stage.sinks.deferred.remove(&group);
+        let Some(group) = self.pending_follow_up.or_else(|| self.sinks.next_deferred()) else {
+            return Ok(Done::default());
+        };
+        self.run_with_follow_up(|applier, output| {
+            if let Some((name, snapshot, chunk)) = applier.sinks.deferred.get(&group).cloned() {
+                applier.store_chunk(name, snapshot, &chunk, output)?;
+                applier.sinks.deferred.remove(&group);
             }
             Ok(group)
         })
@@ -145,16 +147,16 @@ impl<S: Store> Stage<S> {
     /// groups need its disk space, and the task that cancels it may be queued behind it. Returns `None` without
     /// abandoning the snapshot if it is complete, or if only the follow-up work failed.
     pub fn give_up_piece(&mut self, group: GroupId, snapshot: u64) -> Option<Done> {
-        if self.followed.is_some() || self.sinks.switching.contains(&group) {
+        if self.pending_follow_up.is_some() || self.sinks.installing.contains(&group) {
             return None;
         }
         self.sinks.deferred.remove(&group);
         self.sinks.drop_sink(group);
         // If the deletion fails, the next task retries it.
-        let _ = self.sinks.clear_useless(&self.store);
-        let mut done = std::mem::take(&mut self.unfinished);
-        done.inputs.push(refused_piece(group, snapshot));
-        Some(done)
+        let _ = self.sinks.delete_abandoned(&self.store);
+        let mut output = std::mem::take(&mut self.unfinished);
+        output.inputs.push(rejected_chunk(group, snapshot));
+        Some(output)
     }
 
     pub(super) fn store_snapshot(
@@ -162,11 +164,11 @@ impl<S: Store> Stage<S> {
         name: ReplicaName,
         snapshot: u64,
         chunk: &Bytes,
-        done: &mut Done,
+        output: &mut Done,
     ) -> Result<GroupId, StoreError> {
         match Chunk::from_bytes(chunk) {
-            Ok(chunk) => self.store_chunk(name, snapshot, &chunk, done)?,
-            Err(_) => done.inputs.push(refused_piece(name.group, snapshot)),
+            Ok(chunk) => self.store_chunk(name, snapshot, &chunk, output)?,
+            Err(_) => output.inputs.push(rejected_chunk(name.group, snapshot)),
         }
         Ok(name.group)
     }
@@ -176,18 +178,18 @@ impl<S: Store> Stage<S> {
         name: ReplicaName,
         snapshot: u64,
         chunk: &Chunk,
-        done: &mut Done,
+        output: &mut Done,
     ) -> Result<(), StoreError> {
         let group = name.group;
-        if !self.sinks.switching.contains(&group) {
-            let told = self.add_chunk(name, snapshot, chunk)?;
-            if !self.sinks.switching.contains(&group) {
-                done.inputs.extend(told);
+        if !self.sinks.installing.contains(&group) {
+            let input = self.add_chunk(name, snapshot, chunk)?;
+            if !self.sinks.installing.contains(&group) {
+                output.inputs.extend(input);
                 return Ok(());
             }
         }
-        if !self.switch_in(group, done)? {
-            done.inputs.push(refused_piece(group, snapshot));
+        if !self.install_snapshot(group, output)? {
+            output.inputs.push(rejected_chunk(group, snapshot));
         }
         Ok(())
     }
@@ -197,20 +199,20 @@ impl<S: Store> Stage<S> {
     fn add_chunk(&mut self, name: ReplicaName, snapshot: u64, chunk: &Chunk) -> Result<Option<Input>, StoreError> {
         let group = name.group;
         if chunk.header.is_some() {
-            let tablet = self.tablet();
+            let tablet = self.allocate_tablet();
             self.sinks.begin(self.store.clone(), name, tablet)?;
         }
-        let holding = self.sinks.holding(group);
+        let holding = self.sinks.buffer_limits(group);
         if self.sinks.must_wait(group, chunk) {
             // Deferring the chunk applies backpressure to the fetch without blocking other work.
             self.sinks.deferred.insert(group, (name, snapshot, chunk.clone()));
             return Ok(None);
         }
-        let refused = refused_piece(group, snapshot);
-        let Some(sink) = self.sinks.under_way.get_mut(&group) else { return Ok(Some(refused)) };
+        let rejected = rejected_chunk(group, snapshot);
+        let Some(sink) = self.sinks.active.get_mut(&group) else { return Ok(Some(rejected)) };
         let added = sink.add_holding(chunk, holding);
-        let left_out = sink.left_out().filter(|operation| self.awaits(*operation));
-        if let Some(operation) = left_out {
+        let omitted_operation = sink.omitted_operation().filter(|operation| self.awaits_import(*operation));
+        if let Some(operation) = omitted_operation {
             self.sinks.drop_sink(group);
             let awaits = Some(operation.coordinator);
             return Ok(Some(Input::SnapshotStored { group, snapshot, cursor: None, awaits }));
@@ -221,7 +223,7 @@ impl<S: Store> Stage<S> {
                 Ok(Some(Input::SnapshotStored { group, snapshot, cursor, awaits: None }))
             }
             Ok(_) => {
-                self.sinks.switching.insert(group);
+                self.sinks.installing.insert(group);
                 Ok(None)
             }
             Err(SnapshotError::Store(error)) => Err(error),
@@ -232,51 +234,51 @@ impl<S: Store> Stage<S> {
                 | SnapshotError::Incomplete
                 | SnapshotError::Mismatch
                 | SnapshotError::Stale(_),
-            ) => Ok(Some(refused)),
+            ) => Ok(Some(rejected)),
         }
     }
 
     /// Installs a complete snapshot in place of the group's state machine. Returns false if the snapshot is invalid or
     /// stale. A retry after an error resumes from the state in the store.
-    fn switch_in(&mut self, group: GroupId, done: &mut Done) -> Result<bool, StoreError> {
+    fn install_snapshot(&mut self, group: GroupId, output: &mut Done) -> Result<bool, StoreError> {
         // Close the read gate before the old tablets are dropped.
         self.begin_move(group);
         if let Some(sink) = self.sinks.take(&self.store, group)? {
             match sink.finish() {
                 Ok(machine) => {
-                    self.unborn.remove(&group);
+                    self.awaiting_creation.remove(&group);
                     self.machines.insert(group, machine.with_limits(self.limits.clone()));
                 }
                 Err(SnapshotError::Store(error)) => return Err(error),
                 Err(_) => {
-                    self.sinks.switching.remove(&group);
-                    self.sinks.useless.insert(group);
+                    self.sinks.installing.remove(&group);
+                    self.sinks.abandoned.insert(group);
                     // Reopen the read gate on the existing data.
-                    done.moved.push(group);
+                    output.moved.push(group);
                     return Ok(false);
                 }
             }
         }
-        let gainers = self.machines.get(&group).map(Machine::parted_for).unwrap_or_default();
-        gainers.into_iter().chain([group]).try_for_each(|gainer| self.discard_parted(gainer))?;
+        let targets = self.machines.get(&group).map(Machine::parted_for).unwrap_or_default();
+        targets.into_iter().chain([group]).try_for_each(|target| self.discard_retained(target))?;
         // The snapshot must be durable before the log entries that it replaces are truncated.
         self.store.flush()?;
-        self.sinks.switching.remove(&group);
-        self.tell_installed(group, done);
+        self.sinks.installing.remove(&group);
+        self.report_installed(group, output);
         Ok(true)
     }
 
     /// Returns true if a local target group has yet to import the range that `operation` transfers. A snapshot of the
     /// source that omits this range must wait. Otherwise such snapshots could replace every copy of the sealed data.
-    fn awaits(&self, operation: OperationId) -> bool {
-        self.state(operation.coordinator).is_some_and(|gainer| {
-            let pends = gainer.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-            (gainer.applied < operation.slot || pends) && !self.is_spent(operation.coordinator)
+    fn awaits_import(&self, operation: OperationId) -> bool {
+        self.state(operation.coordinator).is_some_and(|target| {
+            let is_pending = target.pending.as_ref().is_some_and(|pending| pending.operation() == operation);
+            (target.applied < operation.slot || is_pending) && !self.is_spent(operation.coordinator)
         })
     }
 }
 
 /// Returns the input that reports a rejected chunk.
-fn refused_piece(group: GroupId, snapshot: u64) -> Input {
+fn rejected_chunk(group: GroupId, snapshot: u64) -> Input {
     Input::SnapshotStored { group, snapshot, cursor: None, awaits: None }
 }

@@ -14,32 +14,32 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The maximum number of pinned snapshots.
-const MOST: usize = 4;
+const MAX_PINNED: usize = 4;
 
 /// The maximum number of receivers in the FIFO queue for a snapshot.
-const MOST_WAITING: usize = 4096;
+const MAX_WAITING: usize = 4096;
 
 /// A pinned snapshot may be evicted after it has been unused for the idle timeout divided by this number. An active
 /// receiver must keep its snapshot, or no transfer would finish; it retries a lost request after a quarter of the
 /// timeout.
-const IDLE_PART: u32 = 2;
+const EVICTION_DIVISOR: u32 = 2;
 
 /// A pinned snapshot, shared with the threads that read it.
 struct Shared<V: Read> {
     reader: Mutex<Reader<V>>,
     /// True if the last chunk has been read.
-    is_read: AtomicBool,
+    is_fully_read: AtomicBool,
 }
 
 struct Reader<V: Read> {
     source: SnapshotSource<V>,
     /// The chunk that was read ahead, with the cursor that will request it.
-    ahead: Option<(Bytes, Chunk)>,
+    prefetched: Option<(Bytes, Chunk)>,
 }
 
 struct Source<V: Read> {
     group: GroupId,
-    used: Instant,
+    last_used: Instant,
     shared: Arc<Shared<V>>,
 }
 
@@ -49,19 +49,21 @@ pub(super) struct Sources<V: Read> {
     /// The receivers that wait for a snapshot, each with the time of its last request.
     waiting: VecDeque<(ReplicaName, Instant)>,
     next: u64,
-    patience: Duration,
+    idle_timeout: Duration,
 }
 
 impl<V: Read> Sources<V> {
     /// Creates an empty set. `nonce` makes snapshot IDs unique to this boot.
-    pub(super) fn new(nonce: u64, patience: Duration) -> Self {
-        Self { pinned: BTreeMap::new(), waiting: VecDeque::new(), next: (nonce << 16).max(1), patience }
+    pub(super) fn new(nonce: u64, idle_timeout: Duration) -> Self {
+        Self { pinned: BTreeMap::new(), waiting: VecDeque::new(), next: (nonce << 16).max(1), idle_timeout }
     }
 
     /// Unpins snapshots that are idle or fully read, because a pinned view keeps overwritten data on disk.
-    pub(super) fn let_go(&mut self, now: Instant) {
-        let (patience, pinned) = (self.patience, &mut self.pinned);
-        pinned.retain(|_, source| now.since(source.used) <= patience && !source.shared.is_read.load(Ordering::Relaxed));
+    pub(super) fn release_idle_views(&mut self, now: Instant) {
+        let (idle_timeout, pinned) = (self.idle_timeout, &mut self.pinned);
+        pinned.retain(|_, source| {
+            now.since(source.last_used) <= idle_timeout && !source.shared.is_fully_read.load(Ordering::Relaxed)
+        });
     }
 
     pub(super) fn forget(&mut self, group: GroupId) {
@@ -71,20 +73,20 @@ impl<V: Read> Sources<V> {
     /// Returns true if a snapshot may be pinned for `to`. Otherwise queues the receiver, which retries soon. The queue
     /// is FIFO, so that lagging replicas cannot starve a new learner that a group needs.
     pub(super) fn admits(&mut self, to: ReplicaName, now: Instant) -> bool {
-        let idle_for = self.patience / IDLE_PART;
+        let idle_for = self.idle_timeout / EVICTION_DIVISOR;
         let is_idle = |at: Instant| now.since(at) > idle_for;
-        let gives_way = |at: Instant| is_idle(at).or_bug(Bug::SnapshotLosesPlace, || true);
-        self.waiting.retain(|(_, asked)| !is_idle(*asked));
-        let place = self.waiting.iter().position(|(waiting, _)| *waiting == to).unwrap_or(self.waiting.len());
-        let idle = self.pinned.values().filter(|source| gives_way(source.used)).count();
-        let before = place.or_bug(Bug::SnapshotsOvertaken, || 0);
-        if before + self.pinned.len() < MOST + idle {
-            self.waiting.remove(place);
+        let is_evictable = |at: Instant| is_idle(at).or_bug(Bug::SnapshotLosesPlace, || true);
+        self.waiting.retain(|(_, requested_at)| !is_idle(*requested_at));
+        let queue_index = self.waiting.iter().position(|(waiting, _)| *waiting == to).unwrap_or(self.waiting.len());
+        let idle = self.pinned.values().filter(|source| is_evictable(source.last_used)).count();
+        let before = queue_index.or_bug(Bug::SnapshotsOvertaken, || 0);
+        if before + self.pinned.len() < MAX_PINNED + idle {
+            self.waiting.remove(queue_index);
             return true;
         }
-        match self.waiting.get_mut(place) {
-            Some((_, asked)) => *asked = now,
-            None if place < MOST_WAITING => self.waiting.push_back((to, now)),
+        match self.waiting.get_mut(queue_index) {
+            Some((_, requested_at)) => *requested_at = now,
+            None if queue_index < MAX_WAITING => self.waiting.push_back((to, now)),
             None => {}
         }
         false
@@ -92,15 +94,15 @@ impl<V: Read> Sources<V> {
 
     /// Pins a snapshot for an admitted receiver, and returns the snapshot's ID.
     pub(super) fn pin(&mut self, group: GroupId, source: SnapshotSource<V>, now: Instant) -> u64 {
-        let oldest = self.pinned.iter().min_by_key(|(_, source)| source.used).map(|(number, _)| *number);
-        if let Some(oldest) = oldest.filter(|_| self.pinned.len() >= MOST) {
+        let oldest = self.pinned.iter().min_by_key(|(_, source)| source.last_used).map(|(number, _)| *number);
+        if let Some(oldest) = oldest.filter(|_| self.pinned.len() >= MAX_PINNED) {
             self.pinned.remove(&oldest);
         }
         let number = self.next;
         self.next += 1;
-        let reader = Mutex::new(Reader { source, ahead: None });
-        let shared = Arc::new(Shared { reader, is_read: AtomicBool::new(false) });
-        self.pinned.insert(number, Source { group, used: now, shared });
+        let reader = Mutex::new(Reader { source, prefetched: None });
+        let shared = Arc::new(Shared { reader, is_fully_read: AtomicBool::new(false) });
+        self.pinned.insert(number, Source { group, last_used: now, shared });
         number
     }
 
@@ -115,7 +117,7 @@ impl<V: Read> Sources<V> {
     ) -> Reading<V> {
         let source = self.pinned.get_mut(&number).filter(|source| source.group == group);
         let shared = source.map(|source| {
-            source.used = now;
+            source.last_used = now;
             source.shared.clone()
         });
         Reading { group, to, number, cursor: cursor.cloned(), bytes, shared }
@@ -140,13 +142,13 @@ impl<V: Read> Reading<V> {
         if let Some(shared) = &self.shared {
             let mut reader = shared.reader.lock().unwrap_or_else(PoisonError::into_inner);
             piece.slot = reader.source.header().state.applied;
-            let ahead = reader.ahead.take_if(|(from, _)| Some(&*from) == cursor.as_ref());
-            let chunk = match ahead {
+            let prefetched = reader.prefetched.take_if(|(from, _)| Some(&*from) == cursor.as_ref());
+            let chunk = match prefetched {
                 Some((_, chunk)) => Some(chunk),
                 None => reader.source.chunk(cursor.as_ref(), self.bytes)?,
             };
             if let Some(chunk) = chunk {
-                shared.is_read.store(chunk.done, Ordering::Relaxed);
+                shared.is_fully_read.store(chunk.done, Ordering::Relaxed);
                 piece.snapshot = self.number;
                 piece.after = (!chunk.done).then(|| chunk.after.clone());
                 piece.chunk = chunk.into_bytes();
@@ -161,7 +163,7 @@ impl<V: Read> Reading<V> {
         let Some(shared) = &self.shared else { return Ok(()) };
         let mut reader = shared.reader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(chunk) = reader.source.chunk(Some(after), self.bytes)? {
-            reader.ahead = Some((after.clone(), chunk));
+            reader.prefetched = Some((after.clone(), chunk));
         }
         Ok(())
     }

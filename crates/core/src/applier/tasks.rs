@@ -5,7 +5,7 @@ use super::output::{Done, report};
 use super::sources::Reading;
 use crate::codec::Encode;
 use crate::effects::MachineOrder;
-use crate::group::{GroupState, Machine, forget_merged};
+use crate::group::{GroupState, Machine, delete_merge_marker};
 use crate::input::Input;
 use crate::planted::{self, Bug};
 use crate::store::{Store, StoreError};
@@ -18,7 +18,7 @@ const MAX_EXPIRED: usize = 1_000;
 impl<S: Store> Stage<S> {
     /// Executes a task from the core. After an error the caller may retry with the same task.
     pub fn order(&mut self, order: &MachineOrder, now: Instant) -> Result<Done, StoreError> {
-        self.let_go(now);
+        self.release_idle_views(now);
         match order {
             MachineOrder::Expired { group, due } => {
                 let (expired, next_expiry) = match self.machines.get_mut(group) {
@@ -36,86 +36,90 @@ impl<S: Store> Stage<S> {
                 Ok(Done::one(self.sources.reading((*group, *to), number, cursor.as_ref(), *bytes, now).read()?))
             }
             MachineOrder::Create { replica, state } => {
-                self.carry_out(|stage, done| stage.create(*replica, state, done))
+                self.run_with_follow_up(|applier, output| applier.create(*replica, state, output))
             }
             MachineOrder::StoreSnapshot { replica, snapshot, chunk, .. } => {
-                self.carry_out(|stage, done| stage.store_snapshot(*replica, *snapshot, chunk, done))
+                self.run_with_follow_up(|applier, output| applier.store_snapshot(*replica, *snapshot, chunk, output))
             }
-            MachineOrder::Spent { replica } => self.carry_out(|stage, done| Ok(stage.note_spent(*replica, done))),
-            MachineOrder::Destroy { replica } => self.carry_out(|stage, done| stage.remove(*replica, done)),
+            MachineOrder::Spent { replica } => {
+                self.run_with_follow_up(|applier, output| Ok(applier.waive_imports(*replica, output)))
+            }
+            MachineOrder::Destroy { replica } => {
+                self.run_with_follow_up(|applier, output| applier.remove(*replica, output))
+            }
         }
     }
 
     /// Runs `work`, then the follow-up work for the group that it returns. A retry after an error skips `work` if it
     /// has already succeeded.
-    pub(super) fn carry_out(
+    pub(super) fn run_with_follow_up(
         &mut self,
         work: impl FnOnce(&mut Self, &mut Done) -> Result<GroupId, StoreError>,
     ) -> Result<Done, StoreError> {
-        let mut done = std::mem::take(&mut self.unfinished);
-        let result = self.followed.map_or_else(|| work(self, &mut done), Ok);
+        let mut output = std::mem::take(&mut self.unfinished);
+        let result = self.pending_follow_up.map_or_else(|| work(self, &mut output), Ok);
         let result = result.and_then(|group| {
-            self.followed = Some(group);
-            if !done.moved.is_empty() || self.sinks.has_useless() {
-                self.settle(&mut done)?;
-                self.work_off(group, &mut done)?;
+            self.pending_follow_up = Some(group);
+            if !output.moved.is_empty() || self.sinks.has_abandoned() {
+                self.run_removals(&mut output)?;
+                self.drain_queues(group, &mut output)?;
             }
-            self.followed = None;
+            self.pending_follow_up = None;
             Ok(())
         });
-        self.hand_over(done, result)
+        self.finish_output(output, result)
     }
 
     /// Records that a replica needs no more imports. State machines that stalled to retain data for it can then resume.
-    fn note_spent(&mut self, replica: ReplicaName, done: &mut Done) -> GroupId {
+    fn waive_imports(&mut self, replica: ReplicaName, output: &mut Done) -> GroupId {
         let ReplicaName { group, incarnation, .. } = replica;
-        if self.gainer_applied(group).is_some() && self.spent.insert(group, incarnation) != Some(incarnation) {
-            done.moved.push(group);
+        if self.target_applied(group).is_some() && self.imports_waived.insert(group, incarnation) != Some(incarnation) {
+            output.moved.push(group);
         }
         group
     }
 
-    fn remove(&mut self, replica: ReplicaName, done: &mut Done) -> Result<GroupId, StoreError> {
+    fn remove(&mut self, replica: ReplicaName, output: &mut Done) -> Result<GroupId, StoreError> {
         self.sinks.abandon(replica);
-        self.sinks.clear_useless(&self.store)?;
-        forget_merged(&self.store, replica.group)?;
-        self.unborn.remove(&replica.group);
+        self.sinks.delete_abandoned(&self.store)?;
+        delete_merge_marker(&self.store, replica.group)?;
+        self.awaiting_creation.remove(&replica.group);
         if !planted::on(Bug::SpentInherited) {
-            self.spent.remove(&replica.group);
+            self.imports_waived.remove(&replica.group);
         }
         self.destroy(replica)?;
-        done.moved.push(replica.group);
+        output.moved.push(replica.group);
         Ok(replica.group)
     }
 
-    pub(super) fn tablet(&mut self) -> TabletId {
+    pub(super) fn allocate_tablet(&mut self) -> TabletId {
         let tablet = self.next_tablet;
         self.next_tablet = tablet.next();
         tablet
     }
 
-    fn create(&mut self, name: ReplicaName, state: &GroupState, done: &mut Done) -> Result<GroupId, StoreError> {
+    fn create(&mut self, name: ReplicaName, state: &GroupState, output: &mut Done) -> Result<GroupId, StoreError> {
         if !self.machines.contains_key(&name.group) {
-            let tablet = self.tablet();
+            let tablet = self.allocate_tablet();
             let machine = Machine::create(self.store.clone(), name, state.clone(), tablet)?;
-            self.unborn.remove(&name.group);
+            self.awaiting_creation.remove(&name.group);
             self.machines.insert(name.group, machine.with_limits(self.limits.clone()));
         }
         self.store.flush()?;
-        self.tell_installed(name.group, done);
+        self.report_installed(name.group, output);
         Ok(name.group)
     }
 
-    pub(super) fn tell_installed(&self, group: GroupId, done: &mut Done) {
+    pub(super) fn report_installed(&self, group: GroupId, output: &mut Done) {
         let installed = self.machines.get(&group).map(|machine| Input::Installed { group, report: report(machine) });
-        done.inputs.extend(installed);
-        done.moved.push(group);
+        output.inputs.extend(installed);
+        output.moved.push(group);
     }
 
     /// Prepares a [`MachineOrder::ReadSnapshot`] so that the I/O layer can run it on another thread.
     pub fn reading(&mut self, order: &MachineOrder, now: Instant) -> Option<Reading<S::View>> {
         let MachineOrder::ReadSnapshot { group, to, snapshot, cursor, bytes } = order else { return None };
-        self.let_go(now);
+        self.release_idle_views(now);
         let number = self.pinned(*group, *to, *snapshot, now);
         Some(self.sources.reading((*group, *to), number, cursor.as_ref(), *bytes, now))
     }
@@ -131,8 +135,8 @@ impl<S: Store> Stage<S> {
     }
 
     /// Releases idle views, because a pinned view keeps overwritten data on disk.
-    fn let_go(&mut self, now: Instant) {
-        self.sources.let_go(now);
-        self.counts.let_go(now);
+    fn release_idle_views(&mut self, now: Instant) {
+        self.sources.release_idle_views(now);
+        self.counts.release_idle_views(now);
     }
 }

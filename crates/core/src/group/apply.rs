@@ -8,10 +8,10 @@
 //! The result depends only on the replicated state and the entry, so replicas at the same slot have the same state.
 
 use super::idempotency;
-use super::kv::Recent;
+use super::kv::RecentWrites;
 use super::lanes::Lanes;
 use super::limits::Limits;
-use super::tablets::Place;
+use super::tablets::Location;
 use super::{Configuration, GroupState, Link, TabletMap};
 use crate::codec::{Decode, Encode};
 use crate::command::{Command, LaneUse, MAX_BATCH_OPERATIONS, MAX_IDEMPOTENCY_KEY_BYTES, Operation, Outcome};
@@ -26,19 +26,19 @@ use bytes::{Buf, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The cap on a leader's clock (the year 148,000), which ensures that versions can always increase.
-const MAX_CLOCK_STAMP: Version = Version(1 << 62);
+const MAX_CLOCK: Version = Version(1 << 62);
 
 /// Buffers and caches that are reused across batches.
 #[derive(Default, Debug)]
 pub(super) struct Scratch {
-    /// The store key of the user key last passed to [`Applying::locate`].
+    /// The store key of the user key last passed to [`ApplyContext::locate`].
     pub(super) key: Vec<u8>,
     /// The tablet and clock offset of `key`.
-    pub(super) place: Place,
+    pub(super) location: Location,
     /// A value record under construction.
     pub(super) record: Vec<u8>,
     /// The metadata of recently written keys, including this batch's writes, which the store does not show yet.
-    pub(super) recent: Recent,
+    pub(super) recent: RecentWrites,
     /// This batch's changes to idempotency records.
     pub(super) idempotency: idempotency::Changes,
     /// Encoded outcomes, for the fingerprint.
@@ -54,7 +54,7 @@ impl Scratch {
 }
 
 /// The context for applying entries: the borrowed fields of a state machine, and the write batch being built.
-pub(super) struct Applying<'a, S: Store> {
+pub(super) struct ApplyContext<'a, S: Store> {
     pub(super) store: &'a S,
     pub(super) limits: &'a Limits,
     pub(super) tablets: &'a TabletMap,
@@ -79,12 +79,12 @@ pub(super) struct Applying<'a, S: Store> {
     pub(super) reshaped: Option<Reshaped>,
 }
 
-impl<S: Store> Applying<'_, S> {
+impl<S: Store> ApplyContext<'_, S> {
     /// Applies the entry at `slot`. Returns one outcome per command, in order.
     pub(super) fn entry(&mut self, slot: Slot, entry: &Entry) -> Result<Vec<Outcome>, StoreError> {
         assert_eq!(slot, self.state.applied.next(), "entries must be applied in slot order without gaps");
         self.state.log_time = self.state.log_time.after_micros(entry.clock.advance_micros);
-        self.clock = entry.clock.stamp.min(MAX_CLOCK_STAMP);
+        self.clock = entry.clock.stamp.min(MAX_CLOCK);
         let mut outcomes = Vec::new();
         match entry.kind {
             EntryKind::Noop => {}
@@ -99,11 +99,11 @@ impl<S: Store> Applying<'_, S> {
             | EntryKind::Decide
             | EntryKind::Resolve
             | EntryKind::Settle
-            | EntryKind::Recover => self.operate_group(slot, entry),
+            | EntryKind::Recover => self.apply_group_operation(slot, entry),
             EntryKind::Correct => self.correct(entry.body.clone()),
         }
         self.state.applied = slot;
-        self.absorb(entry, &outcomes);
+        self.update_fingerprint(entry, &outcomes);
         Ok(outcomes)
     }
 
@@ -137,16 +137,16 @@ impl<S: Store> Applying<'_, S> {
         }
         let Some(lane) = &command.lane else {
             let version = self.next_version();
-            return self.operate_once(&command, version);
+            return self.execute_idempotent(&command, version);
         };
-        if let Some(answer) = self.answer_without_applying(lane) {
+        if let Some(answer) = self.deduplicate(lane) {
             return Ok(answer);
         }
         // Raise the group's revision above the client's. If the lane is evicted, the eviction watermark then covers
         // retries of this operation.
         self.state.stamp = self.state.stamp.max(lane.stamp);
         let version = self.next_version();
-        let outcome = self.operate_once(&command, version)?;
+        let outcome = self.execute_idempotent(&command, version)?;
         let forgotten = self.lanes.record(lane, self.state.stamp, &outcome, self.limits);
         if let Some(forgotten) = forgotten.or_bug(Bug::LaneEvictedSilently, || None) {
             self.state.forgotten = self.state.forgotten.max(forgotten);
@@ -156,7 +156,7 @@ impl<S: Store> Applying<'_, S> {
 
     /// Returns the outcome for a duplicate, a possible duplicate or an attempt whose revision is too far ahead. Returns
     /// `None` if the operation must be applied.
-    fn answer_without_applying(&self, attempt: &LaneUse) -> Option<Outcome> {
+    fn deduplicate(&self, attempt: &LaneUse) -> Option<Outcome> {
         let current = self.state.stamp.max(self.clock);
         let acceptable = current.max(self.state.forgotten.next());
         let known = self.lanes.get((attempt.session, attempt.lane));
@@ -170,8 +170,8 @@ impl<S: Store> Applying<'_, S> {
         }
         // A range transfer can restore an older state of a lane that was evicted here. A higher sequence number on a
         // known lane may therefore still be a retry.
-        let tells = known.is_some() && !self.state.is_corrected().or_bug(Bug::KnownLaneTrusted, || false);
-        if attempt.stamp <= self.state.forgotten && !tells {
+        let trusts_lane = known.is_some() && !self.state.is_corrected().or_bug(Bug::KnownLaneTrusted, || false);
+        if attempt.stamp <= self.state.forgotten && !trusts_lane {
             return Some(Outcome::Forgotten { stamp: acceptable });
         }
         if attempt.stamp.0 > current.0.saturating_add(self.limits.max_stamp_ahead_micros) {
@@ -185,7 +185,7 @@ impl<S: Store> Applying<'_, S> {
         if configuration.version != self.state.configuration.version.next() {
             return;
         }
-        self.keep_before();
+        self.save_state();
         self.state.configuration = configuration.clone();
         self.configuration = Some(configuration);
     }
@@ -193,20 +193,20 @@ impl<S: Store> Applying<'_, S> {
     fn raise_feature_level(&mut self, body: Bytes) {
         let Ok(level) = FeatureLevel::from_all(body) else { return };
         if level > self.state.feature_level {
-            self.keep_before();
+            self.save_state();
             self.state.feature_level = level;
         }
     }
 
     fn relink(&mut self, body: Bytes) {
         let Ok(links) = Vec::<Link>::from_all(body) else { return };
-        self.keep_before();
+        self.save_state();
         self.state.relink(&links);
     }
 
     /// Applies an entry of a group operation to the group state. The caller makes the resulting changes to the data.
-    fn operate_group(&mut self, slot: Slot, entry: &Entry) {
-        self.keep_before();
+    fn apply_group_operation(&mut self, slot: Slot, entry: &Entry) {
+        self.save_state();
         let body = entry.body.clone();
         match entry.kind {
             EntryKind::Split => {
@@ -258,14 +258,14 @@ impl<S: Store> Applying<'_, S> {
 
     /// Saves the group state before a batch first changes the metadata. The saved state triggers a rewrite of the
     /// metadata record, and is restored if the batch fails.
-    pub(super) fn keep_before(&mut self) {
+    pub(super) fn save_state(&mut self) {
         if self.before.is_none() {
             self.before = Some(self.state.clone());
         }
     }
 
     /// Folds an entry and its results into the fingerprint. The fingerprint does not depend on how entries are batched.
-    fn absorb(&mut self, entry: &Entry, outcomes: &[Outcome]) {
+    fn update_fingerprint(&mut self, entry: &Entry, outcomes: &[Outcome]) {
         let out = &mut self.scratch.outcomes;
         out.clear();
         entry.kind.encode(out);
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_count_costs_nothing() {
+    fn forged_count_is_rejected() {
         assert_eq!(count_commands(&[0xff; 4]), None);
         assert_eq!(count_commands(&[0xff; 64]), None);
         assert_eq!(count_commands(&[]), None);

@@ -18,9 +18,9 @@
 //! An estimate that was too low can become negative. Counters therefore wrap, and [`shown`] maps negative values to 0.
 
 use super::TabletMap;
-use super::apply::Applying;
+use super::apply::ApplyContext;
 use super::kv;
-use super::layout::{self, Space, damaged};
+use super::layout::{self, Keyspace, corrupt};
 use super::state::GroupState;
 use super::state_machine::Machine;
 use crate::codec::Decode;
@@ -71,14 +71,14 @@ impl GroupState {
     }
 }
 
-impl<S: Store> Applying<'_, S> {
+impl<S: Store> ApplyContext<'_, S> {
     /// Applies a `Correct` entry, unless the counters are already exact or the range has changed.
     pub(super) fn correct(&mut self, body: Bytes) {
         let Ok(correction) = Correction::from_all(body) else { return };
         if self.state.counted || correction.range_version != self.state.range_version {
             return;
         }
-        self.keep_before();
+        self.save_state();
         self.state.keys = self.state.keys.wrapping_add(correction.keys);
         self.state.bytes = self.state.bytes.wrapping_add(correction.bytes);
         *self.idempotency_records = self.idempotency_records.wrapping_add(correction.idempotency_records);
@@ -92,8 +92,8 @@ pub struct Counting<V: Read> {
     view: V,
     tablets: TabletMap,
     /// The difference so far. It starts as the negated counters, and every record found is added.
-    missing: Correction,
-    section: Space,
+    difference: Correction,
+    section: Keyspace,
     cursor: Option<Vec<u8>>,
 }
 
@@ -101,7 +101,7 @@ impl<S: Store> Machine<S> {
     /// Pins the current state and starts a recount.
     pub fn counting(&self) -> Counting<S::View> {
         let state = self.state();
-        let missing = Correction {
+        let difference = Correction {
             range_version: state.range_version,
             keys: state.keys.wrapping_neg(),
             bytes: state.bytes.wrapping_neg(),
@@ -110,8 +110,8 @@ impl<S: Store> Machine<S> {
         Counting {
             view: self.store().view(),
             tablets: self.tablets().clone(),
-            missing,
-            section: Space::Values,
+            difference,
+            section: Keyspace::Values,
             cursor: None,
         }
     }
@@ -120,52 +120,52 @@ impl<S: Store> Machine<S> {
 impl<V: Read> Counting<V> {
     /// Returns the version of the range being counted.
     pub fn range_version(&self) -> RangeVersion {
-        self.missing.range_version
+        self.difference.range_version
     }
 
     /// Counts the next slice, up to `max_records` records or `max_bytes` bytes. Returns the correction after the last
     /// slice. An error leaves the recount unchanged.
     pub fn advance(&mut self, max_records: usize, max_bytes: usize) -> Result<Option<Correction>, StoreError> {
-        let mut missing = self.missing;
+        let mut difference = self.difference;
         let mut cursor = self.cursor.clone();
-        let (mut records, mut bytes, mut bad) = (0, 0, false);
+        let (mut records, mut bytes, mut is_corrupt) = (0, 0, false);
         let section = self.section;
-        layout::walk(&self.view, &self.tablets, section, self.cursor.as_deref(), &mut |rest, value| {
+        layout::walk(&self.view, &self.tablets, section, self.cursor.as_deref(), &mut |suffix, value| {
             if records >= max_records || bytes >= max_bytes {
                 return Visit::Stop;
             }
             records += 1;
             bytes += value.len();
-            bad |= add(&mut missing, section, rest, value).is_none();
+            is_corrupt |= add(&mut difference, section, suffix, value).is_none();
             let at = cursor.get_or_insert_default();
             at.clear();
-            at.extend_from_slice(rest);
+            at.extend_from_slice(suffix);
             Visit::Continue
         })?;
-        if bad {
-            return Err(damaged("a record read during a recount"));
+        if is_corrupt {
+            return Err(corrupt("a record read during a recount"));
         }
-        self.missing = missing;
+        self.difference = difference;
         if records >= max_records || bytes >= max_bytes {
             self.cursor = cursor;
             return Ok(None);
         }
-        if section == Space::Idempotency {
-            return Ok(Some(missing));
+        if section == Keyspace::Idempotency {
+            return Ok(Some(difference));
         }
-        (self.section, self.cursor) = (Space::Idempotency, None);
+        (self.section, self.cursor) = (Keyspace::Idempotency, None);
         Ok(None)
     }
 }
 
 /// Adds a record to the count. Returns `None` if the record is corrupt.
-fn add(counted: &mut Correction, section: Space, rest: &[u8], value: &[u8]) -> Option<()> {
-    if section == Space::Idempotency {
+fn add(counted: &mut Correction, section: Keyspace, suffix: &[u8], value: &[u8]) -> Option<()> {
+    if section == Keyspace::Idempotency {
         counted.idempotency_records = counted.idempotency_records.wrapping_add(1);
         return Some(());
     }
-    let key = Position(Bytes::copy_from_slice(rest)).key()?;
-    let (_, value_at) = kv::Head::parse(value)?;
+    let key = Position(Bytes::copy_from_slice(suffix)).key()?;
+    let (_, value_at) = kv::ValueHeader::parse(value)?;
     counted.keys = counted.keys.wrapping_add(1);
     counted.bytes = counted.bytes.wrapping_add(kv::entry_bytes(&key, value.len() - value_at));
     Some(())
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_sank_below_zero_stays_there_when_halved() {
+    fn negative_estimate_stays_negative_when_halved() {
         assert_eq!((half(7), shown(half(7))), (3, 3));
         let below = 0u64.wrapping_sub(10);
         assert_eq!(shown(half(below)), 0);

@@ -14,12 +14,12 @@
 //! sweeps delete the orphaned entries, which belong to no replica.
 
 use super::Expiry;
-use super::apply::Applying;
+use super::apply::ApplyContext;
 use super::idempotency;
-use super::layout::{self, SPACE_PREFIX, Space, damaged};
+use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::release;
 use super::state_machine::Machine;
-use super::tablets::Place;
+use super::tablets::Location;
 use crate::codec::Decode;
 use crate::ops::Pending;
 use crate::planted::{Bug, OrBug};
@@ -30,16 +30,16 @@ use crate::types::Version;
 use bytes::Bytes;
 
 /// The number of foreign entries after which one scan of a deadline index stops.
-pub(super) const MAX_PASSED: usize = 4_000;
+pub(super) const MAX_SKIPPED: usize = 4_000;
 
 /// The number of skipped index entries that one sweep checks for orphans.
-const SWEPT_AT_ONCE: usize = 500;
+const SWEEP_BATCH: usize = 500;
 
 /// The maximum number of consecutive sweeps to omit. A sweep reads the records of all replicas and rarely finds
 /// orphans.
-const MOST_PUT_OFF: u32 = 1 << 12;
+const MAX_SWEEP_BACKOFF: u32 = 1 << 12;
 
-impl<S: Store> Applying<'_, S> {
+impl<S: Store> ApplyContext<'_, S> {
     /// Applies an `Expire` entry. Skips items that were overwritten, are not due or are no longer owned.
     pub(super) fn expire(&mut self, body: Bytes) -> Result<(), StoreError> {
         let Ok(due) = Vec::<Expiry>::from_all(body) else { return Ok(()) };
@@ -68,12 +68,12 @@ impl<S: Store> Applying<'_, S> {
 
 /// The result of one scan of the deadline indexes.
 #[derive(Default, Debug)]
-struct Look {
+struct DeadlineScan {
     due: Vec<Expiry>,
     /// A lower bound on the replica's deadlines, apart from due and sealed items. `None` if there are no others.
     next: Option<LogTime>,
     /// The earliest deadline in the sealed range. Sealed items do not expire until the range transfer is resolved.
-    held: Option<LogTime>,
+    sealed_deadline: Option<LogTime>,
 }
 
 impl<S: Store> Machine<S> {
@@ -88,104 +88,104 @@ impl<S: Store> Machine<S> {
         if self.next_expiry().is_none_or(|next| next > log_time) {
             return Ok(Vec::new());
         }
-        let look = self.look(log_time, limit)?;
-        if look.due.is_empty() && limit > 0 {
-            self.set_next_expiry(look.next);
-            if look.next.is_some_and(|next| next > log_time) {
+        let scan = self.scan_deadlines(log_time, limit)?;
+        if scan.due.is_empty() && limit > 0 {
+            self.set_next_expiry(scan.next);
+            if scan.next.is_some_and(|next| next > log_time) {
                 self.find_next_expiry()?;
             }
         }
-        if self.passed.len() >= SWEPT_AT_ONCE {
-            let passed = std::mem::take(&mut self.passed);
-            if self.sweeps.is_due() {
+        if self.skipped.len() >= SWEEP_BATCH {
+            let skipped = std::mem::take(&mut self.skipped);
+            if self.sweep_backoff.is_due() {
                 // A failed sweep, as on a full disk, is harmless: later scans skip the same entries again.
-                let removed = self.sweep(passed).unwrap_or(false);
-                self.sweeps.made(removed);
+                let removed = self.sweep(skipped).unwrap_or(false);
+                self.sweep_backoff.record_result(removed);
             }
         }
-        Ok(look.due)
+        Ok(scan.due)
     }
 
     /// Sets `next_expiry` to the earliest deadline, or to a lower bound if too many foreign entries precede it.
     pub(super) fn find_next_expiry(&mut self) -> Result<(), StoreError> {
-        let look = self.look(LogTime(u64::MAX), 0)?;
-        self.set_next_expiry(look.next);
+        let scan = self.scan_deadlines(LogTime(u64::MAX), 0)?;
+        self.set_next_expiry(scan.next);
         Ok(())
     }
 
     /// Scans both deadline indexes of every tablet for up to `limit` items that are due by `until`. The scan starts at
     /// `next_expiry`, so it does not iterate over deleted entries.
-    fn look(&mut self, until: LogTime, limit: usize) -> Result<Look, StoreError> {
-        let mut look = Look::default();
-        let mut passed = std::mem::take(&mut self.passed);
-        for space in [Space::Deadlines, Space::IdempotencyDeadlines] {
-            for place in self.tablets().places() {
-                self.look_at(space, place, until, limit, &mut look, &mut passed)?;
+    fn scan_deadlines(&mut self, until: LogTime, limit: usize) -> Result<DeadlineScan, StoreError> {
+        let mut scan = DeadlineScan::default();
+        let mut skipped = std::mem::take(&mut self.skipped);
+        for space in [Keyspace::Deadlines, Keyspace::IdempotencyDeadlines] {
+            for location in self.tablets().locations() {
+                self.scan_index(space, location, until, limit, &mut scan, &mut skipped)?;
             }
         }
-        self.passed = passed;
-        self.hold_expiry(look.held);
-        Ok(look)
+        self.skipped = skipped;
+        self.record_sealed_expiry(scan.sealed_deadline);
+        Ok(scan)
     }
 
-    /// Scans one deadline index, which other replicas may share. To bound its cost, the scan stops after [`MAX_PASSED`]
-    /// foreign entries, and the next scan resumes there. It stops only between two different deadlines, because the
-    /// resume point is just a time.
-    fn look_at(
+    /// Scans one deadline index, which other replicas may share. To bound its cost, the scan stops after
+    /// [`MAX_SKIPPED`] foreign entries, and the next scan resumes there. It stops only between two different deadlines,
+    /// because the resume point is just a time.
+    fn scan_index(
         &self,
-        space: Space,
-        place: Place,
+        space: Keyspace,
+        location: Location,
         until: LogTime,
         limit: usize,
-        look: &mut Look,
-        passed: &mut Vec<Vec<u8>>,
+        scan: &mut DeadlineScan,
+        skipped: &mut Vec<Vec<u8>>,
     ) -> Result<(), StoreError> {
-        let from = place.stored_bound(self.next_expiry().unwrap_or_default());
-        let start = layout::deadline_key(place.tablet, space, (from, Version(0)), &[]);
-        let end = layout::space_end(place.tablet, space);
+        let from = location.stored_bound(self.next_expiry().unwrap_or_default());
+        let start = layout::deadline_key(location.tablet, space, (from, Version(0)), &[]);
+        let end = layout::keyspace_end(location.tablet, space);
         let sealed = self.state().pending.as_ref().and_then(Pending::sealed);
-        let (mut others, mut last, mut failed) = (0, LogTime(0), false);
+        let (mut foreign, mut last, mut failed) = (0, LogTime(0), false);
         self.store().scan(&start, &end, &mut |key, _| {
-            let Some((stored, position, expiry)) = parse(space, &key[SPACE_PREFIX..]) else {
+            let Some((stored, position, expiry)) = parse(space, &key[KEYSPACE_PREFIX..]) else {
                 failed = true;
                 return Visit::Stop;
             };
-            let deadline = place.group_time(stored);
-            let here = self.tablets().find(&position.0).is_some_and(|piece| piece.place() == place);
-            let held = here && sealed.is_some_and(|sealed| sealed.contains(&position));
-            let own = here && !held;
-            let full = if own { look.due.len() >= limit } else { others >= MAX_PASSED && deadline > last };
+            let deadline = location.group_time(stored);
+            let here = self.tablets().find(&position.0).is_some_and(|piece| piece.location() == location);
+            let is_sealed = here && sealed.is_some_and(|sealed| sealed.contains(&position));
+            let own = here && !is_sealed;
+            let full = if own { scan.due.len() >= limit } else { foreign >= MAX_SKIPPED && deadline > last };
             if deadline > until || full {
-                look.next = look.next.into_iter().chain([deadline]).min();
+                scan.next = scan.next.into_iter().chain([deadline]).min();
                 return Visit::Stop;
             }
             if own {
-                look.due.push(expiry);
+                scan.due.push(expiry);
             } else {
-                (others, last) = (others + 1, deadline);
-                if held {
-                    look.held = look.held.into_iter().chain([deadline]).min();
-                } else if passed.len() < SWEPT_AT_ONCE {
-                    passed.push(key.to_vec());
+                (foreign, last) = (foreign + 1, deadline);
+                if is_sealed {
+                    scan.sealed_deadline = scan.sealed_deadline.into_iter().chain([deadline]).min();
+                } else if skipped.len() < SWEEP_BATCH {
+                    skipped.push(key.to_vec());
                 }
             }
             Visit::Continue
         })?;
-        if failed { Err(damaged("a deadline index")) } else { Ok(()) }
+        if failed { Err(corrupt("a deadline index")) } else { Ok(()) }
     }
 
     /// Deletes the skipped index entries that belong to no replica. Returns true if there were any.
-    fn sweep(&mut self, passed: Vec<Vec<u8>>) -> Result<bool, StoreError> {
+    fn sweep(&mut self, skipped: Vec<Vec<u8>>) -> Result<bool, StoreError> {
         let mut removed = false;
         let used = release::references(self.store(), &|_| false)?;
         let mut batch = S::Batch::default();
-        for key in passed {
-            let space = if key[SPACE_PREFIX - 1] == Space::Deadlines as u8 {
-                Space::Deadlines
+        for key in skipped {
+            let space = if key[KEYSPACE_PREFIX - 1] == Keyspace::Deadlines as u8 {
+                Keyspace::Deadlines
             } else {
-                Space::IdempotencyDeadlines
+                Keyspace::IdempotencyDeadlines
             };
-            let Some((_, position, _)) = parse(space, &key[SPACE_PREFIX..]) else { continue };
+            let Some((_, position, _)) = parse(space, &key[KEYSPACE_PREFIX..]) else { continue };
             let tablet = layout::tablet_of(&key);
             if !used.iter().any(|piece| piece.tablet == tablet && piece.range.contains(&position)) {
                 batch.delete(&key);
@@ -199,34 +199,34 @@ impl<S: Store> Machine<S> {
 
 /// Exponential backoff for sweeps that find no orphaned index entries.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Sweeps {
+pub(super) struct SweepBackoff {
     /// The number of sweeps still to omit.
     left: u32,
     /// The current length of the backoff, in omitted sweeps.
     pause: u32,
 }
 
-impl Sweeps {
+impl SweepBackoff {
     fn is_due(&mut self) -> bool {
         let due = self.left == 0;
         self.left = self.left.saturating_sub(1);
         due
     }
 
-    fn made(&mut self, removed: bool) {
-        self.pause = if removed { 0 } else { (self.pause * 2 + 1).min(MOST_PUT_OFF) };
+    fn record_result(&mut self, removed: bool) {
+        self.pause = if removed { 0 } else { (self.pause * 2 + 1).min(MAX_SWEEP_BACKOFF) };
         self.left = self.pause;
     }
 }
 
 /// Parses the key suffix of a deadline index entry. The returned deadline is as stored, without the clock offset.
-pub(super) fn parse(space: Space, rest: &[u8]) -> Option<(LogTime, Position, Expiry)> {
-    let ((deadline, version), due) = layout::parse_deadline(rest)?;
-    if space == Space::Deadlines {
+pub(super) fn parse(space: Keyspace, suffix: &[u8]) -> Option<(LogTime, Position, Expiry)> {
+    let ((deadline, version), due) = layout::parse_deadline(suffix)?;
+    if space == Keyspace::Deadlines {
         let position = Position(Bytes::copy_from_slice(due));
         let key = position.key()?;
         return Some((deadline, position, Expiry::Key { key, version }));
     }
-    let (key, method, idempotency_key) = idempotency::parse_rest(due)?;
+    let (key, method, idempotency_key) = idempotency::parse_suffix(due)?;
     Some((deadline, key.position(), Expiry::Idempotency { key, method, idempotency_key, version }))
 }

@@ -8,10 +8,10 @@
 //! [`Limits::idempotency_life_micros`]: super::Limits::idempotency_life_micros
 //! [`Limits::max_idempotency_records`]: super::Limits::max_idempotency_records
 
-use super::apply::Applying;
+use super::apply::ApplyContext;
 use super::count::shown;
-use super::layout::{self, SPACE_PREFIX, Space, damaged, undecodable, unversioned, versioned};
-use super::tablets::{LATEST_DEADLINE, Place, shifted};
+use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt, undecodable, unversioned, versioned};
+use super::tablets::{Location, MAX_DEADLINE, shifted};
 use crate::codec::Decode;
 use crate::codec_struct;
 use crate::command::{Command, Idempotency, Outcome};
@@ -29,7 +29,7 @@ const FORMAT: u8 = 1;
 
 /// The maximum number of records evicted per new record. A merged group can be far over its limit, and a single command
 /// must not pay for the whole excess.
-const MAX_DROPPED: usize = 16;
+const MAX_EVICTED: usize = 16;
 
 /// The record of one idempotency key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,29 +72,29 @@ pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>)
 struct Age {
     deadline: LogTime,
     version: Version,
-    rest: Vec<u8>,
+    suffix: Vec<u8>,
 }
 
 /// A record's store key, with its tablet and clock offset.
 #[derive(Clone, Debug)]
-struct Located {
+struct RecordLocation {
     at: Vec<u8>,
-    place: Place,
+    location: Location,
 }
 
-impl Located {
+impl RecordLocation {
     /// Returns the store key without the tablet and keyspace prefix.
-    fn rest(&self) -> &[u8] {
-        &self.at[SPACE_PREFIX..]
+    fn suffix(&self) -> &[u8] {
+        &self.at[KEYSPACE_PREFIX..]
     }
 
     /// Returns the store key of the record's deadline index entry.
     fn index_key(&self, deadline: LogTime, version: Version) -> Vec<u8> {
-        index_key(self.place.tablet, (self.place.stored_time(deadline), version), self.rest())
+        index_key(self.location.tablet, (self.location.stored_time(deadline), version), self.suffix())
     }
 
     fn age(&self, deadline: LogTime, version: Version) -> Age {
-        Age { deadline, version, rest: self.rest().to_vec() }
+        Age { deadline, version, suffix: self.suffix().to_vec() }
     }
 }
 
@@ -104,7 +104,7 @@ pub(super) struct Changes {
     /// The changed records by store key. `None` is a deletion.
     records: BTreeMap<Vec<u8>, Option<Record>>,
     /// The records that this batch created and has not removed, oldest first.
-    made: BTreeMap<Age, Place>,
+    created: BTreeMap<Age, Location>,
     /// The records that this batch removed, including records that the store still shows.
     removed: BTreeSet<Age>,
 }
@@ -112,48 +112,51 @@ pub(super) struct Changes {
 impl Changes {
     pub(super) fn clear(&mut self) {
         self.records.clear();
-        self.made.clear();
+        self.created.clear();
         self.removed.clear();
     }
 }
 
 /// Builds the suffix of a record's store key.
-fn rest_of(key: &Key, method: u8, idempotency_key: &[u8]) -> Vec<u8> {
-    let mut rest = Vec::with_capacity(key.bytes().len() + idempotency_key.len() + 16);
+fn key_suffix(key: &Key, method: u8, idempotency_key: &[u8]) -> Vec<u8> {
+    let mut suffix = Vec::with_capacity(key.bytes().len() + idempotency_key.len() + 16);
     let position =
         key.position().or_bug(Bug::IdempotencyNotScoped, || Key::new("scope").expect("a valid key").position());
-    layout::put_ordered(&position.0, &mut rest);
-    rest.push(method);
-    rest.extend_from_slice(idempotency_key);
-    rest
+    layout::put_ordered(&position.0, &mut suffix);
+    suffix.push(method);
+    suffix.extend_from_slice(idempotency_key);
+    suffix
 }
 
-/// Parses the result of [`rest_of`] into the key, the method and the idempotency key.
-pub(super) fn parse_rest(rest: &[u8]) -> Option<(Key, u8, Bytes)> {
-    let (position, rest) = layout::take_ordered(rest)?;
-    let (method, idempotency_key) = rest.split_first()?;
+/// Parses the result of [`key_suffix`] into the key, the method and the idempotency key.
+pub(super) fn parse_suffix(suffix: &[u8]) -> Option<(Key, u8, Bytes)> {
+    let (position, suffix) = layout::take_ordered(suffix)?;
+    let (method, idempotency_key) = suffix.split_first()?;
     Some((Position(position.into()).key()?, *method, Bytes::copy_from_slice(idempotency_key)))
 }
 
 /// Returns the deadline index key for the record with the key suffix `suffix`.
-pub(super) fn index_key(tablet: TabletId, age: (LogTime, Version), rest: &[u8]) -> Vec<u8> {
-    layout::deadline_key(tablet, Space::IdempotencyDeadlines, age, rest)
+pub(super) fn index_key(tablet: TabletId, age: (LogTime, Version), suffix: &[u8]) -> Vec<u8> {
+    layout::deadline_key(tablet, Keyspace::IdempotencyDeadlines, age, suffix)
 }
 
 impl<S: Store> super::Machine<S> {
     /// Returns true if a write of `key` is recorded under this idempotency key, so that another would not be executed.
-    pub fn remembers(&self, key: &Key, idempotency: &Idempotency) -> Result<bool, StoreError> {
+    pub fn has_idempotency_record(&self, key: &Key, idempotency: &Idempotency) -> Result<bool, StoreError> {
         let Some(piece) = self.tablets().find(&key.position().0) else { return Ok(false) };
-        let at =
-            layout::in_space(piece.tablet, Space::Idempotency, &rest_of(key, idempotency.method, &idempotency.key));
+        let at = layout::data_key(
+            piece.tablet,
+            Keyspace::Idempotency,
+            &key_suffix(key, idempotency.method, &idempotency.key),
+        );
         Ok(self.store().get(&at)?.is_some())
     }
 }
 
-impl<S: Store> Applying<'_, S> {
+impl<S: Store> ApplyContext<'_, S> {
     /// Executes a command at most once per idempotency key. The group must own all keys of the command.
-    pub(super) fn operate_once(&mut self, command: &Command, version: Version) -> Result<Outcome, StoreError> {
-        let Some(idempotency) = &command.idempotency else { return self.operate(&command.operation, version) };
+    pub(super) fn execute_idempotent(&mut self, command: &Command, version: Version) -> Result<Outcome, StoreError> {
+        let Some(idempotency) = &command.idempotency else { return self.execute(&command.operation, version) };
         let keys = command.operation.keys();
         let Some(key) = keys.first() else { return Ok(Outcome::Malformed) };
         let at = self.locate_record(key, idempotency.method, &idempotency.key)?;
@@ -163,16 +166,16 @@ impl<S: Store> Applying<'_, S> {
             }
             return Ok(record.outcome);
         }
-        let outcome = self.operate(&command.operation, version)?;
-        self.remember(at, idempotency, version, &outcome);
+        let outcome = self.execute(&command.operation, version)?;
+        self.insert_record(at, idempotency, version, &outcome);
         if self.state.pending.as_ref().and_then(Pending::sealed).is_some() {
             // Do not evict: the oldest record may be in the sealed range, which the target must receive unchanged.
             return Ok(outcome);
         }
         // Evict only one record while the counter is an estimate, because it may be far too high.
-        let most = if self.state.counted || !self.state.is_corrected() { MAX_DROPPED } else { 1 };
-        for _ in 0..most {
-            if shown(*self.idempotency_records) <= self.limits.max_idempotency_records || !self.drop_oldest()? {
+        let max_evicted = if self.state.counted || !self.state.is_corrected() { MAX_EVICTED } else { 1 };
+        for _ in 0..max_evicted {
+            if shown(*self.idempotency_records) <= self.limits.max_idempotency_records || !self.evict_oldest()? {
                 break;
             }
         }
@@ -195,31 +198,37 @@ impl<S: Store> Applying<'_, S> {
             && record.version == version
             && record.deadline <= self.state.log_time
         {
-            self.forget(at, record.deadline, version);
+            self.delete_record(at, record.deadline, version);
         }
         Ok(())
     }
 
     /// Returns the location of a record in the store.
-    fn locate_record(&mut self, key: &Key, method: u8, idempotency_key: &[u8]) -> Result<Located, StoreError> {
+    fn locate_record(&mut self, key: &Key, method: u8, idempotency_key: &[u8]) -> Result<RecordLocation, StoreError> {
         self.locate(key)?;
-        let place = self.scratch.place;
-        let at = layout::in_space(place.tablet, Space::Idempotency, &rest_of(key, method, idempotency_key));
-        Ok(Located { at, place })
+        let location = self.scratch.location;
+        let at = layout::data_key(location.tablet, Keyspace::Idempotency, &key_suffix(key, method, idempotency_key));
+        Ok(RecordLocation { at, location })
     }
 
-    fn record(&self, located: &Located) -> Result<Option<Record>, StoreError> {
+    fn record(&self, located: &RecordLocation) -> Result<Option<Record>, StoreError> {
         if let Some(changed) = self.scratch.idempotency.records.get(&located.at) {
             return Ok(changed.clone());
         }
         let Some(stored) = self.store.get(&located.at)? else { return Ok(None) };
         let stored = Record::parse(stored)?;
-        Ok(Some(Record { deadline: located.place.group_time(stored.deadline), ..stored }))
+        Ok(Some(Record { deadline: located.location.group_time(stored.deadline), ..stored }))
     }
 
-    fn remember(&mut self, located: Located, idempotency: &Idempotency, version: Version, outcome: &Outcome) {
-        let deadline = self.state.log_time.after_micros(self.limits.idempotency_life_micros).min(LATEST_DEADLINE);
-        let stored = located.place.stored_time(deadline);
+    fn insert_record(
+        &mut self,
+        located: RecordLocation,
+        idempotency: &Idempotency,
+        version: Version,
+        outcome: &Outcome,
+    ) {
+        let deadline = self.state.log_time.after_micros(self.limits.idempotency_life_micros).min(MAX_DEADLINE);
+        let stored = located.location.stored_time(deadline);
         let record = Record { version, deadline: stored, digest: idempotency.digest, outcome: outcome.clone() };
         self.batch.put(&located.at, &versioned(FORMAT, &record));
         self.batch.put(&located.index_key(deadline, version), &[]);
@@ -227,55 +236,56 @@ impl<S: Store> Applying<'_, S> {
         self.earliest = self.earliest.into_iter().chain([deadline]).min();
         // Imported records can be slightly ahead of this group's clock, so a new record can sort before them.
         *self.idempotency_front = (*self.idempotency_front).min((deadline, version));
-        self.scratch.idempotency.made.insert(located.age(deadline, version), located.place);
+        self.scratch.idempotency.created.insert(located.age(deadline, version), located.location);
         self.scratch.idempotency.records.insert(located.at, Some(Record { deadline, ..record }));
     }
 
-    fn forget(&mut self, located: Located, deadline: LogTime, version: Version) {
+    fn delete_record(&mut self, located: RecordLocation, deadline: LogTime, version: Version) {
         self.batch.delete(&located.at);
         self.batch.delete(&located.index_key(deadline, version));
         *self.idempotency_records = self.idempotency_records.wrapping_sub(1);
         let age = located.age(deadline, version);
-        self.scratch.idempotency.made.remove(&age);
+        self.scratch.idempotency.created.remove(&age);
         self.scratch.idempotency.removed.insert(age);
         self.scratch.idempotency.records.insert(located.at, None);
     }
 
     /// Evicts the record with the earliest deadline. Returns false if there is none because the estimate was too high.
-    fn drop_oldest(&mut self) -> Result<bool, StoreError> {
-        let made = self.scratch.idempotency.made.first_key_value().map(|(age, place)| (age.clone(), *place));
-        let oldest = self.oldest_stored()?.into_iter().chain(made).min_by(|(age, _), (other, _)| age.cmp(other));
-        let Some((Age { deadline, version, rest }, place)) = oldest else {
+    fn evict_oldest(&mut self) -> Result<bool, StoreError> {
+        let created =
+            self.scratch.idempotency.created.first_key_value().map(|(age, location)| (age.clone(), *location));
+        let oldest = self.oldest_stored()?.into_iter().chain(created).min_by(|(age, _), (other, _)| age.cmp(other));
+        let Some((Age { deadline, version, suffix }, location)) = oldest else {
             let estimate = !self.state.counted;
-            return if estimate { Ok(false) } else { Err(damaged("fewer idempotency records than counted")) };
+            return if estimate { Ok(false) } else { Err(corrupt("fewer idempotency records than counted")) };
         };
-        let at = layout::in_space(place.tablet, Space::Idempotency, &rest);
-        self.forget(Located { at, place }, deadline, version);
+        let at = layout::data_key(location.tablet, Keyspace::Idempotency, &suffix);
+        self.delete_record(RecordLocation { at, location }, deadline, version);
         // The next search starts here and avoids the deleted index entries.
         *self.idempotency_front = (deadline, version);
         Ok(true)
     }
 
     /// Returns the oldest stored record that this batch has not removed, with its tablet.
-    fn oldest_stored(&self) -> Result<Option<(Age, Place)>, StoreError> {
-        let mut oldest: Option<(Age, Place)> = None;
+    fn oldest_stored(&self) -> Result<Option<(Age, Location)>, StoreError> {
+        let mut oldest: Option<(Age, Location)> = None;
         let (deadline, version) = *self.idempotency_front;
-        for place in self.tablets.places() {
-            let end = layout::space_end(place.tablet, Space::IdempotencyDeadlines);
-            let start = index_key(place.tablet, (place.stored_bound(deadline), version), &[]);
+        for location in self.tablets.locations() {
+            let end = layout::keyspace_end(location.tablet, Keyspace::IdempotencyDeadlines);
+            let start = index_key(location.tablet, (location.stored_bound(deadline), version), &[]);
             self.store.scan(&start, &end, &mut |key, _| {
-                let Some(((stored, version), rest)) = layout::parse_deadline(&key[SPACE_PREFIX..]) else {
+                let Some(((stored, version), suffix)) = layout::parse_deadline(&key[KEYSPACE_PREFIX..]) else {
                     return Visit::Continue;
                 };
-                let position = layout::take_ordered(rest).map(|(position, _)| position);
+                let position = layout::take_ordered(suffix).map(|(position, _)| position);
                 let piece = position.and_then(|position| self.tablets.find(&position));
-                let age = Age { deadline: place.group_time(stored), version, rest: rest.to_vec() };
-                let ours = piece.is_some_and(|piece| piece.place() == place);
+                let age = Age { deadline: location.group_time(stored), version, suffix: suffix.to_vec() };
+                let ours = piece.is_some_and(|piece| piece.location() == location);
                 if !ours || self.scratch.idempotency.removed.contains(&age) {
                     return Visit::Continue;
                 }
                 if oldest.as_ref().is_none_or(|(known, _)| age < *known) {
-                    oldest = Some((age, place));
+                    oldest = Some((age, location));
                 }
                 Visit::Stop
             })?;

@@ -1,10 +1,10 @@
 //! The key-value data: the format of value records, point reads, and the execution of puts, deletes and batches.
 
-use super::apply::Applying;
-use super::layout::{self, SPACE_PREFIX, Space, damaged};
+use super::apply::ApplyContext;
+use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
 use super::limits::Limits;
 use super::state_machine::Machine;
-use super::tablets::{LATEST_DEADLINE, TabletMap, shifted};
+use super::tablets::{MAX_DEADLINE, TabletMap, shifted};
 use crate::command::{Condition, Found, Operation, Outcome, Write};
 use crate::planted::{Bug, OrBug};
 use crate::ring::Key;
@@ -22,20 +22,20 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_DEADLINE: u8 = 2;
 
 /// The header length of a [`FORMAT`] record, in bytes.
-const HEAD_BYTES: usize = 17;
+const HEADER_BYTES: usize = 17;
 
 /// The byte budget per key in the cache of recent writes. With longer keys, the cache holds fewer of them.
 const RECENT_KEY_BYTES: usize = 64;
 
 /// The header of a value record. Its times are as stored, without the tablet's clock offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Head {
+pub(super) struct ValueHeader {
     pub(super) version: Version,
     pub(super) modified: LogTime,
     pub(super) deadline: Option<LogTime>,
 }
 
-impl Head {
+impl ValueHeader {
     /// Appends a record with this header and `value`.
     pub(super) fn put_record(&self, value: &[u8], out: &mut Vec<u8>) {
         out.push(if self.deadline.is_some() { FORMAT_WITH_DEADLINE } else { FORMAT });
@@ -52,7 +52,7 @@ impl Head {
         let number = |at: usize| record.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
         let (version, modified) = (Version(number(1)?), LogTime(number(9)?));
         match *record.first()? {
-            FORMAT => Some((Self { version, modified, deadline: None }, HEAD_BYTES)),
+            FORMAT => Some((Self { version, modified, deadline: None }, HEADER_BYTES)),
             FORMAT_WITH_DEADLINE => Some((Self { version, modified, deadline: Some(LogTime(number(17)?)) }, 25)),
             _ => None,
         }
@@ -63,8 +63,8 @@ impl Head {
 /// its reader reports the error.
 pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>) {
     out.clear();
-    let Some((head, value_at)) = Head::parse(record) else { return out.extend_from_slice(record) };
-    let head = Head {
+    let Some((head, value_at)) = ValueHeader::parse(record) else { return out.extend_from_slice(record) };
+    let head = ValueHeader {
         version: head.version,
         modified: shifted(head.modified, offset_micros),
         deadline: head.deadline.map(|deadline| shifted(deadline, offset_micros)),
@@ -74,7 +74,7 @@ pub(super) fn shift_record(record: &[u8], offset_micros: i64, out: &mut Vec<u8>)
 
 /// The metadata of an existing key, as needed to apply a write to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Current {
+pub(super) struct KeyMeta {
     pub(super) version: Version,
     /// The expiry time, in the group's log time.
     pub(super) deadline: Option<LogTime>,
@@ -82,14 +82,14 @@ pub(super) struct Current {
     pub(super) bytes: u64,
 }
 
-impl Current {
+impl KeyMeta {
     /// Builds the metadata from a record's summary. Returns `None` if the record has a deadline, which a summary lacks.
-    fn recalled(key: &Key, summary: Summary) -> Option<Self> {
+    fn from_summary(key: &Key, summary: Summary) -> Option<Self> {
         let [format, version @ ..] = summary.head;
         if (format != FORMAT).or_bug(Bug::RecalledWithoutDeadline, || false) {
             return None;
         }
-        let bytes = entry_bytes(key, summary.length.checked_sub(HEAD_BYTES)?);
+        let bytes = entry_bytes(key, summary.length.checked_sub(HEADER_BYTES)?);
         Some(Self { version: Version(u64::from_le_bytes(version)), deadline: None, bytes })
     }
 }
@@ -100,23 +100,23 @@ impl Current {
 /// The cache is coherent because only this state machine writes its range, and because a failed batch discards the
 /// cache. When the younger half is full, the older half is dropped. This happens only between batches.
 #[derive(Default, Debug)]
-pub(super) struct Recent {
-    younger: Known,
-    older: Known,
+pub(super) struct RecentWrites {
+    younger: KeyMetaMap,
+    older: KeyMetaMap,
     /// Bytes of the keys in `younger`.
     bytes: usize,
 }
 
 /// One half of the cache. It is never iterated, so its order cannot affect determinism.
-type Known = HashMap<Box<[u8]>, Option<Current>, BuildHasherDefault<KeyHasher>>;
+type KeyMetaMap = HashMap<Box<[u8]>, Option<KeyMeta>, BuildHasherDefault<KeyHasher>>;
 
-impl Recent {
+impl RecentWrites {
     /// Returns the cached metadata of `key`. `Some(None)` means that the key is known to be absent.
-    fn get(&self, key: &[u8]) -> Option<Option<Current>> {
+    fn get(&self, key: &[u8]) -> Option<Option<KeyMeta>> {
         self.younger.get(key).or_else(|| self.older.get(key)).copied()
     }
 
-    fn set(&mut self, key: &[u8], current: Option<Current>) {
+    fn set(&mut self, key: &[u8], current: Option<KeyMeta>) {
         if let Some(known) = self.younger.get_mut(key) {
             *known = current;
         } else {
@@ -166,18 +166,18 @@ pub fn read(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<Option<F
 
 /// Like [`read`], but returns `None` for a key outside `tablets` and `Some(None)` for an absent key.
 pub fn read_served(read: &impl Read, tablets: &TabletMap, key: &Key) -> Result<Option<Option<Found>>, StoreError> {
-    let mut at = Vec::with_capacity(SPACE_PREFIX + 8 + key.bytes().len());
-    layout::begin(&mut at, TabletId(0), Space::Values);
+    let mut at = Vec::with_capacity(KEYSPACE_PREFIX + 8 + key.bytes().len());
+    layout::begin(&mut at, TabletId(0), Keyspace::Values);
     key.put_position(&mut at);
-    let Some(piece) = tablets.find(&at[SPACE_PREFIX..]) else { return Ok(None) };
+    let Some(piece) = tablets.find(&at[KEYSPACE_PREFIX..]) else { return Ok(None) };
     layout::set_tablet(&mut at, piece.tablet);
     let Some(record) = read.get(&at)? else { return Ok(Some(None)) };
-    let (head, value_at) = Head::parse(&record).ok_or_else(|| damaged("a value record"))?;
-    let modified = piece.place().group_time(head.modified);
+    let (head, value_at) = ValueHeader::parse(&record).ok_or_else(|| corrupt("a value record"))?;
+    let modified = piece.location().group_time(head.modified);
     Ok(Some(Some(Found { version: head.version, modified, value: record.slice(value_at..) })))
 }
 
-fn holds(condition: Condition, current: Option<&Current>) -> bool {
+fn holds(condition: Condition, current: Option<&KeyMeta>) -> bool {
     condition.holds(current.map(|current| current.version))
 }
 
@@ -187,29 +187,30 @@ impl<S: Store> Machine<S> {
         let (position, served) = (key.position(), self.served());
         let Some(piece) = served.find(&position.0) else { return Ok(None) };
         let mut found = Ok(None);
-        self.store().inspect(&layout::in_space(piece.tablet, Space::Values, &position.0), &mut |record| {
-            found = Head::parse(record).map(|(head, _)| Some(head.version)).ok_or_else(|| damaged("a value record"));
+        self.store().inspect(&layout::data_key(piece.tablet, Keyspace::Values, &position.0), &mut |record| {
+            found =
+                ValueHeader::parse(record).map(|(head, _)| Some(head.version)).ok_or_else(|| corrupt("a value record"));
         })?;
         found.map(Some)
     }
 }
 
-impl<S: Store> Applying<'_, S> {
+impl<S: Store> ApplyContext<'_, S> {
     /// Puts the store key and tablet of `key` into `scratch`, where later calls use it as the *located key*. Returns
     /// false if the key is sealed or outside the group's range.
     pub(super) fn locate(&mut self, key: &Key) -> Result<bool, StoreError> {
         let at = &mut self.scratch.key;
-        layout::begin(at, TabletId(0), Space::Values);
+        layout::begin(at, TabletId(0), Keyspace::Values);
         key.put_position(at);
-        let position = &at[SPACE_PREFIX..];
+        let position = &at[KEYSPACE_PREFIX..];
         let sealed = self.state.pending.as_ref().and_then(|pending| pending.sealed()).or_bug(Bug::SealIgnored, || None);
         if !self.state.range.contains_bytes(position) || sealed.is_some_and(|sealed| sealed.contains_bytes(position)) {
             return Ok(false);
         }
-        let piece = self.tablets.find(position).ok_or_else(|| damaged("no tablet holds an owned position"))?;
-        let place = piece.place();
-        layout::set_tablet(at, place.tablet);
-        self.scratch.place = place;
+        let piece = self.tablets.find(position).ok_or_else(|| corrupt("no tablet holds an owned position"))?;
+        let location = piece.location();
+        layout::set_tablet(at, location.tablet);
+        self.scratch.location = location;
         Ok(true)
     }
 
@@ -229,12 +230,12 @@ impl<S: Store> Applying<'_, S> {
     }
 
     /// Executes an operation. [`Self::owns`] must have just returned true for it.
-    pub(super) fn operate(&mut self, operation: &Operation, version: Version) -> Result<Outcome, StoreError> {
+    pub(super) fn execute(&mut self, operation: &Operation, version: Version) -> Result<Outcome, StoreError> {
         match operation {
             Operation::Put { key, value, ttl_ms, condition } => {
                 let current = self.current(key)?;
                 if !holds(*condition, current.as_ref()) {
-                    return Ok(refused(0, current));
+                    return Ok(condition_failed(0, current));
                 }
                 self.put(key, value, *ttl_ms, version, current);
                 Ok(Outcome::Written { version, created: current.is_none() })
@@ -242,17 +243,17 @@ impl<S: Store> Applying<'_, S> {
             Operation::Delete { key, condition } => {
                 let current = self.current(key)?;
                 if !holds(*condition, current.as_ref()) {
-                    return Ok(refused(0, current));
+                    return Ok(condition_failed(0, current));
                 }
                 let Some(current) = current else { return Ok(Outcome::NotFound) };
                 self.delete(key, current);
                 Ok(Outcome::Deleted { version })
             }
-            Operation::Batch { conditions, writes } => self.operate_batch(conditions, writes, version),
+            Operation::Batch { conditions, writes } => self.execute_batch(conditions, writes, version),
         }
     }
 
-    fn operate_batch(
+    fn execute_batch(
         &mut self,
         conditions: &[(Key, Condition)],
         writes: &[Write],
@@ -262,7 +263,7 @@ impl<S: Store> Applying<'_, S> {
             self.locate(key)?;
             let current = self.current(key)?;
             if !holds(*condition, current.as_ref()) {
-                return Ok(refused(index, current));
+                return Ok(condition_failed(index, current));
             }
         }
         let mut versions = Vec::with_capacity(writes.len());
@@ -288,33 +289,34 @@ impl<S: Store> Applying<'_, S> {
     }
 
     /// Returns the metadata of `key`, including this batch's writes. Call [`Self::locate`] first.
-    pub(super) fn current(&mut self, key: &Key) -> Result<Option<Current>, StoreError> {
+    pub(super) fn current(&mut self, key: &Key) -> Result<Option<KeyMeta>, StoreError> {
         if let Some(current) = self.scratch.recent.get(key.bytes()) {
             return Ok(current);
         }
-        if let Some(current) = self.store.recall(&self.scratch.key).and_then(|summary| Current::recalled(key, summary))
+        if let Some(current) =
+            self.store.recall(&self.scratch.key).and_then(|summary| KeyMeta::from_summary(key, summary))
         {
             return Ok(Some(current));
         }
-        let place = self.scratch.place;
+        let location = self.scratch.location;
         let mut found = Ok(None);
         self.store.inspect(&self.scratch.key, &mut |record| {
-            found = Head::parse(record).ok_or_else(|| damaged("a value record")).map(|(head, value_at)| {
+            found = ValueHeader::parse(record).ok_or_else(|| corrupt("a value record")).map(|(head, value_at)| {
                 let bytes = entry_bytes(key, record.len() - value_at);
-                let deadline = head.deadline.map(|deadline| place.group_time(deadline));
-                Some(Current { version: head.version, deadline, bytes })
+                let deadline = head.deadline.map(|deadline| location.group_time(deadline));
+                Some(KeyMeta { version: head.version, deadline, bytes })
             });
         })?;
         found
     }
 
     /// Writes `key`, whose previous metadata is `before`. Call [`Self::locate`] first.
-    fn put(&mut self, key: &Key, value: &Bytes, ttl_ms: Option<u64>, version: Version, before: Option<Current>) {
+    fn put(&mut self, key: &Key, value: &Bytes, ttl_ms: Option<u64>, version: Version, before: Option<KeyMeta>) {
         let log_time = self.state.log_time;
-        let deadline = ttl_ms.map(|ttl_ms| log_time.after_micros(ttl_ms.saturating_mul(1000)).min(LATEST_DEADLINE));
-        let place = self.scratch.place;
-        let stored = deadline.map(|deadline| place.stored_time(deadline));
-        let head = Head { version, modified: place.stored_time(log_time), deadline: stored };
+        let deadline = ttl_ms.map(|ttl_ms| log_time.after_micros(ttl_ms.saturating_mul(1000)).min(MAX_DEADLINE));
+        let location = self.scratch.location;
+        let stored = deadline.map(|deadline| location.stored_time(deadline));
+        let head = ValueHeader { version, modified: location.stored_time(log_time), deadline: stored };
         let record = &mut self.scratch.record;
         record.clear();
         head.put_record(value, record);
@@ -323,38 +325,38 @@ impl<S: Store> Applying<'_, S> {
             self.uncount(before);
         }
         if let Some(stored) = stored {
-            let position = &self.scratch.key[SPACE_PREFIX..];
-            let at = layout::deadline_key(place.tablet, Space::Deadlines, (stored, version), position);
+            let position = &self.scratch.key[KEYSPACE_PREFIX..];
+            let at = layout::deadline_key(location.tablet, Keyspace::Deadlines, (stored, version), position);
             self.batch.put(&at, &[]);
         }
         self.earliest = self.earliest.into_iter().chain(deadline).min();
         let bytes = entry_bytes(key, value.len());
         self.state.keys = self.state.keys.wrapping_add(1);
         self.state.bytes = self.state.bytes.wrapping_add(bytes);
-        self.scratch.recent.set(key.bytes(), Some(Current { version, deadline, bytes }));
+        self.scratch.recent.set(key.bytes(), Some(KeyMeta { version, deadline, bytes }));
     }
 
     /// Deletes `key`, whose metadata is `current`. Call [`Self::locate`] first.
-    pub(super) fn delete(&mut self, key: &Key, current: Current) {
+    pub(super) fn delete(&mut self, key: &Key, current: KeyMeta) {
         self.batch.delete(&self.scratch.key);
         self.uncount(current);
         self.scratch.recent.set(key.bytes(), None);
     }
 
     /// Subtracts a key's old value from the counters and removes its deadline index entry.
-    fn uncount(&mut self, before: Current) {
+    fn uncount(&mut self, before: KeyMeta) {
         self.state.keys = self.state.keys.wrapping_sub(1);
         self.state.bytes = self.state.bytes.wrapping_sub(before.bytes);
         if let Some(deadline) = before.deadline {
-            let position = &self.scratch.key[SPACE_PREFIX..];
-            let place = self.scratch.place;
-            let at = (place.stored_time(deadline), before.version);
-            self.batch.delete(&layout::deadline_key(place.tablet, Space::Deadlines, at, position));
+            let position = &self.scratch.key[KEYSPACE_PREFIX..];
+            let location = self.scratch.location;
+            let at = (location.stored_time(deadline), before.version);
+            self.batch.delete(&layout::deadline_key(location.tablet, Keyspace::Deadlines, at, position));
         }
     }
 }
 
-fn refused(index: u32, current: Option<Current>) -> Outcome {
+fn condition_failed(index: u32, current: Option<KeyMeta>) -> Outcome {
     Outcome::ConditionFailed { index, current: current.map(|current| current.version) }
 }
 
@@ -370,34 +372,34 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_reads_back_and_its_prefixes_do_not(
+        fn record_round_trips_and_truncated_header_fails(
             version: u64, modified: u64, deadline: Option<u64>, value: Vec<u8>,
         ) {
             let head =
-                Head { version: Version(version), modified: LogTime(modified), deadline: deadline.map(LogTime) };
+                ValueHeader { version: Version(version), modified: LogTime(modified), deadline: deadline.map(LogTime) };
             let mut record = Vec::new();
             head.put_record(&value, &mut record);
-            let (parsed, at) = Head::parse(&record).unwrap();
+            let (parsed, at) = ValueHeader::parse(&record).unwrap();
             prop_assert_eq!(parsed, head);
             prop_assert_eq!(&record[at..], &value[..]);
             for length in 0..at {
-                prop_assert_eq!(Head::parse(&record[..length]), None);
+                prop_assert_eq!(ValueHeader::parse(&record[..length]), None);
             }
         }
 
         #[test]
-        fn a_summary_tells_what_its_record_does_or_nothing(version: u64, deadline: Option<u64>, value: Vec<u8>) {
-            let head = Head { version: Version(version), modified: LogTime(7), deadline: deadline.map(LogTime) };
+        fn summary_matches_record_unless_it_has_deadline(version: u64, deadline: Option<u64>, value: Vec<u8>) {
+            let head = ValueHeader { version: Version(version), modified: LogTime(7), deadline: deadline.map(LogTime) };
             let (key, mut record) = (Key::new("key").unwrap(), Vec::new());
             head.put_record(&value, &mut record);
             let summary = Summary { head: *record.first_chunk().unwrap(), length: record.len() };
-            let whole = Current { version: head.version, deadline: None, bytes: entry_bytes(&key, value.len()) };
-            prop_assert_eq!(Current::recalled(&key, summary), deadline.is_none().then_some(whole));
+            let whole = KeyMeta { version: head.version, deadline: None, bytes: entry_bytes(&key, value.len()) };
+            prop_assert_eq!(KeyMeta::from_summary(&key, summary), deadline.is_none().then_some(whole));
         }
 
         #[test]
-        fn other_bytes_are_refused_or_read_without_panic(record: Vec<u8>) {
-            if let Some((_, at)) = Head::parse(&record) {
+        fn arbitrary_bytes_do_not_panic(record: Vec<u8>) {
+            if let Some((_, at)) = ValueHeader::parse(&record) {
                 prop_assert!(at <= record.len());
             }
         }

@@ -21,7 +21,7 @@ const FORMAT: u8 = 1;
 /// The approximate memory size of a lane in bytes, excluding its outcome's heap data.
 const LANE_BYTES: usize = 128;
 /// The number of lanes that a compaction adds to each record, plus one per change in the record.
-const SWEEP_STEP: usize = 32;
+const COMPACTION_STEP: usize = 32;
 /// The maximum number of obsolete records that one batch deletes.
 const DELETE_STEP: usize = 64;
 /// The null index in the LRU list.
@@ -79,7 +79,7 @@ struct Node {
 
 /// A compaction of the lane log in progress.
 #[derive(Clone, Copy, Debug)]
-struct Sweep {
+struct Compaction {
     /// The slot of the compaction's first record.
     first: Slot,
     /// The index of the next list node to write.
@@ -105,8 +105,8 @@ pub(super) struct Lanes {
     /// The number of changes in the records on disk.
     recorded: usize,
     /// The slot below which records are obsolete.
-    outdated: Slot,
-    sweep: Option<Sweep>,
+    obsolete_below: Slot,
+    compaction: Option<Compaction>,
 }
 
 impl Lanes {
@@ -122,8 +122,8 @@ impl Lanes {
             unsaved_count: 0,
             records: VecDeque::new(),
             recorded: 0,
-            outdated: Slot(0),
-            sweep: None,
+            obsolete_below: Slot(0),
+            compaction: None,
         }
     }
 
@@ -164,7 +164,7 @@ impl Lanes {
 
     /// Evicts the least recently used lanes until the limits hold. Returns the highest evicted revision.
     fn evict(&mut self, limits: &Limits) -> Option<Version> {
-        let mut forgotten = None;
+        let mut evicted = None;
         while self.index.len() > limits.max_lanes.max(1) || self.bytes > limits.max_lane_bytes {
             // The newest lane is never evicted, because its client has not received the outcome yet.
             if self.oldest == self.newest {
@@ -172,13 +172,13 @@ impl Lanes {
             }
             let lane = &self.nodes[self.oldest as usize].lane;
             let (key, stamp) = (lane.key, lane.stamp);
-            forgotten = forgotten.max(Some(stamp));
+            evicted = evicted.max(Some(stamp));
             self.unsaved.put_u8(2);
             key.encode(&mut self.unsaved);
             self.unsaved_count += 1;
             self.remove(key);
         }
-        forgotten
+        evicted
     }
 
     /// Writes the changes since the last call into `batch`, if there are any, as the record of `slot`.
@@ -186,16 +186,16 @@ impl Lanes {
         if self.unsaved_count == 0 {
             return;
         }
-        if self.sweep.is_none() && self.recorded > self.len() * 4 + limits.lane_log_slack {
-            self.sweep = Some(Sweep { first: slot, next: 0, before: self.recorded });
+        if self.compaction.is_none() && self.recorded > self.len() * 4 + limits.lane_log_slack {
+            self.compaction = Some(Compaction { first: slot, next: 0, before: self.recorded });
         }
-        if let Some(sweep) = &mut self.sweep {
-            let end = self.nodes.len().min(sweep.next + SWEEP_STEP + self.unsaved_count);
-            for node in self.nodes[sweep.next..end].iter().filter(|node| node.live) {
+        if let Some(compaction) = &mut self.compaction {
+            let end = self.nodes.len().min(compaction.next + COMPACTION_STEP + self.unsaved_count);
+            for node in self.nodes[compaction.next..end].iter().filter(|node| node.live) {
                 append(&node.lane, &mut self.unsaved);
                 self.unsaved_count += 1;
             }
-            sweep.next = end;
+            compaction.next = end;
         }
         let mut record = BytesMut::with_capacity(self.unsaved.len() + 1);
         record.put_u8(FORMAT);
@@ -207,14 +207,14 @@ impl Lanes {
         self.recorded += self.unsaved_count;
         self.unsaved.clear();
         self.unsaved_count = 0;
-        if let Some(sweep) = self.sweep.take_if(|sweep| sweep.next == self.nodes.len()) {
+        if let Some(compaction) = self.compaction.take_if(|compaction| compaction.next == self.nodes.len()) {
             // Every lane has been rewritten or removed since the compaction's first record.
-            self.outdated = sweep.first;
-            self.recorded -= sweep.before;
+            self.obsolete_below = compaction.first;
+            self.recorded -= compaction.before;
         }
         for _ in 0..DELETE_STEP {
             match self.records.front() {
-                Some((slot, part)) if *slot < self.outdated => {
+                Some((slot, part)) if *slot < self.obsolete_below => {
                     batch.delete(&layout::lanes_record(group, *slot, *part));
                     self.records.pop_front();
                 }
@@ -247,12 +247,12 @@ impl Lanes {
         })?;
         match failed {
             Some(error) => Err(layout::undecodable("lanes")(error)),
-            None => Ok(lanes.filled(states)),
+            None => Ok(lanes.with_lanes(states)),
         }
     }
 
     /// Builds the lanes from the parts of a snapshot, and writes the parts into `batch` as the records of `slot`.
-    pub(super) fn adopt(
+    pub(super) fn from_snapshot(
         parts: Vec<Bytes>,
         batch: &mut impl Batch,
         group: GroupId,
@@ -265,10 +265,10 @@ impl Lanes {
             lanes.recorded += replay(&mut states, bytes)?;
             lanes.records.push_back((slot, part));
         }
-        Ok(lanes.filled(states))
+        Ok(lanes.with_lanes(states))
     }
 
-    /// Encodes all lanes in the form that [`Lanes::gain`] reads.
+    /// Encodes all lanes in the form that [`Lanes::merge`] reads.
     pub(super) fn encode_all(&self) -> Bytes {
         let mut out = BytesMut::new();
         for lane in self.iter() {
@@ -282,7 +282,7 @@ impl Lanes {
         let mut record = begin_record();
         let mut count = 0;
         let mut copy = Self::new();
-        for lane in self.by_use() {
+        for lane in self.lru_order() {
             append(lane, &mut record);
             count += 1;
             copy.set(lane.clone());
@@ -300,17 +300,17 @@ impl Lanes {
     ///
     /// The two groups assigned revisions from independent clocks. With `keep_max_revision`, a lane known to both keeps
     /// the higher revision. After the lane's eviction, no operation that either group applied is then mistaken for new.
-    pub(super) fn gain(
+    pub(super) fn merge(
         &mut self,
         mut encoded: Bytes,
-        keeps_stamps: bool,
+        keep_max_revision: bool,
         limits: &Limits,
     ) -> Result<Option<Version>, DecodeError> {
         let mut all: BTreeMap<LaneKey, Lane> = self.iter().map(|lane| (lane.key, lane.clone())).collect();
         while encoded.has_remaining() {
             let theirs = Lane::decode(&mut encoded)?;
             let own = all.get(&theirs.key);
-            let stamp = own.filter(|_| keeps_stamps).map(|own| own.stamp.max(theirs.stamp));
+            let stamp = own.filter(|_| keep_max_revision).map(|own| own.stamp.max(theirs.stamp));
             let mut lane = match own {
                 Some(own) if own.sequence >= theirs.sequence => own.clone(),
                 Some(_) | None => theirs,
@@ -324,14 +324,15 @@ impl Lanes {
         }
         // Rebuild the LRU order from the revisions. They come from two clocks, but all replicas agree on them.
         let (unsaved, unsaved_count) = (std::mem::take(&mut self.unsaved), self.unsaved_count);
-        let (records, recorded, outdated) = (std::mem::take(&mut self.records), self.recorded, self.outdated);
-        let filled = Self::new().filled(all);
-        *self = Self { unsaved, unsaved_count, records, recorded, outdated, sweep: None, ..filled };
+        let (records, recorded, obsolete_below) =
+            (std::mem::take(&mut self.records), self.recorded, self.obsolete_below);
+        let with_lanes = Self::new().with_lanes(all);
+        *self = Self { unsaved, unsaved_count, records, recorded, obsolete_below, compaction: None, ..with_lanes };
         Ok(self.evict(limits))
     }
 
     /// Iterates over the lanes from least to most recently used.
-    fn by_use(&self) -> impl Iterator<Item = &Lane> {
+    fn lru_order(&self) -> impl Iterator<Item = &Lane> {
         let first = (self.oldest != NONE).then_some(self.oldest);
         let next = |at: &u32| {
             let newer = self.nodes[*at as usize].newer;
@@ -341,7 +342,7 @@ impl Lanes {
     }
 
     /// Inserts lanes in order of revision. Revisions increase with every operation, so this restores the LRU order.
-    fn filled(mut self, states: BTreeMap<LaneKey, Lane>) -> Self {
+    fn with_lanes(mut self, states: BTreeMap<LaneKey, Lane>) -> Self {
         let mut states: Vec<Lane> = states.into_values().collect();
         states.sort_by_key(|lane| lane.stamp);
         for lane in states {
@@ -427,8 +428,8 @@ pub(super) fn begin_record() -> BytesMut {
 
 /// Trims the [encoded lanes](Lanes::encode_all) to the newest that fit in `max_bytes`. Also returns the highest
 /// revision of the omitted lanes.
-pub(crate) fn newest_lanes(all: &Bytes, most_bytes: usize) -> Result<(Bytes, Option<Version>), DecodeError> {
-    if all.len() <= most_bytes {
+pub(crate) fn newest_lanes(all: &Bytes, max_bytes: usize) -> Result<(Bytes, Option<Version>), DecodeError> {
+    if all.len() <= max_bytes {
         return Ok((all.clone(), None));
     }
     let (mut rest, mut lanes) = (all.clone(), Vec::new());
@@ -439,7 +440,7 @@ pub(crate) fn newest_lanes(all: &Bytes, most_bytes: usize) -> Result<(Bytes, Opt
     lanes.sort_by_key(|(stamp, _)| std::cmp::Reverse(*stamp));
     let mut kept = BytesMut::new();
     for (stamp, span) in lanes {
-        if kept.len() + span.len() > most_bytes {
+        if kept.len() + span.len() > max_bytes {
             return Ok((kept.freeze(), Some(stamp)));
         }
         kept.put_slice(&all[span]);
@@ -475,8 +476,8 @@ mod tests {
 
     const GROUP: GroupId = GroupId(9);
 
-    fn attempt(session: u8, sequence: u64) -> LaneUse {
-        LaneUse { session: ClientId(session.into()), lane: 0, sequence, stamp: Version(0) }
+    fn attempt(client: u8, sequence: u64) -> LaneUse {
+        LaneUse { session: ClientId(client.into()), lane: 0, sequence, stamp: Version(0) }
     }
 
     fn limits(max_lanes: usize, lane_log_slack: usize) -> Limits {
@@ -494,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_used_makes_room_and_is_told() {
+    fn lru_eviction_returns_evicted_revision() {
         let mut lanes = Lanes::new();
         let limits = limits(2, 0);
         assert_eq!(lanes.record(&attempt(1, 1), Version(10), &Outcome::NotFound, &limits), None);
@@ -507,44 +508,44 @@ mod tests {
 
     /// Two groups with very different clocks have used the same lanes.
     #[test]
-    fn a_lane_that_two_groups_used_is_forgotten_with_the_later_stamp() {
+    fn merged_lane_keeps_higher_revision() {
         let (mut own, mut theirs, limits) = (Lanes::new(), Lanes::new(), limits(2, 0));
         own.record(&attempt(1, 8), Version(1000), &Outcome::NotFound, &limits);
         own.record(&attempt(2, 1), Version(1001), &Outcome::NotFound, &limits);
         theirs.record(&attempt(1, 9), Version(10), &Outcome::NotFound, &limits);
         theirs.record(&attempt(2, 0), Version(2000), &Outcome::NotFound, &limits);
-        assert_eq!(own.gain(theirs.encode_all(), true, &limits).unwrap(), None);
-        let lane = |session: u8| own.get((ClientId(session.into()), 0)).map(|lane| (lane.sequence, lane.stamp));
+        assert_eq!(own.merge(theirs.encode_all(), true, &limits).unwrap(), None);
+        let lane = |client: u8| own.get((ClientId(client.into()), 0)).map(|lane| (lane.sequence, lane.stamp));
         assert_eq!((lane(1), lane(2)), (Some((9, Version(1000))), Some((1, Version(2000)))));
-        let forgotten = own.record(&attempt(3, 1), Version(2001), &Outcome::NotFound, &limits);
-        assert_eq!(forgotten, Some(Version(1000)), "a late retry of sequence 8 must not count as new");
+        let evicted = own.record(&attempt(3, 1), Version(2001), &Outcome::NotFound, &limits);
+        assert_eq!(evicted, Some(Version(1000)), "a late retry of sequence 8 must not count as new");
     }
 
     #[test]
-    fn the_newest_lanes_are_kept_and_the_others_forgotten() {
+    fn trimming_keeps_newest_lanes() {
         let (mut theirs, mut own, limits) = (Lanes::new(), Lanes::new(), limits(9, 0));
-        for (session, stamp) in [(2, 10), (4, 11), (1, 12), (3, 13)] {
-            theirs.record(&attempt(session, 1), Version(stamp), &Outcome::NotFound, &limits);
+        for (client, stamp) in [(2, 10), (4, 11), (1, 12), (3, 13)] {
+            theirs.record(&attempt(client, 1), Version(stamp), &Outcome::NotFound, &limits);
         }
         let all = theirs.encode_all();
         assert_eq!(newest_lanes(&all, all.len()), Ok((all.clone(), None)));
-        let (kept, forgotten) = newest_lanes(&all, all.len() / 2 + 1).unwrap();
-        own.gain(kept, true, &limits).unwrap();
-        assert_eq!((order(&own), forgotten), (order(&theirs)[2..].to_vec(), Some(Version(11))));
+        let (kept, evicted) = newest_lanes(&all, all.len() / 2 + 1).unwrap();
+        own.merge(kept, true, &limits).unwrap();
+        assert_eq!((order(&own), evicted), (order(&theirs)[2..].to_vec(), Some(Version(11))));
     }
 
     /// A source group sends all its lanes in one vote. At the first feature level they must also fit in one entry.
     #[test]
-    fn as_many_lanes_as_there_may_be_fit_an_entry() {
+    fn maximum_lanes_fit_in_one_entry() {
         let limits = Limits::default();
         for versions in [0, 1, MAX_BATCH_OPERATIONS] {
             let outcome = Outcome::BatchWritten { versions: vec![Version(1); versions] };
             let mut lanes = Lanes::new();
-            let mut forgotten = None;
+            let mut evicted = None;
             for number in 1.. {
                 let lane = LaneUse { session: ClientId(7), lane: number, sequence: 1, stamp: Version(1) };
-                forgotten = forgotten.or(lanes.record(&lane, Version(number.into()), &outcome, &limits));
-                if forgotten.is_some() {
+                evicted = evicted.or(lanes.record(&lane, Version(number.into()), &outcome, &limits));
+                if evicted.is_some() {
                     break;
                 }
             }
@@ -571,21 +572,21 @@ mod tests {
         let store = MapStore::new();
         let mut lanes = Lanes::new();
         let limits = limits(100, 50);
-        let mut most = 0;
+        let mut max_records = 0;
         for slot in 1..2000u64 {
             lanes.record(&attempt((slot % 100) as u8, slot), Version(slot), &Outcome::NotFound, &limits);
             let mut batch = MapBatch::default();
             lanes.save(&mut batch, GROUP, Slot(slot), &limits);
             store.write(batch).unwrap();
-            most = most.max(store.len());
+            max_records = max_records.max(store.len());
             assert_eq!(store.len(), lanes.records.len());
             assert_eq!(order(&Lanes::load(&store, GROUP).unwrap()), order(&lanes));
         }
-        assert!(most < 1000, "{most} records for 100 lanes");
+        assert!(max_records < 1000, "{max_records} records for 100 lanes");
     }
 
     #[test]
-    fn a_damaged_record_is_an_error() {
+    fn corrupt_record_is_an_error() {
         let store = MapStore::new();
         let mut batch = MapBatch::default();
         batch.put(&layout::lanes_record(GROUP, Slot(1), 0), &[FORMAT, 1, 2, 3]);
@@ -595,7 +596,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn read_back_they_are_the_same(
+        fn lanes_round_trip_through_store(
             uses in proptest::collection::vec((0u8..20, any::<bool>()), 1..300),
             max_lanes in 1usize..20,
             slack in 0usize..30,
@@ -603,8 +604,8 @@ mod tests {
             let store = MapStore::new();
             let limits = limits(max_lanes, slack);
             let mut lanes = Lanes::new();
-            for (slot, (session, save)) in (1u64..).zip(uses) {
-                lanes.record(&attempt(session, slot), Version(slot), &Outcome::NotFound, &limits);
+            for (slot, (client, save)) in (1u64..).zip(uses) {
+                lanes.record(&attempt(client, slot), Version(slot), &Outcome::NotFound, &limits);
                 if save {
                     let mut batch = MapBatch::default();
                     lanes.save(&mut batch, GROUP, Slot(slot), &limits);

@@ -31,14 +31,14 @@ const TABLET: u8 = b'T';
 const REPLICA: u8 = b'R';
 const INCOMING: u8 = b'S';
 const MERGED: u8 = b'M';
-const NUMBERED: u8 = b'N';
+const HIGHEST_TABLET: u8 = b'N';
 
 /// The length of a data key's prefix, in bytes: the letter, the tablet ID and the keyspace.
-pub(super) const SPACE_PREFIX: usize = 10;
+pub(super) const KEYSPACE_PREFIX: usize = 10;
 
 /// The keyspaces of a tablet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Space {
+pub(super) enum Keyspace {
     Values = 1,
     Deadlines = 2,
     Idempotency = 3,
@@ -48,13 +48,13 @@ pub(super) enum Space {
 /// The kinds of record that a replica keeps under its group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ReplicaRecord {
-    Frame = 0,
-    Mark = 1,
+    ReplicaMeta = 0,
+    ApplyState = 1,
     Lanes = 2,
 }
 
 /// Resets `out` to the prefix of a tablet's keyspace. The caller appends the suffix.
-pub(super) fn begin(out: &mut Vec<u8>, tablet: TabletId, space: Space) {
+pub(super) fn begin(out: &mut Vec<u8>, tablet: TabletId, space: Keyspace) {
     out.clear();
     out.push(TABLET);
     out.put_u64(tablet.0);
@@ -72,17 +72,17 @@ pub(super) fn tablet_of(key: &[u8]) -> TabletId {
 }
 
 /// Builds a key in a tablet's keyspace.
-pub(super) fn in_space(tablet: TabletId, space: Space, rest: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(SPACE_PREFIX + rest.len());
+pub(super) fn data_key(tablet: TabletId, space: Keyspace, rest: &[u8]) -> Vec<u8> {
+    let mut key = Vec::with_capacity(KEYSPACE_PREFIX + rest.len());
     begin(&mut key, tablet, space);
     key.extend_from_slice(rest);
     key
 }
 
 /// Returns the exclusive upper bound of a tablet's keyspace.
-pub(super) fn space_end(tablet: TabletId, space: Space) -> Vec<u8> {
-    let mut key = in_space(tablet, space, &[]);
-    key[SPACE_PREFIX - 1] += 1;
+pub(super) fn keyspace_end(tablet: TabletId, space: Keyspace) -> Vec<u8> {
+    let mut key = data_key(tablet, space, &[]);
+    key[KEYSPACE_PREFIX - 1] += 1;
     key
 }
 
@@ -98,8 +98,8 @@ pub(super) fn tablets_between(from: TabletId, to: TabletId) -> (Vec<u8>, Vec<u8>
 
 /// Returns the key that stores the highest tablet ID ever allocated. Dropped tablets are deleted lazily, so an ID must
 /// never be reused, even after a restart.
-pub(super) fn numbers_record() -> [u8; 1] {
-    [NUMBERED]
+pub(super) fn highest_tablet_key() -> [u8; 1] {
+    [HIGHEST_TABLET]
 }
 
 /// Returns the key of one of a replica's records.
@@ -124,7 +124,7 @@ pub(super) fn lanes_record(group: GroupId, slot: Slot, part: u32) -> Vec<u8> {
 
 /// Parses the slot and part from a key built by [`lanes_record`].
 pub(super) fn parse_lanes_record(key: &[u8]) -> Option<(Slot, u32)> {
-    let rest: &[u8; 12] = key.get(SPACE_PREFIX..)?.try_into().ok()?;
+    let rest: &[u8; 12] = key.get(KEYSPACE_PREFIX..)?.try_into().ok()?;
     let (slot, part) = rest.split_at(8);
     Some((Slot(u64::from_be_bytes(slot.try_into().ok()?)), u32::from_be_bytes(part.try_into().ok()?)))
 }
@@ -133,12 +133,12 @@ pub(super) fn parse_lanes_record(key: &[u8]) -> Option<(Slot, u32)> {
 pub(super) fn lanes_span(group: GroupId) -> (Vec<u8>, Vec<u8>) {
     let start = replica_record(group, ReplicaRecord::Lanes);
     let mut end = start.clone();
-    end[SPACE_PREFIX - 1] += 1;
+    end[KEYSPACE_PREFIX - 1] += 1;
     (start, end)
 }
 
 /// Returns the key of a replica's merge marker.
-pub(super) fn merged_record(group: GroupId) -> Vec<u8> {
+pub(super) fn merge_marker(group: GroupId) -> Vec<u8> {
     numbered(MERGED, group.0)
 }
 
@@ -203,7 +203,7 @@ fn each_first(
             Visit::Stop
         })?;
         let Some((number, own, value)) = found else { return Ok(()) };
-        let number = number.filter(|_| own).ok_or_else(|| damaged("a group's first record is missing"))?;
+        let number = number.filter(|_| own).ok_or_else(|| corrupt("a group's first record is missing"))?;
         visit(number, &value)?;
         start = after(letter, number);
         if start.len() == 1 {
@@ -230,8 +230,8 @@ pub(super) fn each_incoming(
 
 /// Builds the key of a deadline index entry. The version makes the key unique within a group. The item's suffix `due`
 /// makes it unique across groups, because groups that share a tablet may assign the same versions.
-pub(super) fn deadline_key(tablet: TabletId, space: Space, at: (LogTime, Version), due: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(SPACE_PREFIX + 16 + due.len());
+pub(super) fn deadline_key(tablet: TabletId, space: Keyspace, at: (LogTime, Version), due: &[u8]) -> Vec<u8> {
+    let mut key = Vec::with_capacity(KEYSPACE_PREFIX + 16 + due.len());
     begin(&mut key, tablet, space);
     key.put_u64(at.0.0);
     key.put_u64(at.1.0);
@@ -285,20 +285,27 @@ pub(super) fn take_ordered(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 
 /// Returns the key span of the positions `from..to` in a tablet's keyspace; `None` is the end of the ring. Only the
 /// `Values` and `Idempotency` keyspaces are ordered by position.
-pub(super) fn positions(tablet: TabletId, space: Space, from: &Position, to: Option<&Position>) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn positions(
+    tablet: TabletId,
+    space: Keyspace,
+    from: &Position,
+    to: Option<&Position>,
+) -> (Vec<u8>, Vec<u8>) {
     let bound = |position: &Position| {
-        let mut key = in_space(tablet, space, &[]);
+        let mut key = data_key(tablet, space, &[]);
         match space {
-            Space::Idempotency => put_ordered_open(&position.0, &mut key),
-            Space::Values | Space::Deadlines | Space::IdempotencyDeadlines => key.extend_from_slice(&position.0),
+            Keyspace::Idempotency => put_ordered_open(&position.0, &mut key),
+            Keyspace::Values | Keyspace::Deadlines | Keyspace::IdempotencyDeadlines => {
+                key.extend_from_slice(&position.0)
+            }
         }
         key
     };
-    (bound(from), to.map_or_else(|| space_end(tablet, space), bound))
+    (bound(from), to.map_or_else(|| keyspace_end(tablet, space), bound))
 }
 
 /// Returns the key spans that hold a replica's range in a keyspace, in ring order, each with its clock offset.
-pub(super) fn ring_spans(tablets: &TabletMap, space: Space) -> Vec<(Vec<u8>, Vec<u8>, i64)> {
+pub(super) fn ring_spans(tablets: &TabletMap, space: Keyspace) -> Vec<(Vec<u8>, Vec<u8>, i64)> {
     let mut spans = Vec::new();
     for piece in &tablets.0 {
         for (from, to) in piece.range.spans() {
@@ -314,7 +321,7 @@ pub(super) fn ring_spans(tablets: &TabletMap, space: Space) -> Vec<(Vec<u8>, Vec
 pub(super) fn walk(
     read: &impl Read,
     tablets: &TabletMap,
-    space: Space,
+    space: Keyspace,
     cursor: Option<&[u8]>,
     visit: &mut dyn FnMut(&[u8], &[u8]) -> Visit,
 ) -> Result<(), StoreError> {
@@ -323,11 +330,12 @@ pub(super) fn walk(
     let mut moved = Vec::new();
     for (mut start, end, offset_micros) in ring_spans(tablets, space) {
         if let Some(rest) = cursor {
-            let inside = start[SPACE_PREFIX..] <= *rest && (end.len() == SPACE_PREFIX || *rest < end[SPACE_PREFIX..]);
+            let inside =
+                start[KEYSPACE_PREFIX..] <= *rest && (end.len() == KEYSPACE_PREFIX || *rest < end[KEYSPACE_PREFIX..]);
             if !inside {
                 continue;
             }
-            start.truncate(SPACE_PREFIX);
+            start.truncate(KEYSPACE_PREFIX);
             start.extend_from_slice(rest);
             start.push(0);
             cursor = None;
@@ -335,16 +343,16 @@ pub(super) fn walk(
         read.scan(&start, &end, &mut |key, value| {
             let value = match (offset_micros, space) {
                 (0, _) => value,
-                (_, Space::Idempotency) => {
+                (_, Keyspace::Idempotency) => {
                     idempotency::shift_record(value, offset_micros, &mut moved);
                     &moved
                 }
-                (_, Space::Values | Space::Deadlines | Space::IdempotencyDeadlines) => {
+                (_, Keyspace::Values | Keyspace::Deadlines | Keyspace::IdempotencyDeadlines) => {
                     kv::shift_record(value, offset_micros, &mut moved);
                     &moved
                 }
             };
-            let next = visit(&key[SPACE_PREFIX..], value);
+            let next = visit(&key[KEYSPACE_PREFIX..], value);
             stopped = next == Visit::Stop;
             next
         })?;
@@ -356,7 +364,7 @@ pub(super) fn walk(
 }
 
 /// Returns the error for a corrupt record.
-pub(super) fn damaged(what: &str) -> StoreError {
+pub(super) fn corrupt(what: &str) -> StoreError {
     StoreError::Damaged(what.to_owned())
 }
 
@@ -393,7 +401,7 @@ mod tests {
     #[test]
     fn the_last_tablet_and_the_last_group_have_an_end() {
         let (start, end) = tablet_span(TabletId(u64::MAX));
-        assert!(start < end && in_space(TabletId(u64::MAX), Space::IdempotencyDeadlines, &[0xff; 40]) < end);
+        assert!(start < end && data_key(TabletId(u64::MAX), Keyspace::IdempotencyDeadlines, &[0xff; 40]) < end);
         let (start, end) = replica_span(GroupId(u64::MAX));
         assert!(start < end && lanes_record(GroupId(u64::MAX), Slot(u64::MAX), u32::MAX) < end);
     }
@@ -435,15 +443,19 @@ mod tests {
                     })
                     .collect(),
             );
-            for space in [Space::Values, Space::Idempotency] {
+            for space in [Keyspace::Values, Keyspace::Idempotency] {
                 let store = MapStore::new();
                 let mut batch = MapBatch::default();
                 let mut expected = Vec::new();
                 for position in &positions {
                     let tablet = tablets.find(position).unwrap().tablet;
                     let mut rest = Vec::new();
-                    if space == Space::Idempotency { put_ordered(position, &mut rest) } else { rest.clone_from(position) }
-                    batch.put(&in_space(tablet, space, &rest), b"");
+                    if space == Keyspace::Idempotency {
+                        put_ordered(position, &mut rest);
+                    } else {
+                        rest.clone_from(position);
+                    }
+                    batch.put(&data_key(tablet, space, &rest), b"");
                     expected.push((*position < cuts[0].0, position.clone(), rest));
                 }
                 store.write(batch).unwrap();

@@ -1,9 +1,9 @@
 //! Reads one page of a scan from a replica's tablets.
 
 use super::TabletMap;
-use super::kv::Head;
-use super::layout::{self, SPACE_PREFIX, Space, damaged};
-use super::tablets::Place;
+use super::kv::ValueHeader;
+use super::layout::{self, KEYSPACE_PREFIX, Keyspace, corrupt};
+use super::tablets::Location;
 use crate::planted::{self, Bug, OrBug};
 use crate::ring::{HASH_BYTES, Position};
 use crate::scan::{
@@ -29,7 +29,7 @@ pub fn read_page(
     if tablets.find(&scan.edge().0).is_none() {
         return Ok(None);
     }
-    let mut filling = Filling::new(scan, limits, now);
+    let mut builder = PageBuilder::new(scan, limits, now);
     let mut rest = Some(scan.clone());
     while let Some(left) = rest.as_ref().filter(|left| !left.is_empty()) {
         let edge = left.edge();
@@ -40,13 +40,13 @@ pub fn read_page(
         let (spans, others): (Vec<_>, Vec<_>) = piece.range.spans().into_iter().partition(holds_edge);
         let Some(span) = spans.into_iter().next() else { break };
         let (from, to) = left.within(span.or_bug(Bug::PagePassesGroupEnd, || (Position::first(), None)));
-        if let Some(at) = filling.fill(view, piece.place(), &from, to.as_ref())? {
+        if let Some(at) = builder.fill(view, piece.location(), &from, to.as_ref())? {
             rest = Some(left.cut_at(at));
             break;
         }
         if planted::on(Bug::ArcListedWhole) {
             for (from, to) in &others {
-                filling.fill(view, piece.place(), from, to.as_ref())?;
+                builder.fill(view, piece.location(), from, to.as_ref())?;
             }
         }
         let next = if scan.is_reverse() { Some(from) } else { to }.map(|at| left.cut_at(at));
@@ -55,30 +55,30 @@ pub fn read_page(
         }
         rest = next;
     }
-    Ok(Some(Page { rows: filling.rows.finish(), rest: rest.filter(|rest| !rest.is_empty()) }))
+    Ok(Some(Page { rows: builder.rows.finish(), rest: rest.filter(|rest| !rest.is_empty()) }))
 }
 
 /// A page under construction.
-struct Filling<'a> {
+struct PageBuilder<'a> {
     scan: &'a Scan,
     now: LogTime,
     rows: RowsBuilder,
-    most_rows: usize,
-    most_bytes: usize,
+    max_rows: usize,
+    max_bytes: usize,
     records_left: u32,
     examined_bytes: usize,
     /// The last position examined by a reverse scan.
     last: Vec<u8>,
 }
 
-impl<'a> Filling<'a> {
+impl<'a> PageBuilder<'a> {
     fn new(scan: &'a Scan, limits: PageLimits, now: LogTime) -> Self {
         Self {
             scan,
             now,
             rows: RowsBuilder::new(limits.keys_only),
-            most_rows: limits.rows.clamp(1, MAX_PAGE_ROWS) as usize,
-            most_bytes: limits.bytes.clamp(1, MAX_PAGE_BYTES) as usize,
+            max_rows: limits.rows.clamp(1, MAX_PAGE_ROWS) as usize,
+            max_bytes: limits.bytes.clamp(1, MAX_PAGE_BYTES) as usize,
             records_left: limits.records.clamp(1, MAX_PAGE_RECORDS),
             examined_bytes: 0,
             last: Vec::new(),
@@ -89,22 +89,22 @@ impl<'a> Filling<'a> {
     fn fill(
         &mut self,
         view: &impl Browse,
-        place: Place,
+        location: Location,
         from: &Position,
         to: Option<&Position>,
     ) -> Result<Option<Position>, StoreError> {
-        let (start, end) = layout::positions(place.tablet, Space::Values, from, to);
+        let (start, end) = layout::positions(location.tablet, Keyspace::Values, from, to);
         let reverse = self.scan.is_reverse();
-        let mut ended = Ok(None);
+        let mut result = Ok(None);
         view.browse(&start, &end, reverse, &mut |at, record| {
-            let position = &at[SPACE_PREFIX..];
-            let is_spent = self.records_left == 0 || self.examined_bytes >= MAX_PAGE_EXAMINED_BYTES;
-            if is_spent || self.rows.has(self.most_rows, self.most_bytes) {
-                ended = Ok(Some(Position(Bytes::copy_from_slice(if reverse { &self.last } else { position }))));
+            let position = &at[KEYSPACE_PREFIX..];
+            let is_exhausted = self.records_left == 0 || self.examined_bytes >= MAX_PAGE_EXAMINED_BYTES;
+            if is_exhausted || self.rows.has(self.max_rows, self.max_bytes) {
+                result = Ok(Some(Position(Bytes::copy_from_slice(if reverse { &self.last } else { position }))));
                 return Visit::Stop;
             }
-            let Some((key, (head, value_at))) = position.get(HASH_BYTES..).zip(Head::parse(record)) else {
-                ended = Err(damaged("a value record"));
+            let Some((key, (head, value_at))) = position.get(HASH_BYTES..).zip(ValueHeader::parse(record)) else {
+                result = Err(corrupt("a value record"));
                 return Visit::Stop;
             };
             self.records_left -= 1;
@@ -113,16 +113,16 @@ impl<'a> Filling<'a> {
                 position.clone_into(&mut self.last);
             }
             if self.scan.admits(key) {
-                let left = |deadline| place.group_time(deadline).0.saturating_sub(self.now.0).div_ceil(1_000);
-                let (modified, ttl_ms) = (place.group_time(head.modified), head.deadline.map(left));
+                let left = |deadline| location.group_time(deadline).0.saturating_sub(self.now.0).div_ceil(1_000);
+                let (modified, ttl_ms) = (location.group_time(head.modified), head.deadline.map(left));
                 self.rows.push(key, head.version, modified, ttl_ms, &record[value_at..]);
                 if self.rows.count() == SAMPLE_ROWS {
-                    self.rows.reserve(self.most_rows, self.most_bytes);
+                    self.rows.reserve(self.max_rows, self.max_bytes);
                 }
             }
             Visit::Continue
         })?;
-        ended
+        result
     }
 }
 
@@ -152,9 +152,10 @@ mod tests {
         let mut batch = MapBatch::default();
         for (key, tablet) in keys().iter().flat_map(|key| [(key, 0), (key, 1)]) {
             let mut record = Vec::new();
-            let head = Head { version: Version(tablet), modified: LogTime(1_000), deadline: Some(LogTime(9_000)) };
+            let head =
+                ValueHeader { version: Version(tablet), modified: LogTime(1_000), deadline: Some(LogTime(9_000)) };
             head.put_record(value, &mut record);
-            batch.put(&layout::in_space(TabletId(tablet), Space::Values, &key.position().0), &record);
+            batch.put(&layout::data_key(TabletId(tablet), Keyspace::Values, &key.position().0), &record);
         }
         let store = MapStore::new();
         store.write(batch).expect("written");
@@ -173,16 +174,16 @@ mod tests {
     }
 
     #[test]
-    fn times_are_told_by_the_groups_clock() {
+    fn row_times_use_log_time() {
         let tablets = TabletMap::single(KeyRange::whole(), TabletId(0)).shifted(1_000);
-        let told = |now| {
+        let times = |now| {
             let page = read_page(&store().view(), &tablets, &Scan::all(), PageLimits::default(), LogTime(now));
             let page = page.expect("the read succeeds").expect("the group owns the scan's start");
             assert_eq!((page.rows.len(), &page.rest), (24, &None));
             page.rows.iter().next().map(|row| (row.modified.0, row.ttl_ms))
         };
-        assert_eq!(told(3_500), Some((2_000, Some(7))));
-        assert_eq!(told(20_000), Some((2_000, Some(1))), "a key is visible until its Expire entry");
+        assert_eq!(times(3_500), Some((2_000, Some(7))));
+        assert_eq!(times(20_000), Some((2_000, Some(1))), "a key is visible until its Expire entry");
     }
 
     #[test]

@@ -80,9 +80,9 @@ impl ReadGate {
     /// not otherwise be stopped when the data moves.
     #[must_use]
     pub fn shut() -> Self {
-        let word = Self::default();
-        word.begin_move();
-        word
+        let gate = Self::default();
+        gate.begin_move();
+        gate
     }
 
     /// Loads the generation and the lease deadline (step 1).
@@ -101,15 +101,15 @@ impl ReadGate {
 
     /// Returns true if the generation is unchanged, so the read's result may be returned (step 5).
     #[must_use]
-    pub fn confirms(&self, glance: Glance) -> bool {
-        (self.generation.load(Ordering::SeqCst) == glance.generation).or_bug(Bug::GenerationNotChecked, || true)
+    pub fn confirms(&self, permit: Glance) -> bool {
+        (self.generation.load(Ordering::SeqCst) == permit.generation).or_bug(Bug::GenerationNotChecked, || true)
     }
 
     /// Performs steps 1 to 3, and returns a permit if the read may proceed.
     #[must_use]
     pub fn admit(&self, clock: impl FnOnce() -> Instant) -> Option<Glance> {
-        let glance = self.glance();
-        (glance.deadline != Instant(0) && glance.holds(clock()) && self.settled()).then_some(glance)
+        let permit = self.glance();
+        (permit.deadline != Instant(0) && permit.holds(clock()) && self.settled()).then_some(permit)
     }
 
     /// Revokes the lease. New lease reads are rejected, and reads in progress fail at step 5.
@@ -132,8 +132,8 @@ impl ReadGate {
     /// Performs step 1 for a read that needs no lease. Returns `None` while the data is moving.
     #[must_use]
     pub fn glance_at_rest(&self) -> Option<Glance> {
-        let glance = self.glance();
-        (self.moving.load(Ordering::SeqCst) == 0).then_some(glance)
+        let permit = self.glance();
+        (self.moving.load(Ordering::SeqCst) == 0).then_some(permit)
     }
 
     /// Allows lease reads until `deadline`, once `floor` is applied. The floor must be stored before the deadline.

@@ -1,6 +1,6 @@
 //! A replica's records in the store: its metadata, its apply state and its merge marker.
 
-use super::layout::{self, ReplicaRecord, damaged, undecodable, unversioned, versioned};
+use super::layout::{self, ReplicaRecord, corrupt, undecodable, unversioned, versioned};
 use super::{GroupState, TabletMap};
 use crate::codec::Decode;
 use crate::codec_struct;
@@ -16,39 +16,39 @@ const FORMAT: u8 = 2;
 
 /// A range that the source group has transferred, and retains until the local replica of the target imports it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Parted {
+pub(super) struct RetainedRange {
     pub(super) operation: OperationId,
     /// The slot in the target's log that commits the transfer.
     pub(super) committed: Slot,
     pub(super) tablets: TabletMap,
 }
 
-codec_struct!(Parted { operation, committed, tablets });
+codec_struct!(RetainedRange { operation, committed, tablets });
 
-/// A replica's stored metadata, which changes rarely. The [`Mark`] overrides the fields of `state` that change with
-/// every batch.
+/// A replica's stored metadata, which changes rarely. The [`ApplyState`] overrides the fields of `state` that change
+/// with every batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Frame {
+pub(super) struct ReplicaMeta {
     pub(super) name: ReplicaName,
     pub(super) tablets: TabletMap,
     /// Ranges that this group has transferred, but that the local replica of the target has not imported yet.
-    pub(super) parted: Vec<Parted>,
+    pub(super) retained: Vec<RetainedRange>,
     /// The operation whose sealed range the local target has already imported. The target may have changed that data.
-    pub(super) taken: Option<OperationId>,
+    pub(super) exported: Option<OperationId>,
     pub(super) state: GroupState,
 }
 
-codec_struct!(Frame { name, tablets, parted, taken, state });
+codec_struct!(ReplicaMeta { name, tablets, retained, exported, state });
 
-impl Frame {
+impl ReplicaMeta {
     pub(super) fn parse(bytes: Bytes) -> Result<Self, StoreError> {
         Self::from_all(unversioned(bytes, FORMAT, "a replica's metadata")?).map_err(undecodable("a replica's metadata"))
     }
 
     /// Returns all tablet pieces that the replica references, including retained pieces, in no particular order.
     pub(super) fn pieces(&self) -> TabletMap {
-        let parted = self.parted.iter().flat_map(|parted| &parted.tablets.0);
-        TabletMap(self.tablets.0.iter().chain(parted).cloned().collect())
+        let retained = self.retained.iter().flat_map(|retained| &retained.tablets.0);
+        TabletMap(self.tablets.0.iter().chain(retained).cloned().collect())
     }
 
     pub(super) fn record(&self) -> Bytes {
@@ -58,7 +58,7 @@ impl Frame {
 
 /// The applied slot and the counters, which are written with every batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Mark {
+pub(super) struct ApplyState {
     pub(super) applied: Slot,
     pub(super) stamp: Version,
     pub(super) forgotten: Version,
@@ -69,9 +69,9 @@ pub(super) struct Mark {
     pub(super) fingerprint: u64,
 }
 
-codec_struct!(Mark { applied, stamp, forgotten, log_time, keys, bytes, idempotency_records, fingerprint });
+codec_struct!(ApplyState { applied, stamp, forgotten, log_time, keys, bytes, idempotency_records, fingerprint });
 
-impl Mark {
+impl ApplyState {
     fn parse(bytes: Bytes) -> Result<Self, StoreError> {
         Self::from_all(unversioned(bytes, FORMAT, "a replica's apply state")?)
             .map_err(undecodable("a replica's apply state"))
@@ -105,7 +105,7 @@ impl Mark {
 }
 
 /// Encodes the marker of a replica that was merged into another group.
-pub(super) fn merged_record(name: ReplicaName, merger: Merger) -> Bytes {
+pub(super) fn merge_marker(name: ReplicaName, merger: Merger) -> Bytes {
     versioned(FORMAT, &(name, merger))
 }
 
@@ -121,29 +121,29 @@ pub(crate) fn merged_replicas(store: &impl Read) -> Result<Vec<(ReplicaName, Mer
 }
 
 /// Returns true if the store has a merge marker for `group`.
-pub(crate) fn was_merged(store: &impl Read, group: GroupId) -> Result<bool, StoreError> {
-    Ok(store.get(&layout::merged_record(group))?.is_some())
+pub(crate) fn has_merge_marker(store: &impl Read, group: GroupId) -> Result<bool, StoreError> {
+    Ok(store.get(&layout::merge_marker(group))?.is_some())
 }
 
 /// Deletes a group's merge marker, once the replica has a tombstone.
-pub(crate) fn forget_merged<S: Store>(store: &S, group: GroupId) -> Result<(), StoreError> {
+pub(crate) fn delete_merge_marker<S: Store>(store: &S, group: GroupId) -> Result<(), StoreError> {
     let mut batch = S::Batch::default();
-    batch.delete(&layout::merged_record(group));
+    batch.delete(&layout::merge_marker(group));
     store.write(batch)
 }
 
 /// Writes a replica's metadata and apply state into `batch`.
-pub(super) fn put_records(batch: &mut impl Batch, frame: &Frame, mark: &Mark) {
-    batch.put(&layout::replica_record(frame.name.group, ReplicaRecord::Frame), &frame.record());
-    batch.put(&layout::replica_record(frame.name.group, ReplicaRecord::Mark), &mark.record());
+pub(super) fn put_records(batch: &mut impl Batch, meta: &ReplicaMeta, apply_state: &ApplyState) {
+    batch.put(&layout::replica_record(meta.name.group, ReplicaRecord::ReplicaMeta), &meta.record());
+    batch.put(&layout::replica_record(meta.name.group, ReplicaRecord::ApplyState), &apply_state.record());
 }
 
 /// Reads a replica's metadata and apply state. Returns `None` if the replica does not exist.
-pub(super) fn read_records(read: &impl Read, group: GroupId) -> Result<Option<(Frame, Mark)>, StoreError> {
-    let Some(frame) = read.get(&layout::replica_record(group, ReplicaRecord::Frame))? else { return Ok(None) };
-    let mark = read.get(&layout::replica_record(group, ReplicaRecord::Mark))?;
-    let mut frame = Frame::parse(frame)?;
-    let mark = Mark::parse(mark.ok_or_else(|| damaged("a replica's apply state is missing"))?)?;
-    mark.restore(&mut frame.state);
-    Ok(Some((frame, mark)))
+pub(super) fn read_records(read: &impl Read, group: GroupId) -> Result<Option<(ReplicaMeta, ApplyState)>, StoreError> {
+    let Some(meta) = read.get(&layout::replica_record(group, ReplicaRecord::ReplicaMeta))? else { return Ok(None) };
+    let apply_state = read.get(&layout::replica_record(group, ReplicaRecord::ApplyState))?;
+    let mut meta = ReplicaMeta::parse(meta)?;
+    let apply_state = ApplyState::parse(apply_state.ok_or_else(|| corrupt("a replica's apply state is missing"))?)?;
+    apply_state.restore(&mut meta.state);
+    Ok(Some((meta, apply_state)))
 }

@@ -7,8 +7,8 @@
 //! Unreferenced data is never referenced again, because references only pass between replicas and tablet IDs are never
 //! reused. The data is therefore dropped permanently ([`Batch::drop_range`]), and the store reclaims its space lazily.
 
-use super::layout::{self, Space};
-use super::records::Frame;
+use super::layout::{self, Keyspace};
+use super::records::ReplicaMeta;
 use super::snapshot;
 use super::tablet_ids::highest_tablet;
 use super::tablets::{Piece, TabletMap};
@@ -41,7 +41,7 @@ impl Unused {
     fn stored(&self) -> Vec<StoreSpan> {
         match self {
             Self::Tablet(tablet) => vec![layout::tablet_span(*tablet)],
-            Self::Part(tablet, span) => [Space::Values, Space::Idempotency]
+            Self::Part(tablet, span) => [Keyspace::Values, Keyspace::Idempotency]
                 .map(|space| layout::positions(*tablet, space, &span.from, span.to.as_ref()))
                 .to_vec(),
         }
@@ -74,9 +74,9 @@ fn spans_of<'a>(pieces: &'a [Piece], tablet: TabletId) -> impl Iterator<Item = S
 }
 
 /// Returns the parts of the `released` pieces that no piece in `used` references.
-fn unused(given_up: &[Piece], used: &[Piece]) -> Vec<Unused> {
+fn unused(released: &[Piece], used: &[Piece]) -> Vec<Unused> {
     let mut unused = Vec::new();
-    let mut tablets: Vec<TabletId> = given_up.iter().map(|piece| piece.tablet).collect();
+    let mut tablets: Vec<TabletId> = released.iter().map(|piece| piece.tablet).collect();
     tablets.sort_unstable();
     tablets.dedup();
     for tablet in tablets {
@@ -84,7 +84,7 @@ fn unused(given_up: &[Piece], used: &[Piece]) -> Vec<Unused> {
             unused.push(Unused::Tablet(tablet));
             continue;
         }
-        let mut left: Vec<Span> = spans_of(given_up, tablet).collect();
+        let mut left: Vec<Span> = spans_of(released, tablet).collect();
         for other in spans_of(used, tablet) {
             left = left.into_iter().flat_map(|span| span.without(&other)).collect();
         }
@@ -99,7 +99,7 @@ pub(super) fn references(read: &impl Read, except: &dyn Fn(GroupId) -> bool) -> 
     let mut pieces = Vec::new();
     layout::each_replica(read, |group, record| {
         if !except(group) {
-            pieces.extend(Frame::parse(Bytes::copy_from_slice(record))?.pieces().0);
+            pieces.extend(ReplicaMeta::parse(Bytes::copy_from_slice(record))?.pieces().0);
         }
         Ok(())
     })?;
@@ -116,12 +116,12 @@ pub(super) fn references(read: &impl Read, except: &dyn Fn(GroupId) -> bool) -> 
 pub(super) fn release<S: Store>(
     store: &S,
     batch: &mut S::Batch,
-    given_up: &TabletMap,
+    released: &TabletMap,
     changing: &[(GroupId, Option<&TabletMap>)],
 ) -> Result<(), StoreError> {
     let mut used = references(store, &|group| changing.iter().any(|(changed, _)| *changed == group))?;
     used.extend(changing.iter().filter_map(|(_, tablets)| *tablets).flat_map(|tablets| tablets.0.iter().cloned()));
-    for (start, end) in unused(&given_up.0, &used).iter().flat_map(Unused::stored) {
+    for (start, end) in unused(&released.0, &used).iter().flat_map(Unused::stored) {
         batch.drop_range(&start, &end);
     }
     Ok(())
@@ -175,11 +175,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_goes_is_what_was_given_up_and_nobody_uses(given_up in pieces(), used in pieces()) {
-            let gone = unused(&given_up, &used);
+        fn only_released_and_unreferenced_data_is_dropped(released in pieces(), used in pieces()) {
+            let gone = unused(&released, &used);
             for tablet in (0..3).map(TabletId) {
                 let in_use = used.iter().any(|piece| piece.tablet == tablet);
-                let was_there = given_up.iter().any(|piece| piece.tablet == tablet);
+                let was_there = released.iter().any(|piece| piece.tablet == tablet);
                 prop_assert_eq!(gone.contains(&Unused::Tablet(tablet)), was_there && !in_use);
                 for at in (0..12).map(position) {
                     let removed = gone.iter().any(|unused| match unused {
@@ -188,7 +188,7 @@ mod tests {
                             *of == tablet && *from <= at && to.as_ref().is_none_or(|to| at < *to)
                         }
                     });
-                    let expected = in_use && has(&given_up, tablet, &at) && !has(&used, tablet, &at);
+                    let expected = in_use && has(&released, tablet, &at) && !has(&used, tablet, &at);
                     prop_assert_eq!(removed, expected);
                 }
             }

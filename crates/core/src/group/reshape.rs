@@ -11,8 +11,8 @@
 
 use super::count::half;
 use super::lanes::Lanes;
-use super::layout::{self, damaged, undecodable};
-use super::records::{Frame, Mark, Parted, merged_record, put_records};
+use super::layout::{self, corrupt, undecodable};
+use super::records::{ApplyState, ReplicaMeta, RetainedRange, merge_marker, put_records};
 use super::release::release;
 use super::state_machine::{Applied, Machine};
 use super::{GroupState, TabletMap};
@@ -29,53 +29,53 @@ use crate::types::{GroupId, Incarnation, ReplicaName, Slot};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The other local state machines that an entry involves, and the entry's effects on them.
-pub struct Beside<'a, S: Store> {
+pub struct Colocated<'a, S: Store> {
     /// Input: the source of a range transfer into this group.
-    pub loser: Option<&'a mut Machine<S>>,
+    pub source: Option<&'a mut Machine<S>>,
     /// Input: true if a child may be created, because this node has no state of it yet.
-    pub bears: bool,
+    pub may_create_child: bool,
     /// Input: the applied slot of the local target, if any, for a range transfer out of this group.
-    pub gainer: Option<Slot>,
+    pub target: Option<Slot>,
     /// Output: the child that the entry created.
-    pub born: Option<Machine<S>>,
+    pub created: Option<Machine<S>>,
     /// Output: true if a merge removed the source.
-    pub ended: bool,
+    pub source_removed: bool,
 }
 
-impl<S: Store> Beside<'_, S> {
+impl<S: Store> Colocated<'_, S> {
     /// Returns a value that involves no other state machine.
     #[must_use]
-    pub fn nobody() -> Self {
-        Self { loser: None, bears: false, gainer: None, born: None, ended: false }
+    pub fn none() -> Self {
+        Self { source: None, may_create_child: false, target: None, created: None, source_removed: false }
     }
 }
 
 /// The in-memory changes to make once the batch is written.
-pub(super) struct Change<S: Store> {
+pub(super) struct RangeChange<S: Store> {
     pub(super) tablets: TabletMap,
-    parted: Option<Parted>,
-    born: Option<Machine<S>>,
+    retained: Option<RetainedRange>,
+    created: Option<Machine<S>>,
     /// True if a merge removes the source.
-    ends: bool,
+    removes_source: bool,
     /// The operation whose range was imported from the source.
-    taken: Option<OperationId>,
+    exported: Option<OperationId>,
 }
 
-impl<S: Store> Change<S> {
-    pub(super) fn parted(&self) -> Option<&Parted> {
-        self.parted.as_ref()
+impl<S: Store> RangeChange<S> {
+    pub(super) fn retained(&self) -> Option<&RetainedRange> {
+        self.retained.as_ref()
     }
 }
 
 impl<S: Store> Machine<S> {
     /// Like [`Machine::apply`], for one entry that may also change other local state machines in the same batch.
-    pub fn apply_beside(
+    pub fn apply_colocated(
         &mut self,
         slot: Slot,
         entry: &Entry,
-        beside: &mut Beside<'_, S>,
+        colocated: &mut Colocated<'_, S>,
     ) -> Result<Applied, StoreError> {
-        self.apply_with(&[(slot, entry.clone())], beside)
+        self.apply_with(&[(slot, entry.clone())], colocated)
     }
 
     /// Returns the pieces that may be read: the group's range without any sealed part.
@@ -87,15 +87,15 @@ impl<S: Store> Machine<S> {
     }
 
     /// Returns true if a local target can import the range of `operation`, because it is sealed or retained here.
-    pub fn surrenders(&self, operation: OperationId, seal: Slot) -> bool {
+    pub fn can_export(&self, operation: OperationId, seal: Slot) -> bool {
         let is_pending = self.state().pending.as_ref().is_some_and(|pending| pending.operation() == operation);
-        let is_sealed = is_pending && self.taken_now().is_none() && self.state().applied >= seal;
-        let is_retained = self.parted().iter().any(|parted| parted.operation == operation);
+        let is_sealed = is_pending && self.pending_exported().is_none() && self.state().applied >= seal;
+        let is_retained = self.retained().iter().any(|retained| retained.operation == operation);
         (is_sealed || is_retained).or_bug(Bug::AssembledBeforeSeal, || true)
     }
 
     /// Returns the name of this node's replica in a newly created group.
-    fn sibling(&self, state: &GroupState) -> ReplicaName {
+    fn child_name(&self, state: &GroupState) -> ReplicaName {
         ReplicaName { group: state.group, incarnation: Incarnation(1), ..self.name() }
     }
 
@@ -103,188 +103,198 @@ impl<S: Store> Machine<S> {
     pub(super) fn reshape(
         &mut self,
         reshaped: Reshaped,
-        beside: &Beside<'_, S>,
+        colocated: &Colocated<'_, S>,
         batch: &mut S::Batch,
-    ) -> Result<Change<S>, StoreError> {
+    ) -> Result<RangeChange<S>, StoreError> {
         match reshaped {
-            Reshaped::Born(child) => self.bear(*child, half(self.idempotency_records()), beside, batch),
+            Reshaped::Born(child) => self.create_child(*child, half(self.idempotency_records()), colocated, batch),
             Reshaped::Recovered(child) => {
-                let mut change = self.bear(*child, self.idempotency_records(), beside, batch)?;
+                let mut change = self.create_child(*child, self.idempotency_records(), colocated, batch)?;
                 self.release_rest(&mut change, batch)?;
                 Ok(change)
             }
             Reshaped::Gained { operation, takeover, surrender, offset_micros } => {
-                self.gain(operation, &takeover, &surrender, offset_micros, beside, batch)
+                self.import_range(operation, &takeover, &surrender, offset_micros, colocated, batch)
             }
-            Reshaped::Lost { operation, moving, committed } => self.lose(operation, &moving, committed, beside, batch),
+            Reshaped::Lost { operation, moving, committed } => {
+                self.give_up_range(operation, &moving, committed, colocated, batch)
+            }
         }
     }
 
     /// Creates the child group of a split or recovery. The child gets the pieces in its range, and `records` as its
     /// estimated number of idempotency records.
-    fn bear(
+    fn create_child(
         &mut self,
         child: GroupState,
         records: u64,
-        beside: &Beside<'_, S>,
+        colocated: &Colocated<'_, S>,
         batch: &mut S::Batch,
-    ) -> Result<Change<S>, StoreError> {
+    ) -> Result<RangeChange<S>, StoreError> {
         let (inside, outside) = self.tablets().cut(&child.range);
         self.set_idempotency_records(self.idempotency_records().wrapping_sub(records));
-        let mut born = None;
+        let mut created = None;
         // A replica that joined after the split was decided is not a member of the child.
-        let name = self.sibling(&child);
-        if beside.bears && child.configuration.has(name) {
-            let mark = Mark::new(&child, records, xxh3_64(&child.to_bytes()));
-            let frame = Frame { name, tablets: inside, parted: Vec::new(), taken: None, state: child };
-            put_records(batch, &frame, &mark);
+        let name = self.child_name(&child);
+        if colocated.may_create_child && child.configuration.has(name) {
+            let apply_state = ApplyState::new(&child, records, xxh3_64(&child.to_bytes()));
+            let meta = ReplicaMeta { name, tablets: inside, retained: Vec::new(), exported: None, state: child };
+            put_records(batch, &meta, &apply_state);
             let no_lanes = Lanes::new();
-            let lanes = self.lanes_ref().or_bug(Bug::LanesNotSplit, || &no_lanes).copy(batch, name.group, mark.applied);
-            let mut machine = Self::assembled(self.store().clone(), frame, &mark, lanes).with_limits(self.limits());
+            let lanes =
+                self.lanes_ref().or_bug(Bug::LanesNotSplit, || &no_lanes).copy(batch, name.group, apply_state.applied);
+            let mut machine =
+                Self::from_records(self.store().clone(), meta, &apply_state, lanes).with_limits(self.limits());
             machine.set_next_expiry(self.earliest_expiry());
-            born = Some(machine);
+            created = Some(machine);
         } else {
             // The child gets its data from a snapshot, or has no replica on this node.
-            self.release_but(&inside, &outside, batch)?;
+            self.release_except(&inside, &outside, batch)?;
         }
-        Ok(Change { tablets: outside, parted: None, born, ends: false, taken: None })
+        Ok(RangeChange { tablets: outside, retained: None, created, removes_source: false, exported: None })
     }
 
     /// Releases the pieces that a recovery does not pass to the child, because other groups own their ranges.
-    fn release_rest(&self, change: &mut Change<S>, batch: &mut S::Batch) -> Result<(), StoreError> {
+    fn release_rest(&self, change: &mut RangeChange<S>, batch: &mut S::Batch) -> Result<(), StoreError> {
         let rest = std::mem::take(&mut change.tablets);
         if rest.0.is_empty() {
             return Ok(());
         }
-        let own = Frame { tablets: TabletMap::default(), ..self.frame() }.pieces();
-        let born = change.born.as_ref().map(|born| (born.name().group, born.frame().pieces()));
-        let born = born.iter().map(|(group, pieces)| (*group, Some(pieces)));
-        let changing: Vec<_> = born.chain([(self.name().group, Some(&own))]).collect();
+        let own = ReplicaMeta { tablets: TabletMap::default(), ..self.meta() }.pieces();
+        let created = change.created.as_ref().map(|created| (created.name().group, created.meta().pieces()));
+        let created = created.iter().map(|(group, pieces)| (*group, Some(pieces)));
+        let changing: Vec<_> = created.chain([(self.name().group, Some(&own))]).collect();
         release(self.store(), batch, &rest, &changing)
     }
 
-    fn gain(
+    fn import_range(
         &mut self,
         operation: OperationId,
         takeover: &Takeover,
         surrender: &Surrender,
         offset_micros: i64,
-        beside: &Beside<'_, S>,
+        colocated: &Colocated<'_, S>,
         batch: &mut S::Batch,
-    ) -> Result<Change<S>, StoreError> {
-        let loser = beside.loser.as_deref().ok_or_else(|| damaged("a range transfer has no local source"))?;
-        let parted = loser.parted().iter().find(|parted| parted.operation == operation).cloned();
-        let pieces = match &parted {
-            Some(parted) => parted.tablets.clone(),
-            None => loser.tablets().cut(&takeover.moving).0,
+    ) -> Result<RangeChange<S>, StoreError> {
+        let source = colocated.source.as_deref().ok_or_else(|| corrupt("a range transfer has no local source"))?;
+        let retained = source.retained().iter().find(|retained| retained.operation == operation).cloned();
+        let pieces = match &retained {
+            Some(retained) => retained.tablets.clone(),
+            None => source.tablets().cut(&takeover.moving).0,
         };
         let tablets = self.tablets().clone().join(pieces.shifted(offset_micros));
-        let lanes = if takeover.merge { loser.lanes_ref().encode_all() } else { surrender.lanes.clone() };
+        let lanes = if takeover.merge { source.lanes_ref().encode_all() } else { surrender.lanes.clone() };
         if !planted::on(Bug::LanesNotGained) {
             let limits = self.limits();
-            let keeps_stamps = self.state().is_corrected();
-            let forgotten = self.lanes_mut().gain(lanes, keeps_stamps, &limits);
+            let keep_max_revision = self.state().is_corrected();
+            let forgotten = self.lanes_mut().merge(lanes, keep_max_revision, &limits);
             let forgotten = forgotten.map_err(undecodable("lanes of a range transfer"))?;
-            self.raise_forgotten(forgotten);
+            self.raise_evicted_revision(forgotten);
         }
         self.set_idempotency_records(self.idempotency_records().wrapping_add(surrender.idempotency_records));
-        let theirs = match &parted {
+        let theirs = match &retained {
             // The source no longer tracks the deadlines in a retained range, so search from the beginning.
             Some(_) => Some(LogTime(0)),
-            None => loser.earliest_expiry().map(|next| LogTime(next.0.saturating_add_signed(offset_micros))),
+            None => source.earliest_expiry().map(|next| LogTime(next.0.saturating_add_signed(offset_micros))),
         };
         self.set_next_expiry(self.next_expiry().into_iter().chain(theirs).min());
         if takeover.merge {
             let (start, end) = layout::replica_span(takeover.loser);
             batch.delete_range(&start, &end);
-            let kept = Frame { tablets: tablets.clone(), ..self.frame() }.pieces();
+            let kept = ReplicaMeta { tablets: tablets.clone(), ..self.meta() }.pieces();
             let changing = [(self.name().group, Some(&kept)), (takeover.loser, None)];
-            release(self.store(), batch, &loser.frame().pieces(), &changing)?;
+            release(self.store(), batch, &source.meta().pieces(), &changing)?;
             let merger = Merger { into: operation.coordinator, at: self.state().applied };
-            batch.put(&layout::merged_record(takeover.loser), &merged_record(loser.name(), merger));
+            batch.put(&layout::merge_marker(takeover.loser), &merge_marker(source.name(), merger));
         } else {
-            let mut frame = loser.frame();
+            let mut meta = source.meta();
             // A retained range belongs to an older operation. Importing it must not overwrite the marker of the pending
             // operation, whose range another local target may have imported already.
-            if parted.is_none() {
-                frame.taken = Some(operation);
+            if retained.is_none() {
+                meta.exported = Some(operation);
             }
-            frame.parted.retain(|parted| parted.operation != operation);
-            batch.put(&layout::replica_record(takeover.loser, layout::ReplicaRecord::Frame), &frame.record());
+            meta.retained.retain(|retained| retained.operation != operation);
+            batch.put(&layout::replica_record(takeover.loser, layout::ReplicaRecord::ReplicaMeta), &meta.record());
         }
-        Ok(Change { tablets, parted: None, born: None, ends: takeover.merge, taken: Some(operation) })
+        Ok(RangeChange {
+            tablets,
+            retained: None,
+            created: None,
+            removes_source: takeover.merge,
+            exported: Some(operation),
+        })
     }
 
     /// Releases the `released` pieces. The state machine keeps the `kept` pieces and its retained ranges.
-    fn release_but(&self, given_up: &TabletMap, kept: &TabletMap, batch: &mut S::Batch) -> Result<(), StoreError> {
-        let frame = Frame { tablets: kept.clone(), ..self.frame() };
-        release(self.store(), batch, given_up, &[(self.name().group, Some(&frame.pieces()))])
+    fn release_except(&self, released: &TabletMap, kept: &TabletMap, batch: &mut S::Batch) -> Result<(), StoreError> {
+        let meta = ReplicaMeta { tablets: kept.clone(), ..self.meta() };
+        release(self.store(), batch, released, &[(self.name().group, Some(&meta.pieces()))])
     }
 
-    fn lose(
+    fn give_up_range(
         &mut self,
         operation: OperationId,
         moving: &KeyRange,
         committed: Slot,
-        beside: &Beside<'_, S>,
+        colocated: &Colocated<'_, S>,
         batch: &mut S::Batch,
-    ) -> Result<Change<S>, StoreError> {
+    ) -> Result<RangeChange<S>, StoreError> {
         let (inside, outside) = self.tablets().cut(moving);
         self.set_idempotency_records(self.idempotency_records().wrapping_sub(half(self.idempotency_records())));
         // Retain the pieces for a lagging local target. A target that arrives as a snapshot does not need them.
-        let lags = beside.gainer.is_some_and(|applied| applied < committed) && self.taken() != Some(operation);
+        let lags = colocated.target.is_some_and(|applied| applied < committed) && self.exported() != Some(operation);
         if !lags {
-            self.release_but(&inside, &outside, batch)?;
+            self.release_except(&inside, &outside, batch)?;
         }
-        let parted = lags.then_some(Parted { operation, committed, tablets: inside });
-        Ok(Change { tablets: outside, parted, born: None, ends: false, taken: None })
+        let retained = lags.then_some(RetainedRange { operation, committed, tablets: inside });
+        Ok(RangeChange { tablets: outside, retained, created: None, removes_source: false, exported: None })
     }
 
     /// Returns the target groups for which a range is retained.
     #[must_use]
     pub fn parted_for(&self) -> Vec<GroupId> {
-        self.parted().iter().map(|parted| parted.operation.coordinator).collect()
+        self.retained().iter().map(|retained| retained.operation.coordinator).collect()
     }
 
     /// Returns true if a local target has yet to import a retained range. `applied` gives each target's applied slot.
-    pub(crate) fn owes(&self, applied: impl Fn(GroupId) -> Option<Slot>) -> bool {
-        self.parted()
+    pub(crate) fn has_unimported_range(&self, applied: impl Fn(GroupId) -> Option<Slot>) -> bool {
+        self.retained()
             .iter()
-            .any(|parted| applied(parted.operation.coordinator).is_some_and(|applied| applied < parted.committed))
+            .any(|retained| applied(retained.operation.coordinator).is_some_and(|applied| applied < retained.committed))
     }
 
     /// Releases the ranges retained for `target` that it no longer needs, after it was removed or installed a snapshot.
-    pub(crate) fn discard_parted(&mut self, gainer: GroupId, applied: Option<Slot>) -> Result<(), StoreError> {
-        let needed = |parted: &Parted| {
-            parted.operation.coordinator != gainer || applied.is_some_and(|applied| applied < parted.committed)
+    pub(crate) fn discard_retained(&mut self, target: GroupId, applied: Option<Slot>) -> Result<(), StoreError> {
+        let needed = |retained: &RetainedRange| {
+            retained.operation.coordinator != target || applied.is_some_and(|applied| applied < retained.committed)
         };
-        if self.parted().iter().all(needed) {
+        if self.retained().iter().all(needed) {
             return Ok(());
         }
-        let mut frame = self.frame();
-        let given_up = frame.pieces();
-        frame.parted.retain(needed);
-        let kept = frame.pieces();
+        let mut meta = self.meta();
+        let released = meta.pieces();
+        meta.retained.retain(needed);
+        let kept = meta.pieces();
         let mut batch = S::Batch::default();
-        release(self.store(), &mut batch, &given_up, &[(self.name().group, Some(&kept))])?;
-        batch.put(&layout::replica_record(self.name().group, layout::ReplicaRecord::Frame), &frame.record());
+        release(self.store(), &mut batch, &released, &[(self.name().group, Some(&kept))])?;
+        batch.put(&layout::replica_record(self.name().group, layout::ReplicaRecord::ReplicaMeta), &meta.record());
         self.store().write(batch)?;
-        self.keep_parted(needed);
+        self.filter_retained(needed);
         Ok(())
     }
 
     /// Makes the in-memory changes after the batch has been written.
-    pub(super) fn reshaped(&mut self, change: Change<S>, beside: &mut Beside<'_, S>) {
-        self.moved_to(change.tablets);
-        self.push_parted(change.parted);
-        beside.ended = change.ends;
-        if let (Some(operation), Some(loser)) = (change.taken, beside.loser.as_deref_mut()) {
-            let was_parted = loser.parted().iter().any(|parted| parted.operation == operation);
-            if !was_parted {
-                loser.set_taken(operation);
+    pub(super) fn finish_reshape(&mut self, change: RangeChange<S>, colocated: &mut Colocated<'_, S>) {
+        self.set_tablets(change.tablets);
+        self.push_retained(change.retained);
+        colocated.source_removed = change.removes_source;
+        if let (Some(operation), Some(source)) = (change.exported, colocated.source.as_deref_mut()) {
+            let was_retained = source.retained().iter().any(|retained| retained.operation == operation);
+            if !was_retained {
+                source.set_exported(operation);
             }
-            loser.keep_parted(|parted| parted.operation != operation);
+            source.filter_retained(|retained| retained.operation != operation);
         }
-        beside.born = change.born;
+        colocated.created = change.created;
     }
 }

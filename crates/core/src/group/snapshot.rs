@@ -14,8 +14,9 @@
 //! snapshot's content depends only on its group, its slot, and whether a sealed range is omitted. The receiver rebuilds
 //! the indexes. All times are sent in the group's log time ([`super::tablets`]).
 //!
-//! Values arrive sorted, and the new tablet has no other writer, so they can be bulk-loaded ([`crate::store::Store::load`]). The
-//! cursor is saved only after the load. Resuming from an older cursor is safe, because it rewrites the same pairs.
+//! Values arrive sorted, and the new tablet has no other writer, so they can be bulk-loaded
+//! ([`crate::store::Store::load`]). The cursor is saved only after the load. Resuming from an older cursor is safe,
+//! because it rewrites the same pairs.
 
 mod chunk;
 mod sink;

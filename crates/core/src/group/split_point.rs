@@ -1,13 +1,13 @@
 //! Finds the split point that halves a group's data.
 
-use super::layout::{self, Space};
+use super::layout::{self, Keyspace};
 use super::tablets::TabletMap;
 use crate::ring::{KeyRange, Position};
 use crate::store::{Read, StoreError, Visit};
 use bytes::Bytes;
 
 /// The number of leading position bytes that the search by size estimates determines.
-const LOOKED_AT: usize = 32;
+const SEARCH_PREFIX_BYTES: usize = 32;
 
 /// Returns the position that halves the bytes of a range, or `None` if the range has fewer than two keys.
 ///
@@ -20,19 +20,19 @@ pub fn middle(
     read: &impl Read,
     tablets: &TabletMap,
     range: &KeyRange,
-    most_keys: usize,
+    max_keys: usize,
 ) -> Result<Option<Position>, StoreError> {
     let mut seen: Vec<(Position, usize)> = Vec::new();
-    layout::walk(read, tablets, Space::Values, None, &mut |rest, value| {
+    layout::walk(read, tablets, Keyspace::Values, None, &mut |rest, value| {
         seen.push((Position(Bytes::copy_from_slice(rest)), rest.len() + value.len()));
-        if seen.len() > most_keys { Visit::Stop } else { Visit::Continue }
+        if seen.len() > max_keys { Visit::Stop } else { Visit::Continue }
     })?;
     let inside = |position: &Position| *position != range.start && range.contains(position);
-    if seen.len() > most_keys {
-        if let Some(found) = by_sizes(read, tablets)?.filter(inside) {
+    if seen.len() > max_keys {
+        if let Some(found) = middle_by_estimates(read, tablets)?.filter(inside) {
             return Ok(Some(found));
         }
-        let even = halfway(range).filter(inside);
+        let even = middle_by_hash(range).filter(inside);
         return Ok(even.or_else(|| seen.pop().map(|(position, _)| position).filter(inside)));
     }
     let total: usize = seen.iter().map(|(_, bytes)| bytes).sum();
@@ -51,8 +51,8 @@ pub fn middle(
 }
 
 /// Returns the first key after half of the bytes, according to the store's size estimates.
-fn by_sizes(read: &impl Read, tablets: &TabletMap) -> Result<Option<Position>, StoreError> {
-    let spans = layout::ring_spans(tablets, Space::Values);
+fn middle_by_estimates(read: &impl Read, tablets: &TabletMap) -> Result<Option<Position>, StoreError> {
+    let spans = layout::ring_spans(tablets, Keyspace::Values);
     let sizes: Option<Vec<u64>> = spans.iter().map(|(start, end, _)| read.size_between(start, end)).collect();
     let Some(sizes) = sizes else { return Ok(None) };
     let mut wanted = sizes.iter().sum::<u64>() / 2;
@@ -61,10 +61,10 @@ fn by_sizes(read: &impl Read, tablets: &TabletMap) -> Result<Option<Position>, S
             wanted -= size;
             continue;
         }
-        let at = behind(read, start, end, wanted);
+        let at = key_at_offset(read, start, end, wanted);
         let mut found = None;
         read.scan(at.as_slice().max(start), end, &mut |key, _| {
-            found = Some(Position(Bytes::copy_from_slice(&key[layout::SPACE_PREFIX..])));
+            found = Some(Position(Bytes::copy_from_slice(&key[layout::KEYSPACE_PREFIX..])));
             Visit::Stop
         })?;
         return Ok(found);
@@ -74,10 +74,10 @@ fn by_sizes(read: &impl Read, tablets: &TabletMap) -> Result<Option<Position>, S
 
 /// Returns approximately the last key of a span that has at most `wanted` bytes before it. The key is built by binary
 /// search, eight bytes at a time.
-fn behind(read: &impl Read, start: &[u8], end: &[u8], wanted: u64) -> Vec<u8> {
-    let mut found = start[..layout::SPACE_PREFIX].to_vec();
+fn key_at_offset(read: &impl Read, start: &[u8], end: &[u8], wanted: u64) -> Vec<u8> {
+    let mut found = start[..layout::KEYSPACE_PREFIX].to_vec();
     // Keys of one partition share the eight hash bytes and often a longer prefix, so one search is not enough.
-    for _ in 0..LOOKED_AT / 8 {
+    for _ in 0..SEARCH_PREFIX_BYTES / 8 {
         let before = |next: u64| {
             let mut key = found.clone();
             key.extend(next.to_be_bytes());
@@ -95,7 +95,7 @@ fn behind(read: &impl Read, start: &[u8], end: &[u8], wanted: u64) -> Vec<u8> {
 }
 
 /// Returns the middle of a range by partition hash.
-fn halfway(range: &KeyRange) -> Option<Position> {
+fn middle_by_hash(range: &KeyRange) -> Option<Position> {
     let hash = |position: &Position| {
         let mut first = [0; 8];
         let length = position.0.len().min(8);
@@ -104,8 +104,8 @@ fn halfway(range: &KeyRange) -> Option<Position> {
     };
     let (start, end) = (hash(&range.start), hash(&range.end));
     // A range within one partition has no hash between its ends, and therefore no middle.
-    let arc = end.wrapping_sub(start);
-    let half = if range.is_whole() { 1 << 63 } else { arc / 2 };
+    let width = end.wrapping_sub(start);
+    let half = if range.is_whole() { 1 << 63 } else { width / 2 };
     (half > 0).then(|| Position(Bytes::copy_from_slice(&start.wrapping_add(half).to_be_bytes())))
 }
 
@@ -124,14 +124,14 @@ mod tests {
         let store = MapStore::new();
         let mut batch = MapBatch::default();
         for position in positions {
-            batch.put(&layout::in_space(TabletId(1), Space::Values, position), &[0; 10]);
+            batch.put(&layout::data_key(TabletId(1), Keyspace::Values, position), &[0; 10]);
         }
         store.write(batch).unwrap();
         store
     }
 
     #[test]
-    fn few_keys_are_halved_where_they_lie() {
+    fn few_keys_split_exactly() {
         let store = filled(&[b"a", b"b", b"c", b"z"]);
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn two_keys_are_parted_however_large_the_last_is() {
+    fn two_keys_split_even_if_last_is_larger() {
         let store = filled(&[b"a", b"the last of the two, which is far longer than the first"]);
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_to_part_is_not_parted() {
+    fn fewer_than_two_keys_do_not_split() {
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
         assert_eq!(middle(&filled(&[]), &tablets, &whole, 10).unwrap(), None);
@@ -160,9 +160,9 @@ mod tests {
     }
 
     /// A store that provides size estimates.
-    struct Knowing(MapStore);
+    struct SizedStore(MapStore);
 
-    impl Read for Knowing {
+    impl Read for SizedStore {
         fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
             self.0.get(key)
         }
@@ -187,14 +187,14 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_are_halved_by_what_the_store_knows() {
+    fn many_keys_split_by_size_estimates() {
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
         // Nearly all keys are in one partition, far from the middle of the ring.
         let names: Vec<String> = (0..200).map(|number| format!("!hashhas/users/{number:04}")).collect();
         let mut positions: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
         positions.push(&[0xff; 12]);
-        let store = Knowing(filled(&positions));
+        let store = SizedStore(filled(&positions));
         let found = middle(&store, &tablets, &whole, 10).unwrap().unwrap();
         let before = names.iter().filter(|name| name.as_bytes() < &found.0[..]).count();
         assert!((95..=105).contains(&before), "{before} of 200 keys are before {found:?}");
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_are_parted_halfway_or_where_the_look_ended() {
+    fn many_keys_fall_back_to_hash_middle_or_scan_end() {
         let store = filled(&[b"a", b"b", b"c", b"z"]);
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));

@@ -277,7 +277,7 @@ impl GroupState {
     #[must_use]
     pub fn owes_burial(&self, merged: GroupId, merged_at: Slot) -> bool {
         self.outbox.iter().any(|obligation| {
-            matches!(obligation, Obligation::Bury { loser, at, .. } if *loser == merged && *at == merged_at)
+            matches!(obligation, Obligation::Bury { loser: source, at, .. } if *source == merged && *at == merged_at)
         })
     }
 

@@ -6,14 +6,14 @@
 
 mod audit;
 
-use super::apply::{Applying, Scratch};
+use super::apply::{ApplyContext, Scratch};
 use super::lanes::Lanes;
-use super::layout::{self, ReplicaRecord, damaged};
+use super::layout::{self, ReplicaRecord, corrupt};
 use super::limits::Limits;
-use super::records::{Frame, Mark, Parted, merged_record, put_records, read_records};
+use super::records::{ApplyState, ReplicaMeta, RetainedRange, merge_marker, put_records, read_records};
 use super::release::release;
-use super::reshape::{Beside, Change};
-use super::tablet_ids::note_number;
+use super::reshape::{Colocated, RangeChange};
+use super::tablet_ids::put_highest_tablet;
 use super::{Configuration, GroupState, TabletMap, expiry};
 use crate::codec::Encode;
 use crate::command::Outcome;
@@ -51,8 +51,8 @@ pub struct Machine<S: Store> {
     limits: Limits,
     name: ReplicaName,
     tablets: TabletMap,
-    parted: Vec<Parted>,
-    taken: Option<OperationId>,
+    retained: Vec<RetainedRange>,
+    exported: Option<OperationId>,
     state: GroupState,
     /// The group state as of its last metadata change, for sharing with other threads.
     shape: Arc<GroupState>,
@@ -63,10 +63,10 @@ pub struct Machine<S: Store> {
     lanes: Lanes,
     next_expiry: Option<LogTime>,
     /// The earliest deadline that was skipped because its item is sealed.
-    held_expiry: Option<LogTime>,
+    sealed_expiry: Option<LogTime>,
     /// Skipped deadline index entries that do not belong to this replica and may be orphaned.
-    pub(super) passed: Vec<Vec<u8>>,
-    pub(super) sweeps: expiry::Sweeps,
+    pub(super) skipped: Vec<Vec<u8>>,
+    pub(super) sweep_backoff: expiry::SweepBackoff,
     scratch: Scratch,
     /// True after a store error, while memory may be ahead of the store.
     stale: bool,
@@ -76,30 +76,30 @@ impl<S: Store> Machine<S> {
     /// Creates a replica with `state` and no data in the store. `tablet` must never have been used.
     pub fn create(store: S, name: ReplicaName, state: GroupState, tablet: TabletId) -> Result<Self, StoreError> {
         assert_eq!(name.group, state.group, "the replica and its state must belong to the same group");
-        if store.get(&layout::replica_record(name.group, ReplicaRecord::Frame))?.is_some() {
+        if store.get(&layout::replica_record(name.group, ReplicaRecord::ReplicaMeta))?.is_some() {
             return Err(StoreError::Failed(format!("this store already has a replica of group {}", name.group)));
         }
-        let frame = Frame {
+        let meta = ReplicaMeta {
             name,
             tablets: TabletMap::single(state.range.clone(), tablet),
-            parted: Vec::new(),
-            taken: None,
+            retained: Vec::new(),
+            exported: None,
             state,
         };
-        let fingerprint = xxh3_64(&frame.state.to_bytes());
-        let mark = Mark::new(&frame.state, 0, fingerprint);
+        let fingerprint = xxh3_64(&meta.state.to_bytes());
+        let apply_state = ApplyState::new(&meta.state, 0, fingerprint);
         let mut batch = S::Batch::default();
-        put_records(&mut batch, &frame, &mark);
-        note_number(&mut batch, tablet);
+        put_records(&mut batch, &meta, &apply_state);
+        put_highest_tablet(&mut batch, tablet);
         store.write(batch)?;
-        Ok(Self::assembled(store, frame, &mark, Lanes::new()))
+        Ok(Self::from_records(store, meta, &apply_state, Lanes::new()))
     }
 
     /// Loads a replica from the store. Returns `None` if the store has no replica of `group`.
     pub fn open(store: S, group: GroupId) -> Result<Option<Self>, StoreError> {
-        let Some((frame, mark)) = read_records(&store, group)? else { return Ok(None) };
+        let Some((meta, apply_state)) = read_records(&store, group)? else { return Ok(None) };
         let lanes = Lanes::load(&store, group)?;
-        let mut machine = Self::assembled(store, frame, &mark, lanes);
+        let mut machine = Self::from_records(store, meta, &apply_state, lanes);
         machine.find_next_expiry()?;
         Ok(Some(machine))
     }
@@ -108,33 +108,33 @@ impl<S: Store> Machine<S> {
     pub fn list(store: &S) -> Result<Vec<ReplicaName>, StoreError> {
         let mut names = Vec::new();
         layout::each_replica(store, |_, record| {
-            names.push(Frame::parse(Bytes::copy_from_slice(record))?.name);
+            names.push(ReplicaMeta::parse(Bytes::copy_from_slice(record))?.name);
             Ok(())
         })?;
         Ok(names)
     }
 
-    pub(super) fn assembled(store: S, frame: Frame, mark: &Mark, lanes: Lanes) -> Self {
-        let Frame { name, tablets, parted, taken, mut state } = frame;
-        mark.restore(&mut state);
+    pub(super) fn from_records(store: S, meta: ReplicaMeta, apply_state: &ApplyState, lanes: Lanes) -> Self {
+        let ReplicaMeta { name, tablets, retained, exported, mut state } = meta;
+        apply_state.restore(&mut state);
         let shape = Arc::new(state.clone());
         Self {
             store,
             limits: Limits::default(),
             name,
             tablets,
-            parted,
-            taken,
+            retained,
+            exported,
             state,
             shape,
-            idempotency_records: mark.idempotency_records,
+            idempotency_records: apply_state.idempotency_records,
             idempotency_front: (LogTime(0), Version(0)),
-            fingerprint: mark.fingerprint,
+            fingerprint: apply_state.fingerprint,
             lanes,
             next_expiry: None,
-            held_expiry: None,
-            passed: Vec::new(),
-            sweeps: expiry::Sweeps::default(),
+            sealed_expiry: None,
+            skipped: Vec::new(),
+            sweep_backoff: expiry::SweepBackoff::default(),
             scratch: Scratch::default(),
             stale: false,
         }
@@ -186,20 +186,20 @@ impl<S: Store> Machine<S> {
         self.next_expiry = next;
     }
 
-    pub(super) fn hold_expiry(&mut self, held: Option<LogTime>) {
-        self.held_expiry = self.held_expiry.into_iter().chain(held).min();
+    pub(super) fn record_sealed_expiry(&mut self, held: Option<LogTime>) {
+        self.sealed_expiry = self.sealed_expiry.into_iter().chain(held).min();
     }
 
     /// Like [`Self::next_expiry`], but includes the deadlines in a sealed range.
     pub(super) fn earliest_expiry(&self) -> Option<LogTime> {
-        self.next_expiry.into_iter().chain(self.held_expiry).min()
+        self.next_expiry.into_iter().chain(self.sealed_expiry).min()
     }
 
     /// Resumes expiry for a range that is no longer sealed.
-    fn release_expiry(&mut self) {
+    fn resume_sealed_expiry(&mut self) {
         if self.state.pending.as_ref().and_then(Pending::sealed).is_none() {
             self.next_expiry = self.earliest_expiry();
-            self.held_expiry = None;
+            self.sealed_expiry = None;
         }
     }
 
@@ -213,36 +213,36 @@ impl<S: Store> Machine<S> {
     /// After an error the state machine is reset to the state in the store. The caller reads the applied slot from
     /// [`Machine::state`] and retries the entries after it.
     pub fn apply(&mut self, entries: &[(Slot, Entry)]) -> Result<Applied, StoreError> {
-        self.apply_with(entries, &mut Beside::nobody())
+        self.apply_with(entries, &mut Colocated::none())
     }
 
     /// Like [`Machine::apply`], with access to the other state machines that the last entry may involve.
     pub(super) fn apply_with(
         &mut self,
         entries: &[(Slot, Entry)],
-        beside: &mut Beside<'_, S>,
+        colocated: &mut Colocated<'_, S>,
     ) -> Result<Applied, StoreError> {
-        self.refresh()?;
-        let mark = Mark::new(&self.state, self.idempotency_records, self.fingerprint);
+        self.reload_if_stale()?;
+        let apply_state = ApplyState::new(&self.state, self.idempotency_records, self.fingerprint);
         let mut before = None;
-        let result = self.apply_batch(entries, beside, &mut before);
+        let result = self.apply_batch(entries, colocated, &mut before);
         let (mut applied, expired) = match result {
             Ok(done) => done,
             Err(error) => {
                 if let Some(before) = before {
                     self.state = before;
                 }
-                mark.restore(&mut self.state);
-                self.idempotency_records = mark.idempotency_records;
-                self.fingerprint = mark.fingerprint;
+                apply_state.restore(&mut self.state);
+                self.idempotency_records = apply_state.idempotency_records;
+                self.fingerprint = apply_state.fingerprint;
                 self.stale = true;
                 // Lanes and caches can be rolled back only by reloading them. If that fails too, the next call retries.
-                let _ = self.refresh();
+                let _ = self.reload_if_stale();
                 return Err(error);
             }
         };
         self.scratch.settle(&self.limits);
-        self.release_expiry();
+        self.resume_sealed_expiry();
         if expired {
             // This lookup only avoids a needless wake-up. If it fails, the previous lower bound is still valid.
             let _ = self.find_next_expiry();
@@ -254,10 +254,10 @@ impl<S: Store> Machine<S> {
     fn apply_batch(
         &mut self,
         entries: &[(Slot, Entry)],
-        beside: &mut Beside<'_, S>,
+        colocated: &mut Colocated<'_, S>,
         before: &mut Option<GroupState>,
     ) -> Result<(Applied, bool), StoreError> {
-        let mut work = Applying {
+        let mut work = ApplyContext {
             store: &self.store,
             limits: &self.limits,
             tablets: &self.tablets,
@@ -286,23 +286,24 @@ impl<S: Store> Machine<S> {
                 }
             }
         }
-        let Applying { mut batch, earliest, expired, before: unchanged, configuration, reshaped, .. } = work;
+        let ApplyContext { mut batch, earliest, expired, before: unchanged, configuration, reshaped, .. } = work;
         *before = unchanged;
         if let Some(error) = failed {
             return Err(error);
         }
-        let change: Option<Change<S>> =
-            reshaped.map(|reshaped| self.reshape(reshaped, beside, &mut batch)).transpose()?;
+        let change: Option<RangeChange<S>> =
+            reshaped.map(|reshaped| self.reshape(reshaped, colocated, &mut batch)).transpose()?;
         if !entries.is_empty() {
             self.lanes.save(&mut batch, self.name.group, self.state.applied, &self.limits);
-            let mark = Mark::new(&self.state, self.idempotency_records, self.fingerprint);
-            batch.put(&layout::replica_record(self.name.group, ReplicaRecord::Mark), &mark.record());
+            let apply_state = ApplyState::new(&self.state, self.idempotency_records, self.fingerprint);
+            batch.put(&layout::replica_record(self.name.group, ReplicaRecord::ApplyState), &apply_state.record());
             if before.is_some() {
                 let tablets = change.as_ref().map_or(&self.tablets, |change| &change.tablets);
-                let parted = self.parted.iter().chain(change.iter().filter_map(Change::parted)).cloned().collect();
-                let (tablets, taken) = (tablets.clone(), self.taken_now());
-                let frame = Frame { name: self.name, tablets, parted, taken, state: self.state.clone() };
-                batch.put(&layout::replica_record(self.name.group, ReplicaRecord::Frame), &frame.record());
+                let retained =
+                    self.retained.iter().chain(change.iter().filter_map(RangeChange::retained)).cloned().collect();
+                let (tablets, exported) = (tablets.clone(), self.pending_exported());
+                let meta = ReplicaMeta { name: self.name, tablets, retained, exported, state: self.state.clone() };
+                batch.put(&layout::replica_record(self.name.group, ReplicaRecord::ReplicaMeta), &meta.record());
             }
             self.store.write(batch)?;
         }
@@ -310,7 +311,7 @@ impl<S: Store> Machine<S> {
             self.shape = Arc::new(self.state.clone());
         }
         if let Some(change) = change {
-            self.reshaped(change, beside);
+            self.finish_reshape(change, colocated);
         }
         self.next_expiry = self.next_expiry.into_iter().chain(earliest).min();
         let applied = Applied {
@@ -325,12 +326,12 @@ impl<S: Store> Machine<S> {
     }
 
     /// Reloads the state machine if memory may differ from the store.
-    fn refresh(&mut self) -> Result<(), StoreError> {
+    fn reload_if_stale(&mut self) -> Result<(), StoreError> {
         if !self.stale {
             return Ok(());
         }
         let again = Self::open(self.store.clone(), self.name.group)?;
-        let again = again.ok_or_else(|| damaged("the replica's record is missing"))?;
+        let again = again.ok_or_else(|| corrupt("the replica's record is missing"))?;
         *self = again.with_limits(self.limits.clone());
         Ok(())
     }
@@ -338,17 +339,17 @@ impl<S: Store> Machine<S> {
     /// Deletes the state machine of a group that another group has replaced, and leaves only a merge marker.
     pub(crate) fn end(self, merger: Merger) -> Result<(), StoreError> {
         let mut batch = S::Batch::default();
-        release(&self.store, &mut batch, &self.frame().pieces(), &[(self.name.group, None)])?;
+        release(&self.store, &mut batch, &self.meta().pieces(), &[(self.name.group, None)])?;
         let (start, end) = layout::replica_span(self.name.group);
         batch.delete_range(&start, &end);
-        batch.put(&layout::merged_record(self.name.group), &merged_record(self.name, merger));
+        batch.put(&layout::merge_marker(self.name.group), &merge_marker(self.name, merger));
         self.store.write(batch)
     }
 
     /// Deletes the replica's records, and all of its data that no other replica in the store references.
     pub fn destroy(self) -> Result<(), StoreError> {
         let mut batch = S::Batch::default();
-        release(&self.store, &mut batch, &self.frame().pieces(), &[(self.name.group, None)])?;
+        release(&self.store, &mut batch, &self.meta().pieces(), &[(self.name.group, None)])?;
         let (start, end) = layout::replica_span(self.name.group);
         batch.delete_range(&start, &end);
         self.store.write(batch)
@@ -359,35 +360,36 @@ impl<S: Store> Machine<S> {
         &self.shape
     }
 
-    pub(super) fn frame(&self) -> Frame {
-        let (tablets, parted, state) = (self.tablets.clone(), self.parted.clone(), self.state.clone());
-        Frame { name: self.name, tablets, parted, taken: self.taken_now(), state }
+    pub(super) fn meta(&self) -> ReplicaMeta {
+        let (tablets, retained, state) = (self.tablets.clone(), self.retained.clone(), self.state.clone());
+        ReplicaMeta { name: self.name, tablets, retained, exported: self.pending_exported(), state }
     }
 
     /// Returns the pending operation if the local target has already imported its sealed range.
-    pub(super) fn taken_now(&self) -> Option<OperationId> {
-        self.taken.filter(|taken| self.state.pending.as_ref().is_some_and(|pending| pending.operation() == *taken))
+    pub(super) fn pending_exported(&self) -> Option<OperationId> {
+        self.exported
+            .filter(|exported| self.state.pending.as_ref().is_some_and(|pending| pending.operation() == *exported))
     }
 
-    /// See [`Frame::taken`].
-    pub(super) fn taken(&self) -> Option<OperationId> {
-        self.taken
+    /// See [`ReplicaMeta::exported`].
+    pub(super) fn exported(&self) -> Option<OperationId> {
+        self.exported
     }
 
-    pub(super) fn set_taken(&mut self, taken: OperationId) {
-        self.taken = Some(taken);
+    pub(super) fn set_exported(&mut self, exported: OperationId) {
+        self.exported = Some(exported);
     }
 
-    pub(super) fn parted(&self) -> &[Parted] {
-        &self.parted
+    pub(super) fn retained(&self) -> &[RetainedRange] {
+        &self.retained
     }
 
-    pub(super) fn push_parted(&mut self, parted: Option<Parted>) {
-        self.parted.extend(parted);
+    pub(super) fn push_retained(&mut self, retained: Option<RetainedRange>) {
+        self.retained.extend(retained);
     }
 
-    pub(super) fn keep_parted(&mut self, kept: impl Fn(&Parted) -> bool) {
-        self.parted.retain(kept);
+    pub(super) fn filter_retained(&mut self, kept: impl Fn(&RetainedRange) -> bool) {
+        self.retained.retain(kept);
     }
 
     pub(super) fn limits(&self) -> Limits {
@@ -402,7 +404,7 @@ impl<S: Store> Machine<S> {
         &mut self.lanes
     }
 
-    pub(super) fn raise_forgotten(&mut self, forgotten: Option<Version>) {
+    pub(super) fn raise_evicted_revision(&mut self, forgotten: Option<Version>) {
         self.state.forgotten = self.state.forgotten.max(forgotten.unwrap_or_default());
     }
 
@@ -411,7 +413,7 @@ impl<S: Store> Machine<S> {
     }
 
     /// Replaces the tablet map, and resets the caches that depend on it.
-    pub(super) fn moved_to(&mut self, tablets: TabletMap) {
+    pub(super) fn set_tablets(&mut self, tablets: TabletMap) {
         // The map is empty only if the state machine gave up its whole range and is about to be removed.
         let holds = tablets.covers(&self.state.range) || tablets.0.is_empty();
         assert!(holds, "the tablet map must cover exactly the group's range");
@@ -420,8 +422,8 @@ impl<S: Store> Machine<S> {
         self.idempotency_front = (LogTime(0), Version(0));
     }
 
-    pub(super) fn mark(&self) -> Mark {
-        Mark::new(&self.state, self.idempotency_records, self.fingerprint)
+    pub(super) fn apply_state(&self) -> ApplyState {
+        ApplyState::new(&self.state, self.idempotency_records, self.fingerprint)
     }
 }
 

@@ -20,16 +20,16 @@ use crate::types::TabletId;
 use bytes::{Bytes, BytesMut};
 
 /// The cap on deadlines (the year 148,000). It keeps a clock offset from wrapping a distant deadline into the past.
-pub(super) const LATEST_DEADLINE: LogTime = LogTime(1 << 62);
+pub(super) const MAX_DEADLINE: LogTime = LogTime(1 << 62);
 
 /// A tablet, with the clock offset of a piece in it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Place {
+pub(super) struct Location {
     pub(super) tablet: TabletId,
     pub(super) offset_micros: i64,
 }
 
-impl Place {
+impl Location {
     /// Converts a stored timestamp to the group's log time.
     pub(super) fn group_time(self, stored: LogTime) -> LogTime {
         shifted(stored, self.offset_micros)
@@ -41,7 +41,7 @@ impl Place {
     }
 
     /// Returns a lower bound on the stored timestamps of deadlines at or after the log time `group`. Unlike
-    /// [`Place::stored_time`] it saturates, so it is valid for any time, including zero.
+    /// [`Location::stored_time`] it saturates, so it is valid for any time, including zero.
     pub(super) fn stored_bound(self, group: LogTime) -> LogTime {
         LogTime(group.0.saturating_add_signed(self.offset_micros.saturating_neg()))
     }
@@ -66,12 +66,12 @@ pub struct Piece {
 codec_struct!(Piece { range, tablet, offset_micros });
 
 impl Piece {
-    pub(super) fn place(&self) -> Place {
-        Place { tablet: self.tablet, offset_micros: self.offset_micros }
+    pub(super) fn location(&self) -> Location {
+        Location { tablet: self.tablet, offset_micros: self.offset_micros }
     }
 
     /// Splits the piece at both ends of `range`, and appends the parts to `parts` in ring order.
-    fn divided(&self, range: &KeyRange, parts: &mut Vec<Self>) {
+    fn split_at_bounds(&self, range: &KeyRange, parts: &mut Vec<Self>) {
         let mut cuts: Vec<&Position> = [&range.start, &range.end]
             .into_iter()
             .filter(|cut| !range.is_whole() && **cut != self.range.start && self.range.contains(cut))
@@ -129,13 +129,13 @@ impl TabletMap {
     }
 
     /// Returns the distinct pairs of tablet and clock offset.
-    pub(super) fn places(&self) -> impl Iterator<Item = Place> {
-        let earlier = |index: usize, place| self.0[..index].iter().any(|piece| piece.place() == place);
+    pub(super) fn locations(&self) -> impl Iterator<Item = Location> {
+        let earlier = |index: usize, location| self.0[..index].iter().any(|piece| piece.location() == location);
         self.0
             .iter()
             .enumerate()
-            .map(|(index, piece)| (index, piece.place()))
-            .filter_map(move |(index, place)| if earlier(index, place) { None } else { Some(place) })
+            .map(|(index, piece)| (index, piece.location()))
+            .filter_map(move |(index, location)| if earlier(index, location) { None } else { Some(location) })
     }
 
     /// Returns true if the pieces cover exactly `range`.
@@ -152,7 +152,7 @@ impl TabletMap {
     pub fn cut(&self, range: &KeyRange) -> (Self, Self) {
         let mut parts = Vec::with_capacity(self.0.len() + 2);
         for piece in &self.0 {
-            piece.divided(range, &mut parts);
+            piece.split_at_bounds(range, &mut parts);
         }
         let (inside, outside) = parts.into_iter().partition(|part| range.contains(&part.range.start));
         (arranged(inside), arranged(outside))
@@ -196,7 +196,7 @@ fn coalesced(pieces: Vec<Piece>) -> Vec<Piece> {
     let mut joined: Vec<Piece> = Vec::with_capacity(pieces.len());
     for piece in pieces {
         match joined.last_mut() {
-            Some(last) if last.place() == piece.place() && last.range.end == piece.range.start => {
+            Some(last) if last.location() == piece.location() && last.range.end == piece.range.start => {
                 last.range.end = piece.range.end;
             }
             Some(_) | None => joined.push(piece),
@@ -229,7 +229,7 @@ mod tests {
     fn map() -> impl Strategy<Value = (KeyRange, TabletMap)> {
         let cuts = proptest::collection::btree_set(0..POSITIONS, 1..7);
         (cuts, any::<proptest::sample::Index>(), any::<bool>(), proptest::collection::vec((0..3u64, 0..2i64), 7))
-            .prop_map(|(cuts, first, whole, places)| {
+            .prop_map(|(cuts, first, whole, locations)| {
                 let mut cuts: Vec<u8> = cuts.into_iter().collect();
                 let first = first.index(cuts.len());
                 cuts.rotate_left(first);
@@ -241,30 +241,32 @@ mod tests {
                     tablet: TabletId(*tablet),
                     offset_micros: *offset_micros,
                 };
-                let pieces = cuts.windows(2).zip(&places).map(piece).collect();
+                let pieces = cuts.windows(2).zip(&locations).map(piece).collect();
                 (range(cuts[0], cuts[cuts.len() - 1]), TabletMap(pieces))
             })
     }
 
-    fn arc() -> impl Strategy<Value = KeyRange> {
+    fn any_range() -> impl Strategy<Value = KeyRange> {
         (0..POSITIONS, 0..POSITIONS).prop_map(|(start, end)| range(start, end))
     }
 
-    fn naive(map: &TabletMap, position: &Position) -> Option<Place> {
-        map.0.iter().find(|piece| piece.range.contains(position)).map(Piece::place)
+    fn naive(map: &TabletMap, position: &Position) -> Option<Location> {
+        map.0.iter().find(|piece| piece.range.contains(position)).map(Piece::location)
     }
 
-    fn found(map: &TabletMap, position: &Position) -> Option<Place> {
-        map.find(&position.0).map(Piece::place)
+    fn found(map: &TabletMap, position: &Position) -> Option<Location> {
+        map.find(&position.0).map(Piece::location)
     }
 
     fn is_coalesced(map: &TabletMap) -> bool {
-        map.0.windows(2).all(|pair| pair[0].place() != pair[1].place() || pair[0].range.end != pair[1].range.start)
+        map.0
+            .windows(2)
+            .all(|pair| pair[0].location() != pair[1].location() || pair[0].range.end != pair[1].range.start)
     }
 
     proptest! {
         #[test]
-        fn a_position_is_found_where_a_search_of_all_pieces_finds_it((range, map) in map()) {
+        fn find_matches_linear_search((range, map) in map()) {
             prop_assert!(map.covers(&range));
             for index in 0..POSITIONS {
                 let position = position(index);
@@ -276,15 +278,15 @@ mod tests {
         }
 
         #[test]
-        fn a_cut_leaves_every_position_where_it_was((_, map) in map(), arc in arc()) {
-            let (inside, outside) = map.cut(&arc);
+        fn a_cut_leaves_every_position_where_it_was((_, map) in map(), cut_range in any_range()) {
+            let (inside, outside) = map.cut(&cut_range);
             prop_assert!(is_coalesced(&inside) && is_coalesced(&outside));
             for index in 0..POSITIONS {
                 let position = position(index);
                 let (within, without) = (found(&inside, &position), found(&outside, &position));
                 prop_assert_eq!(within.or(without), found(&map, &position));
-                prop_assert!(within.is_none() || arc.contains(&position));
-                prop_assert!(without.is_none() || !arc.contains(&position));
+                prop_assert!(within.is_none() || cut_range.contains(&position));
+                prop_assert!(without.is_none() || !cut_range.contains(&position));
             }
         }
 
@@ -304,21 +306,21 @@ mod tests {
         }
 
         #[test]
-        fn shifts_add_up_and_times_come_back(time: u64, there: i64, back: i64, from: u64) {
+        fn offsets_add_up_and_times_round_trip(time: u64, there: i64, back: i64, from: u64) {
             let map = TabletMap::single(KeyRange::whole(), TabletId(1)).shifted(there).shifted(back);
-            let place = map.0[0].place();
-            prop_assert_eq!(place.offset_micros, there.wrapping_add(back));
-            prop_assert_eq!(place.group_time(place.stored_time(LogTime(time))), LogTime(time));
+            let location = map.0[0].location();
+            prop_assert_eq!(location.offset_micros, there.wrapping_add(back));
+            prop_assert_eq!(location.group_time(location.stored_time(LogTime(time))), LogTime(time));
             // A scan from the lower bound misses no later deadline, unless adding the offset overflows.
             let stored = LogTime(time);
-            if let Some(shown) = time.checked_add_signed(place.offset_micros) && shown >= from {
-                prop_assert!(place.stored_bound(LogTime(from)) <= stored);
+            if let Some(shown) = time.checked_add_signed(location.offset_micros) && shown >= from {
+                prop_assert!(location.stored_bound(LogTime(from)) <= stored);
             }
         }
     }
 
     #[test]
-    fn nothing_is_found_in_no_pieces_and_joining_them_changes_nothing() {
+    fn empty_map_finds_nothing_and_joins_as_identity() {
         let none = TabletMap::default();
         assert_eq!(none.find(b"x"), None);
         assert!(!none.covers(&KeyRange::whole()));
@@ -328,14 +330,15 @@ mod tests {
     }
 
     #[test]
-    fn places_are_named_once() {
+    fn locations_are_distinct() {
         let piece = |start, end, tablet, offset_micros| Piece {
             range: range(start, end),
             tablet: TabletId(tablet),
             offset_micros,
         };
         let map = TabletMap(vec![piece(2, 4, 1, 0), piece(4, 6, 2, 0), piece(6, 8, 1, 0), piece(8, 2, 1, 5)]);
-        let places: Vec<(u64, i64)> = map.places().map(|place| (place.tablet.0, place.offset_micros)).collect();
-        assert_eq!(places, [(1, 0), (2, 0), (1, 5)]);
+        let locations: Vec<(u64, i64)> =
+            map.locations().map(|location| (location.tablet.0, location.offset_micros)).collect();
+        assert_eq!(locations, [(1, 0), (2, 0), (1, 5)]);
     }
 }

@@ -10,7 +10,7 @@
 use super::capacity::{estimate, leadership_weight};
 use super::host::{Host, LedGroup};
 use super::nodes::{BUSY_PERMILLE, NodeHint, Nodes};
-use super::placement::{has_room, incoming_limit};
+use super::placement::{has_capacity, incoming_limit};
 use super::plan::{Assignment, Movable, Plan, Planner};
 use super::sampler::HotSpot;
 use super::{Action, Measure, Outcome, Proposal, Settings};
@@ -116,7 +116,7 @@ pub(super) struct Step {
 }
 
 #[derive(Debug)]
-struct Open {
+struct ActiveAssignment {
     assignment: Assignment,
     /// The group that carries out a step, and whether that step is the last.
     running: Option<(GroupId, bool)>,
@@ -138,7 +138,7 @@ pub(super) struct Round<'a> {
 /// One node's state of load balancing.
 #[derive(Debug, Default)]
 pub(super) struct Balancer {
-    open: Vec<Open>,
+    open: Vec<ActiveAssignment>,
     plan_at: Instant,
     /// The time since which every round has found a plan.
     held_since: Option<Instant>,
@@ -233,7 +233,7 @@ impl Balancer {
         }
         (self.held_since, self.urgent_since, self.disturbed_since) = (None, None, None);
         self.streak += u32::from(plan.assignments.iter().any(|assignment| assignment.splits));
-        let open = |assignment| Open { assignment, running: None, due: now, retries: 0 };
+        let open = |assignment| ActiveAssignment { assignment, running: None, due: now, retries: 0 };
         self.open = plan.assignments.into_iter().map(open).collect();
         self.open.len()
     }
@@ -311,7 +311,7 @@ impl Balancer {
 
     /// Handles the end of an operation on `group`, which may have been a step of the plan.
     pub(super) fn ended(&mut self, now: Instant, group: GroupId, outcome: Outcome, settings: &Settings, rng: &mut Rng) {
-        let runs = |open: &Open| open.running.is_some_and(|(running, _)| running == group);
+        let runs = |open: &ActiveAssignment| open.running.is_some_and(|(running, _)| running == group);
         let Some(index) = self.open.iter().position(runs) else { return };
         let open = &mut self.open[index];
         let is_last = open.running.take().is_some_and(|(_, is_last)| is_last);
@@ -356,7 +356,7 @@ fn involved(assignment: &Assignment) -> impl Iterator<Item = NodeId> {
 /// and half of its capacity for incoming replicas is reserved for repairs.
 fn is_ready_for(to: &NodeHint, action: &Action, bytes: u64, settings: &Settings) -> bool {
     if matches!(action, Action::ChangeMembers { .. }) {
-        to.incoming < incoming_limit(settings, false) && has_room(settings, to, bytes)
+        to.incoming < incoming_limit(settings, false) && has_capacity(settings, to, bytes)
     } else {
         to.free_disk_bytes > 0
     }

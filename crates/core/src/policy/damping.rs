@@ -32,7 +32,7 @@ pub enum Condition {
     /// This node leads more groups than another member's node.
     TopHeavy,
     /// Another member has a shorter round trip to a majority.
-    Remote,
+    DistantLeader,
 }
 
 /// The result of an operation that a policy started.
@@ -47,7 +47,7 @@ pub enum Outcome {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct DampingTimer {
     since: Instant,
     wait: Duration,
 }
@@ -55,9 +55,9 @@ struct Held {
 /// A leader's damping and backoff state for one group. It is not replicated, so a new leader restarts the timers.
 #[derive(Clone, Default, Debug)]
 pub struct Memory {
-    conditions: BTreeMap<Condition, Held>,
+    conditions: BTreeMap<Condition, DampingTimer>,
     drawn_for: Option<(NodeId, Instant)>,
-    rests_since: Option<Instant>,
+    cool_down_since: Option<Instant>,
     failures: u32,
     retry_at: Instant,
     repair_at: Instant,
@@ -69,7 +69,7 @@ impl Memory {
         &mut self,
         condition: Condition,
         holds: bool,
-        least: Duration,
+        min: Duration,
         now: Instant,
         rng: &mut Rng,
     ) -> bool {
@@ -80,13 +80,13 @@ impl Memory {
         let held = self
             .conditions
             .entry(condition)
-            .or_insert_with(|| Held { since: now, wait: rng.span(least, least.saturating_mul(3) / 2) });
+            .or_insert_with(|| DampingTimer { since: now, wait: rng.span(min, min.saturating_mul(3) / 2) });
         now.since(held.since) >= held.wait
     }
 
     /// Returns true if this is the first random draw for the hint that `node` reported at `reported_at`.
-    pub(super) fn is_first_draw(&mut self, node: NodeId, told: Instant) -> bool {
-        self.drawn_for.replace((node, told)) != Some((node, told))
+    pub(super) fn is_first_draw(&mut self, node: NodeId, reported_at: Instant) -> bool {
+        self.drawn_for.replace((node, reported_at)) != Some((node, reported_at))
     }
 
     /// Drops the `Missing` timers of the nodes for which `keep` returns false.
@@ -111,16 +111,16 @@ impl Memory {
     pub fn ended(&mut self, outcome: Outcome, settings: &Settings, now: Instant, rng: &mut Rng) {
         let wait = match outcome {
             Outcome::Done => {
-                self.rests_since = Some(now);
+                self.cool_down_since = Some(now);
                 self.failures = 0;
                 Duration::ZERO
             }
             Outcome::Refused => {
-                self.rests_since = Some(now);
+                self.cool_down_since = Some(now);
                 settings.retry
             }
             Outcome::Failed => {
-                self.rests_since = Some(now);
+                self.cool_down_since = Some(now);
                 let factor = 1_u32.checked_shl(self.failures).unwrap_or(u32::MAX);
                 self.failures = self.failures.saturating_add(1);
                 settings.retry.saturating_mul(factor).min(settings.retry_limit)
@@ -144,8 +144,8 @@ impl Memory {
 
     /// Returns true during the cool-down after an operation.
     #[must_use]
-    pub fn rests(&self, settings: &Settings, now: Instant) -> bool {
-        self.rests_since.is_some_and(|since| now.since(since) < settings.cool_down)
+    pub fn is_cooling_down(&self, settings: &Settings, now: Instant) -> bool {
+        self.cool_down_since.is_some_and(|since| now.since(since) < settings.cool_down)
     }
 }
 

@@ -71,7 +71,7 @@ impl Neighbour<'_> {
     }
 
     /// Returns true if a majority of the neighbour's voters is alive.
-    pub(super) fn answers(&self, nodes: &Nodes) -> bool {
+    pub(super) fn has_live_majority(&self, nodes: &Nodes) -> bool {
         let alive = |node: &NodeId| nodes.get(*node).is_some_and(|hint| hint.health == Health::Alive);
         self.voters().filter(alive).count() > self.voters().count() / 2
     }

@@ -6,14 +6,14 @@
 //! policies do not undo each other.
 
 use super::damping::{Condition, Memory};
-use super::roster::{Roster, Seat};
+use super::roster::{Roster, Voter};
 use super::{Action, Proposal, Reason, Situation};
 use crate::rng::Rng;
 use crate::types::NodeId;
 use std::time::Duration;
 
 /// Returns the round-trip time between two members.
-fn round_trip(situation: &Situation<'_>, one: &Seat<'_>, other: &Seat<'_>) -> Option<Duration> {
+fn round_trip(situation: &Situation<'_>, one: &Voter<'_>, other: &Voter<'_>) -> Option<Duration> {
     let measured = situation.group.round_trips.between(one.node(), other.node());
     measured.or_else(|| one.hint?.round_trip(other.hint?))
 }
@@ -21,9 +21,9 @@ fn round_trip(situation: &Situation<'_>, one: &Seat<'_>, other: &Seat<'_>) -> Op
 /// Returns the round-trip time from `leader` to the member that completes its majority, or `None` if too few times are
 /// known.
 fn cost(situation: &Situation<'_>, roster: &Roster<'_>, leader: NodeId) -> Option<Duration> {
-    let leader = roster.seats.iter().find(|seat| seat.node() == leader)?;
-    let alive = roster.seats.iter().filter(|seat| seat.is_alive());
-    let mut to_others: Vec<Duration> = alive.filter_map(|seat| round_trip(situation, leader, seat)).collect();
+    let leader = roster.voters.iter().find(|voter| voter.node() == leader)?;
+    let alive = roster.voters.iter().filter(|voter| voter.is_alive());
+    let mut to_others: Vec<Duration> = alive.filter_map(|voter| round_trip(situation, leader, voter)).collect();
     to_others.sort_unstable();
     to_others.get(roster.size() / 2).copied()
 }
@@ -38,7 +38,7 @@ fn is_gain(situation: &Situation<'_>, from: Duration, to: Duration) -> bool {
 
 /// Returns true if this policy would not move leadership away from `node`.
 pub(super) fn is_near(situation: &Situation<'_>, roster: &Roster<'_>, node: NodeId) -> bool {
-    let able = roster.seats.iter().filter(|seat| seat.may_lead()).map(Seat::node).chain([situation.own.node]);
+    let able = roster.voters.iter().filter(|voter| voter.may_lead()).map(Voter::node).chain([situation.own.node]);
     let least = able.filter_map(|node| cost(situation, roster, node)).min();
     least.zip(cost(situation, roster, node)).is_none_or(|(least, there)| !is_gain(situation, there, least))
 }
@@ -51,10 +51,10 @@ pub(super) fn propose(
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
     let here = cost(situation, roster, own.node);
-    let able = roster.seats.iter().filter(|seat| seat.may_lead()).map(Seat::node);
+    let able = roster.voters.iter().filter(|voter| voter.may_lead()).map(Voter::node);
     let costs = able.filter_map(|node| Some((cost(situation, roster, node)?, node)));
     let best = here.zip(costs.min()).filter(|(here, (there, _))| is_gain(situation, *here, *there));
-    if !memory.has_held(Condition::Remote, best.is_some(), settings.damping, now, rng) {
+    if !memory.has_held(Condition::DistantLeader, best.is_some(), settings.damping, now, rng) {
         return None;
     }
     let (here, (there, to)) = best?;

@@ -11,7 +11,7 @@
 use super::damping::{Condition, Memory};
 use super::facts::{GroupLoad, Measure, Side};
 use super::nodes::BUSY_PERMILLE;
-use super::roster::{Roster, Seat};
+use super::roster::{Roster, Voter};
 use super::spread::{migrate, spread_leaders};
 use super::{Action, Proposal, Reason, Situation};
 use crate::rng::Rng;
@@ -69,7 +69,7 @@ fn split(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
     let room = if settings.one_group_per_node() {
         roster.size() >= 2 * settings.min_size
     } else {
-        roster.seats.iter().filter_map(|seat| seat.hint).all(|hint| hint.replicas < settings.max_replicas_per_node)
+        roster.voters.iter().filter_map(|voter| voter.hint).all(|hint| hint.replicas < settings.max_replicas_per_node)
     };
     let hot = value > threshold && room && group.load.keys > 1;
     if !memory.has_held(Condition::Hot, hot, settings.damping, now, rng) {
@@ -88,9 +88,9 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
     let bytes = theirs.map(|theirs| mine.bytes.saturating_add(theirs.bytes));
     let operations = theirs.map(|theirs| mine.operations_per_second.saturating_add(theirs.operations_per_second));
     // A merge aligns the successor with this group's members, so all of them must be alive.
-    let alive = roster.seats.iter().all(Seat::is_alive);
+    let alive = roster.voters.iter().all(Voter::is_alive);
     // Few operations can still cause high load, as with large values. The balancer would split the merged group again.
-    let members = roster.seats.iter().map(Seat::node).chain(successor.iter().flat_map(|known| known.voters()));
+    let members = roster.voters.iter().map(Voter::node).chain(successor.iter().flat_map(|known| known.voters()));
     let is_light = members.filter_map(|node| situation.hint(node)).all(|hint| {
         let is_minor = operations.is_some_and(|operations| operations.saturating_mul(10) <= hint.operations_per_second);
         hint.load_permille < BUSY_PERMILLE / 2
@@ -101,7 +101,7 @@ fn merge(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rn
         && is_light
         && bytes.is_some_and(|bytes| bytes < settings.merge_bytes)
         && operations.is_some_and(|operations| operations < settings.merge_operations_per_second)
-        && successor.is_some_and(|successor| successor.answers(nodes));
+        && successor.is_some_and(|successor| successor.has_live_majority(nodes));
     if !memory.has_held(Condition::Cold, cold, settings.merge_damping, now, rng) {
         return None;
     }
@@ -126,7 +126,7 @@ fn repartition(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memo
         }
         let (theirs, by) = permille(situation, load);
         // A neighbour above the split threshold splits by itself.
-        let alive = roster.seats.iter().all(Seat::is_alive);
+        let alive = roster.voters.iter().all(Voter::is_alive);
         let unequal =
             same_nodes && alive && (500..=1000).contains(&theirs) && own.saturating_mul(UNEQUAL_RATIO) <= theirs;
         if !memory.has_held(Condition::Unequal(side), unequal && load.keys > 1, settings.damping, now, rng) {

@@ -62,7 +62,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[test]
-    fn the_tail_is_that_of_the_binomial() {
+    fn probability_is_binomial_tail() {
         // If a repair takes the median lifetime, each node fails with probability 1/2.
         assert!((loss_probability(1, HOUR, HOUR) - 0.5).abs() < 1e-12);
         assert!((loss_probability(3, HOUR, HOUR) - 0.5).abs() < 1e-12);
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_the_scale() {
+    fn extreme_inputs_give_zero_or_one() {
         assert_eq!(loss_probability(3, HOUR, Duration::ZERO), 0.0);
         assert_eq!(loss_probability(3, Duration::ZERO, HOUR), 1.0);
         assert_eq!(loss_probability(0, HOUR, HOUR), 1.0);

@@ -100,13 +100,17 @@ pub fn decide(situation: &Situation<'_>, memory: &mut Memory, rng: &mut Rng) -> 
     // A repair excludes all other proposals, because it changes their inputs.
     let repairing = proposals.iter().any(|proposal| proposal.action.is_order());
     // A new member, or a node of release 53e02bc, would count the absence of an unknown member from zero.
-    let stays = roster.waits_for_news();
-    if repairing || stays || !memory.may_try(now) || memory.rests(settings, now) || !budget.allows(settings, now, false)
+    let stays = roster.has_unknown_voter();
+    if repairing
+        || stays
+        || !memory.may_try(now)
+        || memory.is_cooling_down(settings, now)
+        || !budget.allows(settings, now, false)
     {
         return proposals;
     }
     if settings.switches.resilience {
-        proposals.extend(resilience::tidy(situation, &roster, memory, rng));
+        proposals.extend(resilience::improve(situation, &roster, memory, rng));
     }
     proposals.extend(load::propose(situation, &roster, memory, rng));
     if settings.switches.latency {

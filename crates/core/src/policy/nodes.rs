@@ -135,7 +135,7 @@ impl Nodes {
         hints.dedup_by_key(|hint| hint.node);
         let median_lifetime = median_lifetime(&hints);
         let mut nodes = Self { hints, median_lifetime, ..Self::default() };
-        nodes.sum_up();
+        nodes.update_aggregates();
         nodes
     }
 
@@ -148,7 +148,7 @@ impl Nodes {
         self.lost.get(&node).copied()
     }
 
-    fn sum_up(&mut self) {
+    fn update_aggregates(&mut self) {
         let usable = || self.hints.iter().filter(|hint| hint.usable());
         let loads = || usable().map(|hint| hint.load_permille);
         self.fewest_replicas = usable().map(|hint| hint.replicas).min();
@@ -231,7 +231,7 @@ impl Nodes {
             }
             Action::Split { .. } | Action::Merge { .. } | Action::Repartition { .. } | Action::Nothing => return,
         }
-        self.sum_up();
+        self.update_aggregates();
     }
 
     /// Returns up to `max` random nodes that satisfy `fits`. In a large cluster only a random subset is examined. All
@@ -239,36 +239,36 @@ impl Nodes {
     /// this fallback, because all leaders would find the same few nodes.
     pub(super) fn sample(
         &self,
-        most: usize,
+        max: usize,
         needed: bool,
         rng: &mut Rng,
         fits: impl Fn(&NodeHint) -> bool,
     ) -> Vec<&NodeHint> {
-        const LOOKS: usize = 4;
+        const OVERSAMPLING: usize = 4;
         let count = self.hints.len();
-        if count > LOOKS * most {
+        if count > OVERSAMPLING * max {
             let mut drawn = BTreeSet::new();
-            for _ in 0..LOOKS * most {
-                drawn.insert(below(rng, count));
+            for _ in 0..OVERSAMPLING * max {
+                drawn.insert(random_below(rng, count));
             }
             let found: Vec<_> =
-                drawn.into_iter().map(|index| &self.hints[index]).filter(|hint| fits(hint)).take(most).collect();
+                drawn.into_iter().map(|index| &self.hints[index]).filter(|hint| fits(hint)).take(max).collect();
             if found.len() > 1 || !needed {
                 return found;
             }
         }
         let mut found: Vec<_> = self.hints.iter().filter(|hint| fits(hint)).collect();
-        for index in 0..most.min(found.len()) {
-            let other = index + below(rng, found.len() - index);
+        for index in 0..max.min(found.len()) {
+            let other = index + random_below(rng, found.len() - index);
             found.swap(index, other);
         }
-        found.truncate(most);
+        found.truncate(max);
         found
     }
 }
 
 /// Returns a random number below `bound`, or 0 if `bound` is 0.
-pub(super) fn below(rng: &mut Rng, bound: usize) -> usize {
+pub(super) fn random_below(rng: &mut Rng, bound: usize) -> usize {
     // The remainder is below `bound`, so it always fits in a `usize`.
     usize::try_from(rng.next() % bound.max(1) as u64).unwrap_or(0)
 }

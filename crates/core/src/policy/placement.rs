@@ -4,7 +4,7 @@
 //! two random candidates then wins (*the power of two choices*, Mitzenmacher 2001). Always taking the best node would
 //! send every group's replica to it, because all leaders use the same slightly stale hints.
 
-use super::nodes::{NodeHint, below};
+use super::nodes::{NodeHint, random_below};
 use super::roster::Roster;
 use super::{Settings, Side, Situation};
 use crate::rng::Rng;
@@ -14,19 +14,19 @@ const BUSIER_PERMILLE: u32 = 200;
 
 /// The constraints for placing one replica.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Place<'a> {
+pub(super) struct Placement<'a> {
     /// The group's other members.
-    pub(super) beside: Vec<&'a NodeHint>,
+    pub(super) others: Vec<&'a NodeHint>,
     /// The zone of the member being replaced.
     pub(super) zone: Option<&'a str>,
     /// True for a repair, false for an optional move.
     pub(super) needed: bool,
 }
 
-impl Place<'_> {
+impl Placement<'_> {
     /// Returns the number of other members in the zone of `hint`.
-    pub(super) fn crowd(&self, hint: &NodeHint) -> usize {
-        self.beside.iter().filter(|other| other.shares_zone(hint)).count()
+    pub(super) fn zone_peers(&self, hint: &NodeHint) -> usize {
+        self.others.iter().filter(|other| other.shares_zone(hint)).count()
     }
 }
 
@@ -39,11 +39,11 @@ pub fn incoming_limit(settings: &Settings, needed: bool) -> u32 {
 
 /// Returns true if the node may receive a replica of the group.
 pub(super) fn may_host(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint, needed: bool) -> bool {
-    hint.replicas < situation.settings.max_replicas_per_node && is_able(situation, roster, hint, needed)
+    hint.replicas < situation.settings.max_replicas_per_node && is_eligible(situation, roster, hint, needed)
 }
 
 /// Returns true if a node has capacity for another replica of `bytes` bytes.
-pub(super) fn has_room(settings: &Settings, hint: &NodeHint, bytes: u64) -> bool {
+pub(super) fn has_capacity(settings: &Settings, hint: &NodeHint, bytes: u64) -> bool {
     hint.replicas < settings.max_replicas_per_node && has_space(settings, hint, bytes)
 }
 
@@ -52,7 +52,7 @@ fn has_space(settings: &Settings, hint: &NodeHint, bytes: u64) -> bool {
 }
 
 /// Like [`may_host`], but without the limit on replicas.
-fn is_able(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint, needed: bool) -> bool {
+fn is_eligible(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint, needed: bool) -> bool {
     let Situation { group, settings, .. } = *situation;
     hint.usable()
         && !roster.has(hint.node)
@@ -64,7 +64,7 @@ fn is_able(situation: &Situation<'_>, roster: &Roster<'_>, hint: &NodeHint, need
 pub(super) fn pick<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'_>,
-    place: &Place<'_>,
+    place: &Placement<'_>,
     rng: &mut Rng,
     fits: impl Fn(&NodeHint) -> bool,
 ) -> Option<&'a NodeHint> {
@@ -72,8 +72,8 @@ pub(super) fn pick<'a>(
     let fits = |hint: &NodeHint| may_host(situation, roster, hint, place.needed) && fits(hint);
     let mut found = situation.nodes.sample(settings.candidates, place.needed, rng, fits);
     if settings.switches.zones {
-        let least = found.iter().map(|hint| place.crowd(hint)).min()?;
-        found.retain(|hint| place.crowd(hint) == least);
+        let least = found.iter().map(|hint| place.zone_peers(hint)).min()?;
+        found.retain(|hint| place.zone_peers(hint) == least);
         // Prefer the replaced member's zone, which keeps the zones evenly filled.
         if let Some(zone) = place.zone.filter(|zone| found.iter().any(|hint| hint.zone == *zone)) {
             found.retain(|hint| hint.zone == zone);
@@ -82,11 +82,11 @@ pub(super) fn pick<'a>(
     if found.is_empty() {
         return None;
     }
-    let one = found.swap_remove(below(rng, found.len()));
+    let one = found.swap_remove(random_below(rng, found.len()));
     if found.is_empty() {
         return Some(one);
     }
-    let other = found.swap_remove(below(rng, found.len()));
+    let other = found.swap_remove(random_below(rng, found.len()));
     Some(better(one, other))
 }
 
@@ -94,7 +94,7 @@ pub(super) fn pick<'a>(
 pub(super) fn pick_many<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'_>,
-    mut place: Place<'a>,
+    mut place: Placement<'a>,
     wanted: usize,
     rng: &mut Rng,
 ) -> Vec<&'a NodeHint> {
@@ -103,7 +103,7 @@ pub(super) fn pick_many<'a>(
         let fits = |hint: &NodeHint| picked.iter().all(|other| other.node != hint.node);
         let idle = pick(situation, roster, &place, rng, fits);
         let Some(hint) = idle.or_else(|| borrow(situation, roster, &place, rng, fits)) else { break };
-        place.beside.push(hint);
+        place.others.push(hint);
         place.zone = None;
         picked.push(hint);
     }
@@ -115,15 +115,15 @@ pub(super) fn pick_many<'a>(
 fn borrow<'a>(
     situation: &Situation<'a>,
     roster: &Roster<'_>,
-    place: &Place<'_>,
+    place: &Placement<'_>,
     rng: &mut Rng,
     fits: impl Fn(&NodeHint) -> bool,
 ) -> Option<&'a NodeHint> {
     let Situation { group, nodes, settings, .. } = *situation;
-    if !settings.one_group_per_node() || place.beside.len() >= settings.min_size {
+    if !settings.one_group_per_node() || place.others.len() >= settings.min_size {
         return None;
     }
-    let fits = |hint: &NodeHint| hint.replicas == 1 && is_able(situation, roster, hint, true) && fits(hint);
+    let fits = |hint: &NodeHint| hint.replicas == 1 && is_eligible(situation, roster, hint, true) && fits(hint);
     let neighbours = [Side::Successor, Side::Predecessor].into_iter().filter_map(|side| group.neighbour(side));
     let large = neighbours.filter(|neighbour| neighbour.voters().count() > settings.min_size);
     let spare = large.flat_map(|neighbour| neighbour.voters()).filter_map(|node| situation.hint(node));
@@ -131,7 +131,7 @@ fn borrow<'a>(
     if found.is_empty() {
         found = nodes.sample(settings.candidates, true, rng, fits);
     }
-    found.into_iter().min_by_key(|hint| place.crowd(hint))
+    found.into_iter().min_by_key(|hint| place.zone_peers(hint))
 }
 
 /// Returns the better candidate: the node with clearly less load, then with clearly fewer replicas, then the older

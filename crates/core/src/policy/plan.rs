@@ -11,8 +11,8 @@
 //! same share of the spare capacity. All leaders can therefore plan at once from the same hints without overshooting.
 
 use super::capacity::Estimate;
-use super::nodes::{BUSY_PERMILLE, NodeHint, below};
-use super::placement::{Place, has_room};
+use super::nodes::{BUSY_PERMILLE, NodeHint, random_below};
+use super::placement::{Placement, has_capacity};
 use super::sampler::{Pieces, Sampler};
 use super::spread::would_fill;
 use super::traffic::GroupWork;
@@ -23,10 +23,10 @@ use crate::types::{GroupId, NodeId};
 use std::collections::BTreeMap;
 
 /// Replicas move only from a node whose utilization exceeds the cluster's mean by this factor.
-const OVER: f64 = 1.1;
+const OVERLOAD_FACTOR: f64 = 1.1;
 
 /// Other members are replaced in the same move if their utilization exceeds the mean by this factor.
-const ALSO_OVER: f64 = 1.02;
+const COMPANION_OVERLOAD_FACTOR: f64 = 1.02;
 
 /// A further member is replaced in the same move only if its excess, and its replacement's headroom, are at least this
 /// fraction of the first pair's. The smallest pair limits the size of the piece.
@@ -96,9 +96,9 @@ enum Kind {
 #[derive(Default, Debug)]
 struct Quotas {
     excess: BTreeMap<NodeId, f64>,
-    room: BTreeMap<NodeId, f64>,
+    headroom: BTreeMap<NodeId, f64>,
     /// The headroom of each node that all leaders together may fill.
-    whole_room: BTreeMap<NodeId, f64>,
+    total_headroom: BTreeMap<NodeId, f64>,
 }
 
 /// A possible destination for a piece of one group.
@@ -108,7 +108,7 @@ struct Route<'a> {
     /// The work that the whole group would move, for each pair.
     cost: f64,
     excess: f64,
-    room: f64,
+    headroom: f64,
     /// True if a node that loses work is busy. Only then is a group split.
     busy: bool,
     urgent: bool,
@@ -117,12 +117,12 @@ struct Route<'a> {
 impl Route<'_> {
     /// Returns the fraction of the group that would even out the load.
     fn wanted(&self) -> f64 {
-        self.excess.min(self.room) / self.cost
+        self.excess.min(self.headroom) / self.cost
     }
 
     /// Returns true if the whole group can move without reversing the imbalance.
     fn fits_whole(&self) -> bool {
-        self.cost <= (0.6 * (self.excess + self.room)).min(1.6 * self.room)
+        self.cost <= (0.6 * (self.excess + self.headroom)).min(1.6 * self.headroom)
     }
 }
 
@@ -161,7 +161,7 @@ impl<'a> Planner<'a> {
         let counted = || self.nodes.values().filter(|node| node.fill() > mean || !hosts_all(node.hint.node));
         let cluster_level = level(counted(), placed);
         let fullest = own_work.keys().map(|node| self.nodes[node].fill()).fold(0.0, f64::max);
-        let limit = cluster_level.min(fullest / OVER / OVER);
+        let limit = cluster_level.min(fullest / OVERLOAD_FACTOR / OVERLOAD_FACTOR);
         let targets = self.targets(counted().filter(|to| to.fill() < limit), rng);
         // One plan fills only a few member sets, so in a large cluster it cannot reach the mean utilization.
         let sources = own_work.keys().map(|node| &self.nodes[node]).filter(|source| source.fill() > cluster_level);
@@ -177,24 +177,24 @@ impl<'a> Planner<'a> {
                 false if source.usage.leadership_work == 0 => *work,
                 false => return None,
             };
-            (source.fill() > level * ALSO_OVER).then(|| (*node, work * (1.0 - level / source.fill())))
+            (source.fill() > level * COMPANION_OVERLOAD_FACTOR).then(|| (*node, work * (1.0 - level / source.fill())))
         });
         let excess: BTreeMap<NodeId, f64> = excess.collect();
-        if !excess.keys().any(|node| self.nodes[node].fill() > level * (1.0 + (OVER - 1.0) * self.margin)) {
+        if !excess.keys().any(|node| self.nodes[node].fill() > level * (1.0 + (OVERLOAD_FACTOR - 1.0) * self.margin)) {
             return Quotas::default();
         }
-        let room = targets.iter().map(|to| (to.hint.node, level * to.capacity - to.placed_work));
-        Quotas::new(excess, room.collect())
+        let headroom = targets.iter().map(|to| (to.hint.node, level * to.capacity - to.placed_work));
+        Quotas::new(excess, headroom.collect())
     }
 
     /// Chooses the nodes that this plan may fill.
     fn targets(&self, emptier: impl Iterator<Item = &'a Estimate<'a>>, rng: &mut Rng) -> Vec<&'a Estimate<'a>> {
-        let mut targets: Vec<&Estimate<'_>> = emptier.filter(|to| has_room(self.settings, to.hint, 0)).collect();
+        let mut targets: Vec<&Estimate<'_>> = emptier.filter(|to| has_capacity(self.settings, to.hint, 0)).collect();
         let size = self.settings.target_size;
         if targets.len() > MAX_TARGET_SETS * size {
             // Leaders choose different nodes, but they agree on which of them form a set.
             targets.sort_by_key(|to| rank(to));
-            let first = below(rng, targets.len().div_ceil(size) - MAX_TARGET_SETS + 1) * size;
+            let first = random_below(rng, targets.len().div_ceil(size) - MAX_TARGET_SETS + 1) * size;
             targets = targets.into_iter().skip(first).take(MAX_TARGET_SETS * size).collect();
         }
         targets
@@ -207,8 +207,8 @@ impl<'a> Planner<'a> {
         let level = level(sharing.values().copied(), Estimate::work);
         let above = |estimate: &Estimate<'_>| estimate.work() - level * estimate.capacity;
         let Some(own) = sharing.get(&self.own).filter(|own| above(own) > 0.0) else { return Quotas::default() };
-        let room = sharing.iter().map(|(node, estimate)| (*node, -above(estimate)));
-        Quotas::new(BTreeMap::from([(self.own, above(own))]), room.collect())
+        let headroom = sharing.iter().map(|(node, estimate)| (*node, -above(estimate)));
+        Quotas::new(BTreeMap::from([(self.own, above(own))]), headroom.collect())
     }
 
     /// Adds assignments until the quotas are used up.
@@ -221,7 +221,7 @@ impl<'a> Planner<'a> {
                 .collect();
             let whole = routes.iter().find(|(index, route)| open[*index].1.is_none() && route.fits_whole());
             let cut = routes.iter().find(|(index, route)| {
-                let is_large = route.excess.min(route.room) >= min_piece;
+                let is_large = route.excess.min(route.headroom) >= min_piece;
                 is_large && route.wanted() < 1.0 && route.busy && self.may_split(kind, open[*index].0)
             });
             // A whole group is preferred, unless it is so light that moving it hardly helps.
@@ -248,8 +248,8 @@ impl<'a> Planner<'a> {
 
     fn may_split(&self, kind: Kind, group: &Movable) -> bool {
         let Settings { switches, max_replicas_per_node, .. } = *self.settings;
-        let has_room = group.voters.iter().all(|node| self.nodes[node].hint.replicas < max_replicas_per_node);
-        switches.split && (kind == Kind::Replicas || switches.share) && has_room
+        let has_capacity = group.voters.iter().all(|node| self.nodes[node].hint.replicas < max_replicas_per_node);
+        switches.split && (kind == Kind::Replicas || switches.share) && has_capacity
     }
 
     fn route(&self, kind: Kind, group: &Movable, quotas: &Quotas, min_piece: f64) -> Option<Route<'a>> {
@@ -257,7 +257,7 @@ impl<'a> Planner<'a> {
         let pairs = match kind {
             Kind::Replicas => self.replacements(group, quotas),
             Kind::Leadership => {
-                let able = group.near.iter().filter_map(|node| Some((node, quotas.room.get(node)?)));
+                let able = group.near.iter().filter_map(|node| Some((node, quotas.headroom.get(node)?)));
                 let (to, _) = able.max_by(|one, other| one.1.total_cmp(other.1))?;
                 vec![(self.nodes.get(&self.own)?, self.nodes.get(to)?)]
             }
@@ -268,9 +268,9 @@ impl<'a> Planner<'a> {
         let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len() as f64;
         let excess: Vec<f64> =
             pairs.iter().map(|(from, _)| quotas.excess.get(&from.hint.node).copied()).collect::<Option<_>>()?;
-        let room: Vec<f64> = pairs.iter().map(|(_, to)| quotas.room_on(to.hint.node, min_piece)).collect();
+        let headroom: Vec<f64> = pairs.iter().map(|(_, to)| quotas.headroom_on(to.hint.node, min_piece)).collect();
         // The mean evens out measurement noise; the minimum protects a small node.
-        let room = room.iter().map(|room| room * OVER).fold(mean(&room), f64::min);
+        let headroom = headroom.iter().map(|headroom| headroom * OVERLOAD_FACTOR).fold(mean(&headroom), f64::min);
 
         let gap = (self.margin * f64::from(self.settings.load_gap_permille.max(1))) as u32;
         let from_load = match kind {
@@ -286,7 +286,7 @@ impl<'a> Planner<'a> {
             && pairs.iter().all(|(from, to)| (from.fill() - to.fill()) * 1000.0 >= f64::from(gap));
         // Urgency needs a wide gap, because noise can hold a gap near the threshold for the short damping time.
         let urgent = busy && measured_gap >= gap.saturating_mul(3) / 2;
-        (measured_gap >= gap || hidden).then(|| Route { pairs, cost, excess: mean(&excess), room, busy, urgent })
+        (measured_gap >= gap || hidden).then(|| Route { pairs, cost, excess: mean(&excess), headroom, busy, urgent })
     }
 
     /// Pairs each member that has excess work with a replacement, if there is one that preserves zone diversity.
@@ -300,22 +300,23 @@ impl<'a> Planner<'a> {
         let mut pairs: Vec<(&Estimate<'_>, &Estimate<'_>)> = Vec::new();
         for (node, _) in leaving {
             let from = &self.nodes[&node];
-            let beside = members.iter().copied().filter(|member| member.node != node).collect();
-            let place = Place { beside, zone: None, needed: false };
+            let others = members.iter().copied().filter(|member| member.node != node).collect();
+            let place = Placement { others, zone: None, needed: false };
             let fits = |to: &&Estimate<'_>| {
                 let is_new = !group.voters.contains(&to.hint.node) && !members.contains(&to.hint);
-                let is_diverse = !self.settings.switches.zones || place.crowd(to.hint) <= place.crowd(from.hint);
-                let has_room = has_room(self.settings, to.hint, group.bytes);
-                is_new && is_diverse && has_room && !would_fill(self.settings, from.hint, to.hint, group.bytes)
+                let is_diverse =
+                    !self.settings.switches.zones || place.zone_peers(to.hint) <= place.zone_peers(from.hint);
+                let has_capacity = has_capacity(self.settings, to.hint, group.bytes);
+                is_new && is_diverse && has_capacity && !would_fill(self.settings, from.hint, to.hint, group.bytes)
             };
-            let strangers = |to: &Estimate<'_>| {
+            let new_partners = |to: &Estimate<'_>| {
                 pairs.iter().filter(|(_, chosen)| to.partners.binary_search(&chosen.hint.node).is_err()).count()
             };
-            let least = pairs.first().map_or(0.0, |(_, first)| MIN_PAIR_SHARE * quotas.room[&first.hint.node]);
-            let roomy = quotas.room.iter().filter(|(_, room)| **room >= least);
-            let candidates = roomy.map(|(node, _)| &self.nodes[node]).filter(fits);
-            let Some(to) = candidates.min_by_key(|to| (strangers(to), rank(to))) else { continue };
-            members = place.beside;
+            let least = pairs.first().map_or(0.0, |(_, first)| MIN_PAIR_SHARE * quotas.headroom[&first.hint.node]);
+            let with_headroom = quotas.headroom.iter().filter(|(_, headroom)| **headroom >= least);
+            let candidates = with_headroom.map(|(node, _)| &self.nodes[node]).filter(fits);
+            let Some(to) = candidates.min_by_key(|to| (new_partners(to), rank(to))) else { continue };
+            members = place.others;
             members.push(to.hint);
             pairs.push((from, to));
         }
@@ -336,16 +337,16 @@ fn level<'a>(nodes: impl Iterator<Item = &'a Estimate<'a>>, work: impl Fn(&Estim
 
 impl Quotas {
     /// Claims the same fraction of each node's headroom: this leader's excess divided by the total headroom.
-    fn new(excess: BTreeMap<NodeId, f64>, mut whole_room: BTreeMap<NodeId, f64>) -> Self {
-        whole_room.retain(|_, room| *room > 0.0);
-        let share = (excess.values().sum::<f64>() / whole_room.values().sum::<f64>()).min(1.0);
-        let room = whole_room.iter().map(|(node, room)| (*node, room * share)).collect();
-        Self { excess, room, whole_room }
+    fn new(excess: BTreeMap<NodeId, f64>, mut total_headroom: BTreeMap<NodeId, f64>) -> Self {
+        total_headroom.retain(|_, headroom| *headroom > 0.0);
+        let share = (excess.values().sum::<f64>() / total_headroom.values().sum::<f64>()).min(1.0);
+        let headroom = total_headroom.iter().map(|(node, headroom)| (*node, headroom * share)).collect();
+        Self { excess, headroom, total_headroom }
     }
 
     /// Returns the quota on a node, rounded up to the smallest piece if the node has that much headroom.
-    fn room_on(&self, node: NodeId, min_piece: f64) -> f64 {
-        self.room[&node].max(self.whole_room[&node].min(min_piece))
+    fn headroom_on(&self, node: NodeId, min_piece: f64) -> f64 {
+        self.headroom[&node].max(self.total_headroom[&node].min(min_piece))
     }
 
     /// Accounts for a piece. A node whose quota is nearly used up takes no part in further pieces.
@@ -357,7 +358,7 @@ impl Quotas {
         };
         for (from, to) in &route.pairs {
             spend(&mut self.excess, from.hint.node);
-            spend(&mut self.room, to.hint.node);
+            spend(&mut self.headroom, to.hint.node);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The resilience policy: keeps enough live members in each group, in distinct zones and off draining nodes.
 //!
-//! `repair` makes the urgent proposals, which come first and may use the whole budget. `tidy` makes the optional
+//! `repair` makes the urgent proposals, which come first and may use the whole budget. `improve` makes the optional
 //! proposals, which are damped.
 //!
 //! | condition | action |
@@ -20,8 +20,8 @@
 use super::damping::{Condition, Memory};
 use super::loss::Loss;
 use super::nodes::NodeHint;
-use super::placement::{Place, may_host, pick, pick_many};
-use super::roster::{Roster, Seat, SeatState};
+use super::placement::{Placement, may_host, pick, pick_many};
+use super::roster::{Roster, Voter, VoterState};
 use super::{Action, Measure, Proposal, Reason, Side, Situation};
 use crate::rng::Rng;
 use crate::types::NodeId;
@@ -39,7 +39,7 @@ pub(super) fn repair(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut R
 }
 
 /// Proposes an optional improvement to the group's membership.
-pub(super) fn tidy(
+pub(super) fn improve(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
     memory: &mut Memory,
@@ -63,28 +63,29 @@ fn loss(situation: &Situation<'_>, size: usize) -> Loss {
 fn proposal(action: Result<Action, Reason>, reason: Reason) -> Proposal {
     match action {
         Ok(action) => Proposal { action, reason },
-        Err(reason) => held_back(reason),
+        Err(reason) => blocked(reason),
     }
 }
 
-fn held_back(reason: Reason) -> Proposal {
+fn blocked(reason: Reason) -> Proposal {
     Proposal { action: Action::Nothing, reason }
 }
 
 pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
-    let lost: Vec<(&Seat<'_>, Duration)> = roster
-        .seats
+    let lost: Vec<(&Voter<'_>, Duration)> = roster
+        .voters
         .iter()
-        .filter_map(|seat| match seat.state {
-            SeatState::Lost { silent_for } => Some((seat, silent_for)),
-            SeatState::Alive | SeatState::Doubtful => None,
+        .filter_map(|voter| match voter.state {
+            VoterState::Lost { silent_for } => Some((voter, silent_for)),
+            VoterState::Alive | VoterState::Unresponsive => None,
         })
         .collect();
     let (first, silent_for) = *lost.first()?;
-    let nodes: Vec<NodeId> = lost.iter().map(|(seat, _)| seat.node()).collect();
+    let nodes: Vec<NodeId> = lost.iter().map(|(voter, _)| voter.node()).collect();
     let wanted = situation.settings.target_size.saturating_sub(roster.size() - nodes.len());
     let zone = first.hint.map(|hint| hint.zone.as_str()).filter(|zone| !zone.is_empty());
-    let added = pick_many(situation, roster, Place { beside: roster.staying(&nodes), zone, needed: true }, wanted, rng);
+    let added =
+        pick_many(situation, roster, Placement { others: roster.staying(&nodes), zone, needed: true }, wanted, rng);
     // Remove as many dead members as possible. Without replacements, do so only if it improves fault tolerance.
     let now = roster.tolerance(0, &[]);
     let action = (1..=nodes.len())
@@ -101,10 +102,10 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
 fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
     let (size, target) = (roster.size(), situation.settings.target_size);
     let wanted = target.checked_sub(size).filter(|wanted| *wanted > 0)?;
-    let place = Place { beside: roster.staying(&[]), zone: None, needed: true };
+    let place = Placement { others: roster.staying(&[]), zone: None, needed: true };
     let mut added = pick_many(situation, roster, place, wanted, rng);
     if added.is_empty() {
-        return Some(held_back(Reason::NoCandidate { wanted }));
+        return Some(blocked(Reason::NoCandidate { wanted }));
     }
     let reason = Reason::BelowTarget { size, target, loss: loss(situation, size) };
     // If the change is rejected while members are unresponsive, try again with fewer new members.
@@ -118,28 +119,28 @@ fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option
 }
 
 fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
-    let draining: Vec<&Seat<'_>> = roster.seats.iter().filter(|seat| seat.is_draining()).collect();
+    let draining: Vec<&Voter<'_>> = roster.voters.iter().filter(|voter| voter.is_draining()).collect();
     let first = *draining.first()?;
     let leader = situation.own.node;
-    if draining.iter().any(|seat| seat.node() == leader) {
+    if draining.iter().any(|voter| voter.node() == leader) {
         // Transfer leadership first, because a transfer is faster than an election after the node stops.
-        let able = roster.seats.iter().filter(|seat| seat.node() != leader && seat.may_lead());
-        let best = able.min_by_key(|seat| (seat.hint.map(|hint| hint.leaders), seat.node()));
-        if let Some(to) = best.map(Seat::node) {
+        let able = roster.voters.iter().filter(|voter| voter.node() != leader && voter.may_lead());
+        let best = able.min_by_key(|voter| (voter.hint.map(|hint| hint.leaders), voter.node()));
+        if let Some(to) = best.map(Voter::node) {
             let reason = Reason::LeaderDraining { node: leader };
             return Some(Proposal { action: Action::TransferLeader { to }, reason });
         }
     }
-    let leaving: Vec<NodeId> = draining.iter().map(|seat| seat.node()).collect();
+    let leaving: Vec<NodeId> = draining.iter().map(|voter| voter.node()).collect();
     let wanted = situation.settings.target_size.saturating_sub(roster.size() - leaving.len());
     let zone = first.hint.map(|hint| hint.zone.as_str()).filter(|zone| !zone.is_empty());
     let added =
-        pick_many(situation, roster, Place { beside: roster.staying(&leaving), zone, needed: true }, wanted, rng);
+        pick_many(situation, roster, Placement { others: roster.staying(&leaving), zone, needed: true }, wanted, rng);
     // Remove one member per new member, plus any members above the target size.
     let count = leaving.len() - (wanted - added.len()).min(leaving.len());
     let removed: Vec<NodeId> = leaving.into_iter().take(count).collect();
     if removed.is_empty() {
-        return Some(held_back(Reason::NoCandidate { wanted }));
+        return Some(blocked(Reason::NoCandidate { wanted }));
     }
     let reason = Reason::Draining { node: first.node() };
     Some(proposal(roster.change(situation, &added, removed), reason))
@@ -159,18 +160,20 @@ fn spread_zones(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
-    let crowd = |hint: &NodeHint| Place { beside: roster.staying(&[hint.node]), zone: None, needed: false }.crowd(hint);
-    let crowded = roster.seats.iter().filter_map(|seat| seat.hint).filter(|hint| crowd(hint) > 0);
+    let zone_peers = |hint: &NodeHint| {
+        Placement { others: roster.staying(&[hint.node]), zone: None, needed: false }.zone_peers(hint)
+    };
+    let crowded = roster.voters.iter().filter_map(|voter| voter.hint).filter(|hint| zone_peers(hint) > 0);
     // Prefer a follower over the leader, and then the node with the most replicas.
-    let leaves = crowded.max_by_key(|hint| (crowd(hint), hint.node != own.node, hint.replicas, hint.node));
+    let leaves = crowded.max_by_key(|hint| (zone_peers(hint), hint.node != own.node, hint.replicas, hint.node));
     let holds = leaves.is_some() && settings.switches.zones;
     if !memory.has_held(Condition::ZoneShared, holds, settings.damping, now, rng) {
         return None;
     }
     let leaves = leaves?;
-    let place = Place { beside: roster.staying(&[leaves.node]), zone: None, needed: false };
-    let least = crowd(leaves);
-    let comes = pick(situation, roster, &place, rng, |hint| place.crowd(hint) < least)?;
+    let place = Placement { others: roster.staying(&[leaves.node]), zone: None, needed: false };
+    let least = zone_peers(leaves);
+    let comes = pick(situation, roster, &place, rng, |hint| place.zone_peers(hint) < least)?;
     let action = roster.change(situation, &[comes], vec![leaves.node]).ok()?;
     Some(Proposal { action, reason: Reason::ZoneShared { zone: leaves.zone.clone() } })
 }
@@ -180,7 +183,7 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng
     let Situation { own, settings, now, .. } = *situation;
     let (size, target) = (roster.size(), settings.target_size);
     if settings.one_group_per_node() {
-        if let Some((removed, neighbour)) = twins_share(situation, roster) {
+        if let Some((removed, neighbour)) = divide_split_members(situation, roster) {
             let action = roster.change(situation, &[], removed).ok()?;
             return Some(Proposal { action, reason: Reason::Twin { neighbour } });
         }
@@ -191,12 +194,12 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng
     }
     let mut removed: Vec<NodeId> = Vec::new();
     while size - removed.len() > target {
-        let place = Place { beside: roster.staying(&removed), zone: None, needed: false };
-        let staying = roster.seats.iter().filter(|seat| !removed.contains(&seat.node()));
-        let worst = staying.max_by_key(|seat| {
-            let crowd = seat.hint.map_or(0, |hint| place.crowd(hint));
-            let fill = seat.hint.map(|hint| (hint.replicas, Reverse(hint.age)));
-            (seat.node() != own.node, !seat.is_alive(), crowd, fill, seat.node())
+        let place = Placement { others: roster.staying(&removed), zone: None, needed: false };
+        let staying = roster.voters.iter().filter(|voter| !removed.contains(&voter.node()));
+        let worst = staying.max_by_key(|voter| {
+            let zone_peers = voter.hint.map_or(0, |hint| place.zone_peers(hint));
+            let fill = voter.hint.map(|hint| (hint.replicas, Reverse(hint.age)));
+            (voter.node() != own.node, !voter.is_alive(), zone_peers, fill, voter.node())
         })?;
         removed.push(worst.node());
     }
@@ -207,11 +210,11 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng
 /// With one group per node, proposes to remove a spare member that also serves another group.
 fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
     let Situation { own, group, settings, now, .. } = *situation;
-    let members = roster.seats.iter().filter_map(|seat| seat.hint);
+    let members = roster.voters.iter().filter_map(|voter| voter.hint);
     let limit = settings.max_replicas_per_node;
     // If both groups removed the node, both would add it again once it is idle. So the group with the lower ID removes
     // it, if that group has a member to spare.
-    let goes_elsewhere = |node: NodeId| {
+    let neighbour_removes = |node: NodeId| {
         let neighbours = [Side::Successor, Side::Predecessor].into_iter().filter_map(|side| group.neighbour(side));
         let lower = neighbours.filter(|neighbour| neighbour.group < group.descriptor.group);
         lower
@@ -219,7 +222,7 @@ fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, 
             .any(|neighbour| neighbour.voters().any(|voter| voter == node))
     };
     let shared = members
-        .filter(|hint| hint.replicas > limit && !goes_elsewhere(hint.node))
+        .filter(|hint| hint.replicas > limit && !neighbour_removes(hint.node))
         .max_by_key(|hint| (hint.node != own.node, hint.replicas, hint.node));
     let spare = shared.filter(|_| roster.size() > settings.min_size);
     if !memory.has_held(Condition::Surplus, spare.is_some(), settings.damping, now, rng) {
@@ -232,9 +235,12 @@ fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, 
 
 /// Returns the members to remove so that the halves of a split divide their members, and the other half's ID. The lower
 /// group keeps the lower node IDs. The group that acts second removes the members that the first group kept.
-fn twins_share(situation: &Situation<'_>, roster: &Roster<'_>) -> Option<(Vec<NodeId>, crate::types::GroupId)> {
+fn divide_split_members(
+    situation: &Situation<'_>,
+    roster: &Roster<'_>,
+) -> Option<(Vec<NodeId>, crate::types::GroupId)> {
     let minimum = situation.settings.min_size;
-    let mine: Vec<NodeId> = roster.seats.iter().map(Seat::node).collect();
+    let mine: Vec<NodeId> = roster.voters.iter().map(Voter::node).collect();
     let half = mine.len() / 2;
     [Side::Successor, Side::Predecessor].into_iter().find_map(|side| {
         let neighbour = situation.group.neighbour(side)?;
@@ -278,7 +284,7 @@ fn split_at_maximum(
     }
     let (size, maximum) = (roster.size(), settings.full_size());
     if size < maximum {
-        let place = Place { beside: roster.staying(&[]), zone: None, needed: false };
+        let place = Placement { others: roster.staying(&[]), zone: None, needed: false };
         let joins = pick(situation, roster, &place, rng, |hint| hint.replicas == 0)?;
         let action = roster.change(situation, &[joins], Vec::new()).ok()?;
         return Some(Proposal { action, reason: Reason::JoiningNode { node: joins.node } });
@@ -297,13 +303,13 @@ fn merge_thin(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memor
         // A merge helps only if this group is large enough, or if it frees nodes that can then join this group.
         let frees = theirs.iter().any(|node| !roster.has(*node) && situation.hint(*node).is_some_and(NodeHint::usable));
         theirs.len() < minimum
-            && successor.answers(nodes)
+            && successor.has_live_majority(nodes)
             && (roster.size() >= minimum || (roster.size() >= theirs.len() && frees))
     });
     // Growing the successor is better than a merge while any node is available.
     let fillable = thin.is_some() && nodes.hints().iter().any(|hint| may_host(situation, roster, hint, true));
     // A merge aligns the successor with this group's members, so all of them must be alive.
-    let alive = roster.seats.iter().all(Seat::is_alive);
+    let alive = roster.voters.iter().all(Voter::is_alive);
     let holds = thin.is_some() && !fillable && alive;
     let held = memory.has_held(Condition::ThinSuccessor, holds, settings.merge_damping, now, rng);
     let successor = thin.filter(|_| held)?;

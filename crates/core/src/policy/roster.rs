@@ -10,11 +10,11 @@ use std::time::Duration;
 
 /// The health of a voter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum SeatState {
+pub(super) enum VoterState {
     /// The voter responds.
     Alive,
     /// The voter does not respond, but is not yet due for replacement.
-    Doubtful,
+    Unresponsive,
     /// The voter has been dead for the configured time, or a new node has taken its address.
     Lost {
         /// How long the voter has been unresponsive.
@@ -23,19 +23,19 @@ pub(super) enum SeatState {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Seat<'a> {
+pub(super) struct Voter<'a> {
     pub(super) member: &'a Member,
     pub(super) hint: Option<&'a NodeHint>,
-    pub(super) state: SeatState,
+    pub(super) state: VoterState,
 }
 
-impl Seat<'_> {
+impl Voter<'_> {
     pub(super) fn node(&self) -> NodeId {
         self.member.node
     }
 
     pub(super) fn is_alive(&self) -> bool {
-        self.state == SeatState::Alive
+        self.state == VoterState::Alive
     }
 
     pub(super) fn is_draining(&self) -> bool {
@@ -51,7 +51,7 @@ impl Seat<'_> {
 /// A group's voters, sorted by node ID, and its learners.
 #[derive(Clone, Debug)]
 pub(super) struct Roster<'a> {
-    pub(super) seats: Vec<Seat<'a>>,
+    pub(super) voters: Vec<Voter<'a>>,
     pub(super) learners: Vec<NodeId>,
 }
 
@@ -60,25 +60,25 @@ impl<'a> Roster<'a> {
         let members = &situation.group.descriptor.configuration.members;
         memory.keep_missing(|node| members.iter().any(|member| member.node == node));
         let (voters, learners): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.role == Role::Voter);
-        let seats = voters.into_iter().map(|member| seat(situation, member, memory, rng)).collect();
-        Self { seats, learners: learners.into_iter().map(|member| member.node).collect() }
+        let voters = voters.into_iter().map(|member| voter(situation, member, memory, rng)).collect();
+        Self { voters, learners: learners.into_iter().map(|member| member.node).collect() }
     }
 
     pub(super) fn size(&self) -> usize {
-        self.seats.len()
+        self.voters.len()
     }
 
     pub(super) fn has(&self, node: NodeId) -> bool {
-        self.seats.iter().any(|seat| seat.node() == node)
+        self.voters.iter().any(|voter| voter.node() == node)
     }
 
     fn alive(&self) -> usize {
-        self.seats.iter().filter(|seat| seat.is_alive()).count()
+        self.voters.iter().filter(|voter| voter.is_alive()).count()
     }
 
     /// Returns true if gossip has no information about some voter that is not yet due for replacement.
-    pub(super) fn waits_for_news(&self) -> bool {
-        self.seats.iter().any(|seat| seat.hint.is_none() && seat.state == SeatState::Doubtful)
+    pub(super) fn has_unknown_voter(&self) -> bool {
+        self.voters.iter().any(|voter| voter.hint.is_none() && voter.state == VoterState::Unresponsive)
     }
 
     /// Returns true if a majority of the voters is alive.
@@ -89,8 +89,8 @@ impl<'a> Roster<'a> {
     /// Returns the number of further failures that the group tolerates after adding `added` voters and removing
     /// `removed`. Returns `None` if no live majority would remain.
     pub(super) fn tolerance(&self, added: usize, removed: &[NodeId]) -> Option<usize> {
-        let staying = self.seats.iter().filter(|seat| !removed.contains(&seat.node()));
-        let alive = staying.clone().filter(|seat| seat.is_alive()).count() + added;
+        let staying = self.voters.iter().filter(|voter| !removed.contains(&voter.node()));
+        let alive = staying.clone().filter(|voter| voter.is_alive()).count() + added;
         alive.checked_sub(majority(staying.count() + added))
     }
 
@@ -117,7 +117,7 @@ impl<'a> Roster<'a> {
 
     /// Returns the hints about the voters that are not in `leaving`.
     pub(super) fn staying(&self, leaving: &[NodeId]) -> Vec<&'a NodeHint> {
-        self.seats.iter().filter(|seat| !leaving.contains(&seat.node())).filter_map(|seat| seat.hint).collect()
+        self.voters.iter().filter(|voter| !leaving.contains(&voter.node())).filter_map(|voter| voter.hint).collect()
     }
 }
 
@@ -125,26 +125,26 @@ fn majority(size: usize) -> usize {
     size / 2 + 1
 }
 
-fn seat<'a>(situation: &Situation<'a>, member: &'a Member, memory: &mut Memory, rng: &mut Rng) -> Seat<'a> {
+fn voter<'a>(situation: &Situation<'a>, member: &'a Member, memory: &mut Memory, rng: &mut Rng) -> Voter<'a> {
     let Situation { own, settings, now, .. } = *situation;
     let hint = situation.hint(member.node);
-    let given_up = settings.replace_dead_after;
+    let timeout = settings.replace_dead_after;
     let missing = Condition::Missing(member.node);
     let is_missing = hint.is_none();
-    let long_missing = memory.has_held(missing, is_missing, given_up, now, rng);
+    let long_missing = memory.has_held(missing, is_missing, timeout, now, rng);
     // This node is alive even if gossip says otherwise.
     let health = if member.node == own.node { Some(Health::Alive) } else { hint.map(|hint| hint.health) };
     let state = match health {
-        Some(Health::Alive) => SeatState::Alive,
-        Some(Health::Dead { since }) if now.since(since) >= given_up => {
-            SeatState::Lost { silent_for: now.since(since) }
+        Some(Health::Alive) => VoterState::Alive,
+        Some(Health::Dead { since }) if now.since(since) >= timeout => {
+            VoterState::Lost { silent_for: now.since(since) }
         }
-        Some(Health::Suspect) => SeatState::Doubtful,
-        None if long_missing => SeatState::Lost { silent_for: given_up },
+        Some(Health::Suspect) => VoterState::Unresponsive,
+        None if long_missing => VoterState::Lost { silent_for: timeout },
         Some(Health::Dead { .. }) | None => match situation.nodes.lost(member.node) {
-            Some(absence) => SeatState::Lost { silent_for: absence.duration },
-            None => SeatState::Doubtful,
+            Some(absence) => VoterState::Lost { silent_for: absence.duration },
+            None => VoterState::Unresponsive,
         },
     };
-    Seat { member, hint, state }
+    Voter { member, hint, state }
 }

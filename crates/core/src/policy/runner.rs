@@ -7,11 +7,11 @@ use super::balancer::{Balancer, Blocked, Round, Step};
 use super::host::{Host, LedGroup};
 use super::nodes::{BUSY_PERMILLE, Usage};
 use super::plan::Movable;
-use super::roster::{Roster, Seat};
+use super::roster::{Roster, Voter};
 use super::traffic::{GroupWork, Meter};
 use super::{
-    Absences, Action, Budget, Busy, GroupFacts, GroupLoad, Measure, Memory, Neighbour, NodeHint, Nodes, Outcome,
-    Proposal, Reason, RoundTrips, Settings, Side, Situation, decide, latency,
+    Absences, Action, Budget, GroupFacts, GroupLoad, Measure, Memory, Neighbour, NodeHint, Nodes, Outcome, Proposal,
+    Reason, RoundTrips, Settings, Side, Situation, decide, latency,
 };
 use crate::group::{Descriptor, Link};
 use crate::ops::admin::{self, Order};
@@ -74,7 +74,7 @@ pub struct Decision {
 }
 
 #[derive(Debug)]
-struct Led {
+struct LedState {
     memory: Memory,
     decide_at: Instant,
     /// True while a command is running.
@@ -96,7 +96,7 @@ pub struct Runner {
     pub absences: Absences,
     /// The mean time between two decisions about a group.
     interval: Duration,
-    led: BTreeMap<GroupId, Led>,
+    led: BTreeMap<GroupId, LedState>,
     budget: Budget,
     balancer: Balancer,
     rng: Rng,
@@ -173,7 +173,7 @@ impl Runner {
     fn track(&mut self, now: Instant, groups: Vec<GroupId>) {
         let mut before = std::mem::take(&mut self.led);
         for group in groups {
-            let led = before.remove(&group).unwrap_or_else(|| Led {
+            let led = before.remove(&group).unwrap_or_else(|| LedState {
                 memory: Memory::default(),
                 decide_at: now.after(self.rng.span(Duration::ZERO, self.interval)),
                 running: false,
@@ -315,7 +315,7 @@ impl Runner {
         let (settings, budget) = (&self.settings, &self.budget);
         let situation = Situation { group: &facts, own, nodes: &poll.nodes, settings, budget, now: poll.now };
         let roster = Roster::new(&situation, &mut Memory::default(), &mut self.rng);
-        let hints = || roster.seats.iter().map(|seat| seat.hint);
+        let hints = || roster.voters.iter().map(|voter| voter.hint);
         if !roster.learners.is_empty() || !hints().all(|hint| hint.is_some_and(NodeHint::usable)) {
             return Err(Blocked::NoEligibleNode);
         }
@@ -323,11 +323,11 @@ impl Runner {
             return Err(Blocked::OldRelease);
         }
         let is_near = |node: &NodeId| !settings.switches.latency || latency::is_near(&situation, &roster, *node);
-        let able = roster.seats.iter().filter(|seat| seat.node() != own.node && seat.may_lead()).map(Seat::node);
+        let able = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.may_lead()).map(Voter::node);
         Ok(Movable {
             group,
             range: state.descriptor.range.clone(),
-            voters: roster.seats.iter().map(Seat::node).collect(),
+            voters: roster.voters.iter().map(Voter::node).collect(),
             near: able.filter(is_near).collect(),
             work,
             bytes: state.bytes,

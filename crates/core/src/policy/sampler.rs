@@ -1,6 +1,6 @@
 //! Chooses split points and finds hot spots from a reservoir sample of the accessed positions.
 
-use super::nodes::below;
+use super::nodes::random_below;
 use crate::ring::routing::steps_from;
 use crate::ring::{KeyRange, Position};
 use crate::rng::Rng;
@@ -53,7 +53,7 @@ impl Sampler {
             self.kept.push(position.clone());
             return;
         }
-        let slot = below(rng, usize::try_from(self.seen).unwrap_or(SAMPLES));
+        let slot = random_below(rng, usize::try_from(self.seen).unwrap_or(SAMPLES));
         if let Some(kept) = self.kept.get_mut(slot) {
             *kept = position.clone();
         }
@@ -105,8 +105,8 @@ impl Sampler {
         let wanted = inside.len() * usize::from(permille.min(1000));
         // Equal samples cannot be separated, so a boundary must fall between two different samples.
         let cuts = (1..inside.len()).filter(|cut| inside[cut - 1] != inside[*cut]);
-        let least = inside.len().checked_div(parts).unwrap_or(0);
-        let fair = cuts.filter(|cut| *cut >= least && inside.len() - cut >= least);
+        let min = inside.len().checked_div(parts).unwrap_or(0);
+        let fair = cuts.filter(|cut| *cut >= min && inside.len() - cut >= min);
         let cut = fair.min_by_key(|cut| (cut * 1000).abs_diff(wanted))?;
         Some(shortest_between(inside[cut - 1], inside[cut]))
     }
@@ -155,7 +155,7 @@ pub(super) struct Pieces {
 impl Pieces {
     /// Cuts off a piece with about the `wanted` fraction of the original load, and at least `min`. Returns the piece's
     /// range and its actual fraction. The remaining range always keeps some load.
-    pub(super) fn take(&mut self, wanted: f64, least: f64) -> Option<(KeyRange, f64)> {
+    pub(super) fn take(&mut self, wanted: f64, min: f64) -> Option<(KeyRange, f64)> {
         if self.total < MIN_SAMPLES {
             return None;
         }
@@ -164,7 +164,7 @@ impl Pieces {
         let (cut, upper, share) = cuts
             .flat_map(|cut| [(cut, true, count - cut), (cut, false, cut)])
             .map(|(cut, upper, samples)| (cut, upper, samples as f64 / self.total as f64))
-            .filter(|(_, _, share)| (least..=wanted * MAX_OVERSIZE).contains(share))
+            .filter(|(_, _, share)| (min..=wanted * MAX_OVERSIZE).contains(share))
             .min_by(|one, other| {
                 (one.2 - wanted).abs().total_cmp(&(other.2 - wanted).abs()).then(other.1.cmp(&one.1))
             })?;
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_halves_what_was_seen() {
+    fn median_halves_sampled_load() {
         let mut rng = Rng::new(1);
         let mut sampler = Sampler::default();
         for _ in 0..50_000 {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_hot_lately_counts_more() {
+    fn recent_accesses_dominate_sample() {
         let mut rng = Rng::new(2);
         let mut sampler = Sampler::default();
         for _ in 0..1_000_000 {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_boundary_rather_lies_between_partitions() {
+    fn boundary_avoids_dividing_partition() {
         let mut rng = Rng::new(4);
         let mut sampler = Sampler::default();
         for i in 0..1000 {
@@ -299,7 +299,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_boundary_lies_inside_with_load_on_both_sides(
+        fn boundary_is_inside_range_with_load_on_both_sides(
             positions in proptest::collection::vec(proptest::collection::vec(0..4_u8, 0..4), 0..60),
             ends in (proptest::collection::vec(0..4_u8, 0..3), proptest::collection::vec(0..4_u8, 0..3)),
             permille in 0..1001_u16, seed in any::<u64>(),

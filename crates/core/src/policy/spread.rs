@@ -13,9 +13,9 @@
 use super::damping::{Condition, Memory};
 use super::facts::GroupLoad;
 use super::latency;
-use super::nodes::{BUSY_PERMILLE, NodeHint, below};
-use super::placement::{Place, pick};
-use super::roster::{Roster, Seat};
+use super::nodes::{BUSY_PERMILLE, NodeHint, random_below};
+use super::placement::{Placement, pick};
+use super::roster::{Roster, Voter};
 use super::{Action, Proposal, Reason, Settings, Situation};
 use crate::rng::Rng;
 
@@ -113,10 +113,10 @@ pub(super) fn migrate<'a>(
 ) -> Option<Proposal> {
     let Situation { own, nodes, settings, now, .. } = *situation;
     // A node that leads nothing cannot shed. The leaders of its groups act for it, about one at a time.
-    let others = roster.seats.iter().filter(|seat| seat.node() != own.node && seat.is_alive());
-    let helpless = others.filter_map(|seat| seat.hint).filter(|hint| hint.leaders == 0);
-    let fullest = helpless.max_by_key(|hint| (hint.replicas, hint.node));
-    let helped = fullest.filter(|hint| below(rng, usize::try_from(hint.replicas).unwrap_or(1)) == 0);
+    let others = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.is_alive());
+    let non_leading = others.filter_map(|voter| voter.hint).filter(|hint| hint.leaders == 0);
+    let fullest = non_leading.max_by_key(|hint| (hint.replicas, hint.node));
+    let helped = fullest.filter(|hint| random_below(rng, usize::try_from(hint.replicas).unwrap_or(1)) == 0);
     let from = helped.unwrap_or(own);
     let emptiest = Data { bytes: nodes.fewest_bytes()?, disk_permille: nodes.least_disk_space_permille() };
     let data = Data::of(from, 0);
@@ -149,10 +149,10 @@ fn target<'a>(
     rng: &mut Rng,
     fits: impl Fn(&NodeHint) -> bool,
 ) -> Option<&'a NodeHint> {
-    let place = Place { beside: roster.staying(&[from.node]), zone: None, needed: false };
-    let crowd = place.crowd(from);
+    let place = Placement { others: roster.staying(&[from.node]), zone: None, needed: false };
+    let zone_peers = place.zone_peers(from);
     let zones = situation.settings.switches.zones;
-    pick(situation, roster, &place, rng, |to| fits(to) && (!zones || place.crowd(to) <= crowd))
+    pick(situation, roster, &place, rng, |to| fits(to) && (!zones || place.zone_peers(to) <= zone_peers))
 }
 
 /// Transfers leadership to a member whose node leads at least two groups fewer.
@@ -163,9 +163,9 @@ pub(super) fn spread_leaders(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
-    let able = roster.seats.iter().filter(|seat| seat.node() != own.node && seat.may_lead());
+    let able = roster.voters.iter().filter(|voter| voter.node() != own.node && voter.may_lead());
     let best = able
-        .filter_map(|seat: &Seat<'_>| seat.hint)
+        .filter_map(|voter: &Voter<'_>| voter.hint)
         .filter(|to| to.leaders + 2 <= own.leaders && keeps_load_even(situation, own, to))
         // The latency policy would move a distant leader back.
         .filter(|to| !settings.switches.latency || latency::is_near(situation, roster, to.node))
@@ -177,7 +177,7 @@ pub(super) fn spread_leaders(
     // Many leaders see the same hint. Each acts with a probability that makes the expected number of transfers match
     // the target's deficit, and draws only once per hint.
     let (lacks, givers) = (own.leaders.abs_diff(to.leaders).div_ceil(2), to.replicas.saturating_sub(to.leaders));
-    let drawn = below(rng, usize::try_from(givers).unwrap_or(1)) < usize::try_from(lacks).unwrap_or(1);
+    let drawn = random_below(rng, usize::try_from(givers).unwrap_or(1)) < usize::try_from(lacks).unwrap_or(1);
     if !memory.is_first_draw(to.node, to.told) || !drawn {
         return None;
     }

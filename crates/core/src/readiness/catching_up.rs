@@ -11,23 +11,23 @@ use std::time::Duration;
 
 /// How long to wait for the other groups' leaders after the first leader is seen. A group without a leader by then is
 /// ignored, because the node can serve its other groups.
-const LEADERS_PATIENCE: Duration = Duration::from_secs(5);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a leader's messages may raise the catch-up target. The first message may be stale, because it may have been
 /// queued while this node was down.
-const HEARD_FOR: Duration = Duration::from_millis(250);
+const TARGET_WINDOW: Duration = Duration::from_millis(250);
 
 /// The slot that a replica must apply to be caught up, and the time at which its leader was first seen.
-type Heard = Option<(Slot, Instant)>;
+type Target = Option<(Slot, Instant)>;
 
 /// The catch-up targets of the replicas that existed at startup. Entries decided later do not count, or a busy node
 /// would never become ready.
 #[derive(Debug)]
 pub struct CatchingUp {
     /// The groups that have not caught up yet, each with its target if known.
-    awaited: BTreeMap<GroupId, Heard>,
+    pending: BTreeMap<GroupId, Target>,
     /// The time at which the leader of any group was first seen.
-    heard_at: Option<Instant>,
+    first_leader_at: Option<Instant>,
     /// The time of the first check.
     started_at: Option<Instant>,
 }
@@ -35,59 +35,59 @@ pub struct CatchingUp {
 impl CatchingUp {
     /// Starts tracking `groups`.
     pub fn new(groups: impl Iterator<Item = GroupId>) -> Self {
-        Self { awaited: groups.map(|group| (group, None)).collect(), heard_at: None, started_at: None }
+        Self { pending: groups.map(|group| (group, None)).collect(), first_leader_at: None, started_at: None }
     }
 
     /// Returns the group and decided slot of an `Accept`, if that group is still catching up.
     pub fn listen(&self, message: &PeerMessage) -> Option<(GroupId, Slot)> {
-        if self.awaited.is_empty() {
+        if self.pending.is_empty() {
             return None;
         }
         let PeerMessage::Replica { envelope } = message else { return None };
         let Message::Accept { decided, .. } = envelope.message else { return None };
         let group = envelope.to.group;
-        self.awaited.contains_key(&group).then_some((group, decided))
+        self.pending.contains_key(&group).then_some((group, decided))
     }
 
     /// Records that the group's leader has decided all slots up to `decided`.
     pub fn hear(&mut self, group: GroupId, decided: Slot, now: Instant) {
-        let Some(heard) = self.awaited.get_mut(&group) else { return };
-        let (through, at) = heard.get_or_insert((decided, now));
-        if now.since(*at) < HEARD_FOR {
+        let Some(target) = self.pending.get_mut(&group) else { return };
+        let (through, at) = target.get_or_insert((decided, now));
+        if now.since(*at) < TARGET_WINDOW {
             *through = decided.max(*through);
         }
     }
 
     /// Returns a description of the remaining lag. After it has returned `None` once, it always returns `None`.
-    pub(super) fn look(&mut self, replicas: &[ReplicaStatus], now: Instant) -> Option<String> {
-        if self.awaited.is_empty() {
+    pub(super) fn lag(&mut self, replicas: &[ReplicaStatus], now: Instant) -> Option<String> {
+        if self.pending.is_empty() {
             return None;
         }
-        let is_late = now.since(*self.started_at.get_or_insert(now)) >= LEADERS_PATIENCE;
+        let is_late = now.since(*self.started_at.get_or_insert(now)) >= LEADER_TIMEOUT;
         let mut left = BTreeMap::new();
         for status in replicas.iter().filter(|status| status.membership != Membership::Former) {
-            let Some(known) = self.awaited.get(&status.replica.group) else { continue };
+            let Some(known) = self.pending.get(&status.replica.group) else { continue };
             if is_late && status.membership == Membership::Invited && known.is_none() {
                 continue;
             }
             let leads = (status.role == "leader").then_some((status.decided, Instant::default()));
-            let heard = known.or(leads);
-            if heard.is_some() {
-                self.heard_at.get_or_insert(now);
+            let target = known.or(leads);
+            if target.is_some() {
+                self.first_leader_at.get_or_insert(now);
             }
-            if heard.is_none_or(|(through, at)| status.applied < through || now.since(at) < HEARD_FOR) {
-                left.insert(status.replica.group, (heard, status.applied));
+            if target.is_none_or(|(through, at)| status.applied < through || now.since(at) < TARGET_WINDOW) {
+                left.insert(status.replica.group, (target, status.applied));
             }
         }
-        if self.heard_at.is_some_and(|at| at.after(LEADERS_PATIENCE) <= now) {
-            left.retain(|_, (heard, _)| heard.is_some());
+        if self.first_leader_at.is_some_and(|at| at.after(LEADER_TIMEOUT) <= now) {
+            left.retain(|_, (target, _)| target.is_some());
         }
-        self.awaited = left.iter().map(|(group, (heard, _))| (*group, *heard)).collect();
-        in_words(&left)
+        self.pending = left.iter().map(|(group, (target, _))| (*group, *target)).collect();
+        describe_lag(&left)
     }
 }
 
-fn in_words(left: &BTreeMap<GroupId, (Heard, Slot)>) -> Option<String> {
+fn describe_lag(left: &BTreeMap<GroupId, (Target, Slot)>) -> Option<String> {
     let groups = left.len();
     let lags = left.iter().find_map(|(group, (through, applied))| Some((group, (*through)?.0, applied)));
     (groups > 0).then(|| match lags {

@@ -95,7 +95,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arcs_overlap_if_they_share_a_position(ends in prop::array::uniform4(0u8..6)) {
+        fn ranges_overlap_if_they_share_a_position(ends in prop::array::uniform4(0u8..6)) {
             let [one, other] = [(ends[0], ends[1]), (ends[2], ends[3])]
                 .map(|(start, end)| KeyRange { start: position(start), end: position(end) });
             let shared = (0u8..6).map(position).any(|at| one.contains(&at) && other.contains(&at));
@@ -103,7 +103,7 @@ mod tests {
         }
 
         #[test]
-        fn an_arc_encloses_another_if_it_holds_all_its_positions(ends in prop::array::uniform4(0u8..6)) {
+        fn range_encloses_another_if_it_has_all_its_positions(ends in prop::array::uniform4(0u8..6)) {
             let [one, other] = [(ends[0], ends[1]), (ends[2], ends[3])]
                 .map(|(start, end)| KeyRange { start: position(start), end: position(end) });
             let held = (0u8..6).map(position).filter(|at| other.contains(at)).all(|at| one.contains(&at));

@@ -10,11 +10,11 @@ use crate::types::Version;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The length of the header that precedes a row's key, in bytes.
-const HEAD_BYTES: usize = 30;
+const HEADER_BYTES: usize = 30;
 
 /// The padding before the first row, in bytes. Rows are sent from this buffer after a short frame header. AMD CPUs copy
 /// several times slower if the source is page-aligned and the destination is a few bytes past a page boundary.
-const LEAD_BYTES: usize = 256;
+const PADDING_BYTES: usize = 256;
 
 /// One key in the result of a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -86,7 +86,7 @@ impl Rows {
 
 /// Parses the next row. Returns `None` if no complete row is left.
 fn take<'a>(packed: &mut &'a [u8], keys_only: bool) -> Option<Row<'a>> {
-    let (mut head, rest) = packed.split_at_checked(HEAD_BYTES)?;
+    let (mut head, rest) = packed.split_at_checked(HEADER_BYTES)?;
     let (key, rest) = rest.split_at_checked(head.get_u16_le().into())?;
     let bytes = head.get_u32_le();
     let (value, rest) = rest.split_at_checked(if keys_only { 0 } else { bytes as usize })?;
@@ -127,19 +127,19 @@ impl RowsBuilder {
     /// Creates an empty builder.
     #[must_use]
     pub fn new(keys_only: bool) -> Self {
-        Self { packed: vec![0; LEAD_BYTES], keys_only, count: 0 }
+        Self { packed: vec![0; PADDING_BYTES], keys_only, count: 0 }
     }
 
     /// Reserves capacity for a page with the limits `rows` and `bytes`, assuming the average row size so far.
     pub fn reserve(&mut self, rows: usize, bytes: usize) {
         let each = self.content_bytes().div_ceil(self.count.max(1)).max(1);
         let more = rows.min(bytes.div_ceil(each)).saturating_sub(self.count);
-        self.packed.reserve(more * (HEAD_BYTES + each));
+        self.packed.reserve(more * (HEADER_BYTES + each));
     }
 
     /// Returns the total size of the keys and values, in bytes.
     const fn content_bytes(&self) -> usize {
-        self.packed.len() - LEAD_BYTES - self.count * HEAD_BYTES
+        self.packed.len() - PADDING_BYTES - self.count * HEADER_BYTES
     }
 
     /// Returns the number of rows.
@@ -150,7 +150,7 @@ impl RowsBuilder {
 
     /// Appends a row. The key and value must come from the store, which ensures that their lengths fit the header.
     pub fn push(&mut self, key: &[u8], version: Version, modified: LogTime, ttl_ms: Option<u64>, value: &[u8]) {
-        let mut head = [0; HEAD_BYTES];
+        let mut head = [0; HEADER_BYTES];
         let mut fields = &mut head[..];
         fields.put_u16_le(key.len() as u16);
         fields.put_u32_le(value.len() as u32);
@@ -177,7 +177,7 @@ impl RowsBuilder {
         if self.packed.capacity() > 2 * self.packed.len() {
             self.packed.shrink_to_fit();
         }
-        Rows { packed: Bytes::from(self.packed).slice(LEAD_BYTES..), keys_only: self.keys_only, count: self.count }
+        Rows { packed: Bytes::from(self.packed).slice(PADDING_BYTES..), keys_only: self.keys_only, count: self.count }
     }
 }
 
@@ -187,20 +187,20 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn room_suffices_for_a_full_page_and_a_short_page_gives_it_back() {
-        let (value, most) = ([7; 2048], 1 << 20);
+    fn reservation_fits_full_page_and_shrinks_for_short_page() {
+        let (value, max_bytes) = ([7; 2048], 1 << 20);
         let reserved = || {
             let mut rows = RowsBuilder::new(false);
             (0..32).for_each(|_| rows.push(b"key", Version(1), LogTime(1), None, &value));
-            rows.reserve(1_000, most);
+            rows.reserve(1_000, max_bytes);
             rows
         };
         let mut full = reserved();
-        let room = full.packed.capacity();
-        while !full.has(1_000, most) {
+        let capacity = full.packed.capacity();
+        while !full.has(1_000, max_bytes) {
             full.push(b"key", Version(1), LogTime(1), None, &value);
         }
-        assert_eq!(full.packed.capacity(), room);
+        assert_eq!(full.packed.capacity(), capacity);
         let short = reserved().finish().take_packed();
         let (bytes, held) = (short.len(), short.try_into_mut().expect("the only handle").capacity());
         assert!(held <= 2 * bytes, "capacity {held} for {bytes} bytes");
@@ -225,7 +225,7 @@ mod tests {
         }
 
         #[test]
-        fn other_bytes_are_refused_or_read_without_panic(packed: Vec<u8>) {
+        fn arbitrary_bytes_do_not_panic(packed: Vec<u8>) {
             let rows = Rows { packed: packed.into(), keys_only: false, count: 0 };
             if let Ok(rows) = Rows::from_all(rows.to_bytes()) {
                 prop_assert_eq!(rows.iter().count(), rows.len());

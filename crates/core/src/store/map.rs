@@ -201,8 +201,8 @@ impl Shared {
         if start >= end {
             return;
         }
-        let doomed: Vec<Bytes> = self.keys.range(start..end).map(|(key, _)| key.clone()).collect();
-        for key in doomed {
+        let keys: Vec<Bytes> = self.keys.range(start..end).map(|(key, _)| key.clone()).collect();
+        for key in keys {
             let old = self.set(key.clone(), None, self.written);
             before.push((key, old));
         }
@@ -224,17 +224,17 @@ impl Shared {
     }
 
     fn get(&self, key: &[u8], written: u64) -> Option<Bytes> {
-        at(self.keys.get(key)?, written)
+        value_as_of(self.keys.get(key)?, written)
     }
 
     /// Returns up to [`SCAN_STEP`] pairs from `start`, and the key to resume after if there may be more.
     fn step(&self, start: Bound<&[u8]>, end: &[u8], written: u64) -> (Vec<(Bytes, Bytes)>, Option<Bytes>) {
         let mut pairs = Vec::new();
-        for (looked, (key, versions)) in self.keys.range::<[u8], _>((start, Bound::Excluded(end))).enumerate() {
-            if let Some(value) = at(versions, written) {
+        for (examined, (key, versions)) in self.keys.range::<[u8], _>((start, Bound::Excluded(end))).enumerate() {
+            if let Some(value) = value_as_of(versions, written) {
                 pairs.push((key.clone(), value));
             }
-            if looked + 1 == SCAN_STEP {
+            if examined + 1 == SCAN_STEP {
                 return (pairs, Some(key.clone()));
             }
         }
@@ -243,7 +243,7 @@ impl Shared {
 }
 
 /// Returns the value as of batch number `written`.
-fn at(versions: &[(u64, Option<Bytes>)], written: u64) -> Option<Bytes> {
+fn value_as_of(versions: &[(u64, Option<Bytes>)], written: u64) -> Option<Bytes> {
     versions.iter().rev().find(|(batch, _)| *batch <= written).and_then(|(_, value)| value.clone())
 }
 
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_fail_what_they_name_until_lifted() {
+    fn injected_faults_last_until_cleared() {
         let store = MapStore::new();
         put(&store, b"a", b"1");
         store.set_fault(Fault::Writes(StoreError::NoSpace));
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_takes_back_what_was_dropped() {
+    fn crash_undoes_unflushed_drop() {
         let store = MapStore::new();
         put(&store, b"a", b"1");
         drop_range(&store, b"a", b"b");
@@ -493,7 +493,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "into a dropped range")]
-    fn what_was_dropped_is_not_written_again() {
+    fn write_to_dropped_range_panics() {
         let store = MapStore::new();
         drop_range(&store, b"a", b"c");
         put(&store, b"b", b"1");
@@ -524,7 +524,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_as_copies_of_a_plain_map(steps in proptest::collection::vec(step(), 1..60)) {
+        fn matches_reference_model(steps in proptest::collection::vec(step(), 1..60)) {
             let store = MapStore::new();
             // The last flushed state, followed by the state after each later batch.
             let mut history: Vec<Model> = vec![Model::new()];

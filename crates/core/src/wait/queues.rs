@@ -21,7 +21,7 @@ use std::time::Duration;
 pub const MAX_WAITERS: usize = 1 << 16;
 
 /// How long a writer keeps its queue position, and its turn to write, after a reply.
-const AWAY: Duration = Duration::from_millis(500);
+const WRITER_GRACE: Duration = Duration::from_millis(500);
 
 /// The reason why a request cannot wait on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,46 +36,46 @@ pub enum Unwaited {
 
 /// One request in a wait queue.
 #[derive(Debug)]
-struct Place<W> {
+struct Waiter<W> {
     group: GroupId,
     key: Key,
     until: Until,
     ticket: Version,
     /// The reply handle of the pending poll. `None` while a writer is between two polls.
-    open: Option<W>,
+    reply_to: Option<W>,
     /// The time at which the pending poll times out, or at which a writer without a pending poll is dropped.
-    ends: Instant,
+    deadline: Instant,
 }
 
 /// The waiters for one key.
 #[derive(Default, Debug)]
-struct Line {
+struct WaitQueue {
     /// The key's version, or `None` if the key is absent.
     current: Option<Version>,
     /// The time at which the last waiter was enqueued.
-    joined: Instant,
+    last_enqueued: Instant,
     readers: BTreeSet<u64>,
     writers: BTreeSet<(Version, u64)>,
     /// The writer that was woken and may write now.
-    turn: Option<u64>,
+    active_writer: Option<u64>,
     /// True if no writer's condition holds for `current`. This avoids a scan of the queue for every repeated poll.
-    is_stuck: bool,
+    no_writer_ready: bool,
 }
 
 /// All wait queues of one node. `W` is the handle for replying to a poll.
 #[derive(Debug)]
 pub struct Waits<W> {
-    places: BTreeMap<u64, Place<W>>,
-    lines: BTreeMap<GroupId, BTreeMap<Key, Line>>,
-    ends: BTreeSet<(Instant, u64)>,
+    waiters: BTreeMap<u64, Waiter<W>>,
+    queues: BTreeMap<GroupId, BTreeMap<Key, WaitQueue>>,
+    deadlines: BTreeSet<(Instant, u64)>,
     last_ticket: Version,
-    answers: Vec<(W, Result<Woken, Unwaited>)>,
+    replies: Vec<(W, Result<Woken, Unwaited>)>,
 }
 
 impl<W> Default for Waits<W> {
     fn default() -> Self {
-        let (places, lines, ends) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { places, lines, ends, last_ticket: Version(0), answers: Vec::new() }
+        let (waiters, queues, deadlines) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        Self { waiters, queues, deadlines, last_ticket: Version(0), replies: Vec::new() }
     }
 }
 
@@ -83,60 +83,61 @@ impl<W> Waits<W> {
     /// Returns the number of waiters.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.waiters.len()
     }
 
     /// Returns true if there are no waiters.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.waiters.is_empty()
     }
 
     /// Returns the time at which [`Self::tick`] must be called next.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
-        self.ends.first().map(|(at, _)| *at)
+        self.deadlines.first().map(|(at, _)| *at)
     }
 
     /// Removes and returns the replies that are ready to be sent.
     pub fn take_answers(&mut self) -> Vec<(W, Result<Woken, Unwaited>)> {
-        std::mem::take(&mut self.answers)
+        std::mem::take(&mut self.replies)
     }
 
     /// Handles a poll for a group that this node leads.
-    pub fn ask<S: Store>(&mut self, stage: &Stage<S>, group: GroupId, ask: Ask, asker: W, now: Now) {
-        let (current, is_recorded) = match self.admit(stage, group, &ask) {
+    pub fn ask<S: Store>(&mut self, applier: &Stage<S>, group: GroupId, ask: Ask, reply_to: W, now: Now) {
+        let (current, is_recorded) = match self.admit(applier, group, &ask) {
             Ok(found) => found,
-            Err(why) => return self.answers.push((asker, Err(why))),
+            Err(error) => return self.replies.push((reply_to, Err(error))),
         };
         let Ask { waiter, key, until, ticket, patience_ms } = ask;
         let earlier = self.remove(waiter);
-        let kept = earlier.as_ref().map(|place| place.ticket).or(ticket).or_bug(Bug::TicketForgotten, || None);
-        let stamp = stage.state(group).map(|state| state.stamp).unwrap_or_default();
+        let kept = earlier.as_ref().map(|entry| entry.ticket).or(ticket).or_bug(Bug::TicketForgotten, || None);
+        let stamp = applier.state(group).map(|state| state.stamp).unwrap_or_default();
         // Tickets follow the wall clock, so that a later leader issues higher tickets even if nothing was written.
         let ticket = kept.unwrap_or(Version(self.last_ticket.0.saturating_add(1).max(stamp.0).max(now.wall.0)));
         self.last_ticket = self.last_ticket.max(ticket);
         if is_recorded || !until.writes() && until.is_met(current) {
-            self.answers.push((asker, Ok(Woken { may_hold: true, ticket })));
+            self.replies.push((reply_to, Ok(Woken { may_hold: true, ticket })));
         } else {
-            let line = self.lines.entry(group).or_default().entry(key.clone()).or_default();
-            if line.readers.is_empty() && line.writers.is_empty() {
-                line.current = current;
+            let queue = self.queues.entry(group).or_default().entry(key.clone()).or_default();
+            if queue.readers.is_empty() && queue.writers.is_empty() {
+                queue.current = current;
             }
-            line.joined = now.instant;
+            queue.last_enqueued = now.instant;
             if until.writes() {
-                line.writers.insert((ticket, waiter));
-                line.is_stuck &= !until.is_met(line.current);
+                queue.writers.insert((ticket, waiter));
+                queue.no_writer_ready &= !until.is_met(queue.current);
             } else {
-                line.readers.insert(waiter);
+                queue.readers.insert(waiter);
             }
-            let ends = now.instant.after(Duration::from_millis(patience_ms.into()).min(LONGEST_ASK));
-            self.ends.insert((ends, waiter));
-            self.places.insert(waiter, Place { group, key: key.clone(), until, ticket, open: Some(asker), ends });
-            self.call_writer(group, &key, now.instant);
+            let deadline = now.instant.after(Duration::from_millis(patience_ms.into()).min(LONGEST_ASK));
+            self.deadlines.insert((deadline, waiter));
+            self.waiters
+                .insert(waiter, Waiter { group, key: key.clone(), until, ticket, reply_to: Some(reply_to), deadline });
+            self.wake_next_writer(group, &key, now.instant);
         }
         if let Some(earlier) = earlier {
-            self.call_writer(earlier.group, &earlier.key, now.instant);
+            self.wake_next_writer(earlier.group, &earlier.key, now.instant);
         }
         self.tick(now.instant);
     }
@@ -144,61 +145,61 @@ impl<W> Waits<W> {
     /// Checks that the request may wait. Returns the key's version, and whether its write has an idempotency record.
     fn admit<S: Store>(
         &self,
-        stage: &Stage<S>,
+        applier: &Stage<S>,
         group: GroupId,
         ask: &Ask,
     ) -> Result<(Option<Version>, bool), Unwaited> {
-        if self.places.len() >= MAX_WAITERS && !self.places.contains_key(&ask.waiter) {
+        if self.waiters.len() >= MAX_WAITERS && !self.waiters.contains_key(&ask.waiter) {
             return Err(Unwaited::Full);
         }
-        let machine = stage.machine(group).ok_or(Unwaited::Elsewhere)?;
+        let machine = applier.machine(group).ok_or(Unwaited::Elsewhere)?;
         let current = machine.version_of(&ask.key).map_err(Unwaited::Failed)?.ok_or(Unwaited::Elsewhere)?;
         let Until::Holds { idempotency: Some(idempotency), .. } = &ask.until else { return Ok((current, false)) };
-        Ok((current, machine.remembers(&ask.key, idempotency).map_err(Unwaited::Failed)?))
+        Ok((current, machine.has_idempotency_record(&ask.key, idempotency).map_err(Unwaited::Failed)?))
     }
 
     /// Removes a waiter, and wakes the next writer if its condition holds.
     pub fn leave(&mut self, waiter: u64, now: Instant) {
-        if let Some(place) = self.remove(waiter) {
-            self.call_writer(place.group, &place.key, now);
+        if let Some(entry) = self.remove(waiter) {
+            self.wake_next_writer(entry.group, &entry.key, now);
         }
     }
 
     /// Wakes the waiters whose keys have changed. Must be called with every output of the applier, before the next
     /// poll.
-    pub fn on_done<S: Store>(&mut self, stage: &Stage<S>, done: &Done, now: Instant) {
+    pub fn on_done<S: Store>(&mut self, applier: &Stage<S>, output: &Done, now: Instant) {
         let mut changed = BTreeSet::new();
-        for applied in &done.results {
-            if let Some(lines) = self.lines.get(&applied.group) {
-                let waited_for = touched(applied).into_iter().filter(|key| lines.contains_key(key));
+        for applied in &output.results {
+            if let Some(queues) = self.queues.get(&applied.group) {
+                let waited_for = changed_keys(applied).into_iter().filter(|key| queues.contains_key(key));
                 changed.extend(waited_for.map(|key| (applied.group, key)));
             }
         }
-        for group in &done.moved {
-            changed.extend(self.lines.get(group).into_iter().flatten().map(|(key, _)| (*group, key.clone())));
+        for group in &output.moved {
+            changed.extend(self.queues.get(group).into_iter().flatten().map(|(key, _)| (*group, key.clone())));
         }
         for (group, key) in changed {
-            match stage.machine(group).map(|machine| machine.version_of(&key)) {
+            match applier.machine(group).map(|machine| machine.version_of(&key)) {
                 Some(Ok(Some(current))) => self.on_changed(group, &key, current, now),
                 // The waiters get the error when they poll again.
-                Some(Ok(None) | Err(_)) | None => self.dissolve(group, &key),
+                Some(Ok(None) | Err(_)) | None => self.remove_queue(group, &key),
             }
         }
     }
 
     /// Releases all waiters of a group that this node no longer leads. Their next poll is redirected.
     pub fn on_deposed(&mut self, group: GroupId) {
-        let keys: Vec<Key> = self.lines.get(&group).into_iter().flat_map(BTreeMap::keys).cloned().collect();
+        let keys: Vec<Key> = self.queues.get(&group).into_iter().flat_map(BTreeMap::keys).cloned().collect();
         if !planted::on(Bug::DeposedKeepsWaiters) {
-            keys.iter().for_each(|key| self.dissolve(group, key));
+            keys.iter().for_each(|key| self.remove_queue(group, key));
         }
     }
 
     /// Answers the polls that have timed out, and drops the writers that did not poll again in time.
     pub fn tick(&mut self, now: Instant) {
-        while let Some(&(_, waiter)) = self.ends.first().filter(|(at, _)| *at <= now) {
-            if self.places.get(&waiter).is_some_and(|place| place.open.is_some() && place.until.writes()) {
-                self.send_away(waiter, false, now);
+        while let Some(&(_, waiter)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
+            if self.waiters.get(&waiter).is_some_and(|entry| entry.reply_to.is_some() && entry.until.writes()) {
+                self.reply_to_writer(waiter, false, now);
             } else {
                 self.leave(waiter, now);
             }
@@ -206,83 +207,86 @@ impl<W> Waits<W> {
     }
 
     fn on_changed(&mut self, group: GroupId, key: &Key, current: Option<Version>, now: Instant) {
-        let Some(line) = self.lines.get_mut(&group).and_then(|lines| lines.get_mut(key)) else { return };
-        let is_unchanged = std::mem::replace(&mut line.current, current) == current;
-        if is_unchanged.or_bug(Bug::NotedAfterLook, || is_unchanged || now.since(line.joined) < AWAY / 25) {
+        let Some(queue) = self.queues.get_mut(&group).and_then(|queues| queues.get_mut(key)) else { return };
+        let is_unchanged = std::mem::replace(&mut queue.current, current) == current;
+        if is_unchanged
+            .or_bug(Bug::NotedAfterLook, || is_unchanged || now.since(queue.last_enqueued) < WRITER_GRACE / 25)
+        {
             return;
         }
-        line.is_stuck = false;
+        queue.no_writer_ready = false;
         // Every queued reader saw the previous version, so all of them wake.
-        for waiter in std::mem::take(&mut line.readers) {
-            if let Some(Place { open: Some(asker), ticket, ends, .. }) = self.places.remove(&waiter) {
-                self.ends.remove(&(ends, waiter));
-                self.answers.push((asker, Ok(Woken { may_hold: true, ticket })));
+        for waiter in std::mem::take(&mut queue.readers) {
+            if let Some(Waiter { reply_to: Some(reply_to), ticket, deadline, .. }) = self.waiters.remove(&waiter) {
+                self.deadlines.remove(&(deadline, waiter));
+                self.replies.push((reply_to, Ok(Woken { may_hold: true, ticket })));
             }
         }
-        self.call_writer(group, key, now);
+        self.wake_next_writer(group, key, now);
     }
 
     /// Wakes the first writer whose condition holds, unless a writer is already active. If that writer is between two
     /// polls, the others wait for it. Removes the queue if it is empty.
-    fn call_writer(&mut self, group: GroupId, key: &Key, now: Instant) {
-        let Some(lines) = self.lines.get_mut(&group) else { return };
-        let Some(line) = lines.get_mut(key) else { return };
-        if line.readers.is_empty() && line.writers.is_empty() {
-            lines.remove(key);
-            if lines.is_empty() {
-                self.lines.remove(&group);
+    fn wake_next_writer(&mut self, group: GroupId, key: &Key, now: Instant) {
+        let Some(queues) = self.queues.get_mut(&group) else { return };
+        let Some(queue) = queues.get_mut(key) else { return };
+        if queue.readers.is_empty() && queue.writers.is_empty() {
+            queues.remove(key);
+            if queues.is_empty() {
+                self.queues.remove(&group);
             }
             return;
         }
-        if line.turn.is_some() || line.is_stuck {
+        if queue.active_writer.is_some() || queue.no_writer_ready {
             return;
         }
-        let mut writers = line.writers.iter().filter_map(|(_, waiter)| Some((*waiter, self.places.get(waiter)?)));
-        let first = writers.find(|(_, place)| place.until.is_met(line.current));
-        line.is_stuck = first.is_none();
-        if let Some((waiter, _)) = first.filter(|(_, place)| place.open.is_some()) {
-            line.turn = Some(waiter);
-            self.send_away(waiter, true, now);
+        let mut writers = queue.writers.iter().filter_map(|(_, waiter)| Some((*waiter, self.waiters.get(waiter)?)));
+        let first = writers.find(|(_, entry)| entry.until.is_met(queue.current));
+        queue.no_writer_ready = first.is_none();
+        if let Some((waiter, _)) = first.filter(|(_, entry)| entry.reply_to.is_some()) {
+            queue.active_writer = Some(waiter);
+            self.reply_to_writer(waiter, true, now);
         }
     }
 
-    /// Replies to a writer, which keeps its queue position for [`AWAY`].
-    fn send_away(&mut self, waiter: u64, may_hold: bool, now: Instant) {
-        let Some(place) = self.places.get_mut(&waiter) else { return };
-        self.answers.extend(place.open.take().map(|asker| (asker, Ok(Woken { may_hold, ticket: place.ticket }))));
-        self.ends.remove(&(place.ends, waiter));
-        place.ends = now.after(AWAY);
-        self.ends.insert((place.ends, waiter));
+    /// Replies to a writer, which keeps its queue position for [`WRITER_GRACE`].
+    fn reply_to_writer(&mut self, waiter: u64, may_hold: bool, now: Instant) {
+        let Some(entry) = self.waiters.get_mut(&waiter) else { return };
+        self.replies
+            .extend(entry.reply_to.take().map(|reply_to| (reply_to, Ok(Woken { may_hold, ticket: entry.ticket }))));
+        self.deadlines.remove(&(entry.deadline, waiter));
+        entry.deadline = now.after(WRITER_GRACE);
+        self.deadlines.insert((entry.deadline, waiter));
     }
 
     /// Removes a waiter from its queue, and answers its pending poll with "not yet".
-    fn remove(&mut self, waiter: u64) -> Option<Place<W>> {
-        let mut place = self.places.remove(&waiter)?;
-        self.ends.remove(&(place.ends, waiter));
-        let woken = Woken { may_hold: false, ticket: place.ticket };
-        self.answers.extend(place.open.take().map(|asker| (asker, Ok(woken))));
-        if let Some(line) = self.lines.get_mut(&place.group).and_then(|lines| lines.get_mut(&place.key)) {
-            line.readers.remove(&waiter);
-            line.writers.remove(&(place.ticket, waiter));
-            line.turn.take_if(|turn| *turn == waiter);
+    fn remove(&mut self, waiter: u64) -> Option<Waiter<W>> {
+        let mut entry = self.waiters.remove(&waiter)?;
+        self.deadlines.remove(&(entry.deadline, waiter));
+        let woken = Woken { may_hold: false, ticket: entry.ticket };
+        self.replies.extend(entry.reply_to.take().map(|reply_to| (reply_to, Ok(woken))));
+        if let Some(queue) = self.queues.get_mut(&entry.group).and_then(|queues| queues.get_mut(&entry.key)) {
+            queue.readers.remove(&waiter);
+            queue.writers.remove(&(entry.ticket, waiter));
+            queue.active_writer.take_if(|active_writer| *active_writer == waiter);
         }
-        Some(place)
+        Some(entry)
     }
 
-    fn dissolve(&mut self, group: GroupId, key: &Key) {
-        let Some(lines) = self.lines.get_mut(&group) else { return };
-        let Some(line) = lines.remove(key) else { return };
-        if lines.is_empty() {
-            self.lines.remove(&group);
+    fn remove_queue(&mut self, group: GroupId, key: &Key) {
+        let Some(queues) = self.queues.get_mut(&group) else { return };
+        let Some(queue) = queues.remove(key) else { return };
+        if queues.is_empty() {
+            self.queues.remove(&group);
         }
-        for waiter in line.readers.into_iter().chain(line.writers.into_iter().map(|(_, waiter)| waiter)) {
+        for waiter in queue.readers.into_iter().chain(queue.writers.into_iter().map(|(_, waiter)| waiter)) {
             self.remove(waiter);
         }
     }
 }
 
 /// Returns the keys that an entry may have changed.
-fn touched(applied: &AppliedEntry) -> Vec<Key> {
+fn changed_keys(applied: &AppliedEntry) -> Vec<Key> {
     let body = applied.entry.body.clone();
     match applied.entry.kind {
         EntryKind::Commands => {

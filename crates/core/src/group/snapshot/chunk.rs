@@ -11,7 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 const CHUNK_FORMAT: u8 = 3;
 
 /// The length of a chunk's trailer: the metadata length, the format byte and the checksum.
-const END_BYTES: usize = 4 + 1 + 4;
+const TRAILER_BYTES: usize = 4 + 1 + 4;
 
 /// The tags of a snapshot's sections, in the order in which they are sent. Every cursor starts with a tag.
 pub(super) const LANES: u8 = 1;
@@ -44,16 +44,16 @@ pub struct SnapshotHeader {
     /// The fingerprint at the applied slot.
     pub fingerprint: u64,
     /// True if the sealed range is omitted, because the target replica on the sender's node has already imported it.
-    pub taken: bool,
+    pub omits_sealed: bool,
 }
 
-codec_struct!(SnapshotHeader { state, lanes, idempotency_records, fingerprint, taken });
+codec_struct!(SnapshotHeader { state, lanes, idempotency_records, fingerprint, omits_sealed });
 
 impl SnapshotHeader {
     /// Returns the operation whose sealed range the snapshot omits, if any.
     #[must_use]
-    pub fn left_out(&self) -> Option<OperationId> {
-        self.state.pending.as_ref().map(Pending::operation).filter(|_| self.taken)
+    pub fn omitted_operation(&self) -> Option<OperationId> {
+        self.state.pending.as_ref().map(Pending::operation).filter(|_| self.omits_sealed)
     }
 
     /// Returns the snapshot's ID.
@@ -113,7 +113,9 @@ impl Chunk {
 
     /// Verifies the checksum and then decodes the chunk. The result shares the buffer of `bytes`.
     pub fn from_bytes(bytes: &Bytes) -> Result<Self, DecodeError> {
-        let Some(end) = bytes.len().checked_sub(END_BYTES) else { return Err(DecodeError::Short("snapshot chunk")) };
+        let Some(end) = bytes.len().checked_sub(TRAILER_BYTES) else {
+            return Err(DecodeError::Short("snapshot chunk"));
+        };
         let covered = &bytes[..bytes.len() - 4];
         let mut last = bytes.slice(end..);
         let length = u32::decode(&mut last)? as usize;
@@ -125,15 +127,15 @@ impl Chunk {
             return Err(DecodeError::Tag { what: "snapshot chunk", tag: u64::from(format) });
         }
         let start = end.checked_sub(length).ok_or(DecodeError::Short("snapshot chunk"))?;
-        let mut about = bytes.slice(start..end);
+        let mut metadata = bytes.slice(start..end);
         let chunk = Self {
-            id: Decode::decode(&mut about)?,
-            header: Decode::decode(&mut about)?,
-            from: Decode::decode(&mut about)?,
-            after: Decode::decode(&mut about)?,
-            done: Decode::decode(&mut about)?,
+            id: Decode::decode(&mut metadata)?,
+            header: Decode::decode(&mut metadata)?,
+            from: Decode::decode(&mut metadata)?,
+            after: Decode::decode(&mut metadata)?,
+            done: Decode::decode(&mut metadata)?,
             items: bytes.slice(..start),
         };
-        if about.is_empty() { Ok(chunk) } else { Err(DecodeError::Trailing(about.len())) }
+        if metadata.is_empty() { Ok(chunk) } else { Err(DecodeError::Trailing(metadata.len())) }
     }
 }

@@ -4,12 +4,12 @@ use super::chunk::{Chunk, IDEMPOTENCY, LANES, SnapshotHeader, SnapshotId, VALUES
 use crate::codec::{Decode, DecodeError};
 use crate::codec_struct;
 use crate::group::lanes::{self, Lanes};
-use crate::group::layout::{self, Space, damaged, undecodable, unversioned, versioned};
+use crate::group::layout::{self, Keyspace, corrupt, undecodable, unversioned, versioned};
 use crate::group::limits::Holding;
-use crate::group::records::{Frame, Mark, put_records, read_records};
+use crate::group::records::{ApplyState, ReplicaMeta, put_records, read_records};
 use crate::group::release::release;
 use crate::group::state_machine::Machine;
-use crate::group::tablet_ids::note_number;
+use crate::group::tablet_ids::put_highest_tablet;
 use crate::group::{TabletMap, idempotency, kv};
 use crate::ops::OperationId;
 use crate::planted::{Bug, OrBug};
@@ -73,7 +73,7 @@ impl Progress {
 }
 
 /// A bulk load in progress, with the progress to save when it finishes.
-struct Batched {
+struct PendingLoad {
     runs: Vec<Run>,
     progress: Progress,
 }
@@ -86,8 +86,8 @@ struct Run {
 }
 
 /// Splits values into ascending runs. In a range that wraps around the ring, the lowest positions come last.
-fn runs(held: &[(Vec<u8>, Bytes)]) -> impl Iterator<Item = &[(Vec<u8>, Bytes)]> {
-    held.chunk_by(|(before, _), (after, _)| before < after)
+fn runs(buffered: &[(Vec<u8>, Bytes)]) -> impl Iterator<Item = &[(Vec<u8>, Bytes)]> {
+    buffered.chunk_by(|(before, _), (after, _)| before < after)
 }
 
 /// Receives a snapshot into a new tablet. The replica's existing data is untouched until the installation.
@@ -95,11 +95,11 @@ pub struct SnapshotSink<S: Store> {
     store: S,
     progress: Progress,
     /// The values, with their store keys, that `progress` counts but the store does not have yet.
-    held: Vec<(Vec<u8>, Bytes)>,
+    buffered: Vec<(Vec<u8>, Bytes)>,
     /// The size of the chunks whose values are buffered, in bytes.
-    held_bytes: usize,
+    buffered_bytes: usize,
     /// The bulk load in progress.
-    loading: Option<Batched>,
+    loading: Option<PendingLoad>,
     /// True if the allocation of the tablet ID has been flushed.
     durable: bool,
 }
@@ -123,16 +123,16 @@ impl<S: Store> SnapshotSink<S> {
             done: false,
         };
         batch.put(&layout::incoming_record(name.group), &versioned(FORMAT, &progress));
-        note_number(&mut batch, tablet);
+        put_highest_tablet(&mut batch, tablet);
         store.write(batch)?;
-        Ok(Self { store, progress, held: Vec::new(), held_bytes: 0, loading: None, durable: false })
+        Ok(Self { store, progress, buffered: Vec::new(), buffered_bytes: 0, loading: None, durable: false })
     }
 
     /// Resumes from the progress in the store. Returns `None` if the group has no incoming snapshot.
     pub fn resume(store: S, group: GroupId) -> Result<Option<Self>, StoreError> {
         let Some(record) = store.get(&layout::incoming_record(group))? else { return Ok(None) };
         let progress = Progress::parse(record)?;
-        Ok(Some(Self { store, progress, held: Vec::new(), held_bytes: 0, loading: None, durable: false }))
+        Ok(Some(Self { store, progress, buffered: Vec::new(), buffered_bytes: 0, loading: None, durable: false }))
     }
 
     /// Returns the replicas that have an incoming snapshot in the store.
@@ -151,8 +151,8 @@ impl<S: Store> SnapshotSink<S> {
     }
 
     /// Returns the operation whose sealed range the snapshot omits. Always `None` before the first chunk.
-    pub fn left_out(&self) -> Option<OperationId> {
-        self.progress.header.as_ref().and_then(SnapshotHeader::left_out)
+    pub fn omitted_operation(&self) -> Option<OperationId> {
+        self.progress.header.as_ref().and_then(SnapshotHeader::omitted_operation)
     }
 
     /// Returns the snapshot's ID, or `None` before the first chunk.
@@ -172,7 +172,7 @@ impl<S: Store> SnapshotSink<S> {
 
     /// Returns true if some values are still buffered or being loaded.
     pub fn holds(&self) -> bool {
-        !self.held.is_empty() || self.loading.is_some()
+        !self.buffered.is_empty() || self.loading.is_some()
     }
 
     /// Writes a chunk and the progress in one store batch. Returns true after the last chunk. An error leaves the sink
@@ -182,17 +182,17 @@ impl<S: Store> SnapshotSink<S> {
     }
 
     /// Like [`Self::add`], but may buffer the values and the progress for a later bulk load.
-    pub fn add_holding(&mut self, chunk: &Chunk, holding: Holding) -> Result<bool, SnapshotError> {
-        let (held, held_bytes) = (self.held.len(), self.held_bytes);
-        let added = self.take(chunk, holding);
+    pub fn add_holding(&mut self, chunk: &Chunk, limits: Holding) -> Result<bool, SnapshotError> {
+        let (buffered, buffered_bytes) = (self.buffered.len(), self.buffered_bytes);
+        let added = self.try_add(chunk, limits);
         if added.is_err() {
-            self.held.truncate(held);
-            self.held_bytes = held_bytes;
+            self.buffered.truncate(buffered);
+            self.buffered_bytes = buffered_bytes;
         }
         added
     }
 
-    fn take(&mut self, chunk: &Chunk, holding: Holding) -> Result<bool, SnapshotError> {
+    fn try_add(&mut self, chunk: &Chunk, limits: Holding) -> Result<bool, SnapshotError> {
         let header = self.progress.header.as_ref().or(chunk.header.as_ref()).ok_or(SnapshotError::Order)?;
         if chunk.id != header.id() || chunk.id.group != self.progress.name.group {
             return Err(SnapshotError::Other);
@@ -206,56 +206,56 @@ impl<S: Store> SnapshotSink<S> {
         }
         let mut next = self.progress.clone();
         let mut batch = S::Batch::default();
-        take_items(&mut next, header, chunk.items.clone(), &mut batch, &mut self.held)?;
-        self.held_bytes += chunk.items.len();
+        decode_items(&mut next, header, chunk.items.clone(), &mut batch, &mut self.buffered)?;
+        self.buffered_bytes += chunk.items.len();
         next.header = Some(header.clone());
         next.cursor = Some(chunk.after.clone());
         next.done = chunk.done;
-        let settles = self.settles(0, chunk.done, holding);
-        let is_worth_a_load = self.held_bytes >= holding.least && !self.held.is_empty();
+        let must_write = self.must_write(0, chunk.done, limits);
+        let is_worth_a_load = self.buffered_bytes >= limits.least && !self.buffered.is_empty();
         // The last chunk is loaded synchronously, because no further chunk could overlap with its load.
-        let loads_beside = is_worth_a_load && !chunk.done;
-        if settles {
+        let loads_in_background = is_worth_a_load && !chunk.done;
+        if must_write {
             // Only one load runs at a time, because the progress must be saved in order after each load.
             self.await_loaded()?;
             if is_worth_a_load {
-                self.take_number_for_good()?;
+                self.flush_tablet_id()?;
             }
-            if is_worth_a_load && !loads_beside {
-                runs(&self.held).try_for_each(|run| self.store.load(run))?;
+            if is_worth_a_load && !loads_in_background {
+                runs(&self.buffered).try_for_each(|run| self.store.load(run))?;
             } else if !is_worth_a_load {
-                self.held.iter().for_each(|(key, value)| batch.put(key, value));
+                self.buffered.iter().for_each(|(key, value)| batch.put(key, value));
             }
-            if !loads_beside {
+            if !loads_in_background {
                 batch.put(&layout::incoming_record(next.name.group), &versioned(FORMAT, &next));
             }
         }
         self.store.write(batch)?;
-        if settles {
-            if loads_beside {
+        if must_write {
+            if loads_in_background {
                 self.begin_load(next.clone());
             }
-            self.held.clear();
-            self.held_bytes = 0;
+            self.buffered.clear();
+            self.buffered_bytes = 0;
         }
         self.progress = next;
         Ok(chunk.done)
     }
 
     /// Returns true if the buffer must be written after adding `bytes` bytes. The last chunk always forces a write.
-    fn settles(&self, bytes: usize, done: bool, holding: Holding) -> bool {
-        done || self.held_bytes + bytes >= holding.most
+    fn must_write(&self, bytes: usize, done: bool, limits: Holding) -> bool {
+        done || self.buffered_bytes + bytes >= limits.most
     }
 
     /// Returns true if adding the chunk would block on the running bulk load.
-    pub fn must_wait(&self, chunk: &Chunk, holding: Holding) -> bool {
-        let mut loading = self.loading.iter().flat_map(|batched| &batched.runs).filter_map(|run| run.loading.as_ref());
-        loading.any(Loading::goes_on) && self.settles(chunk.items.len(), chunk.done, holding)
+    pub fn must_wait(&self, chunk: &Chunk, limits: Holding) -> bool {
+        let mut loading = self.loading.iter().flat_map(|pending| &pending.runs).filter_map(|run| run.loading.as_ref());
+        loading.any(Loading::is_running) && self.must_write(chunk.items.len(), chunk.done, limits)
     }
 
     /// Flushes the allocation of the tablet ID. Otherwise a crash could keep bulk-loaded data but lose the allocation,
     /// and the ID would be reused.
-    fn take_number_for_good(&mut self) -> Result<(), StoreError> {
+    fn flush_tablet_id(&mut self) -> Result<(), StoreError> {
         if !self.durable {
             self.store.flush()?;
             self.durable = true;
@@ -265,25 +265,25 @@ impl<S: Store> SnapshotSink<S> {
 
     /// Starts a bulk load of the buffered values. The load is idempotent.
     fn begin_load(&mut self, progress: Progress) {
-        let runs = runs(&self.held).map(|run| {
+        let runs = runs(&self.buffered).map(|run| {
             let pairs: Arc<[_]> = run.into();
             let loading = self.store.load_beside(pairs.clone());
             Run { pairs, loading: Some(loading) }
         });
-        self.loading = Some(Batched { runs: runs.collect(), progress });
+        self.loading = Some(PendingLoad { runs: runs.collect(), progress });
     }
 
     /// Waits for the running bulk load and saves the progress. After an error the next call retries the load.
     fn await_loaded(&mut self) -> Result<(), StoreError> {
-        let Some(batched) = &mut self.loading else { return Ok(()) };
-        for run in &mut batched.runs {
+        let Some(pending) = &mut self.loading else { return Ok(()) };
+        for run in &mut pending.runs {
             match run.loading.take() {
                 Some(loading) => loading.wait()?,
                 None => self.store.load(&run.pairs)?,
             }
         }
         let mut batch = S::Batch::default();
-        batch.put(&layout::incoming_record(batched.progress.name.group), &versioned(FORMAT, &batched.progress));
+        batch.put(&layout::incoming_record(pending.progress.name.group), &versioned(FORMAT, &pending.progress));
         self.store.write(batch)?;
         self.loading = None;
         Ok(())
@@ -303,13 +303,13 @@ impl<S: Store> SnapshotSink<S> {
         let expected = (header.state.keys, header.state.bytes, header.idempotency_records);
         // Estimated counters are adopted unchecked, because all replicas must continue from the same values.
         let fits = !header.state.counted
-            || header.taken
+            || header.omits_sealed
             || (progress.keys, progress.bytes, progress.idempotency_records) == expected;
         if (progress.lanes != header.lanes || !fits).or_bug(Bug::SnapshotNotAtomic, || false) {
             return Err(SnapshotError::Mismatch);
         }
         let mut batch = S::Batch::default();
-        let mut parted = Vec::new();
+        let mut retained = Vec::new();
         if let Some((old, _)) = read_records(&self.store, name.group)? {
             if old.name == name && old.state.applied >= header.state.applied {
                 return Err(SnapshotError::Stale(old.state.applied));
@@ -317,9 +317,9 @@ impl<S: Store> SnapshotSink<S> {
             // Keep the retained ranges, because local target groups still need them after this snapshot.
             let pieces = old.pieces();
             if old.name == name {
-                parted = old.parted;
+                retained = old.retained;
             }
-            let kept = TabletMap(parted.iter().flat_map(|parted| &parted.tablets.0).cloned().collect());
+            let kept = TabletMap(retained.iter().flat_map(|retained| &retained.tablets.0).cloned().collect());
             // The progress record is still in the store, so the new tablet counts as referenced.
             release(&self.store, &mut batch, &pieces, &[(name.group, Some(&kept))])?;
         }
@@ -329,19 +329,20 @@ impl<S: Store> SnapshotSink<S> {
         let mut parts = Vec::with_capacity(progress.lane_parts as usize);
         for part in 0..progress.lane_parts {
             let bytes = self.store.get(&layout::incoming_lanes(name.group, part))?;
-            parts.push(bytes.ok_or_else(|| damaged("lanes of a snapshot are missing"))?);
+            parts.push(bytes.ok_or_else(|| corrupt("lanes of a snapshot are missing"))?);
         }
-        let lanes = Lanes::adopt(parts, &mut batch, name.group, header.state.applied)?;
+        let lanes = Lanes::from_snapshot(parts, &mut batch, name.group, header.state.applied)?;
         if (lanes.len() as u64 != header.lanes).or_bug(Bug::SnapshotNotAtomic, || false) {
             return Err(SnapshotError::Mismatch);
         }
-        let taken = header.left_out();
+        let exported = header.omitted_operation();
         let state = header.state.clone();
-        let mark = Mark::new(&state, header.idempotency_records, header.fingerprint);
-        let frame = Frame { name, tablets: TabletMap::single(state.range.clone(), tablet), parted, taken, state };
-        put_records(&mut batch, &frame, &mark);
+        let apply_state = ApplyState::new(&state, header.idempotency_records, header.fingerprint);
+        let meta =
+            ReplicaMeta { name, tablets: TabletMap::single(state.range.clone(), tablet), retained, exported, state };
+        put_records(&mut batch, &meta, &apply_state);
         self.store.write(batch)?;
-        let mut machine = Machine::assembled(self.store, frame, &mark, lanes);
+        let mut machine = Machine::from_records(self.store, meta, &apply_state, lanes);
         if machine.find_next_expiry().is_err() {
             // The snapshot is already installed, so this error must not fail the call. Zero is a safe lower bound.
             machine.set_next_expiry(Some(LogTime(0)));
@@ -371,7 +372,7 @@ fn clear<S: Store>(store: &S, batch: &mut S::Batch, group: GroupId) -> Result<()
 }
 
 /// Decodes and counts a chunk's items. Values go into `values`, and everything else into `batch`.
-fn take_items(
+fn decode_items(
     progress: &mut Progress,
     header: &SnapshotHeader,
     mut items: Bytes,
@@ -387,8 +388,8 @@ fn take_items(
                 lanes::append(&lane, &mut received_lanes);
                 progress.lanes += 1;
             }
-            VALUES => values.push(take_value(progress, header, &mut items, batch)?),
-            IDEMPOTENCY => take_record(progress, header, &mut items, batch)?,
+            VALUES => values.push(decode_value(progress, header, &mut items, batch)?),
+            IDEMPOTENCY => decode_record(progress, header, &mut items, batch)?,
             tag => return Err(DecodeError::Tag { what: "snapshot item", tag: u64::from(tag) }),
         }
     }
@@ -399,7 +400,7 @@ fn take_items(
     Ok(())
 }
 
-fn take_value(
+fn decode_value(
     progress: &mut Progress,
     header: &SnapshotHeader,
     items: &mut Bytes,
@@ -409,17 +410,17 @@ fn take_value(
     let record = Bytes::decode(items)?;
     let key = position.key().filter(|_| header.state.range.contains(&position));
     let key = key.ok_or(DecodeError::Invalid("a key outside the snapshot's range"))?;
-    let (head, value_at) = kv::Head::parse(&record).ok_or(DecodeError::Invalid("a value record"))?;
+    let (head, value_at) = kv::ValueHeader::parse(&record).ok_or(DecodeError::Invalid("a value record"))?;
     if let Some(deadline) = head.deadline {
         let at = (deadline, head.version);
-        batch.put(&layout::deadline_key(progress.tablet, Space::Deadlines, at, &position.0), &[]);
+        batch.put(&layout::deadline_key(progress.tablet, Keyspace::Deadlines, at, &position.0), &[]);
     }
     progress.keys += 1;
     progress.bytes += kv::entry_bytes(&key, record.len() - value_at);
-    Ok((layout::in_space(progress.tablet, Space::Values, &position.0), record))
+    Ok((layout::data_key(progress.tablet, Keyspace::Values, &position.0), record))
 }
 
-fn take_record(
+fn decode_record(
     progress: &mut Progress,
     header: &SnapshotHeader,
     items: &mut Bytes,
@@ -427,12 +428,12 @@ fn take_record(
 ) -> Result<(), DecodeError> {
     let rest = Bytes::decode(items)?;
     let bytes = Bytes::decode(items)?;
-    let key = idempotency::parse_rest(&rest).map(|(key, ..)| key);
+    let key = idempotency::parse_suffix(&rest).map(|(key, ..)| key);
     key.filter(|key| header.state.range.contains(&key.position()))
         .ok_or(DecodeError::Invalid("an idempotency key outside the snapshot's range"))?;
     let record =
         idempotency::Record::parse(bytes.clone()).map_err(|_| DecodeError::Invalid("an idempotency record"))?;
-    batch.put(&layout::in_space(progress.tablet, Space::Idempotency, &rest), &bytes);
+    batch.put(&layout::data_key(progress.tablet, Keyspace::Idempotency, &rest), &bytes);
     batch.put(&idempotency::index_key(progress.tablet, (record.deadline, record.version), &rest), &[]);
     progress.idempotency_records += 1;
     Ok(())

@@ -4,20 +4,20 @@ use super::chunk::{Chunk, IDEMPOTENCY, LANES, SnapshotHeader, SnapshotId, VALUES
 use crate::codec::{DecodeError, Encode};
 use crate::group::TabletMap;
 use crate::group::lanes::{LaneKey, Lanes};
-use crate::group::layout::{self, Space};
+use crate::group::layout::{self, Keyspace};
 use crate::group::state_machine::Machine;
 use crate::planted::{self, Bug, OrBug};
 use crate::store::{Read, Store, StoreError, Visit};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The maximum capacity reserved up front for a chunk's items, in bytes.
-const MOST_ROOM: usize = 1 << 20;
+const MAX_RESERVED_BYTES: usize = 1 << 20;
 
 /// Extra capacity for the item that fills a chunk, in bytes.
-const ROOM_FOR_LAST: usize = 64 << 10;
+const LAST_ITEM_BYTES: usize = 64 << 10;
 
 /// The capacity reserved for a chunk's metadata, in bytes. Usually only the first chunk needs more.
-const ROOM_BESIDE_ITEMS: usize = 1 << 10;
+const METADATA_BYTES: usize = 1 << 10;
 
 /// Reads the chunks of a snapshot from a pinned view.
 pub struct SnapshotSource<V: Read> {
@@ -31,31 +31,31 @@ pub struct SnapshotSource<V: Read> {
 impl<S: Store> Machine<S> {
     /// Pins the current state as a snapshot.
     pub fn snapshot(&self) -> SnapshotSource<S::View> {
-        let mark = self.mark();
-        let taken = self.taken_now().is_some().or_bug(Bug::TakenInSnapshot, || false);
+        let apply_state = self.apply_state();
+        let omits_sealed = self.pending_exported().is_some().or_bug(Bug::TakenInSnapshot, || false);
         SnapshotSource {
             view: self.store().view(),
             header: SnapshotHeader {
                 state: self.state().clone(),
                 lanes: (self.lanes() as u64).or_bug(Bug::LanesNotInSnapshot, || 0),
-                idempotency_records: mark.idempotency_records,
-                fingerprint: mark.fingerprint,
-                taken,
+                idempotency_records: apply_state.idempotency_records,
+                fingerprint: apply_state.fingerprint,
+                omits_sealed,
             },
-            tablets: if taken { self.served() } else { self.tablets().clone() },
+            tablets: if omits_sealed { self.served() } else { self.tablets().clone() },
             lanes: None,
         }
     }
 }
 
 /// A chunk under construction.
-struct Filling {
+struct ChunkBuilder {
     items: BytesMut,
     after: BytesMut,
     max_bytes: usize,
 }
 
-impl Filling {
+impl ChunkBuilder {
     /// Adds an item, or returns false if it does not fit. The first item always fits.
     fn add(&mut self, section: u8, cursor: &[u8], item: &[&[u8]]) -> bool {
         let bytes = 1 + item.iter().map(|part| part.len() + 4).sum::<usize>();
@@ -94,8 +94,8 @@ impl<V: Read> SnapshotSource<V> {
                 _ => return Ok(None),
             },
         };
-        let mut filling = Filling {
-            items: BytesMut::with_capacity(max_bytes.min(MOST_ROOM) + ROOM_FOR_LAST + ROOM_BESIDE_ITEMS),
+        let mut builder = ChunkBuilder {
+            items: BytesMut::with_capacity(max_bytes.min(MAX_RESERVED_BYTES) + LAST_ITEM_BYTES + METADATA_BYTES),
             after: BytesMut::from(cursor.map_or(&[][..], |cursor| &cursor[..])),
             max_bytes,
         };
@@ -104,15 +104,15 @@ impl<V: Read> SnapshotSource<V> {
             let Ok(after) = within.filter(|within| !within.is_empty()).map(parse_lane_cursor).transpose() else {
                 return Ok(None);
             };
-            full = self.fill_lanes(after, &mut filling)?;
+            full = self.fill_lanes(after, &mut builder)?;
         }
-        for (kind, space) in [(VALUES, Space::Values), (IDEMPOTENCY, Space::Idempotency)] {
+        for (kind, space) in [(VALUES, Keyspace::Values), (IDEMPOTENCY, Keyspace::Idempotency)] {
             if full || section > kind {
                 continue;
             }
             let within = if section == kind { within } else { None };
             layout::walk(&self.view, &self.tablets, space, within, &mut |rest, value| {
-                full = !filling.add(kind, rest, &[rest, value]);
+                full = !builder.add(kind, rest, &[rest, value]);
                 if full { Visit::Stop } else { Visit::Continue }
             })?;
         }
@@ -120,14 +120,14 @@ impl<V: Read> SnapshotSource<V> {
             id: self.id(),
             header: cursor.is_none().then(|| self.header.clone()),
             from: cursor.cloned(),
-            after: filling.after.freeze(),
-            items: filling.items.freeze(),
+            after: builder.after.freeze(),
+            items: builder.items.freeze(),
             done: !full,
         }))
     }
 
     /// Adds lanes to the chunk. Returns true if the chunk is full.
-    fn fill_lanes(&mut self, after: Option<LaneKey>, filling: &mut Filling) -> Result<bool, StoreError> {
+    fn fill_lanes(&mut self, after: Option<LaneKey>, builder: &mut ChunkBuilder) -> Result<bool, StoreError> {
         if planted::on(Bug::LanesNotInSnapshot) {
             return Ok(false);
         }
@@ -138,7 +138,7 @@ impl<V: Read> SnapshotSource<V> {
         for lane in self.lanes.iter().flat_map(|lanes| lanes.after(after)) {
             encoded.clear();
             lane.encode(&mut encoded);
-            if !filling.add(LANES, &lane_cursor(lane.key), &[&encoded]) {
+            if !builder.add(LANES, &lane_cursor(lane.key), &[&encoded]) {
                 return Ok(true);
             }
         }
@@ -154,10 +154,10 @@ fn lane_cursor(key: LaneKey) -> [u8; 20] {
 }
 
 fn parse_lane_cursor(mut cursor: &[u8]) -> Result<LaneKey, DecodeError> {
-    let session = cursor.try_get_u128().map_err(|_| DecodeError::Short("lane cursor"))?;
+    let client_id = cursor.try_get_u128().map_err(|_| DecodeError::Short("lane cursor"))?;
     let lane = cursor.try_get_u32().map_err(|_| DecodeError::Short("lane cursor"))?;
     if cursor.is_empty() {
-        Ok((crate::types::ClientId(session), lane))
+        Ok((crate::types::ClientId(client_id), lane))
     } else {
         Err(DecodeError::Trailing(cursor.len()))
     }

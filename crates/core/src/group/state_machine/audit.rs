@@ -2,7 +2,7 @@
 
 use super::Machine;
 use crate::codec::Encode;
-use crate::group::layout::{self, Space, damaged};
+use crate::group::layout::{self, Keyspace, corrupt};
 use crate::group::{GroupState, expiry, idempotency, kv};
 use crate::ops::Pending;
 use crate::store::{Store, StoreError, Visit};
@@ -26,28 +26,29 @@ impl<S: Store> Machine<S> {
         // Skip the sealed range, because the target group may already have changed it on some nodes.
         let sealed = self.state.pending.as_ref().and_then(Pending::sealed);
         let tablets = sealed.map_or_else(|| self.tablets.clone(), |sealed| self.tablets.cut(sealed).1);
-        for space in [Space::Values, Space::Idempotency] {
-            layout::walk(&self.store, &tablets, space, None, &mut |rest, value| {
-                hash.update(&(rest.len() as u64).to_le_bytes());
-                hash.update(rest);
+        for space in [Keyspace::Values, Keyspace::Idempotency] {
+            layout::walk(&self.store, &tablets, space, None, &mut |suffix, value| {
+                hash.update(&(suffix.len() as u64).to_le_bytes());
+                hash.update(suffix);
                 hash.update(&(value.len() as u64).to_le_bytes());
                 hash.update(value);
-                audit.record(space, rest, value);
+                audit.record(space, suffix, value);
                 Visit::Continue
             })?;
         }
-        for place in tablets.places() {
-            for space in [Space::Deadlines, Space::IdempotencyDeadlines] {
-                let (start, end) = (layout::in_space(place.tablet, space, &[]), layout::space_end(place.tablet, space));
+        for location in tablets.locations() {
+            for space in [Keyspace::Deadlines, Keyspace::IdempotencyDeadlines] {
+                let (start, end) =
+                    (layout::data_key(location.tablet, space, &[]), layout::keyspace_end(location.tablet, space));
                 self.store.scan(&start, &end, &mut |key, _| {
-                    let rest = &key[layout::SPACE_PREFIX..];
-                    match expiry::parse(space, rest).zip(layout::parse_deadline(rest)) {
+                    let suffix = &key[layout::KEYSPACE_PREFIX..];
+                    match expiry::parse(space, suffix).zip(layout::parse_deadline(suffix)) {
                         Some(((stored, position, _), ((_, version), due))) => {
-                            if tablets.find(&position.0).is_some_and(|piece| piece.place() == place) {
-                                audit.index(space, (place.group_time(stored), version), due);
+                            if tablets.find(&position.0).is_some_and(|piece| piece.location() == location) {
+                                audit.index(space, (location.group_time(stored), version), due);
                             }
                         }
-                        None => audit.bad = true,
+                        None => audit.is_corrupt = true,
                     }
                     Visit::Continue
                 })?;
@@ -68,61 +69,61 @@ struct Audit {
     wanted: u64,
     found: u64,
     earliest: Option<LogTime>,
-    bad: bool,
+    is_corrupt: bool,
     /// True if the counters must be exact.
     counted: bool,
 }
 
 impl Audit {
-    fn record(&mut self, space: Space, rest: &[u8], value: &[u8]) {
-        if space == Space::Values {
-            let position = crate::ring::Position(Bytes::copy_from_slice(rest));
-            match (position.key(), kv::Head::parse(value)) {
+    fn record(&mut self, space: Keyspace, suffix: &[u8], value: &[u8]) {
+        if space == Keyspace::Values {
+            let position = crate::ring::Position(Bytes::copy_from_slice(suffix));
+            match (position.key(), kv::ValueHeader::parse(value)) {
                 (Some(key), Some((head, at))) => {
                     self.keys += 1;
                     self.bytes += kv::entry_bytes(&key, value.len() - at);
                     if let Some(deadline) = head.deadline {
-                        self.want(Space::Deadlines, (deadline, head.version), rest);
+                        self.want(Keyspace::Deadlines, (deadline, head.version), suffix);
                     }
                 }
-                _ => self.bad = true,
+                _ => self.is_corrupt = true,
             }
         } else if let Ok(record) = idempotency::Record::parse(Bytes::copy_from_slice(value)) {
             self.idempotency_records += 1;
-            self.want(Space::IdempotencyDeadlines, (record.deadline, record.version), rest);
+            self.want(Keyspace::IdempotencyDeadlines, (record.deadline, record.version), suffix);
         } else {
-            self.bad = true;
+            self.is_corrupt = true;
         }
     }
 
-    fn want(&mut self, space: Space, age: (LogTime, Version), due: &[u8]) {
+    fn want(&mut self, space: Keyspace, age: (LogTime, Version), due: &[u8]) {
         self.wanted = self.wanted.wrapping_add(audit_hash(space, age, due));
     }
 
-    fn index(&mut self, space: Space, age: (LogTime, Version), due: &[u8]) {
+    fn index(&mut self, space: Keyspace, age: (LogTime, Version), due: &[u8]) {
         self.found = self.found.wrapping_add(audit_hash(space, age, due));
         self.earliest = self.earliest.into_iter().chain([age.0]).min();
     }
 
     fn check(&self, state: &GroupState, idempotency_records: u64, next: Option<LogTime>) -> Result<(), StoreError> {
-        if self.bad {
-            return Err(damaged("a record or an index entry cannot be decoded"));
+        if self.is_corrupt {
+            return Err(corrupt("a record or an index entry cannot be decoded"));
         }
         if self.wanted != self.found {
-            return Err(damaged("the deadline indexes do not match the data"));
+            return Err(corrupt("the deadline indexes do not match the data"));
         }
         let counters = (state.keys, state.bytes, idempotency_records);
         if self.counted && (self.keys, self.bytes, self.idempotency_records) != counters {
-            return Err(damaged("the counters do not match the data"));
+            return Err(corrupt("the counters do not match the data"));
         }
         if self.earliest.is_some_and(|earliest| next.is_none_or(|next| next > earliest)) {
-            return Err(damaged("a deadline is earlier than the cached lower bound"));
+            return Err(corrupt("a deadline is earlier than the cached lower bound"));
         }
         Ok(())
     }
 }
 
-fn audit_hash(space: Space, age: (LogTime, Version), due: &[u8]) -> u64 {
+fn audit_hash(space: Keyspace, age: (LogTime, Version), due: &[u8]) -> u64 {
     let key = layout::deadline_key(TabletId(0), space, age, due);
     xxh3_64_with_seed(&key, 0)
 }

@@ -5,7 +5,7 @@ mod reshape;
 use super::*;
 use crate::command::{Command, Condition, Idempotency, Operation};
 use crate::entry::{EntryClock, EntryKind};
-use crate::group::layout::Space;
+use crate::group::layout::Keyspace;
 use crate::group::{Correction, Expiry, Member, Piece, Role, SnapshotSink, kv};
 use crate::ring::{Key, KeyRange, Position};
 use crate::store::map::MapStore;
@@ -29,10 +29,10 @@ fn replica(store: &MapStore, group: u64, range: KeyRange, pieces: Vec<(KeyRange,
     let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
     let genesis = GroupState::genesis(ClusterId(1), GroupId(group), configuration, LogTime(1000));
     let state = GroupState { range, ..genesis };
-    let mark = Mark::new(&state, 0, 0);
+    let apply_state = ApplyState::new(&state, 0, 0);
     let mut batch = <MapStore as Store>::Batch::default();
-    let frame = Frame { name: name(group), tablets, parted: Vec::new(), taken: None, state };
-    put_records(&mut batch, &frame, &mark);
+    let meta = ReplicaMeta { name: name(group), tablets, retained: Vec::new(), exported: None, state };
+    put_records(&mut batch, &meta, &apply_state);
     store.write(batch).unwrap();
     let limits = Limits { max_idempotency_records: 20, idempotency_life_micros: 5000, ..Limits::default() };
     Machine::open(store.clone(), GroupId(group)).unwrap().unwrap().with_limits(limits)
@@ -76,7 +76,7 @@ fn expire_all(machine: &mut Machine<MapStore>) -> Vec<Expiry> {
 }
 
 #[test]
-fn several_tablets_are_one_replica() {
+fn replica_spans_several_tablets() {
     let store = MapStore::new();
     let tablets = vec![(range(0x80, 0xf0), 4, 500), (range(0xf0, 0x20), 2, 0), (range(0x20, 0x80), 9, -700)];
     let mut machine = replica(&store, 1, range(0x80, 0x80), tablets);
@@ -118,8 +118,8 @@ fn two_replicas_share_a_tablet_without_seeing_each_other() {
     assert_eq!(fill(&mut low, 40), in_low);
     low.destroy().unwrap();
     // The tablet stays while `high` uses it. Only the data of `low` is deleted.
-    assert_eq!(stored(&store, 3, Space::Values), in_high);
-    assert_eq!(stored(&store, 3, Space::Idempotency), in_high.min(20));
+    assert_eq!(stored(&store, 3, Keyspace::Values), in_high);
+    assert_eq!(stored(&store, 3, Keyspace::Idempotency), in_high.min(20));
     assert_eq!(high.full_fingerprint().unwrap(), before);
     assert_eq!(expire_all(&mut high).len() as u64, in_high + in_high.min(20));
     high.destroy().unwrap();
@@ -173,7 +173,7 @@ impl Step {
 
 proptest! {
     #[test]
-    fn pieces_and_their_clocks_change_nothing(steps in proptest::collection::vec(step(), 1..80), offset in -900i64..900) {
+    fn tablet_layout_does_not_affect_state(steps in proptest::collection::vec(step(), 1..80), offset in -900i64..900) {
         let whole = || range(0x80, 0x80);
         let pieces = vec![
             (range(0x80, 0xb0), 4, offset),
@@ -198,7 +198,8 @@ proptest! {
             prop_assert_eq!(applied.outcomes, expected.outcomes);
             prop_assert_eq!(pieced.fingerprint(), plain.fingerprint());
             for index in 0..12 {
-                let found = |machine: &Machine<MapStore>| kv::read(&machine.store, &machine.tablets, &key(index)).unwrap();
+                let found = |machine: &Machine<MapStore>|
+                    kv::read(&machine.store, &machine.tablets, &key(index)).unwrap();
                 prop_assert_eq!(found(&pieced), found(&plain));
             }
             prop_assert_eq!(pieced.full_fingerprint().unwrap(), plain.full_fingerprint().unwrap());
@@ -222,7 +223,7 @@ fn chunk_bytes(machine: &Machine<MapStore>) -> Vec<Bytes> {
 }
 
 #[test]
-fn other_tablets_are_taken_with_nothing_remembered_of_the_old() {
+fn replacing_tablets_resets_caches() {
     let store = MapStore::new();
     let whole = || range(0x80, 0x80);
     let mut full = replica(&store, 1, whole(), vec![(whole(), 3, 0)]);
@@ -230,7 +231,7 @@ fn other_tablets_are_taken_with_nothing_remembered_of_the_old() {
     fill(&mut full, 30);
     let read = |machine: &Machine<MapStore>| kv::read(&store, machine.tablets(), &key(7)).unwrap();
     assert_eq!((read(&empty), empty.next_expiry()), (None, None));
-    empty.moved_to(full.tablets().clone().shifted(50));
+    empty.set_tablets(full.tablets().clone().shifted(50));
     empty.find_next_expiry().unwrap();
     let moved = |time: LogTime| LogTime(time.0 + 50);
     assert_eq!(read(&empty).unwrap().modified, moved(read(&full).unwrap().modified));
@@ -238,14 +239,14 @@ fn other_tablets_are_taken_with_nothing_remembered_of_the_old() {
 }
 
 /// Turns a replica's counters into estimates with the given errors.
-fn misjudge(machine: &mut Machine<MapStore>, keys: i64, bytes: i64, records: i64) {
+fn skew_counters(machine: &mut Machine<MapStore>, keys: i64, bytes: i64, records: i64) {
     let state = &mut machine.state;
     state.counted = false;
     state.keys = state.keys.wrapping_add_signed(keys);
     state.bytes = state.bytes.wrapping_add_signed(bytes);
     machine.idempotency_records = machine.idempotency_records.wrapping_add_signed(records);
     let mut batch = <MapStore as Store>::Batch::default();
-    put_records(&mut batch, &machine.frame(), &machine.mark());
+    put_records(&mut batch, &machine.meta(), &machine.apply_state());
     machine.store.write(batch).unwrap();
 }
 
@@ -256,7 +257,7 @@ fn correct(machine: &mut Machine<MapStore>, correction: &Correction) {
 
 proptest! {
     #[test]
-    fn counting_corrects_estimates_while_the_group_goes_on(
+    fn recount_corrects_estimates_during_writes(
         before in proptest::collection::vec(step(), 0..40),
         during in proptest::collection::vec(step(), 0..40),
         slice in 1usize..5,
@@ -271,7 +272,7 @@ proptest! {
             machine.apply(&[(machine.state.applied.next(), entry)]).unwrap();
         };
         before.iter().for_each(|step| step_on(&mut machine, step));
-        misjudge(&mut machine, off.0, off.1, off.2);
+        skew_counters(&mut machine, off.0, off.1, off.2);
         let mut counting = machine.counting();
         let mut during = during.iter();
         let correction = loop {
@@ -304,11 +305,11 @@ proptest! {
 }
 
 #[test]
-fn a_correction_is_taken_once_and_only_for_its_range() {
+fn correction_applies_once_and_only_to_its_range() {
     let whole = || range(0x80, 0x80);
     let mut machine = replica(&MapStore::new(), 1, whole(), vec![(whole(), 3, 0)]);
     fill(&mut machine, 10);
-    misjudge(&mut machine, -11, 3, 100);
+    skew_counters(&mut machine, -11, 3, 100);
     assert_eq!((machine.state().keys, machine.state().shown_keys()), (u64::MAX, 0));
     let mut counting = machine.counting();
     assert_eq!(counting.advance(100, 1 << 20), Ok(None));
@@ -323,11 +324,11 @@ fn a_correction_is_taken_once_and_only_for_its_range() {
 }
 
 #[test]
-fn an_estimate_drops_no_more_records_than_there_are() {
+fn eviction_tolerates_overestimated_count() {
     let whole = || range(0x80, 0x80);
     let mut machine = replica(&MapStore::new(), 1, whole(), vec![(whole(), 3, 0)]);
     fill(&mut machine, 10);
-    misjudge(&mut machine, 0, 0, 1_000);
+    skew_counters(&mut machine, 0, 0, 1_000);
     fill(&mut machine, 12);
     machine.full_fingerprint().unwrap();
     let mut counting = machine.counting();
@@ -339,10 +340,10 @@ fn an_estimate_drops_no_more_records_than_there_are() {
 }
 
 /// Returns the number of keys in a tablet's keyspace.
-fn stored(store: &MapStore, tablet: u64, space: Space) -> u64 {
+fn stored(store: &MapStore, tablet: u64, space: Keyspace) -> u64 {
     let tablet = TabletId(tablet);
     let mut count = 0;
-    let (start, end) = (layout::in_space(tablet, space, &[]), layout::space_end(tablet, space));
+    let (start, end) = (layout::data_key(tablet, space, &[]), layout::keyspace_end(tablet, space));
     store
         .scan(&start, &end, &mut |_, _| {
             count += 1;
@@ -369,11 +370,11 @@ fn fill_expiring(machine: &mut Machine<MapStore>, count: u32, ttl_ms: u64) {
 }
 
 /// Creates two replicas that share a tablet. The first has a few keys; the second has many keys that expire earlier.
-fn crowded() -> (MapStore, Machine<MapStore>, Machine<MapStore>, LogTime) {
+fn shared_deadline_index() -> (MapStore, Machine<MapStore>, Machine<MapStore>, LogTime) {
     let store = MapStore::new();
     let mut high = replica(&store, 2, range(0x80, 0x00), vec![(range(0x80, 0x00), 3, 0)]);
     fill_expiring(&mut high, 20_000, 1);
-    assert!(high.state.keys > 2 * super::expiry::MAX_PASSED as u64);
+    assert!(high.state.keys > 2 * super::expiry::MAX_SKIPPED as u64);
     let mut low = replica(&store, 1, range(0x00, 0x80), vec![(range(0x00, 0x80), 3, 500)]);
     fill_expiring(&mut low, 100, 1_000);
     let last = low.state.log_time.after_micros(1_000_000);
@@ -383,10 +384,10 @@ fn crowded() -> (MapStore, Machine<MapStore>, Machine<MapStore>, LogTime) {
 }
 
 #[test]
-fn entries_of_others_are_passed_so_many_at_a_time() {
-    let (_, mut low, high, last) = crowded();
+fn foreign_index_entries_are_skipped_in_bounded_steps() {
+    let (_, mut low, high, last) = shared_deadline_index();
     let before = high.full_fingerprint().unwrap();
-    let mut looks = 0;
+    let mut scans = 0;
     let due = loop {
         let known = low.next_expiry().unwrap();
         let due = low.expired_at(last, 1_000).unwrap();
@@ -394,9 +395,9 @@ fn entries_of_others_are_passed_so_many_at_a_time() {
             break due;
         }
         assert!(low.next_expiry().unwrap() > known && low.next_expiry().unwrap() <= last, "each scan advances");
-        looks += 1;
+        scans += 1;
     };
-    assert!(looks > 1 && looks <= 1 + high.state.keys / super::expiry::MAX_PASSED as u64, "{looks} scans");
+    assert!(scans > 1 && scans <= 1 + high.state.keys / super::expiry::MAX_SKIPPED as u64, "{scans} scans");
     assert_eq!(due.len() as u64, low.state.keys);
     low.full_fingerprint().unwrap();
     // Skipped index entries that belong to another replica are kept.
@@ -408,17 +409,17 @@ fn entries_of_others_are_passed_so_many_at_a_time() {
 }
 
 #[test]
-fn entries_of_nobody_are_removed_when_they_are_met() {
-    let (store, mut low, high, last) = crowded();
+fn orphaned_index_entries_are_swept() {
+    let (store, mut low, high, last) = shared_deadline_index();
     let (ours, theirs) = (low.state.keys, high.state.keys);
     high.destroy().unwrap();
-    assert_eq!(stored(&store, 3, Space::Values), ours);
-    assert_eq!(stored(&store, 3, Space::Deadlines), ours + theirs);
+    assert_eq!(stored(&store, 3, Keyspace::Values), ours);
+    assert_eq!(stored(&store, 3, Keyspace::Deadlines), ours + theirs);
     for _ in 0..100 {
         low.set_next_expiry(Some(LogTime(0)));
         low.expired_at(last, 1_000).unwrap();
     }
-    let left = stored(&store, 3, Space::Deadlines) - ours;
+    let left = stored(&store, 3, Keyspace::Deadlines) - ours;
     assert!(left < 500, "{left} orphaned entries are left");
     low.full_fingerprint().unwrap();
     low.destroy().unwrap();
@@ -426,7 +427,7 @@ fn entries_of_nobody_are_removed_when_they_are_met() {
 }
 
 #[test]
-fn a_snapshot_lets_go_of_what_only_the_old_state_used() {
+fn snapshot_install_releases_old_data() {
     let store = MapStore::new();
     let mut low = replica(&store, 1, range(0x00, 0x80), vec![(range(0x00, 0x80), 3, 0)]);
     let mut high = replica(&store, 2, range(0x80, 0x00), vec![(range(0x80, 0x00), 3, 0)]);
@@ -440,13 +441,13 @@ fn a_snapshot_lets_go_of_what_only_the_old_state_used() {
     while !begun.is_done() {
         begun.add(&source.chunk(begun.cursor(), 64).unwrap().unwrap()).unwrap();
     }
-    assert_eq!(stored(&store, 3, Space::Values), in_low + in_high);
+    assert_eq!(stored(&store, 3, Keyspace::Values), in_low + in_high);
     let low = begun.finish().unwrap();
-    assert_eq!(stored(&store, 3, Space::Values), in_high);
+    assert_eq!(stored(&store, 3, Keyspace::Values), in_high);
     assert_eq!(low.full_fingerprint().unwrap(), ahead.full_fingerprint().unwrap());
     high.full_fingerprint().unwrap();
     high.destroy().unwrap();
-    assert_eq!(stored(&store, 3, Space::Deadlines), 0);
+    assert_eq!(stored(&store, 3, Keyspace::Deadlines), 0);
     low.destroy().unwrap();
     // Only the record of the highest tablet ID remains.
     assert_eq!(store.len(), 1);

@@ -1,6 +1,6 @@
 //! The replacement of member 3 across restarts, leader changes and lost disks. Node 4 is a spare.
 
-use super::fixture::Scene;
+use super::fixture::Fixture;
 use crate::policy::{Absences, Health, Memory};
 use crate::time::Instant;
 use crate::types::NodeId;
@@ -9,23 +9,23 @@ use std::time::Duration;
 const DAY: Duration = Duration::from_secs(86_400);
 
 struct Cluster {
-    scene: Scene,
+    fixture: Fixture,
     now: Instant,
     has_leader: bool,
 }
 
 impl Cluster {
     fn new() -> Self {
-        let mut scene = Scene::new(4).only(|switches| switches.resilience = true);
-        scene.dies(3);
-        Self { scene, now: Instant(0), has_leader: true }
+        let mut fixture = Fixture::new(4).only(|switches| switches.resilience = true);
+        fixture.kill(3);
+        Self { fixture, now: Instant(0), has_leader: true }
     }
 
     /// Creates a cluster in which node 4 has the address of member 3.
     fn with_address_taken(is_first_boot: bool) -> Self {
         let mut cluster = Self::new();
-        cluster.scene.node(4).address = cluster.scene.node(3).address.clone();
-        cluster.scene.node(4).is_first_boot = is_first_boot;
+        cluster.fixture.node(4).address = cluster.fixture.node(3).address.clone();
+        cluster.fixture.node(4).is_first_boot = is_first_boot;
         cluster
     }
 
@@ -34,18 +34,22 @@ impl Cluster {
         (0..=seconds).find(|_| {
             self.now = self.now.after(Duration::from_secs(1));
             // Two groups with the same members must not count twice.
-            let members = self.scene.members.iter().chain(&self.scene.members);
-            self.scene.absences.observe(self.now, members.map(|member| (member, self.has_leader)), &self.scene.nodes);
-            self.scene.memory = Memory::default();
-            self.scene.decide_at(self.now, 1).iter().any(|proposal| proposal.action.is_order())
+            let members = self.fixture.members.iter().chain(&self.fixture.members);
+            self.fixture.absences.observe(
+                self.now,
+                members.map(|member| (member, self.has_leader)),
+                &self.fixture.nodes,
+            );
+            self.fixture.memory = Memory::default();
+            self.fixture.decide_at(self.now, 1).iter().any(|proposal| proposal.action.is_order())
         })
     }
 
     /// All nodes restart, so gossip forgets member 3.
     fn restart(&mut self, clock: Instant) {
-        self.scene.absences = Absences::restore(&self.scene.absences.records(&self.scene.settings));
-        self.scene.nodes.retain(|hint| hint.node != NodeId(3));
-        self.scene.node(4).is_first_boot = false;
+        self.fixture.absences = Absences::restore(&self.fixture.absences.records(&self.fixture.settings));
+        self.fixture.nodes.retain(|hint| hint.node != NodeId(3));
+        self.fixture.node(4).is_first_boot = false;
         self.now = clock;
     }
 }
@@ -74,15 +78,15 @@ fn time_without_a_leader_and_suspended_time_do_not_count() {
 
 #[test]
 fn a_member_that_returns_or_is_removed_is_forgotten() {
-    let endings: [fn(&mut Scene); 2] =
-        [|scene| scene.node(3).health = Health::Alive, |scene| scene.members.truncate(2)];
+    let endings: [fn(&mut Fixture); 2] =
+        [|fixture| fixture.node(3).health = Health::Alive, |fixture| fixture.members.truncate(2)];
     for end in endings {
         let mut cluster = Cluster::new();
         cluster.run(100);
-        assert_eq!(cluster.scene.absences.records(&cluster.scene.settings).len(), 1);
-        end(&mut cluster.scene);
+        assert_eq!(cluster.fixture.absences.records(&cluster.fixture.settings).len(), 1);
+        end(&mut cluster.fixture);
         cluster.run(0);
-        assert!(cluster.scene.absences.records(&cluster.scene.settings).is_empty());
+        assert!(cluster.fixture.absences.records(&cluster.fixture.settings).is_empty());
     }
 }
 
@@ -92,11 +96,11 @@ fn an_empty_disk_at_the_same_address_ends_the_wait() {
 
     let mut unknown = Cluster::with_address_taken(true);
     unknown.restart(Instant(0));
-    unknown.scene.node(4).is_first_boot = true;
+    unknown.fixture.node(4).is_first_boot = true;
     assert_eq!(unknown.run(200), Some(5), "the disk was lost while all nodes were down");
 
     let mut restarted = Cluster::with_address_taken(true);
-    restarted.scene.node(3).health = Health::Alive;
+    restarted.fixture.node(3).health = Health::Alive;
     assert_eq!(restarted.run(200), None, "a member that answers stays");
     restarted.restart(Instant(0));
     assert_eq!(restarted.run(200), Some(5));
@@ -107,13 +111,13 @@ fn a_swapped_or_former_address_and_a_stopped_successor_are_no_evidence() {
     assert_eq!(Cluster::with_address_taken(false).run(200), None);
 
     let mut moved = Cluster::with_address_taken(true);
-    moved.scene.node(3).address = "elsewhere:7000".to_owned();
+    moved.fixture.node(3).address = "elsewhere:7000".to_owned();
     assert_eq!(moved.run(200), None);
 
     let mut stopped = Cluster::with_address_taken(true);
-    stopped.scene.nodes.push(super::fixture::hint(5));
+    stopped.fixture.nodes.push(super::fixture::hint(5));
     assert_eq!(stopped.run(1), None);
-    stopped.scene.dies(4);
+    stopped.fixture.kill(4);
     assert_eq!(stopped.run(200), None);
 }
 
@@ -121,6 +125,6 @@ fn a_swapped_or_former_address_and_a_stopped_successor_are_no_evidence() {
 fn a_successor_is_dropped_when_the_member_proves_to_have_moved() {
     let mut cluster = Cluster::with_address_taken(true);
     assert_eq!(cluster.run(1), None);
-    cluster.scene.node(3).address = "elsewhere:7000".into();
+    cluster.fixture.node(3).address = "elsewhere:7000".into();
     assert_eq!(cluster.run(60), None);
 }

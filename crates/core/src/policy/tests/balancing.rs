@@ -202,8 +202,8 @@ impl Cluster {
         self.rate / (speed / micros)
     }
 
-    fn noise(&mut self, most: f64) -> f64 {
-        1.0 + most * ((self.rng.next() % 2001) as f64 / 1000.0 - 1.0)
+    fn noise(&mut self, max: f64) -> f64 {
+        1.0 + max * ((self.rng.next() % 2001) as f64 / 1000.0 - 1.0)
     }
 
     fn serve(&mut self) {

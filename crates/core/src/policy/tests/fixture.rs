@@ -54,7 +54,7 @@ pub(super) fn descriptor(group: u64, members: Vec<Member>) -> Descriptor {
 }
 
 /// Group 1, with members 1 to 3 and led by node 1. Its only neighbour is group 2, with the same members and load.
-pub(super) struct Scene {
+pub(super) struct Fixture {
     pub(super) members: Vec<Member>,
     pub(super) nodes: Vec<NodeHint>,
     pub(super) settings: Settings,
@@ -68,7 +68,7 @@ pub(super) struct Scene {
     pub(super) absences: Absences,
 }
 
-impl Scene {
+impl Fixture {
     /// Creates a balanced cluster of `nodes` identical nodes.
     pub(super) fn new(nodes: u64) -> Self {
         let load = GroupLoad { keys: 1000, bytes: 1 << 30, operations_per_second: 1000 };
@@ -104,7 +104,7 @@ impl Scene {
         }
     }
 
-    pub(super) fn dies(&mut self, node: u64) {
+    pub(super) fn kill(&mut self, node: u64) {
         self.node(node).health = Health::Dead { since: Instant(0) };
     }
 

@@ -40,9 +40,9 @@ pub(super) struct Group {
     pub(super) leader: NodeId,
     pub(super) load: GroupLoad,
     memory: Memory,
-    under_way: Option<(Instant, Action)>,
+    running: Option<(Instant, Action)>,
     /// The time until which the group takes part in a neighbour's operation.
-    locked_until: Instant,
+    pending_until: Instant,
 }
 
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ pub(super) struct Model {
     pub(super) ring: Vec<Group>,
     pub(super) settings: Settings,
     pub(super) now: Instant,
-    pub(super) orders: Vec<(Instant, u64, Action, &'static str)>,
+    pub(super) history: Vec<(Instant, u64, Action, &'static str)>,
     rng: Rng,
     next_group: u64,
 }
@@ -65,7 +65,7 @@ impl Model {
             ring: Vec::new(),
             settings,
             now: Instant(0).after(Duration::from_secs(10_000)),
-            orders: Vec::new(),
+            history: Vec::new(),
             rng: Rng::new(seed),
             next_group: 1,
         };
@@ -80,7 +80,7 @@ impl Model {
         self.nodes.insert(node, Node { zone: zone.to_owned(), since: self.now, ..Node::default() });
     }
 
-    pub(super) fn found(&mut self, members: impl IntoIterator<Item = NodeId>, load: GroupLoad) {
+    pub(super) fn add_group(&mut self, members: impl IntoIterator<Item = NodeId>, load: GroupLoad) {
         let members: BTreeSet<_> = members.into_iter().collect();
         let group = Group {
             id: self.next_group,
@@ -88,8 +88,8 @@ impl Model {
             members,
             load,
             memory: Memory::default(),
-            under_way: None,
-            locked_until: Instant(0),
+            running: None,
+            pending_until: Instant(0),
         };
         self.next_group += 1;
         self.ring.push(group);
@@ -113,12 +113,12 @@ impl Model {
 
     fn hints(&self) -> Vec<NodeHint> {
         let hint_of = |(id, node): (&NodeId, &Node)| {
-            let comes = |group: &&Group| match &group.under_way {
+            let comes = |group: &&Group| match &group.running {
                 Some((_, Action::ChangeMembers { add, .. })) => add.iter().any(|(node, _)| node == id),
                 _ => false,
             };
             let incoming = self.ring.iter().filter(comes).count() as u32;
-            let goes = |group: &&Group| match &group.under_way {
+            let goes = |group: &&Group| match &group.running {
                 Some((_, Action::ChangeMembers { remove, .. })) => group.leader == *id && remove.contains(id),
                 _ => false,
             };
@@ -190,10 +190,10 @@ impl Model {
     }
 
     fn busy(&self, group: &Group) -> Option<Busy> {
-        if self.now < group.locked_until {
+        if self.now < group.pending_until {
             return Some(Busy::Locked);
         }
-        group.under_way.as_ref().map(|_| Busy::ChangingMembers)
+        group.running.as_ref().map(|_| Busy::ChangingMembers)
     }
 
     fn decide(&mut self, index: usize, nodes: &Nodes) -> Option<Action> {
@@ -231,7 +231,7 @@ impl Model {
         if let Some(node) = self.nodes.get_mut(&group.leader) {
             node.budget.take(&settings, now);
         }
-        self.orders.push((now, group.id, action.clone(), reason.name()));
+        self.history.push((now, group.id, action.clone(), reason.name()));
         self.begin(index, action.clone());
         Some(action)
     }
@@ -256,8 +256,8 @@ impl Model {
                     // With one group per node, a group that has too few members may borrow a member of another group.
                     let staying = group.members.iter().filter(|node| !remove.contains(node)).count();
                     let borrows = self.settings.one_group_per_node() && staying < self.settings.min_size;
-                    let most = self.settings.max_replicas_per_node + u32::from(borrows);
-                    assert!(hint.replicas < most, "full: {proposal:?}");
+                    let max = self.settings.max_replicas_per_node + u32::from(borrows);
+                    assert!(hint.replicas < max, "full: {proposal:?}");
                     assert!(hint.incoming < self.settings.max_incoming_per_node, "too many incoming: {proposal:?}");
                 }
                 let staying = group.members.iter().filter(|node| !remove.contains(node));
@@ -290,23 +290,23 @@ impl Model {
                 self.ring[index].memory.ended(Outcome::Failed, &settings, now, &mut self.rng);
                 return;
             }
-            self.ring[other].locked_until = until;
+            self.ring[other].pending_until = until;
         }
-        self.ring[index].under_way = Some((until, action));
+        self.ring[index].running = Some((until, action));
     }
 
     fn finish(&mut self, id: u64) {
         let Some(index) = self.index(id) else { return };
         if !self.has_majority(&self.ring[index]) {
             // A group without a majority cannot finish its operation.
-            self.ring[index].under_way = None;
+            self.ring[index].running = None;
             return;
         }
-        let Some((until, action)) = self.ring[index].under_way.clone() else { return };
+        let Some((until, action)) = self.ring[index].running.clone() else { return };
         if self.now < until {
             return;
         }
-        self.ring[index].under_way = None;
+        self.ring[index].running = None;
         let succeeded = self.carry_out(index, action);
         let (now, settings) = (self.now, self.settings.clone());
         if let Some(index) = self.index(id) {
@@ -326,8 +326,8 @@ impl Model {
                 group.members.retain(|node| !remove.contains(node));
                 if remove.contains(&group.leader) {
                     let group = &self.ring[index];
-                    let heir = group.members.iter().copied().find(|node| self.is_alive(*node)).unwrap();
-                    self.lead(index, heir);
+                    let new_leader = group.members.iter().copied().find(|node| self.is_alive(*node)).unwrap();
+                    self.lead(index, new_leader);
                 }
             }
             Action::TransferLeader { to } => {
@@ -376,14 +376,14 @@ impl Model {
     }
 
     /// Ticks until no operation has run for `quiet`. Returns false if that does not happen within `timeout`.
-    pub(super) fn settle(&mut self, quiet: Duration, patience: Duration) -> bool {
-        let end = self.now.after(patience);
+    pub(super) fn settle(&mut self, quiet: Duration, timeout: Duration) -> bool {
+        let end = self.now.after(timeout);
         let mut calm_since = self.now;
         while self.now < end {
-            let ordered = self.orders.len();
+            let ordered = self.history.len();
             self.tick();
-            let under_way = |group: &Group| group.under_way.is_some() && self.has_majority(group);
-            if self.orders.len() > ordered || self.ring.iter().any(under_way) {
+            let running = |group: &Group| group.running.is_some() && self.has_majority(group);
+            if self.history.len() > ordered || self.ring.iter().any(running) {
                 calm_since = self.now;
             }
             if self.now.since(calm_since) >= quiet {

@@ -44,7 +44,7 @@ fn cluster(nodes: u64, zones: u64, groups: usize, settings: Settings, seed: u64)
     let mut model = Model::new(&names, settings, seed);
     for _ in 0..groups {
         let size = rng.next() % 5 + 1;
-        model.found(some_nodes(&mut rng, nodes, usize::try_from(size).unwrap()), warm());
+        model.add_group(some_nodes(&mut rng, nodes, usize::try_from(size).unwrap()), warm());
     }
     model
 }
@@ -86,10 +86,10 @@ fn check_leaders(model: &Model) -> Result<(), TestCaseError> {
 }
 
 #[test]
-fn cold_groups_of_one_group_per_node_come_to_rest() {
+fn cold_groups_converge_with_one_group_per_node() {
     let settings = Settings { min_size: 3, max_size: 7, max_replicas_per_node: 1, ..settings() };
     let mut model = cluster(14, 0, 0, settings, 1);
-    model.found((1..=3).map(NodeId), GroupLoad { keys: 1000, bytes: 1 << 20, operations_per_second: 10 });
+    model.add_group((1..=3).map(NodeId), GroupLoad { keys: 1000, bytes: 1 << 20, operations_per_second: 10 });
     assert!(model.settle(QUIET, HOUR * 24));
 }
 
@@ -97,7 +97,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_cluster_comes_to_rest_with_every_group_well_placed(
+    fn cluster_converges_to_good_placement(
         nodes in 1..12_u64, zones in 0..5_u64, groups in 1..16_usize, seed in any::<u64>(),
         dead in proptest::collection::btree_set(0..12_u64, 0..3),
         draining in proptest::collection::btree_set(0..12_u64, 0..3),
@@ -107,13 +107,13 @@ proptest! {
             node.dead_since = dead.contains(&(id.0 - 1)).then_some(model.now);
             node.draining = draining.contains(&(id.0 - 1));
         }
-        prop_assert!(model.settle(QUIET, HOUR * 4), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 4), "unstable: {:?}", &model.history[model.history.len() - 20..]);
         check_placed(&model)?;
         check_leaders(&model)?;
     }
 
     #[test]
-    fn churn_ends_in_rest(nodes in 4..10_u64, zones in 0..4_u64, groups in 1..10_usize, seed in any::<u64>()) {
+    fn churn_converges(nodes in 4..10_u64, zones in 0..4_u64, groups in 1..10_usize, seed in any::<u64>()) {
         let mut model = cluster(nodes, zones, groups, settings(), seed);
         let mut rng = Rng::new(seed ^ 1);
         for round in 0..400 {
@@ -132,7 +132,7 @@ proptest! {
                 _ => {}
             }
         }
-        prop_assert!(model.settle(QUIET, HOUR * 4), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 4), "unstable: {:?}", &model.history[model.history.len() - 20..]);
         check_placed(&model)?;
         check_leaders(&model)?;
     }
@@ -140,9 +140,9 @@ proptest! {
     #[test]
     fn replicas_and_leaders_are_evened_out(nodes in 4..10_u64, groups in 12..30_usize, seed in any::<u64>()) {
         let mut model = cluster(nodes, 0, groups, settings(), seed);
-        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.history[model.history.len() - 20..]);
         model.join("");
-        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.history[model.history.len() - 20..]);
         let spread = |count: &dyn Fn(NodeId) -> u32| {
             let counts: Vec<u32> = model.nodes.keys().map(|node| count(*node)).collect();
             counts.iter().max().unwrap() - counts.iter().min().unwrap()
@@ -159,32 +159,32 @@ proptest! {
         let mut model = cluster(5, 0, 0, settings(), seed);
         for (operations, bytes) in operations.iter().zip(&bytes) {
             let load = GroupLoad { keys: 1 << 30, bytes: *bytes, operations_per_second: *operations };
-            model.found((1..=3).map(NodeId), load);
+            model.add_group((1..=3).map(NodeId), load);
         }
-        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.history[model.history.len() - 20..]);
         for group in &model.ring {
             prop_assert!(group.load.bytes <= model.settings.split_bytes, "{:?}", group);
             prop_assert!(group.load.operations_per_second <= model.settings.split_operations_per_second, "{:?}", group);
         }
         // A split is never undone by a merge, or the reverse. Concurrent merges of neighbours conflict and are retried,
         // so count the completed merges and not the proposals.
-        let splits = model.orders.iter().filter(|order| matches!(order.2, Action::Split { .. })).count();
+        let splits = model.history.iter().filter(|order| matches!(order.2, Action::Split { .. })).count();
         let merged = operations.len() + splits - model.ring.len();
         prop_assert!(merged < operations.len().max(1), "{merged} merges after {splits} splits");
     }
 
     #[test]
-    fn groups_that_lost_members_find_others_where_each_node_serves_one(
+    fn lost_members_are_replaced_with_one_group_per_node(
         nodes in 7..16_u64, dies in any::<prop::sample::Index>(), drains in any::<bool>(), seed in any::<u64>(),
     ) {
         let settings = Settings { min_size: 3, max_size: 7, max_replicas_per_node: 1, ..settings() };
         let mut model = cluster(nodes, 0, 0, settings, seed);
-        model.found((1..=3).map(NodeId), warm());
-        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
+        model.add_group((1..=3).map(NodeId), warm());
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.history[model.history.len() - 20..]);
         let (now, node) = (model.now, NodeId(dies.index(usize::try_from(nodes).unwrap()) as u64 + 1));
         let node = model.nodes.get_mut(&node).unwrap();
         (node.draining, node.dead_since) = (drains, (!drains).then_some(now));
-        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.history[model.history.len() - 20..]);
         let usable = usable(&model);
         for group in &model.ring {
             prop_assert!(group.members.len() >= 3, "{:?}", model.ring);
@@ -200,8 +200,8 @@ proptest! {
     fn a_small_maximum_does_not_keep_nodes_idle(nodes in 7..16_u64, maximum in 3..6_usize, seed in any::<u64>()) {
         let settings = Settings { min_size: 3, max_size: maximum, max_replicas_per_node: 1, ..settings() };
         let mut model = cluster(nodes, 0, 0, settings, seed);
-        model.found((1..=3).map(NodeId), warm());
-        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
+        model.add_group((1..=3).map(NodeId), warm());
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.history[model.history.len() - 20..]);
         prop_assert!(model.nodes.keys().all(|node| model.replicas(*node) == 1), "{:?}", model.ring);
         prop_assert!(model.ring.len() > 1);
     }
@@ -210,8 +210,8 @@ proptest! {
     fn the_layout_of_one_group_per_node_fills_and_splits(nodes in 4..16_u64, seed in any::<u64>()) {
         let settings = Settings { min_size: 3, max_size: 7, max_replicas_per_node: 1, ..settings() };
         let mut model = cluster(nodes, 0, 0, settings, seed);
-        model.found((1..=3).map(NodeId), warm());
-        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.orders[model.orders.len() - 20..]);
+        model.add_group((1..=3).map(NodeId), warm());
+        prop_assert!(model.settle(QUIET, HOUR * 8), "unstable: {:?}", &model.history[model.history.len() - 20..]);
         for node in model.nodes.keys() {
             prop_assert_eq!(model.replicas(*node), 1, "node {}: {:?}", node, model.ring);
         }

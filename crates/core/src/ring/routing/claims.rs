@@ -20,36 +20,37 @@ pub(super) fn rank(descriptor: &Descriptor) -> Rank {
 
 /// Merges `received` into `known`, a descriptor of the same group. Returns `None` if `received` has nothing newer.
 #[must_use]
-pub fn merged(known: &Descriptor, heard: &Descriptor) -> Option<Descriptor> {
-    let members = heard.configuration.version > known.configuration.version;
-    let arc = heard.range_version > known.range_version;
+pub fn merged(known: &Descriptor, received: &Descriptor) -> Option<Descriptor> {
+    let has_newer_members = received.configuration.version > known.configuration.version;
+    let has_newer_range = received.range_version > known.range_version;
     // A removed leader that has not learned of its removal may still report itself as the leader.
-    let configuration = if members { &heard.configuration } else { &known.configuration };
-    let belongs = |descriptor: &Descriptor| {
+    let configuration = if has_newer_members { &received.configuration } else { &known.configuration };
+    let leader_is_member = |descriptor: &Descriptor| {
         descriptor
             .leader
             .is_none_or(|leader| configuration.member(leader).is_some() || configuration.members.is_empty())
     };
     // Only the node that owns a ballot can lead in it, so a descriptor that names this node is preferred.
-    let own = |descriptor: &Descriptor| descriptor.leader == Some(descriptor.ballot.node);
-    let better = heard.leader.is_some() && (known.leader.is_none() || (own(heard) && !own(known)));
-    let later = heard.ballot > known.ballot || (heard.ballot == known.ballot && better);
-    let leader = belongs(heard) && (later || !belongs(known));
-    if !members && !arc && !leader {
+    let leader_owns_ballot = |descriptor: &Descriptor| descriptor.leader == Some(descriptor.ballot.node);
+    let better = received.leader.is_some()
+        && (known.leader.is_none() || (leader_owns_ballot(received) && !leader_owns_ballot(known)));
+    let later = received.ballot > known.ballot || (received.ballot == known.ballot && better);
+    let leader = leader_is_member(received) && (later || !leader_is_member(known));
+    if !has_newer_members && !has_newer_range && !leader {
         return None;
     }
     let mut merged = known.clone();
-    if members {
-        merged.configuration = heard.configuration.clone();
+    if has_newer_members {
+        merged.configuration = received.configuration.clone();
     }
-    if arc {
-        merged.range_version = heard.range_version;
-        merged.range = heard.range.clone();
+    if has_newer_range {
+        merged.range_version = received.range_version;
+        merged.range = received.range.clone();
     }
     if leader {
-        merged.ballot = heard.ballot;
-        merged.leader = heard.leader;
-    } else if !belongs(known) {
+        merged.ballot = received.ballot;
+        merged.leader = received.leader;
+    } else if !leader_is_member(known) {
         (merged.ballot, merged.leader) = (Ballot::ZERO, None);
     }
     Some(merged)
@@ -60,18 +61,18 @@ pub fn merged(known: &Descriptor, heard: &Descriptor) -> Option<Descriptor> {
 pub fn standing<T: Borrow<Descriptor>>(claims: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut claims: Vec<T> = claims.into_iter().collect();
     claims.sort_by_key(|claim| std::cmp::Reverse(rank(claim.borrow())));
-    let mut standing: BTreeMap<Position, T> = BTreeMap::new();
+    let mut active: BTreeMap<Position, T> = BTreeMap::new();
     for claim in claims {
         let range = &claim.borrow().range;
         let start = range.start.clone();
-        let before = standing.range(..=&start).next_back().or_else(|| standing.last_key_value());
+        let before = active.range(..=&start).next_back().or_else(|| active.last_key_value());
         let covered = before.is_some_and(|(_, route)| route.borrow().range.contains(&start));
         // The next active range must not start inside the claim.
-        let next = standing.range(&start..).next().or_else(|| standing.first_key_value());
+        let next = active.range(&start..).next().or_else(|| active.first_key_value());
         let covers = next.is_some_and(|(next, _)| range.contains(next));
         if !covered && !covers {
-            standing.insert(start, claim);
+            active.insert(start, claim);
         }
     }
-    standing.into_values().collect()
+    active.into_values().collect()
 }

@@ -39,10 +39,10 @@ pub enum Hop<'a> {
 }
 
 /// Returns `received`, merged with `known` if both describe the same group.
-fn newest(known: Option<&Arc<Descriptor>>, heard: Arc<Descriptor>) -> Arc<Descriptor> {
-    match known.filter(|known| known.group == heard.group) {
-        Some(known) => merged(known, &heard).map_or_else(|| Arc::clone(known), Arc::new),
-        None => heard,
+fn newest(known: Option<&Arc<Descriptor>>, received: Arc<Descriptor>) -> Arc<Descriptor> {
+    match known.filter(|known| known.group == received.group) {
+        Some(known) => merged(known, &received).map_or_else(|| Arc::clone(known), Arc::new),
+        None => received,
     }
 }
 
@@ -71,9 +71,9 @@ impl FarLinks {
     pub fn heard(&mut self, level: usize, own: &Descriptor) {
         if let Some(Some(known)) = self.levels.get_mut(level)
             && known.group == own.group
-            && let Some(news) = merged(known, own)
+            && let Some(updated) = merged(known, own)
         {
-            *known = Arc::new(news);
+            *known = Arc::new(updated);
         }
     }
 

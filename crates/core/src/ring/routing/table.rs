@@ -16,7 +16,7 @@ pub const MAX_SHADOWED: usize = 256;
 struct Entry {
     descriptor: Arc<Descriptor>,
     /// The tick of the entry's last use.
-    used: u64,
+    last_used: u64,
 }
 
 /// A bounded LRU cache of descriptors, indexed by group and by range start.
@@ -31,7 +31,7 @@ pub struct RoutingTable {
     routes: BTreeMap<Position, Arc<Descriptor>>,
     /// The claims that are overlapped by an active claim of higher rank.
     shadowed: BTreeSet<Rank>,
-    uses: BTreeMap<u64, GroupId>,
+    lru: BTreeMap<u64, GroupId>,
 }
 
 impl RoutingTable {
@@ -44,7 +44,7 @@ impl RoutingTable {
             groups: BTreeMap::new(),
             routes: BTreeMap::new(),
             shadowed: BTreeSet::new(),
-            uses: BTreeMap::new(),
+            lru: BTreeMap::new(),
         }
     }
 
@@ -97,16 +97,16 @@ impl RoutingTable {
     }
 
     /// Merges a descriptor into the table. Returns true if the descriptor had newer information.
-    pub fn learn(&mut self, heard: &Descriptor) -> bool {
-        let news = match self.group(heard.group) {
-            None => Some(heard.clone()),
-            Some(known) => merged(known, heard),
+    pub fn learn(&mut self, received: &Descriptor) -> bool {
+        let updated = match self.group(received.group) {
+            None => Some(received.clone()),
+            Some(known) => merged(known, received),
         };
-        let Some(news) = news else { return false };
-        let group = news.group;
-        self.put(news);
+        let Some(updated) = updated else { return false };
+        let group = updated.group;
+        self.put(updated);
         self.touch(group);
-        self.bound(group);
+        self.evict(group);
         true
     }
 
@@ -114,15 +114,15 @@ impl RoutingTable {
     pub fn touch(&mut self, group: GroupId) {
         let Some(entry) = self.groups.get_mut(&group) else { return };
         self.tick += 1;
-        self.uses.remove(&entry.used);
-        entry.used = self.tick;
-        self.uses.insert(self.tick, group);
+        self.lru.remove(&entry.last_used);
+        entry.last_used = self.tick;
+        self.lru.insert(self.tick, group);
     }
 
     /// Removes a group, for example after all its members have reported that they host no replica.
     pub fn forget(&mut self, group: GroupId) {
         if self.remove(group) {
-            self.settle();
+            self.activate_shadowed();
         }
     }
 
@@ -130,8 +130,8 @@ impl RoutingTable {
     /// a higher promised ballot may never have won an election.
     pub fn leader_says(&mut self, group: GroupId, node: NodeId) {
         if let Some(known) = self.group(group).filter(|known| known.leader.is_none()) {
-            let news = Descriptor { leader: Some(node), ..Descriptor::clone(known) };
-            self.put(news);
+            let updated = Descriptor { leader: Some(node), ..Descriptor::clone(known) };
+            self.put(updated);
         }
     }
 
@@ -140,36 +140,37 @@ impl RoutingTable {
     pub fn distrust_leader(&mut self, group: GroupId, node: NodeId, ballot: Ballot) {
         let trusted = |known: &&Arc<Descriptor>| known.leader == Some(node) && known.ballot <= ballot;
         if let Some(known) = self.group(group).filter(trusted) {
-            let news = Descriptor { leader: None, ..Descriptor::clone(known) };
-            self.put(news);
+            let updated = Descriptor { leader: None, ..Descriptor::clone(known) };
+            self.put(updated);
         }
     }
 
     /// Inserts or replaces a group's descriptor.
-    fn put(&mut self, news: Descriptor) {
-        let news = Arc::new(news);
-        let same_claim = self.group(news.group).is_some_and(|known| rank(known) == rank(&news));
+    fn put(&mut self, updated: Descriptor) {
+        let updated = Arc::new(updated);
+        let same_claim = self.group(updated.group).is_some_and(|known| rank(known) == rank(&updated));
         if same_claim {
-            if let Some(route) = self.routes.get_mut(&news.range.start).filter(|route| route.group == news.group) {
-                *route = Arc::clone(&news);
+            if let Some(route) = self.routes.get_mut(&updated.range.start).filter(|route| route.group == updated.group)
+            {
+                *route = Arc::clone(&updated);
             }
-            if let Some(entry) = self.groups.get_mut(&news.group) {
-                entry.descriptor = news;
+            if let Some(entry) = self.groups.get_mut(&updated.group) {
+                entry.descriptor = updated;
             }
             return;
         }
-        let used = self.groups.get(&news.group).map_or(0, |entry| entry.used);
-        self.withdraw(news.group);
-        self.shadowed.insert(rank(&news));
-        self.groups.insert(news.group, Entry { descriptor: news, used });
-        self.settle();
+        let last_used = self.groups.get(&updated.group).map_or(0, |entry| entry.last_used);
+        self.remove_claim(updated.group);
+        self.shadowed.insert(rank(&updated));
+        self.groups.insert(updated.group, Entry { descriptor: updated, last_used });
+        self.activate_shadowed();
     }
 
     /// Removes a group's claim from `routes` or `shadowed`.
-    fn withdraw(&mut self, group: GroupId) {
+    fn remove_claim(&mut self, group: GroupId) {
         let Some(known) = self.group(group).cloned() else { return };
-        let stands = self.routes.get(&known.range.start).is_some_and(|route| route.group == group);
-        if stands {
+        let is_active = self.routes.get(&known.range.start).is_some_and(|route| route.group == group);
+        if is_active {
             self.routes.remove(&known.range.start);
         } else {
             self.shadowed.remove(&rank(&known));
@@ -177,25 +178,25 @@ impl RoutingTable {
     }
 
     fn remove(&mut self, group: GroupId) -> bool {
-        self.withdraw(group);
+        self.remove_claim(group);
         let Some(entry) = self.groups.remove(&group) else { return false };
-        self.uses.remove(&entry.used);
+        self.lru.remove(&entry.last_used);
         true
     }
 
     /// Activates every shadowed claim that no higher active claim overlaps. One pass in descending rank is enough: all
     /// higher claims are final when a claim is visited, and a displaced claim shadowed only claims visited later.
-    fn settle(&mut self) {
+    fn activate_shadowed(&mut self) {
         let waiting: Vec<Rank> = self.shadowed.iter().rev().copied().collect();
         for rank_of_claim in waiting {
             let Some(claim) = self.group(rank_of_claim.1).cloned() else { continue };
-            let rivals = self.overlapping(&claim.range);
-            if rivals.iter().any(|rival| rank(rival) > rank_of_claim) {
+            let conflicts = self.overlapping(&claim.range);
+            if conflicts.iter().any(|conflict| rank(conflict) > rank_of_claim) {
                 continue;
             }
-            for rival in rivals {
-                self.routes.remove(&rival.range.start);
-                self.shadowed.insert(rank(&rival));
+            for conflict in conflicts {
+                self.routes.remove(&conflict.range.start);
+                self.shadowed.insert(rank(&conflict));
             }
             self.shadowed.remove(&rank_of_claim);
             self.routes.insert(claim.range.start.clone(), claim);
@@ -218,7 +219,7 @@ impl RoutingTable {
     }
 
     /// Evicts entries until the table is within its limits. LRU eviction skips `keep`.
-    fn bound(&mut self, keep: GroupId) {
+    fn evict(&mut self, keep: GroupId) {
         while self.shadowed.len() > MAX_SHADOWED {
             let lowest = self.shadowed.first().map(|(_, group)| *group);
             if !lowest.is_some_and(|group| self.remove(group)) {
@@ -226,7 +227,7 @@ impl RoutingTable {
             }
         }
         while self.groups.len() > self.limit {
-            let Some(oldest) = self.uses.values().copied().find(|group| *group != keep) else { break };
+            let Some(oldest) = self.lru.values().copied().find(|group| *group != keep) else { break };
             self.forget(oldest);
         }
     }

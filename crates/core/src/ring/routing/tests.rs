@@ -65,7 +65,7 @@ fn owner_of(groups: &[Arc<Descriptor>], position: &Position) -> usize {
 }
 
 /// Forwards a request from group to group until it reaches the owner. Returns the number of hops.
-fn pass_on(groups: &[Arc<Descriptor>], links: &[FarLinks], from: usize, position: &Position) -> usize {
+fn forward(groups: &[Arc<Descriptor>], links: &[FarLinks], from: usize, position: &Position) -> usize {
     let (mut at, mut hops) = (from, 0);
     loop {
         match links[at].next_hop(&groups[at].range, position) {
@@ -102,7 +102,7 @@ fn a_group_alone_has_no_links_and_owns_everything() {
 }
 
 #[test]
-fn a_link_that_was_given_up_comes_back_and_the_successor_is_never_given_up() {
+fn dropped_link_is_relearned_and_successor_is_kept() {
     let starts: Vec<u16> = (0..32).map(|i| i * 2000).collect();
     let groups = ring(&starts, 1);
     let (filled, _) = fill(&groups);
@@ -119,7 +119,7 @@ fn a_link_that_was_given_up_comes_back_and_the_successor_is_never_given_up() {
 }
 
 #[test]
-fn what_lies_right_beside_a_range_is_found_and_nothing_else() {
+fn table_finds_only_adjacent_routes() {
     let groups = ring(&[0, 10_000, 20_000, 30_000], 1);
     let beside = |table: &RoutingTable, index: usize| {
         let found = table.beside(&groups[index].range).map(|route| route.group.0);
@@ -136,7 +136,7 @@ fn what_lies_right_beside_a_range_is_found_and_nothing_else() {
 }
 
 #[test]
-fn a_group_never_asks_itself_although_others_remember_where_it_began() {
+fn stale_link_to_own_group_is_ignored() {
     let groups = ring(&[0, 10_000, 20_000, 30_000], 1);
     let (mut links, _) = fill(&groups);
     // The first group has given up the start of its range, but the group opposite still has the old descriptor.
@@ -154,13 +154,13 @@ fn a_thousand_groups_are_crossed_in_ten_hops() {
     let mut rng = Rng::new(1);
     for _ in 0..2000 {
         let position = position(rng.next() as u16);
-        let hops = pass_on(&groups, &links, (rng.next() % 1000) as usize, &position);
+        let hops = forward(&groups, &links, (rng.next() % 1000) as usize, &position);
         assert!(hops <= 10, "{hops} hops");
     }
 }
 
 #[test]
-fn the_table_keeps_what_is_used() {
+fn table_evicts_least_recently_used() {
     let mut table = RoutingTable::new(3);
     for i in 0..3 {
         assert!(table.learn(&descriptor(i, i as u16 * 100, i as u16 * 100 + 100, 1)));
@@ -175,7 +175,7 @@ fn the_table_keeps_what_is_used() {
 }
 
 #[test]
-fn a_displaced_claim_stands_again_when_its_rival_is_forgotten() {
+fn shadowed_claim_reactivates_when_conflict_is_removed() {
     let mut table = RoutingTable::new(10);
     table.learn(&descriptor(1, 0, 0, 1));
     table.learn(&descriptor(2, 100, 0, 2));
@@ -187,43 +187,43 @@ fn a_displaced_claim_stands_again_when_its_rival_is_forgotten() {
 }
 
 #[test]
-fn a_leader_is_believed_and_distrusted_by_its_ballot() {
+fn cached_leader_is_updated_by_ballot() {
     let mut table = RoutingTable::new(10);
-    let heard = descriptor(1, 0, 0, 1);
-    table.learn(&heard);
+    let received = descriptor(1, 0, 0, 1);
+    table.learn(&received);
     table.distrust_leader(GroupId(1), NodeId(1), Ballot::ZERO);
     assert_eq!(table.owner(&position(5)).and_then(|route| route.leader), Some(NodeId(1)));
-    table.distrust_leader(GroupId(1), NodeId(1), heard.ballot);
+    table.distrust_leader(GroupId(1), NodeId(1), received.ballot);
     assert_eq!(table.owner(&position(5)).and_then(|route| route.leader), None);
     table.leader_says(GroupId(1), NodeId(9));
     assert_eq!(table.owner(&position(5)).and_then(|route| route.leader), Some(NodeId(9)));
-    assert!(table.learn(&heard), "the ballot's owner is preferred as the leader");
+    assert!(table.learn(&received), "the ballot's owner is preferred as the leader");
 }
 
 #[derive(Clone, Debug)]
-enum News {
-    Heard { group: u64, start: u16, end: u16, range_version: u64 },
-    Forgotten(u64),
+enum Update {
+    Learn { group: u64, start: u16, end: u16, range_version: u64 },
+    Forget(u64),
 }
 
-fn news() -> impl Strategy<Value = News> {
+fn update() -> impl Strategy<Value = Update> {
     prop_oneof![
         6 => (0..12_u64, 0..16_u16, 0..16_u16, 1..9_u64)
-            .prop_map(|(group, start, end, range_version)| News::Heard { group, start, end, range_version }),
-        1 => (0..12_u64).prop_map(News::Forgotten),
+            .prop_map(|(group, start, end, range_version)| Update::Learn { group, start, end, range_version }),
+        1 => (0..12_u64).prop_map(Update::Forget),
     ]
 }
 
 proptest! {
     #[test]
-    fn the_table_follows_the_rule(story in proptest::collection::vec(news(), 0..60)) {
+    fn table_matches_active_claims(updates in proptest::collection::vec(update(), 0..60)) {
         let mut table = RoutingTable::new(100);
-        for news in story {
-            match news {
-                News::Heard { group, start, end, range_version } => {
+        for update in updates {
+            match update {
+                Update::Learn { group, start, end, range_version } => {
                     table.learn(&descriptor(group, start, end, range_version));
                 }
-                News::Forgotten(group) => table.forget(GroupId(group)),
+                Update::Forget(group) => table.forget(GroupId(group)),
             }
             let expected = standing(table.groups().cloned());
             prop_assert_eq!(table.routes().cloned().collect::<Vec<_>>(), expected);
@@ -231,15 +231,15 @@ proptest! {
     }
 
     #[test]
-    fn the_table_stays_within_its_limit(story in proptest::collection::vec(news(), 0..60), limit in 1..6_usize) {
+    fn the_table_stays_within_its_limit(updates in proptest::collection::vec(update(), 0..60), limit in 1..6_usize) {
         let mut table = RoutingTable::new(limit);
-        for news in story {
-            match news {
-                News::Heard { group, start, end, range_version } => {
-                    let is_news = table.learn(&descriptor(group, start, end, range_version));
-                    prop_assert!(!is_news || table.group(GroupId(group)).is_some());
+        for update in updates {
+            match update {
+                Update::Learn { group, start, end, range_version } => {
+                    let is_newer = table.learn(&descriptor(group, start, end, range_version));
+                    prop_assert!(!is_newer || table.group(GroupId(group)).is_some());
                 }
-                News::Forgotten(group) => table.forget(GroupId(group)),
+                Update::Forget(group) => table.forget(GroupId(group)),
             }
             prop_assert!(table.len() <= limit);
             prop_assert_eq!(table.routes().cloned().collect::<Vec<_>>(), standing(table.groups().cloned()));
@@ -251,7 +251,7 @@ proptest! {
         let groups = ring(&starts, 1);
         let (links, _) = fill(&groups);
         let goal = position(goal);
-        let hops = pass_on(&groups, &links, from % groups.len(), &goal);
+        let hops = forward(&groups, &links, from % groups.len(), &goal);
         prop_assert!(hops <= groups.len().next_power_of_two().ilog2() as usize + 1, "{} hops", hops);
     }
 
@@ -267,7 +267,7 @@ proptest! {
                 }
             }
         }
-        pass_on(&groups, &links, 0, &position(goal));
+        forward(&groups, &links, 0, &position(goal));
     }
 
     /// All boundaries have changed. The client's routes and the far links describe the old ring, with outdated ranges
@@ -315,7 +315,7 @@ fn ask(search: &mut Search, routes: &RoutingTable) -> Option<NodeId> {
 }
 
 /// Returns the nodes that a search for `goal` asks if none of them answers.
-fn asked_in_vain(known: impl IntoIterator<Item = Descriptor>, goal: u16) -> Vec<u64> {
+fn asked_without_replies(known: impl IntoIterator<Item = Descriptor>, goal: u16) -> Vec<u64> {
     let routes = table(&known.into_iter().map(Arc::new).collect::<Vec<_>>());
     let mut search = Search::new(position(goal));
     std::iter::from_fn(|| ask(&mut search, &routes)).map(|node| node.0).collect()
@@ -337,15 +337,15 @@ fn a_search_asks_leader_voters_learners_then_earlier_groups_and_no_node_twice() 
     let members = [(1, Role::Learner), (2, Role::Voter), (3, Role::Voter)];
     let closest = with_members(descriptor(1, 30, 50, 1), Some(3), &members);
     let earlier = with_members(descriptor(2, 10, 20, 1), None, &[(2, Role::Voter), (4, Role::Voter)]);
-    assert_eq!(asked_in_vain([closest, earlier, descriptor(5, 80, 0, 1)], 60), [3, 2, 1, 4, 5]);
+    assert_eq!(asked_without_replies([closest, earlier, descriptor(5, 80, 0, 1)], 60), [3, 2, 1, 4, 5]);
 }
 
 #[test]
 fn a_search_is_bounded_in_candidates_and_in_hops() {
     let many = (0..100).map(|group| descriptor(group.into(), group, group + 1, 1));
-    assert_eq!(asked_in_vain(many, 500).len(), MAX_CANDIDATES);
+    assert_eq!(asked_without_replies(many, 500).len(), MAX_CANDIDATES);
     let members: Vec<_> = (0..100).map(|node| (node, Role::Voter)).collect();
-    assert_eq!(asked_in_vain([with_members(descriptor(1, 0, 10, 1), None, &members)], 500).len(), MAX_HOPS);
+    assert_eq!(asked_without_replies([with_members(descriptor(1, 0, 10, 1), None, &members)], 500).len(), MAX_HOPS);
 }
 
 #[test]
@@ -362,7 +362,7 @@ fn hinted(goal: u16, hosted: Vec<Descriptor>, routes: Vec<Descriptor>) -> Vec<u6
 }
 
 #[test]
-fn hints_begin_with_the_latest_claim_and_go_on_down_the_ring() {
+fn hints_rank_newest_claim_first_then_by_distance() {
     // Group 2 was merged into group 1, but its local replica lags. Group 2 starts closer before the position.
     let hosted =
         vec![descriptor(2, 40, 60, 1), descriptor(4, 60, 10, 1), descriptor(1, 20, 60, 2), descriptor(3, 10, 20, 1)];

@@ -11,8 +11,8 @@ use crate::types::{ClusterId, ConfigurationVersion, Incarnation, NodeId, Replica
 const GROUP: GroupId = GroupId(1);
 
 /// One group and the waiters for one of its keys. Each waiter's ID also serves as its reply handle.
-struct Scene {
-    stage: Stage<MapStore>,
+struct Fixture {
+    applier: Stage<MapStore>,
     waits: Waits<u64>,
     now: Now,
 }
@@ -25,26 +25,27 @@ fn absent(idempotency: Option<Idempotency>) -> Until {
     Until::Holds { condition: Condition::Absent, idempotency }
 }
 
-impl Scene {
+impl Fixture {
     /// Creates a group in which the key exists.
     fn new() -> Self {
-        let mut stage = Stage::open(MapStore::new(), Limits::default(), &BTreeSet::new(), 1, AWAY).expect("an applier");
+        let mut applier =
+            Stage::open(MapStore::new(), Limits::default(), &BTreeSet::new(), 1, WRITER_GRACE).expect("an applier");
         let configuration = Configuration { version: ConfigurationVersion(1), members: Vec::new() };
         let state = GroupState::genesis(ClusterId(1), GROUP, configuration, LogTime(1));
         let replica = ReplicaName { group: GROUP, node: NodeId(1), incarnation: Incarnation(1) };
-        stage.order(&MachineOrder::Create { replica, state: state.into() }, Instant(0)).expect("a state machine");
-        let mut scene = Self { stage, waits: Waits::default(), now: Now::default() };
-        scene.put(None);
-        scene
+        applier.order(&MachineOrder::Create { replica, state: state.into() }, Instant(0)).expect("a state machine");
+        let mut fixture = Self { applier, waits: Waits::default(), now: Now::default() };
+        fixture.put(None);
+        fixture
     }
 
     fn apply(&mut self, operation: Operation, idempotency: Option<Idempotency>) {
         let body = vec![Command { lane: None, idempotency, operation }.to_bytes()].to_bytes();
         let clock = EntryClock { stamp: Version(0), advance_micros: 0 };
-        let slot = self.stage.state(GROUP).expect("a state").applied.next();
+        let slot = self.applier.state(GROUP).expect("a state").applied.next();
         let entries = vec![(slot, Entry { kind: EntryKind::Commands, clock, body })];
-        let done = self.stage.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).expect("applied");
-        self.waits.on_done(&self.stage, &done, self.now.instant);
+        let done = self.applier.apply(&Apply { group: GROUP, entries, waiting: Vec::new() }).expect("applied");
+        self.waits.on_done(&self.applier, &done, self.now.instant);
     }
 
     fn put(&mut self, idempotency: Option<Idempotency>) {
@@ -58,114 +59,114 @@ impl Scene {
 
     fn ask(&mut self, waiter: u64, until: Until, ticket: Option<u64>) {
         let ask = Ask { waiter, key: key(), until, ticket: ticket.map(Version), patience_ms: u32::MAX };
-        self.waits.ask(&self.stage, GROUP, ask, waiter, self.now);
+        self.waits.ask(&self.applier, GROUP, ask, waiter, self.now);
     }
 
     /// Returns the condition that the key differs from its current version.
     fn changed(&self) -> Until {
-        Until::Differs { seen: self.stage.read(GROUP, &key()).expect("read").map(|found| found.version) }
+        Until::Differs { seen: self.applier.read(GROUP, &key()).expect("read").map(|found| found.version) }
     }
 
-    fn pass(&mut self, span: Duration) {
+    fn advance(&mut self, span: Duration) {
         self.now.instant = self.now.instant.after(span);
         self.waits.tick(self.now.instant);
     }
 
     /// Returns the waiters that got a reply, each with whether it may proceed.
-    fn heard(&mut self) -> Vec<(u64, bool)> {
-        self.waits.take_answers().into_iter().map(|(who, woken)| (who, woken.expect("woken").may_hold)).collect()
+    fn replies(&mut self) -> Vec<(u64, bool)> {
+        self.waits.take_answers().into_iter().map(|(waiter, woken)| (waiter, woken.expect("woken").may_hold)).collect()
     }
 
     fn assert_empty(&self) {
-        assert!(self.waits.is_empty() && self.waits.lines.is_empty() && self.waits.deadline().is_none());
+        assert!(self.waits.is_empty() && self.waits.queues.is_empty() && self.waits.deadline().is_none());
     }
 }
 
 #[test]
-fn a_change_wakes_all_readers_and_an_earlier_one_is_not_missed() {
-    let mut scene = Scene::new();
-    let changed = scene.changed();
-    (1..=2).for_each(|waiter| scene.ask(waiter, changed.clone(), None));
-    assert_eq!(scene.heard(), []);
-    scene.put(None);
-    scene.ask(3, changed, None);
-    assert_eq!(scene.heard(), [(1, true), (2, true), (3, true)]);
-    scene.assert_empty();
+fn change_wakes_current_and_late_readers() {
+    let mut fixture = Fixture::new();
+    let changed = fixture.changed();
+    (1..=2).for_each(|waiter| fixture.ask(waiter, changed.clone(), None));
+    assert_eq!(fixture.replies(), []);
+    fixture.put(None);
+    fixture.ask(3, changed, None);
+    assert_eq!(fixture.replies(), [(1, true), (2, true), (3, true)]);
+    fixture.assert_empty();
 }
 
 #[test]
-fn writers_go_one_at_a_time_by_their_tickets() {
-    let mut scene = Scene::new();
-    scene.ask(1, absent(None), Some(900));
-    scene.ask(2, absent(None), None);
-    scene.ask(3, absent(None), Some(800));
-    scene.delete();
-    scene.ask(4, absent(None), Some(700));
-    assert_eq!(scene.heard(), [(3, true)]);
-    scene.put(None);
-    scene.waits.leave(3, scene.now.instant);
-    assert_eq!(scene.heard(), []);
-    scene.delete();
-    assert_eq!(scene.heard(), [(4, true)]);
+fn writers_wake_one_at_a_time_in_ticket_order() {
+    let mut fixture = Fixture::new();
+    fixture.ask(1, absent(None), Some(900));
+    fixture.ask(2, absent(None), None);
+    fixture.ask(3, absent(None), Some(800));
+    fixture.delete();
+    fixture.ask(4, absent(None), Some(700));
+    assert_eq!(fixture.replies(), [(3, true)]);
+    fixture.put(None);
+    fixture.waits.leave(3, fixture.now.instant);
+    assert_eq!(fixture.replies(), []);
+    fixture.delete();
+    assert_eq!(fixture.replies(), [(4, true)]);
     // Writer 4 disappears without leaving the queue.
-    scene.pass(AWAY);
-    assert_eq!(scene.heard(), [(1, true)]);
-    scene.waits.leave(1, scene.now.instant);
-    assert_eq!(scene.heard(), [(2, true)]);
-    scene.pass(AWAY);
-    scene.assert_empty();
+    fixture.advance(WRITER_GRACE);
+    assert_eq!(fixture.replies(), [(1, true)]);
+    fixture.waits.leave(1, fixture.now.instant);
+    assert_eq!(fixture.replies(), [(2, true)]);
+    fixture.advance(WRITER_GRACE);
+    fixture.assert_empty();
 }
 
 #[test]
-fn a_writer_keeps_its_place_between_two_asks() {
-    let mut scene = Scene::new();
-    scene.ask(1, absent(None), None);
-    scene.pass(AWAY);
-    scene.ask(2, absent(None), None);
-    scene.pass(LONGEST_ASK - AWAY);
-    scene.delete();
-    assert_eq!(scene.heard(), [(1, false)]);
-    scene.ask(1, absent(None), None);
-    assert_eq!(scene.heard(), [(1, true)]);
+fn writer_keeps_position_between_polls() {
+    let mut fixture = Fixture::new();
+    fixture.ask(1, absent(None), None);
+    fixture.advance(WRITER_GRACE);
+    fixture.ask(2, absent(None), None);
+    fixture.advance(LONGEST_ASK - WRITER_GRACE);
+    fixture.delete();
+    assert_eq!(fixture.replies(), [(1, false)]);
+    fixture.ask(1, absent(None), None);
+    assert_eq!(fixture.replies(), [(1, true)]);
 }
 
 #[test]
-fn a_write_that_is_recorded_does_not_wait_for_its_own_key() {
-    let mut scene = Scene::new();
+fn retry_of_recorded_write_does_not_wait() {
+    let mut fixture = Fixture::new();
     let idempotency = |text: &'static str| Some(Idempotency { key: text.into(), method: b'P', digest: 1 });
-    scene.put(idempotency("mine"));
-    scene.ask(1, absent(idempotency("mine")), None);
-    scene.ask(2, absent(idempotency("another")), None);
-    assert_eq!(scene.heard(), [(1, true)]);
+    fixture.put(idempotency("mine"));
+    fixture.ask(1, absent(idempotency("mine")), None);
+    fixture.ask(2, absent(idempotency("another")), None);
+    assert_eq!(fixture.replies(), [(1, true)]);
 }
 
 #[test]
-fn a_deposed_leader_keeps_nobody() {
-    let mut scene = Scene::new();
-    scene.ask(1, scene.changed(), None);
-    scene.ask(2, absent(None), None);
-    scene.waits.on_deposed(GROUP);
-    assert_eq!(scene.heard(), [(1, false), (2, false)]);
-    scene.assert_empty();
+fn deposed_leader_releases_all_waiters() {
+    let mut fixture = Fixture::new();
+    fixture.ask(1, fixture.changed(), None);
+    fixture.ask(2, absent(None), None);
+    fixture.waits.on_deposed(GROUP);
+    assert_eq!(fixture.replies(), [(1, false), (2, false)]);
+    fixture.assert_empty();
 }
 
 #[test]
-fn no_more_wait_than_may() {
-    let mut scene = Scene::new();
-    (0..=MAX_WAITERS as u64).for_each(|waiter| scene.ask(waiter, scene.changed(), None));
-    assert_eq!(scene.waits.take_answers(), [(MAX_WAITERS as u64, Err(Unwaited::Full))]);
-    scene.pass(LONGEST_ASK);
-    assert_eq!(scene.heard().len(), MAX_WAITERS);
-    scene.assert_empty();
+fn waiters_over_limit_are_rejected() {
+    let mut fixture = Fixture::new();
+    (0..=MAX_WAITERS as u64).for_each(|waiter| fixture.ask(waiter, fixture.changed(), None));
+    assert_eq!(fixture.waits.take_answers(), [(MAX_WAITERS as u64, Err(Unwaited::Full))]);
+    fixture.advance(LONGEST_ASK);
+    assert_eq!(fixture.replies().len(), MAX_WAITERS);
+    fixture.assert_empty();
 }
 
 #[test]
-fn a_writer_whose_condition_holds_passes_a_full_line_of_others() {
-    let mut scene = Scene::new();
-    (1..MAX_WAITERS as u64).for_each(|waiter| scene.ask(waiter, absent(None), None));
-    scene.ask(0, Until::Holds { condition: Condition::Exists, idempotency: None }, None);
-    assert_eq!(scene.heard(), [(0, true)]);
-    scene.waits.leave(0, scene.now.instant);
-    scene.delete();
-    assert_eq!(scene.heard(), [(1, true)]);
+fn ready_writer_overtakes_blocked_writers() {
+    let mut fixture = Fixture::new();
+    (1..MAX_WAITERS as u64).for_each(|waiter| fixture.ask(waiter, absent(None), None));
+    fixture.ask(0, Until::Holds { condition: Condition::Exists, idempotency: None }, None);
+    assert_eq!(fixture.replies(), [(0, true)]);
+    fixture.waits.leave(0, fixture.now.instant);
+    fixture.delete();
+    assert_eq!(fixture.replies(), [(1, true)]);
 }
