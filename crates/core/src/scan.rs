@@ -1,8 +1,9 @@
-//! Scans: which keys are asked for, and how far the listing has come.
+//! Range scans: their bounds, pagination and cursors.
 //!
-//! A scan is a stretch of positions in plain byte order, so it never goes round the ring's end. Each [`Page`] is one read of the group
-//! that owns the scan's [edge](Scan::edge), and leaves a shorter scan. No group is named in it: it outlives splits and merges, and the
-//! stretches of all pages tile the first one, so no key can come twice or be passed over.
+//! A scan is a span of positions in byte order, so it never wraps around the ring. Each [`Page`] is one read from the
+//! group that owns the scan's [edge](Scan::edge), and returns the remaining scan. A scan names no group, so it stays
+//! valid across splits and merges. The pages cover the original span without gaps or overlaps, so no key is skipped or
+//! returned twice.
 
 mod rows;
 
@@ -10,67 +11,69 @@ pub use rows::{Row, Rows, RowsBuilder};
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::ring::{HASH_BYTES, Key, MAX_KEY_BYTES, MAX_POSITION_BYTES, Position};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The most rows of a page.
+/// The maximum number of rows in a page.
 pub const MAX_PAGE_ROWS: u32 = 10_000;
 
-/// A page ends with the row that brings its keys and values to so many bytes.
+/// The size limit of a page, in bytes of keys and values. The row that reaches the limit is still included.
 pub const MAX_PAGE_BYTES: u32 = 1 << 20;
 
-/// The most records that are looked at for a page, those included that a prefix without a partition rules out.
+/// The maximum number of records examined for a page, including records that the prefix filter skips.
 pub const MAX_PAGE_RECORDS: u32 = 20_000;
 
-/// A page ends once it has examined so many bytes, including the values and records that it does not return.
+/// The limit on the bytes examined for a page, including values and records that are not returned.
 pub const MAX_PAGE_EXAMINED_BYTES: usize = 8 << 20;
 
 /// Version byte of a cursor.
 const CURSOR_FORMAT: u8 = 1;
 
-/// Why keys cannot be listed as asked.
+/// The reason why a scan request is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ScanError {
-    /// A prefix or bound is longer than any key.
-    #[error("`prefix`, `start` and `end` have at most {MAX_KEY_BYTES} bytes")]
+    /// A prefix or bound exceeds the maximum key length.
+    #[error("`prefix`, `start` and `end` may have at most {MAX_KEY_BYTES} bytes")]
     TooLong,
-    /// The bounds are not of one partition.
+    /// The bounds are not in the same partition.
     #[error(
-        "`start` and `end` must be alike up to a first slash, such as start=users/a&end=users/m: only the keys of one \
-         partition are in order"
+        "`start` and `end` must be equal up to the first slash, as in start=users/a&end=users/m: keys are ordered \
+         only within a partition"
     )]
     Partitions,
-    /// The end does not lie behind the start.
-    #[error("`start` must come before `end`, in reverse too")]
+    /// The end is before the start.
+    #[error("`start` must come before `end`, even in a reverse scan")]
     Order,
-    /// The cursor does not go with the scan.
-    #[error("the `cursor` is damaged, or belongs to another `prefix`, `start`, `end` or `reverse`")]
+    /// The cursor is corrupt or belongs to another scan.
+    #[error("the `cursor` is corrupt, or belongs to another `prefix`, `start`, `end` or `reverse`")]
     Cursor,
 }
 
-/// Keys that are yet to be listed.
+/// The keys that remain to be listed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scan {
-    /// The lowest position inside.
+    /// The inclusive lower bound.
     from: Position,
-    /// The lowest position above; `None` for the ring's end.
+    /// The exclusive upper bound; `None` for the end of the ring.
     to: Option<Position>,
-    /// Keys that do not begin so are passed over.
+    /// A filter: keys without this prefix are skipped.
     prefix: Bytes,
     reverse: bool,
 }
 
 impl Scan {
-    /// All keys, in ring order.
+    /// Creates a scan of all keys, in ring order.
     #[must_use]
     pub const fn all() -> Self {
         Self { from: Position::first(), to: None, prefix: Bytes::new(), reverse: false }
     }
 
-    /// The keys that begin with `prefix`. With a slash in it they are of one partition and come in key order. Without, they may lie
-    /// anywhere: the whole ring is looked through, in its order.
+    /// Creates a scan of the keys that begin with `prefix`.
+    ///
+    /// If the prefix contains a slash, the keys belong to one partition and are listed in key order. Otherwise the scan
+    /// filters the whole ring and lists the keys in ring order.
     pub fn prefix(prefix: impl Into<Bytes>) -> Result<Self, ScanError> {
         let prefix = prefix.into();
         if prefix.len() > MAX_KEY_BYTES {
@@ -80,13 +83,14 @@ impl Scan {
             return Ok(Self { prefix, ..Self::all() });
         }
         let from = position(&prefix)?;
-        Ok(Self { to: Some(behind_all_of(&from)), from, ..Self::all() })
+        Ok(Self { to: Some(prefix_end(&from)), from, ..Self::all() })
     }
 
-    /// The keys of one partition from `start` on and below `end`, in key order. A missing bound is the partition's own.
+    /// Creates a scan of the keys in `[start, end)` within one partition, in key order. A missing bound defaults to the
+    /// start or end of the partition.
     pub fn between(start: Option<&[u8]>, end: Option<&[u8]>) -> Result<Self, ScanError> {
-        let slashed = |bound: &[u8]| Some(bound[..=bound.iter().position(|byte| *byte == b'/')?].to_vec());
-        let partition = start.or(end).and_then(slashed).ok_or(ScanError::Partitions)?;
+        let partition_prefix = |bound: &[u8]| Some(bound[..=bound.iter().position(|byte| *byte == b'/')?].to_vec());
+        let partition = start.or(end).and_then(partition_prefix).ok_or(ScanError::Partitions)?;
         if end.is_some_and(|end| !end.starts_with(&partition)) {
             return Err(ScanError::Partitions);
         }
@@ -96,31 +100,31 @@ impl Scan {
         let from = position(start.unwrap_or(&partition))?;
         let to = match end {
             Some(end) => position(end)?,
-            None => behind_all_of(&position(&partition)?),
+            None => prefix_end(&position(&partition)?),
         };
         Ok(Self { from, to: Some(to), ..Self::all() })
     }
 
-    /// The same keys, the last one first.
+    /// Returns the same scan in the opposite direction.
     #[must_use]
     pub fn reversed(self) -> Self {
         Self { reverse: !self.reverse, ..self }
     }
 
-    /// Whether the last key comes first.
+    /// Returns true if the scan lists keys in descending order.
     #[must_use]
     pub const fn is_reverse(&self) -> bool {
         self.reverse
     }
 
-    /// Whether a key is among those that are asked for.
+    /// Returns true if the scan covers `key`.
     #[must_use]
     pub fn contains(&self, key: &Key) -> bool {
         let position = key.position();
         self.from <= position && self.to.as_ref().is_none_or(|to| position < *to) && self.admits(key.bytes())
     }
 
-    /// The bounds of the keys that it may look at, the upper one outside; `None` if those may be any.
+    /// Returns the key bounds `[start, end)` of the scan, or `None` if the scan is not limited to one partition.
     #[must_use]
     pub fn bounds(&self) -> Option<(&[u8], &[u8])> {
         let Self { from, to, prefix: _, reverse: _ } = self;
@@ -128,19 +132,19 @@ impl Scan {
         (from.0 == to.0).then_some((from.1, to.1))
     }
 
-    /// The position whose owner has the next page. In reverse that is the last one *before* the upper end, which may be a boundary.
+    /// Returns the position whose owner serves the next page. For a reverse scan this is the last position *before* the
+    /// upper bound, because the bound itself may belong to the next group.
     #[must_use]
     pub fn edge(&self) -> Position {
         if !self.reverse || self.is_empty() {
             return self.from.clone();
         }
-        match &self.to {
-            Some(to) if planted::on(Bug::ReverseAsksCursorsOwner) => to.clone(),
-            to => right_before(to.as_ref()),
-        }
+        last_position_before(self.to.as_ref())
+            .or_bug(Bug::ReverseAsksCursorsOwner, || self.to.clone().unwrap_or_else(|| last_position_before(None)))
     }
 
-    /// Says where `rest`, which a page of this scan has left, begins: a version byte, a position, and a checksum of both and of this scan.
+    /// Encodes a cursor for `rest`, the remainder of this scan after a page. A cursor consists of a version byte, a
+    /// position, and a checksum over both and over this scan.
     #[must_use]
     pub fn cursor(&self, rest: &Self) -> Vec<u8> {
         let at = if self.reverse { rest.to.clone().unwrap_or_default() } else { rest.from.clone() };
@@ -149,7 +153,7 @@ impl Scan {
         cursor
     }
 
-    /// The rest that a [cursor](Self::cursor) of this scan stands for. It never reaches beyond this scan, whoever made the cursor.
+    /// Decodes a [cursor](Self::cursor) into the remainder of this scan. Even a forged cursor cannot widen the scan.
     pub fn resume(&self, cursor: &[u8]) -> Result<Self, ScanError> {
         let (checked, checksum) = cursor.split_last_chunk().ok_or(ScanError::Cursor)?;
         let [CURSOR_FORMAT, at @ ..] = checked else { return Err(ScanError::Cursor) };
@@ -176,13 +180,13 @@ impl Scan {
         self.prefix.is_empty() || key.starts_with(&self.prefix)
     }
 
-    /// The rest once everything up to `at` is listed, or in reverse down to it.
+    /// Returns the remainder of the scan after all keys up to `at` (in reverse, down to `at`) have been listed.
     #[must_use]
     pub fn cut_at(&self, at: Position) -> Self {
         if self.reverse { Self { to: Some(at), ..self.clone() } } else { Self { from: at, ..self.clone() } }
     }
 
-    /// The part of a span of positions that lies inside.
+    /// Returns the intersection of a span of positions with this scan.
     pub(crate) fn within(&self, (from, to): (Position, Option<Position>)) -> (Position, Option<Position>) {
         (from.max(self.from.clone()), to.into_iter().chain(self.to.clone()).min())
     }
@@ -192,8 +196,8 @@ fn position(key: &[u8]) -> Result<Position, ScanError> {
     Ok(Key::new(key.to_vec()).map_err(|_| ScanError::TooLong)?.position())
 }
 
-/// The first position above all that begin with this one, which has a slash in it.
-fn behind_all_of(position: &Position) -> Position {
+/// Returns the first position after all positions with the prefix `position`, which must contain a slash.
+fn prefix_end(position: &Position) -> Position {
     let mut bytes = position.0.to_vec();
     while bytes.pop_if(|last| *last == u8::MAX).is_some() {}
     if let Some(last) = bytes.last_mut() {
@@ -202,8 +206,9 @@ fn behind_all_of(position: &Position) -> Position {
     Position(bytes.into())
 }
 
-/// The highest position below `to`, or of all: there is one, since no key or boundary is longer than [`MAX_POSITION_BYTES`].
-fn right_before(to: Option<&Position>) -> Position {
+/// Returns the highest position below `to`, or the highest of all for `None`. Such a position exists because no
+/// position is longer than [`MAX_POSITION_BYTES`].
+fn last_position_before(to: Option<&Position>) -> Position {
     let mut bytes = to.map(|to| to.0.to_vec()).unwrap_or_default();
     match bytes.pop() {
         Some(0) => return Position(bytes.into()),
@@ -228,22 +233,22 @@ impl Decode for Scan {
         let (from, to) = (Position::decode(bytes)?, Option::<Position>::decode(bytes)?);
         let (prefix, reverse) = (Bytes::decode(bytes)?, bool::decode(bytes)?);
         if to.iter().chain([&from]).any(|end| end.0.len() > MAX_POSITION_BYTES) || prefix.len() > MAX_KEY_BYTES {
-            return Err(DecodeError::Invalid("a scan between positions longer than any key's"));
+            return Err(DecodeError::Invalid("a scan bound exceeds the maximum key length"));
         }
         Ok(Self { from, to, prefix, reverse })
     }
 }
 
-/// How much of a scan one page takes. Numbers count as at least 1 and at most their `MAX_PAGE_…`.
+/// The limits of one page. Each number is clamped between 1 and its `MAX_PAGE_…` constant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageLimits {
-    /// The most rows.
+    /// The maximum number of rows.
     pub rows: u32,
-    /// The page ends with the row that brings it to so many bytes.
+    /// The size limit in bytes of keys and values. The row that reaches the limit is still included.
     pub bytes: u32,
-    /// The most records that are looked at.
+    /// The maximum number of records to examine.
     pub records: u32,
-    /// Values are left out.
+    /// True if values are omitted.
     pub keys_only: bool,
 }
 
@@ -255,12 +260,12 @@ impl Default for PageLimits {
     }
 }
 
-/// All keys of one stretch, as they were at one moment.
+/// One page of a scan: all matching keys in a span of positions, read at a single point in time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page {
-    /// The keys, in the scan's order. There may be none though more follow.
+    /// The rows, in scan order. A page can be empty even if more pages follow.
     pub rows: Rows,
-    /// The scan without this stretch; `None` at its end.
+    /// The remainder of the scan, or `None` if this is the last page.
     pub rest: Option<Scan>,
 }
 
@@ -275,12 +280,12 @@ mod tests {
         Key::new(text.to_vec()).expect("a key")
     }
 
-    fn bytes(most: usize) -> impl Strategy<Value = Vec<u8>> {
-        prop::collection::vec(prop::sample::select(&[0, 1, b'/', b'0', 0xfe, 0xff][..]), 0..most)
+    fn bytes(max_len: usize) -> impl Strategy<Value = Vec<u8>> {
+        prop::collection::vec(prop::sample::select(&[0, 1, b'/', b'0', 0xfe, 0xff][..]), 0..max_len)
     }
 
     #[test]
-    fn bounds_are_of_one_partition_and_in_order() {
+    fn bounds_must_be_ordered_and_in_one_partition() {
         let between = |start: &str, end: &str| {
             let [start, end] = [start, end].map(|bound| Some(bound.as_bytes()).filter(|bound| !bound.is_empty()));
             Scan::between(start, end).map(drop)
@@ -297,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_goes_with_its_own_scan_alone() {
+    fn cursor_is_valid_only_for_its_scan() {
         let users = Scan::prefix("users/").expect("a scan");
         for scan in [users.clone(), users.clone().reversed(), Scan::all(), Scan::all().reversed()] {
             let rest = scan.cut_at(key(b"users/7").position());
@@ -307,30 +312,30 @@ mod tests {
             assert_eq!(scan.clone().reversed().resume(&cursor), Err(ScanError::Cursor));
             assert_eq!(Scan::prefix("users").and_then(|other| other.resume(&cursor)), Err(ScanError::Cursor));
             for at in 0..cursor.len() {
-                let mut damaged = cursor.clone();
-                damaged[at] ^= 4;
-                assert_eq!(scan.resume(&damaged), Err(ScanError::Cursor));
+                let mut corrupt = cursor.clone();
+                corrupt[at] ^= 4;
+                assert_eq!(scan.resume(&corrupt), Err(ScanError::Cursor));
                 assert_eq!(scan.resume(&cursor[..at]), Err(ScanError::Cursor));
             }
         }
         let beyond = users.cursor(&Scan::all());
-        assert_eq!(users.resume(&beyond), Err(ScanError::Cursor), "though its checksum is right");
+        assert_eq!(users.resume(&beyond), Err(ScanError::Cursor), "a valid checksum must not widen the scan");
     }
 
     proptest! {
         #[test]
-        fn a_prefix_asks_for_the_keys_that_begin_with_it(prefix in bytes(4), other in bytes(5)) {
+        fn prefix_scan_contains_exactly_matching_keys(prefix in bytes(4), other in bytes(5)) {
             prop_assume!(!other.is_empty());
             let scan = Scan::prefix(prefix.clone()).expect("a scan");
             prop_assert_eq!(scan.contains(&key(&other)), other.starts_with(&prefix));
         }
 
         #[test]
-        fn no_boundary_lies_between_an_end_and_the_position_before_it(to in bytes(4), boundary in bytes(5)) {
+        fn last_position_before_leaves_no_gap(to in bytes(4), boundary in bytes(5)) {
             prop_assume!(!to.is_empty());
             let (to, boundary) = (Position(to.into()), Position(boundary.into()));
-            prop_assert_eq!(boundary <= right_before(Some(&to)), boundary < to);
-            prop_assert!(boundary <= right_before(None));
+            prop_assert_eq!(boundary <= last_position_before(Some(&to)), boundary < to);
+            prop_assert!(boundary <= last_position_before(None));
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Snapshots that others fetch: pinned once, then read piece by piece, beside the thread that applies if the shell likes.
+//! Outgoing snapshots. Each is pinned once and then read in chunks, optionally outside the applier's thread.
 
 use crate::group::{Chunk, SnapshotSource};
 use crate::input::Input;
 use crate::message::Piece;
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::store::{Read, StoreError};
 use crate::time::Instant;
 use crate::types::{GroupId, ReplicaName, Slot};
@@ -13,97 +13,100 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Snapshots pinned at once.
-const MOST: usize = 4;
+/// The maximum number of pinned snapshots.
+const MAX_PINNED: usize = 4;
 
-/// The most that wait for a place, in the order in which they came.
-const MOST_WAITING: usize = 4096;
+/// The maximum number of receivers in the FIFO queue for a snapshot.
+const MAX_WAITING: usize = 4096;
 
-/// A further one takes the place of the one longest unused, if that is unused for such a part of the patience. Whoever reads one still
-/// must not lose it to those who wait, or nobody would come to an end: it asks again after a quarter if an answer was lost.
-const IDLE_PART: u32 = 2;
+/// A pinned snapshot may be evicted after it has been unused for the idle timeout divided by this number. An active
+/// receiver must keep its snapshot, or no transfer would finish; it retries a lost request after a quarter of the
+/// timeout.
+const EVICTION_DIVISOR: u32 = 2;
 
-/// A pinned snapshot, with whoever reads it.
+/// A pinned snapshot, shared with the threads that read it.
 struct Shared<V: Read> {
     reader: Mutex<Reader<V>>,
-    /// Its last piece was read.
-    is_read: AtomicBool,
+    /// True if the last chunk has been read.
+    is_fully_read: AtomicBool,
 }
 
 struct Reader<V: Read> {
     source: SnapshotSource<V>,
-    /// The piece that is asked for next, if all goes well, and from where on it is.
-    ahead: Option<(Bytes, Chunk)>,
+    /// The chunk that was read ahead, with the cursor that will request it.
+    prefetched: Option<(Bytes, Chunk)>,
 }
 
 struct Source<V: Read> {
     group: GroupId,
-    used: Instant,
+    last_used: Instant,
     shared: Arc<Shared<V>>,
 }
 
-/// All snapshots that are pinned.
+/// All outgoing snapshots.
 pub(super) struct Sources<V: Read> {
     pinned: BTreeMap<u64, Source<V>>,
-    /// Those that came when all places were taken, and when they asked last.
+    /// The receivers that wait for a snapshot, each with the time of its last request.
     waiting: VecDeque<(ReplicaName, Instant)>,
     next: u64,
-    patience: Duration,
+    idle_timeout: Duration,
 }
 
 impl<V: Read> Sources<V> {
-    /// `nonce` makes the numbers of this boot's snapshots its own; those nobody pulls for `patience` are let go.
-    pub(super) fn new(nonce: u64, patience: Duration) -> Self {
-        Self { pinned: BTreeMap::new(), waiting: VecDeque::new(), next: (nonce << 16).max(1), patience }
+    /// Creates an empty set. `nonce` makes snapshot IDs unique to this boot.
+    pub(super) fn new(nonce: u64, idle_timeout: Duration) -> Self {
+        Self { pinned: BTreeMap::new(), waiting: VecDeque::new(), next: (nonce << 16).max(1), idle_timeout }
     }
 
-    /// Lets views go that nobody has asked for in a while, or will ask for: they keep what was overwritten since.
-    pub(super) fn let_go(&mut self, now: Instant) {
-        let (patience, pinned) = (self.patience, &mut self.pinned);
-        pinned.retain(|_, source| now.since(source.used) <= patience && !source.shared.is_read.load(Ordering::Relaxed));
+    /// Unpins snapshots that are idle or fully read, because a pinned view keeps overwritten data on disk.
+    pub(super) fn release_idle_views(&mut self, now: Instant) {
+        let (idle_timeout, pinned) = (self.idle_timeout, &mut self.pinned);
+        pinned.retain(|_, source| {
+            now.since(source.last_used) <= idle_timeout && !source.shared.is_fully_read.load(Ordering::Relaxed)
+        });
     }
 
     pub(super) fn forget(&mut self, group: GroupId) {
         self.pinned.retain(|_, source| source.group != group);
     }
 
-    /// Whether there is a place for whoever asks. If not it comes back soon, and is not overtaken meanwhile by those that come after it: a newcomer
-    /// that a group lacks would else wait as long as anybody lags.
+    /// Returns true if a snapshot may be pinned for `to`. Otherwise queues the receiver, which retries soon. The queue
+    /// is FIFO, so that lagging replicas cannot starve a new learner that a group needs.
     pub(super) fn admits(&mut self, to: ReplicaName, now: Instant) -> bool {
-        let idle_for = self.patience / IDLE_PART;
+        let idle_for = self.idle_timeout / EVICTION_DIVISOR;
         let is_idle = |at: Instant| now.since(at) > idle_for;
-        let gives_way = |at: Instant| is_idle(at) || planted::on(Bug::SnapshotLosesPlace);
-        self.waiting.retain(|(_, asked)| !is_idle(*asked));
-        let place = self.waiting.iter().position(|(waiting, _)| *waiting == to).unwrap_or(self.waiting.len());
-        let idle = self.pinned.values().filter(|source| gives_way(source.used)).count();
-        let before = if planted::on(Bug::SnapshotsOvertaken) { 0 } else { place };
-        if before + self.pinned.len() < MOST + idle {
-            self.waiting.remove(place);
+        let is_evictable = |at: Instant| is_idle(at).or_bug(Bug::SnapshotLosesPlace, || true);
+        self.waiting.retain(|(_, requested_at)| !is_idle(*requested_at));
+        let queue_index = self.waiting.iter().position(|(waiting, _)| *waiting == to).unwrap_or(self.waiting.len());
+        let idle = self.pinned.values().filter(|source| is_evictable(source.last_used)).count();
+        let before = queue_index.or_bug(Bug::SnapshotsOvertaken, || 0);
+        if before + self.pinned.len() < MAX_PINNED + idle {
+            self.waiting.remove(queue_index);
             return true;
         }
-        match self.waiting.get_mut(place) {
-            Some((_, asked)) => *asked = now,
-            None if place < MOST_WAITING => self.waiting.push_back((to, now)),
+        match self.waiting.get_mut(queue_index) {
+            Some((_, requested_at)) => *requested_at = now,
+            None if queue_index < MAX_WAITING => self.waiting.push_back((to, now)),
             None => {}
         }
         false
     }
 
-    /// Keeps a snapshot to be read, for whoever was admitted: its number.
+    /// Pins a snapshot for an admitted receiver, and returns the snapshot's ID.
     pub(super) fn pin(&mut self, group: GroupId, source: SnapshotSource<V>, now: Instant) -> u64 {
-        let oldest = self.pinned.iter().min_by_key(|(_, source)| source.used).map(|(number, _)| *number);
-        if let Some(oldest) = oldest.filter(|_| self.pinned.len() >= MOST) {
+        let oldest = self.pinned.iter().min_by_key(|(_, source)| source.last_used).map(|(number, _)| *number);
+        if let Some(oldest) = oldest.filter(|_| self.pinned.len() >= MAX_PINNED) {
             self.pinned.remove(&oldest);
         }
         let number = self.next;
         self.next += 1;
-        let reader = Mutex::new(Reader { source, ahead: None });
-        let shared = Arc::new(Shared { reader, is_read: AtomicBool::new(false) });
-        self.pinned.insert(number, Source { group, used: now, shared });
+        let reader = Mutex::new(Reader { source, prefetched: None });
+        let shared = Arc::new(Shared { reader, is_fully_read: AtomicBool::new(false) });
+        self.pinned.insert(number, Source { group, last_used: now, shared });
         number
     }
 
-    /// What reads a piece of the snapshot `number`.
+    /// Prepares the read of one chunk of snapshot `number`.
     pub(super) fn reading(
         &mut self,
         (group, to): (GroupId, ReplicaName),
@@ -114,14 +117,14 @@ impl<V: Read> Sources<V> {
     ) -> Reading<V> {
         let source = self.pinned.get_mut(&number).filter(|source| source.group == group);
         let shared = source.map(|source| {
-            source.used = now;
+            source.last_used = now;
             source.shared.clone()
         });
         Reading { group, to, number, cursor: cursor.cloned(), bytes, shared }
     }
 }
 
-/// A piece of a snapshot that is to be read. Any thread may do it.
+/// A pending read of one snapshot chunk, which any thread may execute.
 pub struct Reading<V: Read> {
     group: GroupId,
     to: ReplicaName,
@@ -132,20 +135,20 @@ pub struct Reading<V: Read> {
 }
 
 impl<V: Read> Reading<V> {
-    /// Reads the piece: what the node is to hear. Of a snapshot that is no more it hears that.
+    /// Reads the chunk and returns it as an input for the node. The snapshot ID is zero if the snapshot is gone.
     pub fn read(&self) -> Result<Input, StoreError> {
         let cursor = self.cursor.clone();
         let mut piece = Piece { snapshot: 0, slot: Slot(0), cursor: cursor.clone(), after: None, chunk: Bytes::new() };
         if let Some(shared) = &self.shared {
             let mut reader = shared.reader.lock().unwrap_or_else(PoisonError::into_inner);
             piece.slot = reader.source.header().state.applied;
-            let ahead = reader.ahead.take_if(|(from, _)| Some(&*from) == cursor.as_ref());
-            let chunk = match ahead {
+            let prefetched = reader.prefetched.take_if(|(from, _)| Some(&*from) == cursor.as_ref());
+            let chunk = match prefetched {
                 Some((_, chunk)) => Some(chunk),
                 None => reader.source.chunk(cursor.as_ref(), self.bytes)?,
             };
             if let Some(chunk) = chunk {
-                shared.is_read.store(chunk.done, Ordering::Relaxed);
+                shared.is_fully_read.store(chunk.done, Ordering::Relaxed);
                 piece.snapshot = self.number;
                 piece.after = (!chunk.done).then(|| chunk.after.clone());
                 piece.chunk = chunk.into_bytes();
@@ -154,13 +157,13 @@ impl<V: Read> Reading<V> {
         Ok(Input::SnapshotRead { group: self.group, to: self.to, piece })
     }
 
-    /// Reads the piece behind the one that `input` tells, so that it is there when it is asked for.
+    /// Prefetches the chunk that follows the chunk in `input`.
     pub fn read_ahead(&self, input: &Input) -> Result<(), StoreError> {
         let Input::SnapshotRead { piece: Piece { after: Some(after), .. }, .. } = input else { return Ok(()) };
         let Some(shared) = &self.shared else { return Ok(()) };
         let mut reader = shared.reader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(chunk) = reader.source.chunk(Some(after), self.bytes)? {
-            reader.ahead = Some((after.clone(), chunk));
+            reader.prefetched = Some((after.clone(), chunk));
         }
         Ok(())
     }

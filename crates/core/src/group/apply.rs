@@ -1,60 +1,60 @@
-//! Applying decided entries: one store batch for as many entries as are handed in together.
+//! Applies decided entries to a state machine. Entries that are submitted together share one store batch.
 //!
 //! ```text
 //! command bytes --> well-formed? --> all positions owned? --> lane: new? --> version --> idempotency key: new?
 //!     --> conditions --> writes --> idempotency record --> lane --> outcome
 //! ```
 //!
-//! Everything here depends on replicated state and on the entry alone, so that equal slots mean equal states.
+//! The result depends only on the replicated state and the entry, so replicas at the same slot have the same state.
 
 use super::idempotency;
-use super::kv::Recent;
+use super::kv::RecentWrites;
 use super::lanes::Lanes;
-use super::machine::Limits;
-use super::tablets::Place;
+use super::limits::Limits;
+use super::tablets::Location;
 use super::{Configuration, GroupState, Link, TabletMap};
 use crate::codec::{Decode, Encode};
 use crate::command::{Command, LaneUse, MAX_BATCH_OPERATIONS, MAX_IDEMPOTENCY_KEY_BYTES, Operation, Outcome};
 use crate::entry::{Entry, EntryKind};
 use crate::ops::transitions::Reshaped;
 use crate::ops::{Begin, Decide, OperationId, Prepare, Recover, Resolve, Split};
-use crate::planted::{self, Bug};
+use crate::planted::{Bug, OrBug};
 use crate::store::{Store, StoreError};
 use crate::time::LogTime;
 use crate::types::{FeatureLevel, Slot, Version};
 use bytes::{Buf, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// No stamp of a leader's clock is taken beyond this (the year 148,000), so that versions can always go on rising.
-const MAX_CLOCK_STAMP: Version = Version(1 << 62);
+/// The cap on a leader's clock (the year 148,000), which ensures that versions can always increase.
+const MAX_CLOCK: Version = Version(1 << 62);
 
-/// Buffers that one batch leaves to the next.
+/// Buffers and caches that are reused across batches.
 #[derive(Default, Debug)]
 pub(super) struct Scratch {
-    /// The store key of the located key's value.
+    /// The store key of the user key last passed to [`ApplyContext::locate`].
     pub(super) key: Vec<u8>,
-    /// Where the located key's value lies.
-    pub(super) place: Place,
+    /// The tablet and clock offset of `key`.
+    pub(super) location: Location,
     /// A value record under construction.
     pub(super) record: Vec<u8>,
-    /// What the last writes made of their keys. What this batch wrote the store does not show yet.
-    pub(super) recent: Recent,
-    /// What this batch made of idempotency records.
+    /// The metadata of recently written keys, including this batch's writes, which the store does not show yet.
+    pub(super) recent: RecentWrites,
+    /// This batch's changes to idempotency records.
     pub(super) idempotency: idempotency::Changes,
     /// Encoded outcomes, for the fingerprint.
     outcomes: BytesMut,
 }
 
 impl Scratch {
-    /// Makes ready for the next batch, once this one is in the store.
+    /// Prepares for the next batch. The current batch must have been written to the store.
     pub(super) fn settle(&mut self, limits: &Limits) {
         self.recent.rotate(limits);
         self.idempotency.clear();
     }
 }
 
-/// A machine's parts while entries are applied to them, and the batch that will make them durable.
-pub(super) struct Applying<'a, S: Store> {
+/// The context for applying entries: the borrowed fields of a state machine, and the write batch being built.
+pub(super) struct ApplyContext<'a, S: Store> {
     pub(super) store: &'a S,
     pub(super) limits: &'a Limits,
     pub(super) tablets: &'a TabletMap,
@@ -65,26 +65,26 @@ pub(super) struct Applying<'a, S: Store> {
     pub(super) lanes: &'a mut Lanes,
     pub(super) scratch: &'a mut Scratch,
     pub(super) batch: S::Batch,
-    /// The stamp of the entry being applied.
+    /// The leader's hybrid clock in the entry being applied.
     pub(super) clock: Version,
-    /// The earliest deadline set.
+    /// The earliest expiry deadline that this batch set.
     pub(super) earliest: Option<LogTime>,
-    /// Whether something was expired, so that the earliest deadline of all must be looked up.
+    /// True if the batch had an `Expire` entry, so the next deadline must be looked up again.
     pub(super) expired: bool,
-    /// The state before its first structural change.
+    /// The group state before this batch's first change to the metadata, for rollback.
     pub(super) before: Option<GroupState>,
-    /// The configuration last applied.
+    /// The last configuration that this batch applied.
     pub(super) configuration: Option<Configuration>,
-    /// What the last entry did that concerns other machines.
+    /// The range change that the last entry made, which may involve other state machines.
     pub(super) reshaped: Option<Reshaped>,
 }
 
-impl<S: Store> Applying<'_, S> {
-    /// Applies the entry at `slot`; one outcome for each command, in order.
+impl<S: Store> ApplyContext<'_, S> {
+    /// Applies the entry at `slot`. Returns one outcome per command, in order.
     pub(super) fn entry(&mut self, slot: Slot, entry: &Entry) -> Result<Vec<Outcome>, StoreError> {
-        assert_eq!(slot, self.state.applied.next(), "entries are applied in the order of their slots, without a gap");
+        assert_eq!(slot, self.state.applied.next(), "entries must be applied in slot order without gaps");
         self.state.log_time = self.state.log_time.after_micros(entry.clock.advance_micros);
-        self.clock = entry.clock.stamp.min(MAX_CLOCK_STAMP);
+        self.clock = entry.clock.stamp.min(MAX_CLOCK);
         let mut outcomes = Vec::new();
         match entry.kind {
             EntryKind::Noop => {}
@@ -99,17 +99,17 @@ impl<S: Store> Applying<'_, S> {
             | EntryKind::Decide
             | EntryKind::Resolve
             | EntryKind::Settle
-            | EntryKind::Recover => self.operate_group(slot, entry),
+            | EntryKind::Recover => self.apply_group_operation(slot, entry),
             EntryKind::Correct => self.correct(entry.body.clone()),
         }
         self.state.applied = slot;
-        self.absorb(entry, &outcomes);
+        self.update_fingerprint(entry, &outcomes);
         Ok(outcomes)
     }
 
-    /// The next version: above every earlier one of this group, and not behind the leader's clock.
+    /// Allocates a version that is above all earlier versions of this group and not behind the leader's clock.
     pub(super) fn next_version(&mut self) -> Version {
-        let next = if planted::on(Bug::SharedVersion) { self.state.stamp } else { self.state.stamp.next() };
+        let next = self.state.stamp.next().or_bug(Bug::SharedVersion, || self.state.stamp);
         self.state.stamp = next.max(self.clock);
         self.state.stamp
     }
@@ -137,26 +137,26 @@ impl<S: Store> Applying<'_, S> {
         }
         let Some(lane) = &command.lane else {
             let version = self.next_version();
-            return self.operate_once(&command, version);
+            return self.execute_idempotent(&command, version);
         };
-        if let Some(answer) = self.answer_without_applying(lane) {
+        if let Some(answer) = self.deduplicate(lane) {
             return Ok(answer);
         }
-        // From here on the group's stamp is above the client's: should the lane be forgotten, so is this stamp.
+        // Raise the group's revision above the client's. If the lane is evicted, the eviction watermark then covers
+        // retries of this operation.
         self.state.stamp = self.state.stamp.max(lane.stamp);
         let version = self.next_version();
-        let outcome = self.operate_once(&command, version)?;
+        let outcome = self.execute_idempotent(&command, version)?;
         let forgotten = self.lanes.record(lane, self.state.stamp, &outcome, self.limits);
-        if let Some(forgotten) = forgotten
-            && !planted::on(Bug::LaneEvictedSilently)
-        {
+        if let Some(forgotten) = forgotten.or_bug(Bug::LaneEvictedSilently, || None) {
             self.state.forgotten = self.state.forgotten.max(forgotten);
         }
         Ok(outcome)
     }
 
-    /// What a repeat or an attempt that cannot be told from a repeat hears; `None` if the operation is new.
-    fn answer_without_applying(&self, attempt: &LaneUse) -> Option<Outcome> {
+    /// Returns the outcome for a duplicate, a possible duplicate or an attempt whose revision is too far ahead. Returns
+    /// `None` if the operation must be applied.
+    fn deduplicate(&self, attempt: &LaneUse) -> Option<Outcome> {
         let current = self.state.stamp.max(self.clock);
         let acceptable = current.max(self.state.forgotten.next());
         let known = self.lanes.get((attempt.session, attempt.lane));
@@ -164,13 +164,14 @@ impl<S: Store> Applying<'_, S> {
             if attempt.sequence == known.sequence {
                 return Some(known.outcome.clone());
             }
-            if attempt.sequence < known.sequence && !planted::on(Bug::LowerSequenceApplied) {
+            if (attempt.sequence < known.sequence).or_bug(Bug::LowerSequenceApplied, || false) {
                 return Some(Outcome::Unknown);
             }
         }
-        // A takeover can bring back an earlier state of a lane that was forgotten here: what is later than that may be a repeat, too.
-        let tells = known.is_some() && (!self.state.is_corrected() || planted::on(Bug::KnownLaneTrusted));
-        if attempt.stamp <= self.state.forgotten && !tells {
+        // A range transfer can restore an older state of a lane that was evicted here. A higher sequence number on a
+        // known lane may therefore still be a retry.
+        let trusts_lane = known.is_some() && !self.state.is_corrected().or_bug(Bug::KnownLaneTrusted, || false);
+        if attempt.stamp <= self.state.forgotten && !trusts_lane {
             return Some(Outcome::Forgotten { stamp: acceptable });
         }
         if attempt.stamp.0 > current.0.saturating_add(self.limits.max_stamp_ahead_micros) {
@@ -184,7 +185,7 @@ impl<S: Store> Applying<'_, S> {
         if configuration.version != self.state.configuration.version.next() {
             return;
         }
-        self.keep_before();
+        self.save_state();
         self.state.configuration = configuration.clone();
         self.configuration = Some(configuration);
     }
@@ -192,20 +193,20 @@ impl<S: Store> Applying<'_, S> {
     fn raise_feature_level(&mut self, body: Bytes) {
         let Ok(level) = FeatureLevel::from_all(body) else { return };
         if level > self.state.feature_level {
-            self.keep_before();
+            self.save_state();
             self.state.feature_level = level;
         }
     }
 
     fn relink(&mut self, body: Bytes) {
         let Ok(links) = Vec::<Link>::from_all(body) else { return };
-        self.keep_before();
+        self.save_state();
         self.state.relink(&links);
     }
 
-    /// Applies an entry of a group operation: what it does to the state. What it does to data is up to whoever applies it.
-    fn operate_group(&mut self, slot: Slot, entry: &Entry) {
-        self.keep_before();
+    /// Applies an entry of a group operation to the group state. The caller makes the resulting changes to the data.
+    fn apply_group_operation(&mut self, slot: Slot, entry: &Entry) {
+        self.save_state();
         let body = entry.body.clone();
         match entry.kind {
             EntryKind::Split => {
@@ -255,15 +256,16 @@ impl<S: Store> Applying<'_, S> {
         }
     }
 
-    /// Before the first structural change of a batch: the frame will be written again, or all be undone.
-    pub(super) fn keep_before(&mut self) {
+    /// Saves the group state before a batch first changes the metadata. The saved state triggers a rewrite of the
+    /// metadata record, and is restored if the batch fails.
+    pub(super) fn save_state(&mut self) {
         if self.before.is_none() {
             self.before = Some(self.state.clone());
         }
     }
 
-    /// Folds an entry and what came of it into the fingerprint: the same whichever entries share a batch.
-    fn absorb(&mut self, entry: &Entry, outcomes: &[Outcome]) {
+    /// Folds an entry and its results into the fingerprint. The fingerprint does not depend on how entries are batched.
+    fn update_fingerprint(&mut self, entry: &Entry, outcomes: &[Outcome]) {
         let out = &mut self.scratch.outcomes;
         out.clear();
         entry.kind.encode(out);
@@ -292,7 +294,7 @@ impl<S: Store> Applying<'_, S> {
     }
 }
 
-/// How many commands the body of a `Commands` entry holds, if it is a list of byte strings and nothing else.
+/// Returns the number of commands in the body of a `Commands` entry, or `None` if it is not a list of byte strings.
 fn count_commands(body: &[u8]) -> Option<usize> {
     let mut rest = body;
     let count = rest.try_get_u32_le().ok()? as usize;
@@ -303,7 +305,7 @@ fn count_commands(body: &[u8]) -> Option<usize> {
     rest.is_empty().then_some(count)
 }
 
-/// What decodes but may not be asked for is refused like what does not decode.
+/// Returns true if a decoded command respects the limits on lanes, batches and idempotency keys.
 fn is_well_formed(command: &Command) -> bool {
     if command.lane.is_some_and(|lane| lane.sequence == 0) {
         return false;
@@ -338,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_count_costs_nothing() {
+    fn forged_count_is_rejected() {
         assert_eq!(count_commands(&[0xff; 4]), None);
         assert_eq!(count_commands(&[0xff; 64]), None);
         assert_eq!(count_commands(&[]), None);

@@ -1,29 +1,30 @@
-//! Letting go of data that no replica of a node refers to any more.
+//! Garbage collection of tablet data that no local replica references.
 //!
-//! Replicas may share a tablet, each with other positions of it. A tablet that nobody else uses goes as a whole. Of one that
-//! is still in use only the spans that nobody refers to go, and not from its indexes of deadlines, which are ordered by time:
-//! what is left there is passed over and removed when it is met ([`super::expiry`]).
+//! Replicas may share a tablet, each owning different positions. An unreferenced tablet is dropped whole. In a tablet
+//! that is still used, only the unreferenced spans are dropped. Their deadline index entries stay, because the index is
+//! ordered by time; [`super::expiry`] deletes them later.
 //!
-//! What nobody refers to is never referred to again: references are only handed on from replica to replica, and a tablet's
-//! number is given out once. So it is dropped for good ([`Batch::drop_range`]), and the store gives its space back later.
+//! Unreferenced data is never referenced again, because references only pass between replicas and tablet IDs are never
+//! reused. The data is therefore dropped permanently ([`Batch::drop_range`]), and the store reclaims its space lazily.
 
-use super::layout::{self, Space};
-use super::machine::Frame;
+use super::layout::{self, Keyspace};
+use super::records::ReplicaMeta;
 use super::snapshot;
+use super::tablet_ids::highest_tablet;
 use super::tablets::{Piece, TabletMap};
 use crate::ring::{KeyRange, Position};
 use crate::store::{Batch, Read, Store, StoreError};
 use crate::types::{GroupId, TabletId};
 use bytes::Bytes;
 
-/// Positions from `from` up to `to`, or to the last one.
+/// The positions `from..to`, where `None` is the end of the ring.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Span {
     from: Position,
     to: Option<Position>,
 }
 
-/// What may be removed.
+/// Data that may be dropped.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Unused {
     /// A whole tablet.
@@ -32,15 +33,15 @@ enum Unused {
     Part(TabletId, Span),
 }
 
-/// Store keys from the first up to the second.
+/// A half-open span `[start, end)` of store keys.
 pub type StoreSpan = (Vec<u8>, Vec<u8>);
 
 impl Unused {
-    /// Where it lies in the store.
+    /// Returns the spans of store keys that hold this data.
     fn stored(&self) -> Vec<StoreSpan> {
         match self {
             Self::Tablet(tablet) => vec![layout::tablet_span(*tablet)],
-            Self::Part(tablet, span) => [Space::Values, Space::Idempotency]
+            Self::Part(tablet, span) => [Keyspace::Values, Keyspace::Idempotency]
                 .map(|space| layout::positions(*tablet, space, &span.from, span.to.as_ref()))
                 .to_vec(),
         }
@@ -48,7 +49,7 @@ impl Unused {
 }
 
 impl Span {
-    /// The parts of it that `other` leaves.
+    /// Returns the parts of this span that are outside `other`.
     fn without(self, other: &Self) -> Vec<Self> {
         let ends_before = |end: &Option<Position>, at: &Position| end.as_ref().is_some_and(|end| end <= at);
         if ends_before(&self.to, &other.from) || ends_before(&other.to, &self.from) {
@@ -72,10 +73,10 @@ fn spans_of<'a>(pieces: &'a [Piece], tablet: TabletId) -> impl Iterator<Item = S
     pieces.flat_map(|piece| piece.range.spans()).map(|(from, to)| Span { from, to })
 }
 
-/// Those parts of the pieces given up that nobody else refers to.
-fn unused(given_up: &[Piece], used: &[Piece]) -> Vec<Unused> {
+/// Returns the parts of the `released` pieces that no piece in `used` references.
+fn unused(released: &[Piece], used: &[Piece]) -> Vec<Unused> {
     let mut unused = Vec::new();
-    let mut tablets: Vec<TabletId> = given_up.iter().map(|piece| piece.tablet).collect();
+    let mut tablets: Vec<TabletId> = released.iter().map(|piece| piece.tablet).collect();
     tablets.sort_unstable();
     tablets.dedup();
     for tablet in tablets {
@@ -83,7 +84,7 @@ fn unused(given_up: &[Piece], used: &[Piece]) -> Vec<Unused> {
             unused.push(Unused::Tablet(tablet));
             continue;
         }
-        let mut left: Vec<Span> = spans_of(given_up, tablet).collect();
+        let mut left: Vec<Span> = spans_of(released, tablet).collect();
         for other in spans_of(used, tablet) {
             left = left.into_iter().flat_map(|span| span.without(&other)).collect();
         }
@@ -92,13 +93,13 @@ fn unused(given_up: &[Piece], used: &[Piece]) -> Vec<Unused> {
     unused
 }
 
-/// Everything that a replica's record on the store refers to, and every tablet that a snapshot is being received into; but
-/// for the replicas of the groups that `except` names.
+/// Returns all pieces that replicas and incoming snapshots in the store reference. Skips the replicas of the groups for
+/// which `except` returns true.
 pub(super) fn references(read: &impl Read, except: &dyn Fn(GroupId) -> bool) -> Result<Vec<Piece>, StoreError> {
     let mut pieces = Vec::new();
     layout::each_replica(read, |group, record| {
         if !except(group) {
-            pieces.extend(Frame::parse(Bytes::copy_from_slice(record))?.pieces().0);
+            pieces.extend(ReplicaMeta::parse(Bytes::copy_from_slice(record))?.pieces().0);
         }
         Ok(())
     })?;
@@ -110,30 +111,30 @@ pub(super) fn references(read: &impl Read, except: &dyn Fn(GroupId) -> bool) -> 
     Ok(pieces)
 }
 
-/// Removes what replicas gave up and nobody refers to. `changing` names the groups whose records the same batch replaces,
-/// each with the pieces it has then, if there is such a replica then.
+/// Drops the parts of `released` that are no longer referenced. `changing` lists the groups whose records the same
+/// batch replaces, each with its new pieces, or `None` if the batch deletes the replica.
 pub(super) fn release<S: Store>(
     store: &S,
     batch: &mut S::Batch,
-    given_up: &TabletMap,
+    released: &TabletMap,
     changing: &[(GroupId, Option<&TabletMap>)],
 ) -> Result<(), StoreError> {
     let mut used = references(store, &|group| changing.iter().any(|(changed, _)| *changed == group))?;
     used.extend(changing.iter().filter_map(|(_, tablets)| *tablets).flat_map(|tablets| tablets.0.iter().cloned()));
-    for (start, end) in unused(&given_up.0, &used).iter().flat_map(Unused::stored) {
+    for (start, end) in unused(&released.0, &used).iter().flat_map(Unused::stored) {
         batch.drop_range(&start, &end);
     }
     Ok(())
 }
 
-/// All that no replica refers to of the tablets ever given out, as spans of store keys: what was dropped, and may still take
-/// space after a restart.
+/// Returns the unreferenced key spans of all tablets ever allocated. These spans were dropped, but may still occupy
+/// disk space after a restart.
 pub fn unused_spans(read: &impl Read) -> Result<Vec<StoreSpan>, StoreError> {
     let used = references(read, &|_| false)?;
     let mut tablets: Vec<TabletId> = used.iter().map(|piece| piece.tablet).collect();
     tablets.sort_unstable();
     tablets.dedup();
-    let end = snapshot::highest_tablet(read)?.next();
+    let end = highest_tablet(read)?.next();
     let mut spans = Vec::new();
     let mut next = TabletId(0);
     for tablet in tablets {
@@ -174,11 +175,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_goes_is_what_was_given_up_and_nobody_uses(given_up in pieces(), used in pieces()) {
-            let gone = unused(&given_up, &used);
+        fn only_released_and_unreferenced_data_is_dropped(released in pieces(), used in pieces()) {
+            let gone = unused(&released, &used);
             for tablet in (0..3).map(TabletId) {
                 let in_use = used.iter().any(|piece| piece.tablet == tablet);
-                let was_there = given_up.iter().any(|piece| piece.tablet == tablet);
+                let was_there = released.iter().any(|piece| piece.tablet == tablet);
                 prop_assert_eq!(gone.contains(&Unused::Tablet(tablet)), was_there && !in_use);
                 for at in (0..12).map(position) {
                     let removed = gone.iter().any(|unused| match unused {
@@ -187,7 +188,7 @@ mod tests {
                             *of == tablet && *from <= at && to.as_ref().is_none_or(|to| at < *to)
                         }
                     });
-                    let expected = in_use && has(&given_up, tablet, &at) && !has(&used, tablet, &at);
+                    let expected = in_use && has(&released, tablet, &at) && !has(&used, tablet, &at);
                     prop_assert_eq!(removed, expected);
                 }
             }

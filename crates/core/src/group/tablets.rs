@@ -1,4 +1,4 @@
-//! Where a replica's data lies in its node's store, and in whose time.
+//! The tablet map: assigns each piece of a replica's key range to a tablet in the node's store, with a clock offset.
 //!
 //! ```text
 //!   range      a ........... m ........... t ........ b
@@ -6,11 +6,11 @@
 //!   offset       0                +1500        0
 //! ```
 //!
-//! A piece that came from another group keeps the times that group wrote: log time when a key was modified, deadlines, and
-//! the indexes that are ordered by them. Rewriting them would take as long as the piece is large. Instead the piece knows
-//! by how much its group's clock is ahead of the one that wrote it.
+//! A piece imported from another group keeps that group's timestamps in its records and deadline indexes. Rewriting
+//! them would take time proportional to the piece's size. Instead, the piece stores how far the owner's log time is
+//! ahead of these timestamps.
 //!
-//! Several replicas of a node may share a tablet, each with pieces of its own: that is how a group splits without a copy.
+//! Several replicas on a node may share a tablet, each with its own pieces. This lets a group split without copying.
 
 use crate::codec::{Decode, DecodeError, Encode};
 use crate::codec_struct;
@@ -19,36 +19,35 @@ use crate::time::LogTime;
 use crate::types::TabletId;
 use bytes::{Bytes, BytesMut};
 
-/// No deadline is set beyond this (the year 148,000), so that moving a time between clocks never passes an end of its
-/// numbers, which would turn the far future into the past.
-pub(super) const LATEST_DEADLINE: LogTime = LogTime(1 << 62);
+/// The cap on deadlines (the year 148,000). It keeps a clock offset from wrapping a distant deadline into the past.
+pub(super) const MAX_DEADLINE: LogTime = LogTime(1 << 62);
 
-/// A tablet, with what the times in a part of it must be moved by.
+/// A tablet, with the clock offset of a piece in it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) struct Place {
+pub(super) struct Location {
     pub(super) tablet: TabletId,
     pub(super) offset_micros: i64,
 }
 
-impl Place {
-    /// What a time in the store means by the group's clock.
+impl Location {
+    /// Converts a stored timestamp to the group's log time.
     pub(super) fn group_time(self, stored: LogTime) -> LogTime {
         shifted(stored, self.offset_micros)
     }
 
-    /// How a time by the group's clock is stored here.
+    /// Converts the group's log time to a stored timestamp.
     pub(super) fn stored_time(self, group: LogTime) -> LogTime {
         shifted(group, self.offset_micros.wrapping_neg())
     }
 
-    /// Nothing that is due at `group` or later is stored below this. Unlike [`Place::stored_time`] it holds for any time, the
-    /// zero that stands for "from the beginning" among them.
+    /// Returns a lower bound on the stored timestamps of deadlines at or after the log time `group`. Unlike
+    /// [`Location::stored_time`] it saturates, so it is valid for any time, including zero.
     pub(super) fn stored_bound(self, group: LogTime) -> LogTime {
         LogTime(group.0.saturating_add_signed(self.offset_micros.saturating_neg()))
     }
 }
 
-/// A time of one clock as another, ahead of it by `offset_micros`, shows it.
+/// Adds a clock offset to a time, with wrapping arithmetic.
 pub(super) fn shifted(time: LogTime, offset_micros: i64) -> LogTime {
     LogTime(time.0.wrapping_add_signed(offset_micros))
 }
@@ -56,23 +55,23 @@ pub(super) fn shifted(time: LogTime, offset_micros: i64) -> LogTime {
 /// A part of a replica's range, and the tablet that holds it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
-    /// Which part.
+    /// The key range of the piece.
     pub range: KeyRange,
-    /// The tablet, which may hold other parts as well, of this or of other replicas.
+    /// The tablet, which may also hold other pieces of this or other replicas.
     pub tablet: TabletId,
-    /// Microseconds by which the group's log time is ahead of the times stored there.
+    /// The microseconds by which the group's log time is ahead of the piece's stored timestamps.
     pub offset_micros: i64,
 }
 
 codec_struct!(Piece { range, tablet, offset_micros });
 
 impl Piece {
-    pub(super) fn place(&self) -> Place {
-        Place { tablet: self.tablet, offset_micros: self.offset_micros }
+    pub(super) fn location(&self) -> Location {
+        Location { tablet: self.tablet, offset_micros: self.offset_micros }
     }
 
-    /// The parts into which the ends of `range` divide the piece, in ring order.
-    fn divided(&self, range: &KeyRange, parts: &mut Vec<Self>) {
+    /// Splits the piece at both ends of `range`, and appends the parts to `parts` in ring order.
+    fn split_at_bounds(&self, range: &KeyRange, parts: &mut Vec<Self>) {
         let mut cuts: Vec<&Position> = [&range.start, &range.end]
             .into_iter()
             .filter(|cut| !range.is_whole() && **cut != self.range.start && self.range.contains(cut))
@@ -87,8 +86,7 @@ impl Piece {
     }
 }
 
-/// Which parts of a node's tablets hold a replica's range: pieces in ring order, beginning where the range does, without
-/// gap or overlap.
+/// The tablet pieces that hold a replica's range, in ring order from the start of the range, without gaps or overlaps.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TabletMap(pub Vec<Piece>);
 
@@ -105,19 +103,19 @@ impl Decode for TabletMap {
 }
 
 impl TabletMap {
-    /// A whole range in one tablet, in the group's own time.
+    /// Maps a whole range to one tablet, without a clock offset.
     #[must_use]
     pub fn single(range: KeyRange, tablet: TabletId) -> Self {
         Self(vec![Piece { range, tablet, offset_micros: 0 }])
     }
 
-    /// The piece that holds a position.
+    /// Returns the piece that holds a position.
     #[must_use]
     pub fn find(&self, position: &[u8]) -> Option<&Piece> {
         let piece = match &self.0[..] {
             [only] => only,
             pieces => {
-                // In ring order from the first start, positions below it come last.
+                // The pieces are in ring order, so positions below the first piece's start sort last.
                 let first = &pieces.first()?.range.start.0;
                 let wanted = (*position < **first, position);
                 let after = pieces.partition_point(|piece| {
@@ -130,17 +128,17 @@ impl TabletMap {
         piece.range.contains_bytes(position).then_some(piece)
     }
 
-    /// Each place that pieces lie in, once.
-    pub(super) fn places(&self) -> impl Iterator<Item = Place> {
-        let earlier = |index: usize, place| self.0[..index].iter().any(|piece| piece.place() == place);
+    /// Returns the distinct pairs of tablet and clock offset.
+    pub(super) fn locations(&self) -> impl Iterator<Item = Location> {
+        let earlier = |index: usize, location| self.0[..index].iter().any(|piece| piece.location() == location);
         self.0
             .iter()
             .enumerate()
-            .map(|(index, piece)| (index, piece.place()))
-            .filter_map(move |(index, place)| if earlier(index, place) { None } else { Some(place) })
+            .map(|(index, piece)| (index, piece.location()))
+            .filter_map(move |(index, location)| if earlier(index, location) { None } else { Some(location) })
     }
 
-    /// Whether the pieces are exactly `range`, from its start to its end.
+    /// Returns true if the pieces cover exactly `range`.
     #[must_use]
     pub fn covers(&self, range: &KeyRange) -> bool {
         let ends = self.0.first().zip(self.0.last());
@@ -149,18 +147,18 @@ impl TabletMap {
             && self.0.iter().filter(|piece| piece.range.contains(&range.start)).count() == 1
     }
 
-    /// Divides the pieces into those inside `range` and those outside. A piece across one of its ends is in both, in part.
+    /// Returns the pieces inside `range` and the pieces outside it. A piece that crosses a boundary is split.
     #[must_use]
     pub fn cut(&self, range: &KeyRange) -> (Self, Self) {
         let mut parts = Vec::with_capacity(self.0.len() + 2);
         for piece in &self.0 {
-            piece.divided(range, &mut parts);
+            piece.split_at_bounds(range, &mut parts);
         }
         let (inside, outside) = parts.into_iter().partition(|part| range.contains(&part.range.start));
         (arranged(inside), arranged(outside))
     }
 
-    /// These pieces and those of an arc beside them. If the two meet at both ends, the others come last.
+    /// Joins the pieces of two adjacent ranges. If the ranges meet at both ends, `other` comes last.
     #[must_use]
     pub fn join(self, other: Self) -> Self {
         let (Some(ours), Some(theirs)) = (self.0.last(), other.0.first()) else {
@@ -168,13 +166,13 @@ impl TabletMap {
         };
         let after = ours.range.end == theirs.range.start;
         let before = || other.0.last().map(|piece| &piece.range.end) == self.0.first().map(|piece| &piece.range.start);
-        assert!(after || before(), "only pieces that lie side by side are joined");
+        assert!(after || before(), "only adjacent pieces can be joined");
         let (mut pieces, rest) = if after { (self.0, other.0) } else { (other.0, self.0) };
         pieces.extend(rest);
         Self(coalesced(pieces))
     }
 
-    /// The same pieces for a group whose log time is further ahead by `offset_micros`.
+    /// Adds `offset_micros` to the clock offset of every piece.
     #[must_use]
     pub fn shifted(mut self, offset_micros: i64) -> Self {
         for piece in &mut self.0 {
@@ -184,7 +182,7 @@ impl TabletMap {
     }
 }
 
-/// Pieces that follow one another around the ring, turned so that they begin behind a gap, if there is one.
+/// Rotates pieces in ring order so that they start after a gap, if there is one, and coalesces them.
 fn arranged(mut pieces: Vec<Piece>) -> TabletMap {
     let ends = pieces.iter().map(|piece| &piece.range.end);
     let begins = pieces.last().map(|last| &last.range.end).into_iter().chain(ends);
@@ -193,12 +191,12 @@ fn arranged(mut pieces: Vec<Piece>) -> TabletMap {
     TabletMap(coalesced(pieces))
 }
 
-/// Makes one of neighbours that lie in the same place.
+/// Merges adjacent pieces that have the same tablet and clock offset.
 fn coalesced(pieces: Vec<Piece>) -> Vec<Piece> {
     let mut joined: Vec<Piece> = Vec::with_capacity(pieces.len());
     for piece in pieces {
         match joined.last_mut() {
-            Some(last) if last.place() == piece.place() && last.range.end == piece.range.start => {
+            Some(last) if last.location() == piece.location() && last.range.end == piece.range.start => {
                 last.range.end = piece.range.end;
             }
             Some(_) | None => joined.push(piece),
@@ -212,7 +210,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Boundaries and probes: the first position, single bytes, and what lies between those.
+    /// Maps an index to a test position: the first position, a single byte, or a position between two single bytes.
     fn position(index: u8) -> Position {
         match index {
             0 => Position::first(),
@@ -227,11 +225,11 @@ mod tests {
         KeyRange { start: position(start), end: position(end) }
     }
 
-    /// An arc in up to six pieces, some of which lie in one place.
+    /// Generates a range of up to six pieces, some of which share a tablet and clock offset.
     fn map() -> impl Strategy<Value = (KeyRange, TabletMap)> {
         let cuts = proptest::collection::btree_set(0..POSITIONS, 1..7);
         (cuts, any::<proptest::sample::Index>(), any::<bool>(), proptest::collection::vec((0..3u64, 0..2i64), 7))
-            .prop_map(|(cuts, first, whole, places)| {
+            .prop_map(|(cuts, first, whole, locations)| {
                 let mut cuts: Vec<u8> = cuts.into_iter().collect();
                 let first = first.index(cuts.len());
                 cuts.rotate_left(first);
@@ -243,30 +241,32 @@ mod tests {
                     tablet: TabletId(*tablet),
                     offset_micros: *offset_micros,
                 };
-                let pieces = cuts.windows(2).zip(&places).map(piece).collect();
+                let pieces = cuts.windows(2).zip(&locations).map(piece).collect();
                 (range(cuts[0], cuts[cuts.len() - 1]), TabletMap(pieces))
             })
     }
 
-    fn arc() -> impl Strategy<Value = KeyRange> {
+    fn any_range() -> impl Strategy<Value = KeyRange> {
         (0..POSITIONS, 0..POSITIONS).prop_map(|(start, end)| range(start, end))
     }
 
-    fn naive(map: &TabletMap, position: &Position) -> Option<Place> {
-        map.0.iter().find(|piece| piece.range.contains(position)).map(Piece::place)
+    fn naive(map: &TabletMap, position: &Position) -> Option<Location> {
+        map.0.iter().find(|piece| piece.range.contains(position)).map(Piece::location)
     }
 
-    fn found(map: &TabletMap, position: &Position) -> Option<Place> {
-        map.find(&position.0).map(Piece::place)
+    fn found(map: &TabletMap, position: &Position) -> Option<Location> {
+        map.find(&position.0).map(Piece::location)
     }
 
     fn is_coalesced(map: &TabletMap) -> bool {
-        map.0.windows(2).all(|pair| pair[0].place() != pair[1].place() || pair[0].range.end != pair[1].range.start)
+        map.0
+            .windows(2)
+            .all(|pair| pair[0].location() != pair[1].location() || pair[0].range.end != pair[1].range.start)
     }
 
     proptest! {
         #[test]
-        fn a_position_is_found_where_a_search_of_all_pieces_finds_it((range, map) in map()) {
+        fn find_matches_linear_search((range, map) in map()) {
             prop_assert!(map.covers(&range));
             for index in 0..POSITIONS {
                 let position = position(index);
@@ -278,15 +278,15 @@ mod tests {
         }
 
         #[test]
-        fn a_cut_leaves_every_position_where_it_was((_, map) in map(), arc in arc()) {
-            let (inside, outside) = map.cut(&arc);
+        fn a_cut_leaves_every_position_where_it_was((_, map) in map(), cut_range in any_range()) {
+            let (inside, outside) = map.cut(&cut_range);
             prop_assert!(is_coalesced(&inside) && is_coalesced(&outside));
             for index in 0..POSITIONS {
                 let position = position(index);
                 let (within, without) = (found(&inside, &position), found(&outside, &position));
                 prop_assert_eq!(within.or(without), found(&map, &position));
-                prop_assert!(within.is_none() || arc.contains(&position));
-                prop_assert!(without.is_none() || !arc.contains(&position));
+                prop_assert!(within.is_none() || cut_range.contains(&position));
+                prop_assert!(without.is_none() || !cut_range.contains(&position));
             }
         }
 
@@ -299,28 +299,28 @@ mod tests {
             let (moving, staying) = if upper { (&upper_part, &lower_part) } else { (&lower_part, &upper_part) };
             let (inside, outside) = map.cut(moving);
             prop_assert!(inside.covers(moving) && outside.covers(staying));
-            // On a ring of two arcs both ends meet; then the part that comes last is the one that is joined.
+            // Two halves of the whole ring meet at both ends, so the upper half must be the argument of `join`.
             let joined = if whole.is_whole() && !upper { inside.join(outside) } else { outside.join(inside) };
             prop_assert!(joined.covers(&whole));
             prop_assert_eq!(joined.0, coalesced(map.0));
         }
 
         #[test]
-        fn shifts_add_up_and_times_come_back(time: u64, there: i64, back: i64, from: u64) {
+        fn offsets_add_up_and_times_round_trip(time: u64, there: i64, back: i64, from: u64) {
             let map = TabletMap::single(KeyRange::whole(), TabletId(1)).shifted(there).shifted(back);
-            let place = map.0[0].place();
-            prop_assert_eq!(place.offset_micros, there.wrapping_add(back));
-            prop_assert_eq!(place.group_time(place.stored_time(LogTime(time))), LogTime(time));
-            // A scan that begins at the bound misses nothing that is due from then on, unless its numbers have no room.
+            let location = map.0[0].location();
+            prop_assert_eq!(location.offset_micros, there.wrapping_add(back));
+            prop_assert_eq!(location.group_time(location.stored_time(LogTime(time))), LogTime(time));
+            // A scan from the lower bound misses no later deadline, unless adding the offset overflows.
             let stored = LogTime(time);
-            if let Some(shown) = time.checked_add_signed(place.offset_micros) && shown >= from {
-                prop_assert!(place.stored_bound(LogTime(from)) <= stored);
+            if let Some(shown) = time.checked_add_signed(location.offset_micros) && shown >= from {
+                prop_assert!(location.stored_bound(LogTime(from)) <= stored);
             }
         }
     }
 
     #[test]
-    fn nothing_is_found_in_no_pieces_and_joining_them_changes_nothing() {
+    fn empty_map_finds_nothing_and_joins_as_identity() {
         let none = TabletMap::default();
         assert_eq!(none.find(b"x"), None);
         assert!(!none.covers(&KeyRange::whole()));
@@ -330,14 +330,15 @@ mod tests {
     }
 
     #[test]
-    fn places_are_named_once() {
+    fn locations_are_distinct() {
         let piece = |start, end, tablet, offset_micros| Piece {
             range: range(start, end),
             tablet: TabletId(tablet),
             offset_micros,
         };
         let map = TabletMap(vec![piece(2, 4, 1, 0), piece(4, 6, 2, 0), piece(6, 8, 1, 0), piece(8, 2, 1, 5)]);
-        let places: Vec<(u64, i64)> = map.places().map(|place| (place.tablet.0, place.offset_micros)).collect();
-        assert_eq!(places, [(1, 0), (2, 0), (1, 5)]);
+        let locations: Vec<(u64, i64)> =
+            map.locations().map(|location| (location.tablet.0, location.offset_micros)).collect();
+        assert_eq!(locations, [(1, 0), (2, 0), (1, 5)]);
     }
 }

@@ -1,45 +1,45 @@
-//! Enough members, alive, in distinct zones, off draining nodes.
+//! The resilience policy: keeps enough live members in each group, in distinct zones and off draining nodes.
 //!
-//! `repair` is what cannot wait: it goes before everything else and uses the whole budget. `tidy` is what only makes
-//! things better, and is damped.
+//! `repair` makes the urgent proposals, which come first and may use the whole budget. `improve` makes the optional
+//! proposals, which are damped.
 //!
-//! | seen | done |
+//! | condition | action |
 //! | --- | --- |
-//! | a member dead for the time set | replaced in one change, by a node in the zone that was lost if it can be |
-//! | a dead member whose address a node with an empty disk has taken | the same, within seconds |
-//! | fewer members than the target | grown to the target, in one change |
-//! | a draining node | its leaders move at once, its replicas as soon as there is a node for them; without one it waits |
-//! | nobody to replace a dead member | removed if that lets the others spare one more, and the minimum is kept |
-//! | below the minimum without an idle node, where each node serves one group | a member of another group helps out |
-//! | a learner left over | removed |
-//! | two members in one zone | one is moved, if a node in a zone with fewer members is known |
-//! | more members than the target | the worst placed leave |
-//! | a successor below the minimum that nobody fills | taken over |
-//! | the maximum size, where each node serves one group | split; each half keeps one half of the members |
+//! | a member has been dead for the configured time | replace it in one change, preferably from the same zone |
+//! | a node with an empty disk has taken a dead member's address | replace the member within seconds |
+//! | the group is below its target size | grow to the target in one change |
+//! | a node is draining | transfer leadership at once, and move the replica when a node is available |
+//! | a dead member has no replacement | remove it if that improves fault tolerance and keeps the minimum size |
+//! | one group per node: the group is below the minimum size and no node is idle | borrow a member of another group |
+//! | a learner is left over | remove it |
+//! | two members share a zone | move one of them to a zone with fewer members, if possible |
+//! | the group is above its target size | remove the worst placed members |
+//! | the successor is below the minimum size and cannot grow | merge it into this group |
+//! | one group per node: the group has its maximum size | split; each half keeps half of the members |
 
+use super::damping::{Condition, Memory};
 use super::loss::Loss;
-use super::memory::{Condition, Memory};
 use super::nodes::NodeHint;
-use super::place::{Place, may_host, pick, pick_many};
-use super::roster::{Roster, Seat, SeatState};
+use super::placement::{Placement, may_host, pick, pick_many};
+use super::roster::{Roster, Voter, VoterState};
 use super::{Action, Measure, Proposal, Reason, Side, Situation};
 use crate::rng::Rng;
 use crate::types::NodeId;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// How fast a new member is taken to catch up, for the loss probability alone.
+/// The assumed catch-up rate of a new member, used only for the loss probability.
 const CATCH_UP_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// What cannot wait.
+/// Proposes an urgent repair: replacing dead members, growing to the target size, or draining a node.
 pub(super) fn repair(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
     replace_lost(situation, roster, rng)
         .or_else(|| grow(situation, roster, rng))
         .or_else(|| drain(situation, roster, rng))
 }
 
-/// What only makes things better.
-pub(super) fn tidy(
+/// Proposes an optional improvement to the group's membership.
+pub(super) fn improve(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
     memory: &mut Memory,
@@ -52,7 +52,7 @@ pub(super) fn tidy(
         .or_else(|| merge_thin(situation, roster, memory, rng))
 }
 
-/// The loss probability of a group of this size, under the churn seen or else the one set.
+/// Returns the loss probability for `size` voters, from the observed node lifetime or else the configured lifetime.
 fn loss(situation: &Situation<'_>, size: usize) -> Loss {
     let Situation { group, nodes, settings, .. } = *situation;
     let catch_up = Duration::from_secs(group.load.bytes / CATCH_UP_BYTES_PER_SECOND);
@@ -63,29 +63,30 @@ fn loss(situation: &Situation<'_>, size: usize) -> Loss {
 fn proposal(action: Result<Action, Reason>, reason: Reason) -> Proposal {
     match action {
         Ok(action) => Proposal { action, reason },
-        Err(reason) => held_back(reason),
+        Err(reason) => blocked(reason),
     }
 }
 
-fn held_back(reason: Reason) -> Proposal {
+fn blocked(reason: Reason) -> Proposal {
     Proposal { action: Action::Nothing, reason }
 }
 
 pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
-    let lost: Vec<(&Seat<'_>, Duration)> = roster
-        .seats
+    let lost: Vec<(&Voter<'_>, Duration)> = roster
+        .voters
         .iter()
-        .filter_map(|seat| match seat.state {
-            SeatState::Lost { silent_for } => Some((seat, silent_for)),
-            SeatState::Alive | SeatState::Doubtful => None,
+        .filter_map(|voter| match voter.state {
+            VoterState::Lost { silent_for } => Some((voter, silent_for)),
+            VoterState::Alive | VoterState::Unresponsive => None,
         })
         .collect();
     let (first, silent_for) = *lost.first()?;
-    let nodes: Vec<NodeId> = lost.iter().map(|(seat, _)| seat.node()).collect();
+    let nodes: Vec<NodeId> = lost.iter().map(|(voter, _)| voter.node()).collect();
     let wanted = situation.settings.target_size.saturating_sub(roster.size() - nodes.len());
     let zone = first.hint.map(|hint| hint.zone.as_str()).filter(|zone| !zone.is_empty());
-    let added = pick_many(situation, roster, Place { beside: roster.staying(&nodes), zone, needed: true }, wanted, rng);
-    // With replacements as many leave as can; without, only if the others can then spare one more.
+    let added =
+        pick_many(situation, roster, Placement { others: roster.staying(&nodes), zone, needed: true }, wanted, rng);
+    // Remove as many dead members as possible. Without replacements, do so only if it improves fault tolerance.
     let now = roster.tolerance(0, &[]);
     let action = (1..=nodes.len())
         .rev()
@@ -101,13 +102,13 @@ pub(super) fn replace_lost(situation: &Situation<'_>, roster: &Roster<'_>, rng: 
 fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
     let (size, target) = (roster.size(), situation.settings.target_size);
     let wanted = target.checked_sub(size).filter(|wanted| *wanted > 0)?;
-    let place = Place { beside: roster.staying(&[]), zone: None, needed: true };
+    let place = Placement { others: roster.staying(&[]), zone: None, needed: true };
     let mut added = pick_many(situation, roster, place, wanted, rng);
     if added.is_empty() {
-        return Some(held_back(Reason::NoCandidate { wanted }));
+        return Some(blocked(Reason::NoCandidate { wanted }));
     }
     let reason = Reason::BelowTarget { size, target, loss: loss(situation, size) };
-    // While members are silent, fewer newcomers may be what those that answer can carry.
+    // If the change is rejected while members are unresponsive, try again with fewer new members.
     loop {
         let action = roster.change(situation, &added, Vec::new());
         if action.is_ok() || added.len() == 1 {
@@ -118,28 +119,28 @@ fn grow(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option
 }
 
 fn drain(situation: &Situation<'_>, roster: &Roster<'_>, rng: &mut Rng) -> Option<Proposal> {
-    let draining: Vec<&Seat<'_>> = roster.seats.iter().filter(|seat| seat.is_draining()).collect();
+    let draining: Vec<&Voter<'_>> = roster.voters.iter().filter(|voter| voter.is_draining()).collect();
     let first = *draining.first()?;
     let leader = situation.own.node;
-    if draining.iter().any(|seat| seat.node() == leader) {
-        // Nobody waits for a hand-over as long as for a node that is stopped.
-        let able = roster.seats.iter().filter(|seat| seat.node() != leader && seat.may_lead());
-        let best = able.min_by_key(|seat| (seat.hint.map(|hint| hint.leaders), seat.node()));
-        if let Some(to) = best.map(Seat::node) {
+    if draining.iter().any(|voter| voter.node() == leader) {
+        // Transfer leadership first, because a transfer is faster than an election after the node stops.
+        let able = roster.voters.iter().filter(|voter| voter.node() != leader && voter.may_lead());
+        let best = able.min_by_key(|voter| (voter.hint.map(|hint| hint.leaders), voter.node()));
+        if let Some(to) = best.map(Voter::node) {
             let reason = Reason::LeaderDraining { node: leader };
             return Some(Proposal { action: Action::TransferLeader { to }, reason });
         }
     }
-    let leaving: Vec<NodeId> = draining.iter().map(|seat| seat.node()).collect();
+    let leaving: Vec<NodeId> = draining.iter().map(|voter| voter.node()).collect();
     let wanted = situation.settings.target_size.saturating_sub(roster.size() - leaving.len());
     let zone = first.hint.map(|hint| hint.zone.as_str()).filter(|zone| !zone.is_empty());
     let added =
-        pick_many(situation, roster, Place { beside: roster.staying(&leaving), zone, needed: true }, wanted, rng);
-    // One leaves for each that comes, and those that are too many anyway.
+        pick_many(situation, roster, Placement { others: roster.staying(&leaving), zone, needed: true }, wanted, rng);
+    // Remove one member per new member, plus any members above the target size.
     let count = leaving.len() - (wanted - added.len()).min(leaving.len());
     let removed: Vec<NodeId> = leaving.into_iter().take(count).collect();
     if removed.is_empty() {
-        return Some(held_back(Reason::NoCandidate { wanted }));
+        return Some(blocked(Reason::NoCandidate { wanted }));
     }
     let reason = Reason::Draining { node: first.node() };
     Some(proposal(roster.change(situation, &added, removed), reason))
@@ -151,7 +152,7 @@ fn remove_learners(roster: &Roster<'_>) -> Option<Proposal> {
     Some(Proposal { action, reason: Reason::LeftoverLearner { node } })
 }
 
-/// Takes the place of whoever stands in a crowd.
+/// Proposes to move a member that shares its zone to a zone with fewer members.
 fn spread_zones(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -159,28 +160,30 @@ fn spread_zones(
     rng: &mut Rng,
 ) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
-    let crowd = |hint: &NodeHint| Place { beside: roster.staying(&[hint.node]), zone: None, needed: false }.crowd(hint);
-    let crowded = roster.seats.iter().filter_map(|seat| seat.hint).filter(|hint| crowd(hint) > 0);
-    // Not the leader if another one will do, and rather the fullest node.
-    let leaves = crowded.max_by_key(|hint| (crowd(hint), hint.node != own.node, hint.replicas, hint.node));
+    let zone_peers = |hint: &NodeHint| {
+        Placement { others: roster.staying(&[hint.node]), zone: None, needed: false }.zone_peers(hint)
+    };
+    let crowded = roster.voters.iter().filter_map(|voter| voter.hint).filter(|hint| zone_peers(hint) > 0);
+    // Prefer a follower over the leader, and then the node with the most replicas.
+    let leaves = crowded.max_by_key(|hint| (zone_peers(hint), hint.node != own.node, hint.replicas, hint.node));
     let holds = leaves.is_some() && settings.switches.zones;
     if !memory.has_held(Condition::ZoneShared, holds, settings.damping, now, rng) {
         return None;
     }
     let leaves = leaves?;
-    let place = Place { beside: roster.staying(&[leaves.node]), zone: None, needed: false };
-    let least = crowd(leaves);
-    let comes = pick(situation, roster, &place, rng, |hint| place.crowd(hint) < least)?;
+    let place = Placement { others: roster.staying(&[leaves.node]), zone: None, needed: false };
+    let least = zone_peers(leaves);
+    let comes = pick(situation, roster, &place, rng, |hint| place.zone_peers(hint) < least)?;
     let action = roster.change(situation, &[comes], vec![leaves.node]).ok()?;
     Some(Proposal { action, reason: Reason::ZoneShared { zone: leaves.zone.clone() } })
 }
 
-/// Lets go of members that are too many.
+/// Proposes to remove surplus members.
 fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
     let Situation { own, settings, now, .. } = *situation;
     let (size, target) = (roster.size(), settings.target_size);
     if settings.one_group_per_node() {
-        if let Some((removed, neighbour)) = twins_share(situation, roster) {
+        if let Some((removed, neighbour)) = divide_split_members(situation, roster) {
             let action = roster.change(situation, &[], removed).ok()?;
             return Some(Proposal { action, reason: Reason::Twin { neighbour } });
         }
@@ -191,12 +194,12 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng
     }
     let mut removed: Vec<NodeId> = Vec::new();
     while size - removed.len() > target {
-        let place = Place { beside: roster.staying(&removed), zone: None, needed: false };
-        let staying = roster.seats.iter().filter(|seat| !removed.contains(&seat.node()));
-        let worst = staying.max_by_key(|seat| {
-            let crowd = seat.hint.map_or(0, |hint| place.crowd(hint));
-            let fill = seat.hint.map(|hint| (hint.replicas, Reverse(hint.age)));
-            (seat.node() != own.node, !seat.is_alive(), crowd, fill, seat.node())
+        let place = Placement { others: roster.staying(&removed), zone: None, needed: false };
+        let staying = roster.voters.iter().filter(|voter| !removed.contains(&voter.node()));
+        let worst = staying.max_by_key(|voter| {
+            let zone_peers = voter.hint.map_or(0, |hint| place.zone_peers(hint));
+            let fill = voter.hint.map(|hint| (hint.replicas, Reverse(hint.age)));
+            (voter.node() != own.node, !voter.is_alive(), zone_peers, fill, voter.node())
         })?;
         removed.push(worst.node());
     }
@@ -204,13 +207,14 @@ fn shed(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng
     Some(Proposal { action, reason: Reason::Surplus { size, target } })
 }
 
-/// Where each node serves one group, lets go of one that two groups have taken on, if it can be spared.
+/// With one group per node, proposes to remove a spare member that also serves another group.
 fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
     let Situation { own, group, settings, now, .. } = *situation;
-    let members = roster.seats.iter().filter_map(|seat| seat.hint);
+    let members = roster.voters.iter().filter_map(|voter| voter.hint);
     let limit = settings.max_replicas_per_node;
-    // Both would let go of it, and both take it on again when it is idle: the lower one does, if it can.
-    let goes_elsewhere = |node: NodeId| {
+    // If both groups removed the node, both would add it again once it is idle. So the group with the lower ID removes
+    // it, if that group has a member to spare.
+    let neighbour_removes = |node: NodeId| {
         let neighbours = [Side::Successor, Side::Predecessor].into_iter().filter_map(|side| group.neighbour(side));
         let lower = neighbours.filter(|neighbour| neighbour.group < group.descriptor.group);
         lower
@@ -218,7 +222,7 @@ fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, 
             .any(|neighbour| neighbour.voters().any(|voter| voter == node))
     };
     let shared = members
-        .filter(|hint| hint.replicas > limit && !goes_elsewhere(hint.node))
+        .filter(|hint| hint.replicas > limit && !neighbour_removes(hint.node))
         .max_by_key(|hint| (hint.node != own.node, hint.replicas, hint.node));
     let spare = shared.filter(|_| roster.size() > settings.min_size);
     if !memory.has_held(Condition::Surplus, spare.is_some(), settings.damping, now, rng) {
@@ -229,11 +233,14 @@ fn release(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, 
     Some(Proposal { action, reason: Reason::Shared { node: spare.node, replicas: spare.replicas, limit } })
 }
 
-/// Whom to let go so that two groups that came from one share its members out. The lower one keeps the lower half; who comes
-/// second leaves to the other what the other kept.
-fn twins_share(situation: &Situation<'_>, roster: &Roster<'_>) -> Option<(Vec<NodeId>, crate::types::GroupId)> {
+/// Returns the members to remove so that the halves of a split divide their members, and the other half's ID. The lower
+/// group keeps the lower node IDs. The group that acts second removes the members that the first group kept.
+fn divide_split_members(
+    situation: &Situation<'_>,
+    roster: &Roster<'_>,
+) -> Option<(Vec<NodeId>, crate::types::GroupId)> {
     let minimum = situation.settings.min_size;
-    let mine: Vec<NodeId> = roster.seats.iter().map(Seat::node).collect();
+    let mine: Vec<NodeId> = roster.voters.iter().map(Voter::node).collect();
     let half = mine.len() / 2;
     [Side::Successor, Side::Predecessor].into_iter().find_map(|side| {
         let neighbour = situation.group.neighbour(side)?;
@@ -250,7 +257,7 @@ fn twins_share(situation: &Situation<'_>, roster: &Roster<'_>) -> Option<(Vec<No
     })
 }
 
-/// Whether the own group is the lower of it and its neighbour. On a ring of two, either is on both sides of the other.
+/// Returns true if this group precedes its neighbour on `side`. On a ring of two groups, the group IDs decide.
 fn is_below(situation: &Situation<'_>, side: Side) -> bool {
     let Situation { group, .. } = situation;
     if group.predecessor.group == group.successor.group {
@@ -260,7 +267,7 @@ fn is_below(situation: &Situation<'_>, side: Side) -> bool {
     }
 }
 
-/// Where nodes serve one group each, a node with nothing to do joins a group; when that is full, it splits.
+/// With one group per node, proposes to add an idle node, or to split if the group is full.
 fn split_at_maximum(
     situation: &Situation<'_>,
     roster: &Roster<'_>,
@@ -277,7 +284,7 @@ fn split_at_maximum(
     }
     let (size, maximum) = (roster.size(), settings.full_size());
     if size < maximum {
-        let place = Place { beside: roster.staying(&[]), zone: None, needed: false };
+        let place = Placement { others: roster.staying(&[]), zone: None, needed: false };
         let joins = pick(situation, roster, &place, rng, |hint| hint.replicas == 0)?;
         let action = roster.change(situation, &[joins], Vec::new()).ok()?;
         return Some(Proposal { action, reason: Reason::JoiningNode { node: joins.node } });
@@ -287,22 +294,22 @@ fn split_at_maximum(
     can_split.then_some(Proposal { action: Action::Split { by }, reason: Reason::AtMaximum { size, maximum } })
 }
 
-/// Takes over a successor that is too small for long: had there been nodes to fill it, it would have been filled.
+/// Proposes a merge with a successor that has stayed below the minimum size because no node could join it.
 fn merge_thin(situation: &Situation<'_>, roster: &Roster<'_>, memory: &mut Memory, rng: &mut Rng) -> Option<Proposal> {
     let Situation { group, nodes, settings, now, .. } = *situation;
     let minimum = settings.min_size;
     let thin = group.neighbour(Side::Successor).filter(|successor| {
         let theirs: Vec<NodeId> = successor.voters().collect();
-        // It helps only if it is taken to more members, or if theirs become free to join.
+        // A merge helps only if this group is large enough, or if it frees nodes that can then join this group.
         let frees = theirs.iter().any(|node| !roster.has(*node) && situation.hint(*node).is_some_and(NodeHint::usable));
         theirs.len() < minimum
-            && successor.answers(nodes)
+            && successor.has_live_majority(nodes)
             && (roster.size() >= minimum || (roster.size() >= theirs.len() && frees))
     });
-    // As long as somebody could fill it, that is the better way.
+    // Growing the successor is better than a merge while any node is available.
     let fillable = thin.is_some() && nodes.hints().iter().any(|hint| may_host(situation, roster, hint, true));
-    // The successor would have to take in members that are dead.
-    let alive = roster.seats.iter().all(Seat::is_alive);
+    // A merge aligns the successor with this group's members, so all of them must be alive.
+    let alive = roster.voters.iter().all(Voter::is_alive);
     let holds = thin.is_some() && !fillable && alive;
     let held = memory.has_held(Condition::ThinSuccessor, holds, settings.merge_damping, now, rng);
     let successor = thin.filter(|_| held)?;

@@ -1,8 +1,8 @@
-//! Each policy by itself, and all of them together in a toy cluster.
+//! Tests of each policy alone, and of all policies together in a model cluster.
 
 mod absence;
 mod balancing;
 mod cases;
+mod fixture;
 mod model;
 mod properties;
-mod scene;

@@ -1,7 +1,7 @@
-//! A toy cluster: nodes that die and come, groups without Paxos, orders that take a while and may fail. The model
-//! checks each policy proposal against the true state, applies it, and updates the hints one tick later.
+//! A model cluster without Paxos, in which nodes fail and join, and operations take time and may fail. The model checks
+//! each policy proposal against the true state, applies it, and updates the hints one tick later.
 
-use super::scene::{descriptor, hint, member};
+use super::fixture::{descriptor, hint, member};
 use crate::policy::{
     Action, Budget, Busy, GroupFacts, GroupLoad, Health, Memory, Neighbour, NodeHint, Nodes, Outcome, Proposal,
     RoundTrips, Settings, Side, Situation, decide,
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub(super) const TICK: Duration = Duration::from_secs(5);
-/// What an operation takes.
+/// The duration of an operation.
 const OPERATION: Duration = Duration::from_secs(20);
 /// Operations per second that make a node fully busy.
 const CAPACITY: u64 = 100_000;
@@ -40,19 +40,19 @@ pub(super) struct Group {
     pub(super) leader: NodeId,
     pub(super) load: GroupLoad,
     memory: Memory,
-    under_way: Option<(Instant, Action)>,
-    /// Locked by another group's operation until then.
-    locked_until: Instant,
+    running: Option<(Instant, Action)>,
+    /// The time until which the group takes part in a neighbour's operation.
+    pending_until: Instant,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Model {
     pub(super) nodes: BTreeMap<NodeId, Node>,
-    /// In ring order.
+    /// The groups in ring order.
     pub(super) ring: Vec<Group>,
     pub(super) settings: Settings,
     pub(super) now: Instant,
-    pub(super) orders: Vec<(Instant, u64, Action, &'static str)>,
+    pub(super) history: Vec<(Instant, u64, Action, &'static str)>,
     rng: Rng,
     next_group: u64,
 }
@@ -65,7 +65,7 @@ impl Model {
             ring: Vec::new(),
             settings,
             now: Instant(0).after(Duration::from_secs(10_000)),
-            orders: Vec::new(),
+            history: Vec::new(),
             rng: Rng::new(seed),
             next_group: 1,
         };
@@ -80,7 +80,7 @@ impl Model {
         self.nodes.insert(node, Node { zone: zone.to_owned(), since: self.now, ..Node::default() });
     }
 
-    pub(super) fn found(&mut self, members: impl IntoIterator<Item = NodeId>, load: GroupLoad) {
+    pub(super) fn add_group(&mut self, members: impl IntoIterator<Item = NodeId>, load: GroupLoad) {
         let members: BTreeSet<_> = members.into_iter().collect();
         let group = Group {
             id: self.next_group,
@@ -88,8 +88,8 @@ impl Model {
             members,
             load,
             memory: Memory::default(),
-            under_way: None,
-            locked_until: Instant(0),
+            running: None,
+            pending_until: Instant(0),
         };
         self.next_group += 1;
         self.ring.push(group);
@@ -113,12 +113,12 @@ impl Model {
 
     fn hints(&self) -> Vec<NodeHint> {
         let hint_of = |(id, node): (&NodeId, &Node)| {
-            let comes = |group: &&Group| match &group.under_way {
+            let comes = |group: &&Group| match &group.running {
                 Some((_, Action::ChangeMembers { add, .. })) => add.iter().any(|(node, _)| node == id),
                 _ => false,
             };
             let incoming = self.ring.iter().filter(comes).count() as u32;
-            let goes = |group: &&Group| match &group.under_way {
+            let goes = |group: &&Group| match &group.running {
                 Some((_, Action::ChangeMembers { remove, .. })) => group.leader == *id && remove.contains(id),
                 _ => false,
             };
@@ -146,7 +146,7 @@ impl Model {
         self.nodes.iter().map(hint_of).collect()
     }
 
-    /// One tick: what is due ends, orphans elect leaders, every group's leader decides.
+    /// Advances one tick: finishes due operations, replaces dead leaders, and runs the policies for every group.
     pub(super) fn tick(&mut self) {
         self.now = self.now.after(TICK);
         for id in self.ring.iter().map(|group| group.id).collect::<Vec<_>>() {
@@ -190,10 +190,10 @@ impl Model {
     }
 
     fn busy(&self, group: &Group) -> Option<Busy> {
-        if self.now < group.locked_until {
+        if self.now < group.pending_until {
             return Some(Busy::Locked);
         }
-        group.under_way.as_ref().map(|_| Busy::ChangingMembers)
+        group.running.as_ref().map(|_| Busy::ChangingMembers)
     }
 
     fn decide(&mut self, index: usize, nodes: &Nodes) -> Option<Action> {
@@ -231,12 +231,12 @@ impl Model {
         if let Some(node) = self.nodes.get_mut(&group.leader) {
             node.budget.take(&settings, now);
         }
-        self.orders.push((now, group.id, action.clone(), reason.name()));
+        self.history.push((now, group.id, action.clone(), reason.name()));
         self.begin(index, action.clone());
         Some(action)
     }
 
-    /// No policy ever proposes what would be wrong to do.
+    /// Asserts that a proposal is valid.
     fn check(&self, index: usize, busy: Option<Busy>, nodes: &Nodes, proposal: &Proposal) {
         assert!(busy.is_none(), "a busy group proposes {proposal:?}");
         assert!(!proposal.reason.to_string().is_empty());
@@ -244,21 +244,21 @@ impl Model {
         match &proposal.action {
             Action::ChangeMembers { add, remove } => {
                 let named: BTreeSet<_> = add.iter().map(|(node, _)| node).chain(remove).collect();
-                assert_eq!(named.len(), add.len() + remove.len(), "a node twice: {proposal:?}");
+                assert_eq!(named.len(), add.len() + remove.len(), "duplicate node: {proposal:?}");
                 assert!(!named.is_empty());
-                assert!(remove.iter().all(|node| group.members.contains(node)), "no member: {proposal:?}");
+                assert!(remove.iter().all(|node| group.members.contains(node)), "not a member: {proposal:?}");
                 let left = group.members.len() + add.len() - remove.len();
                 assert!(left >= self.settings.min_size.min(group.members.len()), "too small: {proposal:?}");
                 for (node, _) in add {
                     assert!(!group.members.contains(node), "a member already: {proposal:?}");
                     let hint = nodes.get(*node).unwrap();
                     assert!(hint.usable(), "dead or draining: {proposal:?}");
-                    // Where each node serves one group, a group that has too few members borrows.
+                    // With one group per node, a group that has too few members may borrow a member of another group.
                     let staying = group.members.iter().filter(|node| !remove.contains(node)).count();
                     let borrows = self.settings.one_group_per_node() && staying < self.settings.min_size;
-                    let most = self.settings.max_replicas_per_node + u32::from(borrows);
-                    assert!(hint.replicas < most, "full: {proposal:?}");
-                    assert!(hint.incoming < self.settings.max_incoming_per_node, "overrun: {proposal:?}");
+                    let max = self.settings.max_replicas_per_node + u32::from(borrows);
+                    assert!(hint.replicas < max, "full: {proposal:?}");
+                    assert!(hint.incoming < self.settings.max_incoming_per_node, "too many incoming: {proposal:?}");
                 }
                 let staying = group.members.iter().filter(|node| !remove.contains(node));
                 let alive = staying.filter(|node| self.is_alive(**node)).count() + add.len();
@@ -279,7 +279,7 @@ impl Model {
     }
 
     fn begin(&mut self, index: usize, action: Action) {
-        // Handing over takes no longer than a message.
+        // A leadership transfer is instantaneous in the model.
         let takes = if matches!(action, Action::TransferLeader { .. }) { Duration::ZERO } else { OPERATION };
         let until = self.now.after(takes);
         if let Some(side) = other_side(&action) {
@@ -290,23 +290,23 @@ impl Model {
                 self.ring[index].memory.ended(Outcome::Failed, &settings, now, &mut self.rng);
                 return;
             }
-            self.ring[other].locked_until = until;
+            self.ring[other].pending_until = until;
         }
-        self.ring[index].under_way = Some((until, action));
+        self.ring[index].running = Some((until, action));
     }
 
     fn finish(&mut self, id: u64) {
         let Some(index) = self.index(id) else { return };
         if !self.has_majority(&self.ring[index]) {
-            // Nobody is left who would see it through, and nobody waits for it.
-            self.ring[index].under_way = None;
+            // A group without a majority cannot finish its operation.
+            self.ring[index].running = None;
             return;
         }
-        let Some((until, action)) = self.ring[index].under_way.clone() else { return };
+        let Some((until, action)) = self.ring[index].running.clone() else { return };
         if self.now < until {
             return;
         }
-        self.ring[index].under_way = None;
+        self.ring[index].running = None;
         let succeeded = self.carry_out(index, action);
         let (now, settings) = (self.now, self.settings.clone());
         if let Some(index) = self.index(id) {
@@ -326,8 +326,8 @@ impl Model {
                 group.members.retain(|node| !remove.contains(node));
                 if remove.contains(&group.leader) {
                     let group = &self.ring[index];
-                    let heir = group.members.iter().copied().find(|node| self.is_alive(*node)).unwrap();
-                    self.lead(index, heir);
+                    let new_leader = group.members.iter().copied().find(|node| self.is_alive(*node)).unwrap();
+                    self.lead(index, new_leader);
                 }
             }
             Action::TransferLeader { to } => {
@@ -375,15 +375,15 @@ impl Model {
         self.ring[index].memory = Memory::default();
     }
 
-    /// Ticks until nothing is ordered or under way for `quiet`; false if that does not come within `patience`.
-    pub(super) fn settle(&mut self, quiet: Duration, patience: Duration) -> bool {
-        let end = self.now.after(patience);
+    /// Ticks until no operation has run for `quiet`. Returns false if that does not happen within `timeout`.
+    pub(super) fn settle(&mut self, quiet: Duration, timeout: Duration) -> bool {
+        let end = self.now.after(timeout);
         let mut calm_since = self.now;
         while self.now < end {
-            let ordered = self.orders.len();
+            let ordered = self.history.len();
             self.tick();
-            let under_way = |group: &Group| group.under_way.is_some() && self.has_majority(group);
-            if self.orders.len() > ordered || self.ring.iter().any(under_way) {
+            let running = |group: &Group| group.running.is_some() && self.has_majority(group);
+            if self.history.len() > ordered || self.ring.iter().any(running) {
                 calm_since = self.now;
             }
             if self.now.since(calm_since) >= quiet {

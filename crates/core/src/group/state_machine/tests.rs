@@ -1,13 +1,15 @@
-//! Replicas with several tablets, and tablets with several replicas.
+//! Tests of replicas that span several tablets, and of tablets that several replicas share.
 
 mod reshape;
 
 use super::*;
 use crate::command::{Command, Condition, Idempotency, Operation};
 use crate::entry::{EntryClock, EntryKind};
-use crate::group::{Correction, Expiry, Member, Piece, Role, SnapshotSink};
+use crate::group::layout::Keyspace;
+use crate::group::{Correction, Expiry, Member, Piece, Role, SnapshotSink, kv};
 use crate::ring::{Key, KeyRange, Position};
 use crate::store::map::MapStore;
+use crate::store::{Read, Visit};
 use crate::types::{ClusterId, ConfigurationVersion, Incarnation, NodeId};
 use proptest::prelude::*;
 
@@ -19,7 +21,7 @@ fn range(start: u8, end: u8) -> KeyRange {
     KeyRange { start: Position(Bytes::copy_from_slice(&[start])), end: Position(Bytes::copy_from_slice(&[end])) }
 }
 
-/// A replica of `group` over `range`, with its data in `tablets`.
+/// Creates a replica of `group` that owns `range`. Each piece is a range, a tablet ID and a clock offset.
 fn replica(store: &MapStore, group: u64, range: KeyRange, pieces: Vec<(KeyRange, u64, i64)>) -> Machine<MapStore> {
     let piece = |(range, tablet, offset_micros)| Piece { range, tablet: TabletId(tablet), offset_micros };
     let tablets = TabletMap(pieces.into_iter().map(piece).collect());
@@ -27,10 +29,10 @@ fn replica(store: &MapStore, group: u64, range: KeyRange, pieces: Vec<(KeyRange,
     let configuration = Configuration { version: ConfigurationVersion(1), members: vec![member] };
     let genesis = GroupState::genesis(ClusterId(1), GroupId(group), configuration, LogTime(1000));
     let state = GroupState { range, ..genesis };
-    let mark = Mark::new(&state, 0, 0);
+    let apply_state = ApplyState::new(&state, 0, 0);
     let mut batch = <MapStore as Store>::Batch::default();
-    let frame = Frame { name: name(group), tablets, parted: Vec::new(), taken: None, state };
-    put_records(&mut batch, &frame, &mark);
+    let meta = ReplicaMeta { name: name(group), tablets, retained: Vec::new(), exported: None, state };
+    put_records(&mut batch, &meta, &apply_state);
     store.write(batch).unwrap();
     let limits = Limits { max_idempotency_records: 20, idempotency_life_micros: 5000, ..Limits::default() };
     Machine::open(store.clone(), GroupId(group)).unwrap().unwrap().with_limits(limits)
@@ -40,7 +42,7 @@ fn key(index: u32) -> Key {
     Key::new(format!("k{index}").into_bytes()).unwrap()
 }
 
-/// Puts keys with a time-to-live and an idempotency key each; tells how many of them the group owned.
+/// Writes `count` keys, each with a TTL and an idempotency key. Returns the number of keys that the group owns.
 fn fill(machine: &mut Machine<MapStore>, count: u32) -> u64 {
     let mut owned = 0;
     for index in 0..count {
@@ -74,7 +76,7 @@ fn expire_all(machine: &mut Machine<MapStore>) -> Vec<Expiry> {
 }
 
 #[test]
-fn several_tablets_are_one_replica() {
+fn replica_spans_several_tablets() {
     let store = MapStore::new();
     let tablets = vec![(range(0x80, 0xf0), 4, 500), (range(0xf0, 0x20), 2, 0), (range(0x20, 0x80), 9, -700)];
     let mut machine = replica(&store, 1, range(0x80, 0x80), tablets);
@@ -84,7 +86,7 @@ fn several_tablets_are_one_replica() {
         let found = kv::read(&store, machine.tablets(), &key(index)).unwrap();
         assert_eq!(found.map(|found| found.value), Some(Bytes::from_static(b"value")));
     }
-    // Sent by several tablets, received into one.
+    // A snapshot of several tablets is received into one tablet.
     let mut sink = SnapshotSink::begin(MapStore::new(), name(1), TabletId(1)).unwrap();
     let mut source = machine.snapshot();
     while !sink.is_done() {
@@ -115,16 +117,16 @@ fn two_replicas_share_a_tablet_without_seeing_each_other() {
     assert_eq!(expire_all(&mut low).len() as u64, in_low + in_low.min(20));
     assert_eq!(fill(&mut low, 40), in_low);
     low.destroy().unwrap();
-    // The tablet stays while the other uses it, but for what was the first one's alone.
-    assert_eq!(stored(&store, 3, Space::Values), in_high);
-    assert_eq!(stored(&store, 3, Space::Idempotency), in_high.min(20));
+    // The tablet stays while `high` uses it. Only the data of `low` is deleted.
+    assert_eq!(stored(&store, 3, Keyspace::Values), in_high);
+    assert_eq!(stored(&store, 3, Keyspace::Idempotency), in_high.min(20));
     assert_eq!(high.full_fingerprint().unwrap(), before);
     assert_eq!(expire_all(&mut high).len() as u64, in_high + in_high.min(20));
     high.destroy().unwrap();
     assert!(store.is_empty());
 }
 
-/// One thing to apply: keys put or removed, with or without a time-to-live or an idempotency key, or what is due.
+/// One step of a generated workload.
 #[derive(Clone, Debug)]
 enum Step {
     Put { key: u32, ttl_ms: Option<u64>, idempotency: Option<u8> },
@@ -144,7 +146,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 impl Step {
-    /// The entry, the same for every replica.
+    /// Returns the log entry for this step, which is the same for every replica.
     fn entry(&self, machine: &mut Machine<MapStore>) -> Entry {
         let condition = Condition::Always;
         let (operation, idempotency) = match self {
@@ -171,7 +173,7 @@ impl Step {
 
 proptest! {
     #[test]
-    fn pieces_and_their_clocks_change_nothing(steps in proptest::collection::vec(step(), 1..80), offset in -900i64..900) {
+    fn tablet_layout_does_not_affect_state(steps in proptest::collection::vec(step(), 1..80), offset in -900i64..900) {
         let whole = || range(0x80, 0x80);
         let pieces = vec![
             (range(0x80, 0xb0), 4, offset),
@@ -196,7 +198,8 @@ proptest! {
             prop_assert_eq!(applied.outcomes, expected.outcomes);
             prop_assert_eq!(pieced.fingerprint(), plain.fingerprint());
             for index in 0..12 {
-                let found = |machine: &Machine<MapStore>| kv::read(&machine.store, &machine.tablets, &key(index)).unwrap();
+                let found = |machine: &Machine<MapStore>|
+                    kv::read(&machine.store, &machine.tablets, &key(index)).unwrap();
                 prop_assert_eq!(found(&pieced), found(&plain));
             }
             prop_assert_eq!(pieced.full_fingerprint().unwrap(), plain.full_fingerprint().unwrap());
@@ -208,7 +211,7 @@ proptest! {
     }
 }
 
-/// A whole snapshot, as it is sent.
+/// Returns all encoded chunks of a snapshot.
 fn chunk_bytes(machine: &Machine<MapStore>) -> Vec<Bytes> {
     let mut source = machine.snapshot();
     let mut chunks: Vec<crate::group::Chunk> = Vec::new();
@@ -220,7 +223,7 @@ fn chunk_bytes(machine: &Machine<MapStore>) -> Vec<Bytes> {
 }
 
 #[test]
-fn other_tablets_are_taken_with_nothing_remembered_of_the_old() {
+fn replacing_tablets_resets_caches() {
     let store = MapStore::new();
     let whole = || range(0x80, 0x80);
     let mut full = replica(&store, 1, whole(), vec![(whole(), 3, 0)]);
@@ -228,22 +231,22 @@ fn other_tablets_are_taken_with_nothing_remembered_of_the_old() {
     fill(&mut full, 30);
     let read = |machine: &Machine<MapStore>| kv::read(&store, machine.tablets(), &key(7)).unwrap();
     assert_eq!((read(&empty), empty.next_expiry()), (None, None));
-    empty.moved_to(full.tablets().clone().shifted(50));
+    empty.set_tablets(full.tablets().clone().shifted(50));
     empty.find_next_expiry().unwrap();
     let moved = |time: LogTime| LogTime(time.0 + 50);
     assert_eq!(read(&empty).unwrap().modified, moved(read(&full).unwrap().modified));
     assert_eq!(empty.next_expiry(), full.next_expiry().map(moved));
 }
 
-/// Makes a replica's counters estimates that are off by so much.
-fn misjudge(machine: &mut Machine<MapStore>, keys: i64, bytes: i64, records: i64) {
+/// Turns a replica's counters into estimates with the given errors.
+fn skew_counters(machine: &mut Machine<MapStore>, keys: i64, bytes: i64, records: i64) {
     let state = &mut machine.state;
     state.counted = false;
     state.keys = state.keys.wrapping_add_signed(keys);
     state.bytes = state.bytes.wrapping_add_signed(bytes);
     machine.idempotency_records = machine.idempotency_records.wrapping_add_signed(records);
     let mut batch = <MapStore as Store>::Batch::default();
-    put_records(&mut batch, &machine.frame(), &machine.mark());
+    put_records(&mut batch, &machine.meta(), &machine.apply_state());
     machine.store.write(batch).unwrap();
 }
 
@@ -254,7 +257,7 @@ fn correct(machine: &mut Machine<MapStore>, correction: &Correction) {
 
 proptest! {
     #[test]
-    fn counting_corrects_estimates_while_the_group_goes_on(
+    fn recount_corrects_estimates_during_writes(
         before in proptest::collection::vec(step(), 0..40),
         during in proptest::collection::vec(step(), 0..40),
         slice in 1usize..5,
@@ -269,7 +272,7 @@ proptest! {
             machine.apply(&[(machine.state.applied.next(), entry)]).unwrap();
         };
         before.iter().for_each(|step| step_on(&mut machine, step));
-        misjudge(&mut machine, off.0, off.1, off.2);
+        skew_counters(&mut machine, off.0, off.1, off.2);
         let mut counting = machine.counting();
         let mut during = during.iter();
         let correction = loop {
@@ -282,7 +285,7 @@ proptest! {
             }
         };
         during.for_each(|step| step_on(&mut machine, step));
-        // A snapshot carries the estimate on, and so the same correction is right for whoever took it.
+        // A snapshot carries the estimates, so the same correction is valid for its receiver.
         let mut sink = SnapshotSink::begin(MapStore::new(), name(1), TabletId(1)).unwrap();
         let mut source = machine.snapshot();
         while !sink.is_done() {
@@ -292,7 +295,7 @@ proptest! {
         for machine in [&mut machine, &mut copy] {
             correct(machine, &correction);
             prop_assert!(machine.state.counted);
-            // The audit compares the counters from here on; and what was corrected is durable.
+            // The audit now checks the counters, and the correction survives reopening.
             machine.full_fingerprint().unwrap();
             let again = Machine::open(machine.store.clone(), GroupId(1)).unwrap().unwrap();
             prop_assert_eq!(again.state(), machine.state());
@@ -302,11 +305,11 @@ proptest! {
 }
 
 #[test]
-fn a_correction_is_taken_once_and_only_for_its_range() {
+fn correction_applies_once_and_only_to_its_range() {
     let whole = || range(0x80, 0x80);
     let mut machine = replica(&MapStore::new(), 1, whole(), vec![(whole(), 3, 0)]);
     fill(&mut machine, 10);
-    misjudge(&mut machine, -11, 3, 100);
+    skew_counters(&mut machine, -11, 3, 100);
     assert_eq!((machine.state().keys, machine.state().shown_keys()), (u64::MAX, 0));
     let mut counting = machine.counting();
     assert_eq!(counting.advance(100, 1 << 20), Ok(None));
@@ -321,11 +324,11 @@ fn a_correction_is_taken_once_and_only_for_its_range() {
 }
 
 #[test]
-fn an_estimate_drops_no_more_records_than_there_are() {
+fn eviction_tolerates_overestimated_count() {
     let whole = || range(0x80, 0x80);
     let mut machine = replica(&MapStore::new(), 1, whole(), vec![(whole(), 3, 0)]);
     fill(&mut machine, 10);
-    misjudge(&mut machine, 0, 0, 1_000);
+    skew_counters(&mut machine, 0, 0, 1_000);
     fill(&mut machine, 12);
     machine.full_fingerprint().unwrap();
     let mut counting = machine.counting();
@@ -336,11 +339,11 @@ fn an_estimate_drops_no_more_records_than_there_are() {
     machine.full_fingerprint().unwrap();
 }
 
-/// How many keys a space of a tablet holds.
-fn stored(store: &MapStore, tablet: u64, space: Space) -> u64 {
+/// Returns the number of keys in a tablet's keyspace.
+fn stored(store: &MapStore, tablet: u64, space: Keyspace) -> u64 {
     let tablet = TabletId(tablet);
     let mut count = 0;
-    let (start, end) = (layout::in_space(tablet, space, &[]), layout::space_end(tablet, space));
+    let (start, end) = (layout::data_key(tablet, space, &[]), layout::keyspace_end(tablet, space));
     store
         .scan(&start, &end, &mut |_, _| {
             count += 1;
@@ -350,7 +353,7 @@ fn stored(store: &MapStore, tablet: u64, space: Space) -> u64 {
     count
 }
 
-/// Puts `count` keys whose time-to-live ends after `ttl_ms`, in entries of 100 that are ten microseconds apart.
+/// Writes `count` keys with a TTL of `ttl_ms`, in entries of 100 keys that are 10 µs apart.
 fn fill_expiring(machine: &mut Machine<MapStore>, count: u32, ttl_ms: u64) {
     for first in (0..count).step_by(100) {
         let command = |index| {
@@ -366,65 +369,65 @@ fn fill_expiring(machine: &mut Machine<MapStore>, count: u32, ttl_ms: u64) {
     }
 }
 
-/// Two replicas that share a tablet. The first has one key, due last; the second many that are due before.
-fn crowded() -> (MapStore, Machine<MapStore>, Machine<MapStore>, LogTime) {
+/// Creates two replicas that share a tablet. The first has a few keys; the second has many keys that expire earlier.
+fn shared_deadline_index() -> (MapStore, Machine<MapStore>, Machine<MapStore>, LogTime) {
     let store = MapStore::new();
     let mut high = replica(&store, 2, range(0x80, 0x00), vec![(range(0x80, 0x00), 3, 0)]);
     fill_expiring(&mut high, 20_000, 1);
-    assert!(high.state.keys > 2 * super::expiry::MAX_PASSED as u64);
+    assert!(high.state.keys > 2 * super::expiry::MAX_SKIPPED as u64);
     let mut low = replica(&store, 1, range(0x00, 0x80), vec![(range(0x00, 0x80), 3, 500)]);
     fill_expiring(&mut low, 100, 1_000);
     let last = low.state.log_time.after_micros(1_000_000);
-    // As after a restart: nothing is known but that there may be something.
+    // Reset the lower bound on the next deadline, as a restart does.
     low.set_next_expiry(Some(LogTime(0)));
     (store, low, high, last)
 }
 
 #[test]
-fn entries_of_others_are_passed_so_many_at_a_time() {
-    let (_, mut low, high, last) = crowded();
+fn foreign_index_entries_are_skipped_in_bounded_steps() {
+    let (_, mut low, high, last) = shared_deadline_index();
     let before = high.full_fingerprint().unwrap();
-    let mut looks = 0;
+    let mut scans = 0;
     let due = loop {
         let known = low.next_expiry().unwrap();
         let due = low.expired_at(last, 1_000).unwrap();
         if !due.is_empty() {
             break due;
         }
-        assert!(low.next_expiry().unwrap() > known && low.next_expiry().unwrap() <= last, "each look gets further");
-        looks += 1;
+        assert!(low.next_expiry().unwrap() > known && low.next_expiry().unwrap() <= last, "each scan advances");
+        scans += 1;
     };
-    assert!(looks > 1 && looks <= 1 + high.state.keys / super::expiry::MAX_PASSED as u64, "{looks} looks");
+    assert!(scans > 1 && scans <= 1 + high.state.keys / super::expiry::MAX_SKIPPED as u64, "{scans} scans");
     assert_eq!(due.len() as u64, low.state.keys);
     low.full_fingerprint().unwrap();
-    // What is passed and somebody's stays.
+    // Skipped index entries that belong to another replica are kept.
     assert_eq!(high.full_fingerprint().unwrap(), before);
-    // The next deadline found while much of others lies before it is only a bound.
+    // If many foreign entries precede the next deadline, the lookup returns only a lower bound.
     low.set_next_expiry(Some(LogTime(0)));
     low.find_next_expiry().unwrap();
     assert!(low.next_expiry().is_some_and(|next| LogTime(0) < next && next < last));
 }
 
 #[test]
-fn entries_of_nobody_are_removed_when_they_are_met() {
-    let (store, mut low, high, last) = crowded();
+fn orphaned_index_entries_are_swept() {
+    let (store, mut low, high, last) = shared_deadline_index();
     let (ours, theirs) = (low.state.keys, high.state.keys);
     high.destroy().unwrap();
-    assert_eq!(stored(&store, 3, Space::Values), ours);
-    assert_eq!(stored(&store, 3, Space::Deadlines), ours + theirs);
+    assert_eq!(stored(&store, 3, Keyspace::Values), ours);
+    assert_eq!(stored(&store, 3, Keyspace::Deadlines), ours + theirs);
     for _ in 0..100 {
         low.set_next_expiry(Some(LogTime(0)));
         low.expired_at(last, 1_000).unwrap();
     }
-    let left = stored(&store, 3, Space::Deadlines) - ours;
-    assert!(left < 500, "{left} are left");
+    let left = stored(&store, 3, Keyspace::Deadlines) - ours;
+    assert!(left < 500, "{left} orphaned entries are left");
     low.full_fingerprint().unwrap();
     low.destroy().unwrap();
     assert!(store.is_empty());
 }
 
 #[test]
-fn a_snapshot_lets_go_of_what_only_the_old_state_used() {
+fn snapshot_install_releases_old_data() {
     let store = MapStore::new();
     let mut low = replica(&store, 1, range(0x00, 0x80), vec![(range(0x00, 0x80), 3, 0)]);
     let mut high = replica(&store, 2, range(0x80, 0x00), vec![(range(0x80, 0x00), 3, 0)]);
@@ -432,20 +435,20 @@ fn a_snapshot_lets_go_of_what_only_the_old_state_used() {
     let other = MapStore::new();
     let mut ahead = replica(&other, 1, range(0x00, 0x80), vec![(range(0x00, 0x80), 7, 0)]);
     fill(&mut ahead, 60);
-    // A third replica begins to receive a snapshot and stays there: its tablet is nobody else's to touch.
+    // The snapshot is received into its own tablet, so the shared tablet is unchanged until the installation.
     let mut begun = SnapshotSink::begin(store.clone(), name(1), TabletId(5)).unwrap();
     let mut source = ahead.snapshot();
     while !begun.is_done() {
         begun.add(&source.chunk(begun.cursor(), 64).unwrap().unwrap()).unwrap();
     }
-    assert_eq!(stored(&store, 3, Space::Values), in_low + in_high);
+    assert_eq!(stored(&store, 3, Keyspace::Values), in_low + in_high);
     let low = begun.finish().unwrap();
-    assert_eq!(stored(&store, 3, Space::Values), in_high);
+    assert_eq!(stored(&store, 3, Keyspace::Values), in_high);
     assert_eq!(low.full_fingerprint().unwrap(), ahead.full_fingerprint().unwrap());
     high.full_fingerprint().unwrap();
     high.destroy().unwrap();
-    assert_eq!(stored(&store, 3, Space::Deadlines), 0);
+    assert_eq!(stored(&store, 3, Keyspace::Deadlines), 0);
     low.destroy().unwrap();
-    // What numbers were given out stays known.
+    // Only the record of the highest tablet ID remains.
     assert_eq!(store.len(), 1);
 }

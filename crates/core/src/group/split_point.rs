@@ -1,34 +1,38 @@
-//! Where to cut a group in two.
+//! Finds the split point that halves a group's data.
 
-use super::layout::{self, Space};
+use super::layout::{self, Keyspace};
 use super::tablets::TabletMap;
 use crate::ring::{KeyRange, Position};
 use crate::store::{Read, StoreError, Visit};
 use bytes::Bytes;
 
-/// Bytes of a position by which keys are told apart where sizes are asked for.
-const LOOKED_AT: usize = 32;
+/// The number of leading position bytes that the search by size estimates determines.
+const SEARCH_PREFIX_BYTES: usize = 32;
 
-/// The position that halves the keys and bytes of a range: found by looking, if there are at most `most_keys`; else by what the
-/// store knows of its sizes. If it knows nothing, the middle of the range, as keys of many partitions lie evenly on the ring, or,
-/// if the range is within one partition, where the look ended. `None` if there are not two keys to part.
+/// Returns the position that halves the bytes of a range, or `None` if the range has fewer than two keys.
+///
+/// With at most `max_keys` keys, a scan gives the exact position. Otherwise the first usable choice is taken:
+///
+/// 1. The position given by the store's size estimates.
+/// 2. The middle of the hash range, because partitions are spread evenly over the ring.
+/// 3. The position where the scan stopped, if the range is within one partition.
 pub fn middle(
     read: &impl Read,
     tablets: &TabletMap,
     range: &KeyRange,
-    most_keys: usize,
+    max_keys: usize,
 ) -> Result<Option<Position>, StoreError> {
     let mut seen: Vec<(Position, usize)> = Vec::new();
-    layout::walk(read, tablets, Space::Values, None, &mut |rest, value| {
+    layout::walk(read, tablets, Keyspace::Values, None, &mut |rest, value| {
         seen.push((Position(Bytes::copy_from_slice(rest)), rest.len() + value.len()));
-        if seen.len() > most_keys { Visit::Stop } else { Visit::Continue }
+        if seen.len() > max_keys { Visit::Stop } else { Visit::Continue }
     })?;
     let inside = |position: &Position| *position != range.start && range.contains(position);
-    if seen.len() > most_keys {
-        if let Some(found) = by_sizes(read, tablets)?.filter(inside) {
+    if seen.len() > max_keys {
+        if let Some(found) = middle_by_estimates(read, tablets)?.filter(inside) {
             return Ok(Some(found));
         }
-        let even = halfway(range).filter(inside);
+        let even = middle_by_hash(range).filter(inside);
         return Ok(even.or_else(|| seen.pop().map(|(position, _)| position).filter(inside)));
     }
     let total: usize = seen.iter().map(|(_, bytes)| bytes).sum();
@@ -42,13 +46,13 @@ pub fn middle(
         }
         before += bytes;
     }
-    // The last key has more than half.
+    // The last key holds more than half of the bytes.
     Ok(last)
 }
 
-/// The first key behind half of the bytes, as far as the store knows how they lie.
-fn by_sizes(read: &impl Read, tablets: &TabletMap) -> Result<Option<Position>, StoreError> {
-    let spans = layout::ring_spans(tablets, Space::Values);
+/// Returns the first key after half of the bytes, according to the store's size estimates.
+fn middle_by_estimates(read: &impl Read, tablets: &TabletMap) -> Result<Option<Position>, StoreError> {
+    let spans = layout::ring_spans(tablets, Keyspace::Values);
     let sizes: Option<Vec<u64>> = spans.iter().map(|(start, end, _)| read.size_between(start, end)).collect();
     let Some(sizes) = sizes else { return Ok(None) };
     let mut wanted = sizes.iter().sum::<u64>() / 2;
@@ -57,10 +61,10 @@ fn by_sizes(read: &impl Read, tablets: &TabletMap) -> Result<Option<Position>, S
             wanted -= size;
             continue;
         }
-        let at = behind(read, start, end, wanted);
+        let at = key_at_offset(read, start, end, wanted);
         let mut found = None;
         read.scan(at.as_slice().max(start), end, &mut |key, _| {
-            found = Some(Position(Bytes::copy_from_slice(&key[layout::SPACE_PREFIX..])));
+            found = Some(Position(Bytes::copy_from_slice(&key[layout::KEYSPACE_PREFIX..])));
             Visit::Stop
         })?;
         return Ok(found);
@@ -68,12 +72,12 @@ fn by_sizes(read: &impl Read, tablets: &TabletMap) -> Result<Option<Position>, S
     Ok(None)
 }
 
-/// About the last key of a span before which no more than `wanted` bytes lie: eight bytes after the other, each found by
-/// halving.
-fn behind(read: &impl Read, start: &[u8], end: &[u8], wanted: u64) -> Vec<u8> {
-    let mut found = start[..layout::SPACE_PREFIX].to_vec();
-    // Keys of one partition begin with the same eight bytes, and often with more.
-    for _ in 0..LOOKED_AT / 8 {
+/// Returns approximately the last key of a span that has at most `wanted` bytes before it. The key is built by binary
+/// search, eight bytes at a time.
+fn key_at_offset(read: &impl Read, start: &[u8], end: &[u8], wanted: u64) -> Vec<u8> {
+    let mut found = start[..layout::KEYSPACE_PREFIX].to_vec();
+    // Keys of one partition share the eight hash bytes and often a longer prefix, so one search is not enough.
+    for _ in 0..SEARCH_PREFIX_BYTES / 8 {
         let before = |next: u64| {
             let mut key = found.clone();
             key.extend(next.to_be_bytes());
@@ -90,8 +94,8 @@ fn behind(read: &impl Read, start: &[u8], end: &[u8], wanted: u64) -> Vec<u8> {
     found
 }
 
-/// The position halfway round a range, by the hash that positions begin with.
-fn halfway(range: &KeyRange) -> Option<Position> {
+/// Returns the middle of a range by partition hash.
+fn middle_by_hash(range: &KeyRange) -> Option<Position> {
     let hash = |position: &Position| {
         let mut first = [0; 8];
         let length = position.0.len().min(8);
@@ -99,9 +103,9 @@ fn halfway(range: &KeyRange) -> Option<Position> {
         u64::from_be_bytes(first)
     };
     let (start, end) = (hash(&range.start), hash(&range.end));
-    // On the whole ring this is half of it; an arc within one partition has no hash between its ends.
-    let arc = end.wrapping_sub(start);
-    let half = if range.is_whole() { 1 << 63 } else { arc / 2 };
+    // A range within one partition has no hash between its ends, and therefore no middle.
+    let width = end.wrapping_sub(start);
+    let half = if range.is_whole() { 1 << 63 } else { width / 2 };
     (half > 0).then(|| Position(Bytes::copy_from_slice(&start.wrapping_add(half).to_be_bytes())))
 }
 
@@ -120,26 +124,26 @@ mod tests {
         let store = MapStore::new();
         let mut batch = MapBatch::default();
         for position in positions {
-            batch.put(&layout::in_space(TabletId(1), Space::Values, position), &[0; 10]);
+            batch.put(&layout::data_key(TabletId(1), Keyspace::Values, position), &[0; 10]);
         }
         store.write(batch).unwrap();
         store
     }
 
     #[test]
-    fn few_keys_are_halved_where_they_lie() {
+    fn few_keys_split_exactly() {
         let store = filled(&[b"a", b"b", b"c", b"z"]);
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
         assert_eq!(middle(&store, &tablets, &whole, 10).unwrap(), Some(position(b"c")));
-        // Round the ring from "c": c, z, a, b.
+        // The ring order from "c" is c, z, a, b.
         let range = KeyRange { start: position(b"c"), end: position(b"c") };
         let tablets = TabletMap::single(range.clone(), TabletId(1));
         assert_eq!(middle(&store, &tablets, &range, 10).unwrap(), Some(position(b"a")));
     }
 
     #[test]
-    fn two_keys_are_parted_however_large_the_last_is() {
+    fn two_keys_split_even_if_last_is_larger() {
         let store = filled(&[b"a", b"the last of the two, which is far longer than the first"]);
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
@@ -148,17 +152,17 @@ mod tests {
     }
 
     #[test]
-    fn nothing_to_part_is_not_parted() {
+    fn fewer_than_two_keys_do_not_split() {
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
         assert_eq!(middle(&filled(&[]), &tablets, &whole, 10).unwrap(), None);
         assert_eq!(middle(&filled(&[b"only"]), &tablets, &whole, 10).unwrap(), None);
     }
 
-    /// A store that knows how large it is between two keys.
-    struct Knowing(MapStore);
+    /// A store that provides size estimates.
+    struct SizedStore(MapStore);
 
-    impl Read for Knowing {
+    impl Read for SizedStore {
         fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
             self.0.get(key)
         }
@@ -183,28 +187,28 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_are_halved_by_what_the_store_knows() {
+    fn many_keys_split_by_size_estimates() {
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));
-        // Nearly all lies in one partition, far from the middle of the ring.
+        // Nearly all keys are in one partition, far from the middle of the ring.
         let names: Vec<String> = (0..200).map(|number| format!("!hashhas/users/{number:04}")).collect();
         let mut positions: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
         positions.push(&[0xff; 12]);
-        let store = Knowing(filled(&positions));
+        let store = SizedStore(filled(&positions));
         let found = middle(&store, &tablets, &whole, 10).unwrap().unwrap();
         let before = names.iter().filter(|name| name.as_bytes() < &found.0[..]).count();
-        assert!((95..=105).contains(&before), "{before} of 200 lie before {found:?}");
-        // Round the ring from within: what lies behind the end comes first.
+        assert!((95..=105).contains(&before), "{before} of 200 keys are before {found:?}");
+        // This range starts inside the partition, so keys 150 to 199 come before keys 0 to 149.
         let start = Position(Bytes::copy_from_slice(b"!hashhas/users/0150"));
         let range = KeyRange { start: start.clone(), end: start };
         let tablets = TabletMap::single(range.clone(), TabletId(1));
         let found = middle(&store, &tablets, &range, 10).unwrap().unwrap();
         let before = names.iter().filter(|name| name.as_bytes() < &found.0[..]).count();
-        assert!((45..=55).contains(&before), "{before} of 200 lie before {found:?}");
+        assert!((45..=55).contains(&before), "{before} of 200 keys are before {found:?}");
     }
 
     #[test]
-    fn many_keys_are_parted_halfway_or_where_the_look_ended() {
+    fn many_keys_fall_back_to_hash_middle_or_scan_end() {
         let store = filled(&[b"a", b"b", b"c", b"z"]);
         let whole = KeyRange::whole();
         let tablets = TabletMap::single(whole.clone(), TabletId(1));

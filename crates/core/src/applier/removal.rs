@@ -1,0 +1,196 @@
+//! Removes state machines after a merge, a recovery or the removal of their replica.
+//!
+//! A removal takes several store writes, each of which may fail after the state machine has left memory. The pending
+//! work is therefore recorded first, and [`Stage::run_removals`] is retried until all of it is done.
+
+use super::{Done, Stage};
+use crate::durable::Merger;
+use crate::group::Machine;
+use crate::input::Input;
+use crate::planted::{Bug, OrBug};
+use crate::store::{Store, StoreError};
+use crate::types::{GroupId, ReplicaName, Slot};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The pending removals.
+#[derive(Default)]
+pub(super) struct Removals {
+    /// The state machines to remove, each with the group that replaced it.
+    merged: BTreeMap<GroupId, Merger>,
+    /// The state machines to remove once local target groups have imported the ranges that they retain.
+    deferred: BTreeSet<ReplicaName>,
+    /// True if a store error interrupted the removals.
+    is_interrupted: bool,
+    /// True if a state machine might retain a range for a target group after a crash and replay.
+    may_retain: bool,
+    /// True if the store must be flushed before a removal is reported.
+    must_flush: bool,
+}
+
+impl<S: Store> Stage<S> {
+    /// Schedules a state machine's removal for the next [`Stage::run_removals`].
+    pub(super) fn schedule_removal(&mut self, group: GroupId, merger: Merger) {
+        self.removals.merged.insert(group, merger);
+    }
+
+    /// Requests a flush for an entry that removes a group, unless no retained range can reappear after a crash.
+    ///
+    /// Such an entry is applied only if the group retains no range for a target group. A replay could decide
+    /// differently and stall: it does not know which targets needed no import, and it mistakes blank replicas for
+    /// children that are still to be created. The entry's effects must therefore be durable before they are reported.
+    pub(super) fn flush_before_removal(&mut self) {
+        self.removals.must_flush |=
+            self.removals.may_retain.or_bug(Bug::EndedOwing, || false).or_bug(Bug::EndingUnflushed, || false);
+    }
+
+    /// Requests a flush for a merge whose target was stalled. The target may have been tombstoned in the meantime. The
+    /// source's log is then deleted at once, so the children created from that log must be durable.
+    pub(super) fn flush_if_target_stalled(&mut self, target: GroupId) {
+        let was_stalled = self.queues.get(&target).is_some_and(|queue| queue.stalled.is_some());
+        self.removals.must_flush |= was_stalled.or_bug(Bug::LateMergeUnflushed, || false);
+    }
+
+    /// Records that a transfer's outcome is being applied. A replay of that entry may retain a range for the target.
+    pub(super) fn mark_may_retain(&mut self) {
+        self.removals.may_retain = true;
+    }
+
+    /// Records that the current state of all state machines is durable.
+    pub(super) fn mark_durable(&mut self) {
+        self.removals.must_flush = false;
+        self.removals.may_retain =
+            self.machines.values().any(|machine| machine.has_unimported_range(|_| Some(Slot(0))));
+    }
+
+    /// Resumes the removals if a store error interrupted them.
+    pub(super) fn resume_removals(&mut self, output: &mut Done) -> Result<(), StoreError> {
+        if self.removals.is_interrupted { self.run_removals(output) } else { Ok(()) }
+    }
+
+    /// Removes the state machines that are no longer needed, including those kept only for their retained ranges.
+    pub(super) fn run_removals(&mut self, output: &mut Done) -> Result<(), StoreError> {
+        self.removals.is_interrupted = true;
+        self.sinks.delete_abandoned(&self.store)?;
+        self.remove_scheduled(output)?;
+        if self.removals.must_flush {
+            self.store.flush()?;
+            self.mark_durable();
+        }
+        let absorbs = |machine: &&Machine<S>| {
+            let mut absorbed = machine.state().absorbed.iter();
+            absorbed.any(|(source, _)| self.machines.contains_key(source))
+        };
+        let targets: Vec<GroupId> =
+            self.machines.values().filter(absorbs).map(|machine| machine.name().group).collect();
+        for target in targets {
+            self.remove_absorbed(target, output)?;
+        }
+        for replica in self.removals.deferred.clone() {
+            self.destroy(replica)?;
+            output.moved.push(replica.group);
+        }
+        self.removals.is_interrupted = false;
+        Ok(())
+    }
+
+    /// Removes the local state machines of groups that were merged into `target`. They are left over if the target
+    /// learned of the merge from a snapshot.
+    fn remove_absorbed(&mut self, target: GroupId, output: &mut Done) -> Result<(), StoreError> {
+        let absorbed = self.state(target).map(|state| state.absorbed.clone()).unwrap_or_default();
+        for (source, at) in absorbed {
+            if self.machines.get(&source).is_some_and(|machine| !self.has_unimported_range(machine)) {
+                self.schedule_removal(source, Merger { into: target, at });
+                self.remove_scheduled(output)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_scheduled(&mut self, output: &mut Done) -> Result<(), StoreError> {
+        while let Some((group, merger)) = self.removals.merged.first_key_value().map(|(group, at)| (*group, *at)) {
+            if let Some(machine) = self.take_for_removal(group)? {
+                let source = machine.name();
+                machine.end(merger)?;
+                output.moved.push(group);
+                output.inputs.push(Input::Merged { loser: source, into: merger.into, at: merger.at });
+            }
+            if !self.machines.contains_key(&merger.into) {
+                // Without a local merge target the log is deleted at once, so the children created from that log must
+                // be durable.
+                self.store.flush()?;
+            }
+            self.removals.merged.remove(&group);
+        }
+        Ok(())
+    }
+
+    /// Destroys a state machine, or defers this while it retains a range for a local target group. Safe to retry.
+    pub(super) fn destroy(&mut self, replica: ReplicaName) -> Result<(), StoreError> {
+        match self.machines.get(&replica.group) {
+            // The state machine belongs to a later incarnation.
+            Some(machine) if machine.name() != replica => {}
+            Some(machine) if self.has_unimported_range(machine) => {
+                self.removals.deferred.insert(replica);
+                return Ok(());
+            }
+            Some(_) | None => {
+                if let Some(machine) = self.take_for_removal(replica.group)? {
+                    machine.destroy()?;
+                }
+                self.discard_retained(replica.group)?;
+            }
+        }
+        self.removals.deferred.remove(&replica);
+        Ok(())
+    }
+
+    /// Takes a state machine out of memory in order to delete it. After a failed deletion, reopens it from the store.
+    fn take_for_removal(&mut self, group: GroupId) -> Result<Option<Machine<S>>, StoreError> {
+        let machine = self.machines.remove(&group);
+        self.drop_machine(group);
+        if machine.is_some() { Ok(machine) } else { Machine::open(self.store.clone(), group) }
+    }
+
+    /// Drops all in-memory state of a state machine and closes its read gate.
+    pub(super) fn drop_machine(&mut self, group: GroupId) {
+        self.begin_move(group);
+        self.machines.remove(&group);
+        self.imports_waived.remove(&group);
+        self.queues.remove(&group);
+        self.sources.forget(group);
+        self.counts.forget(group);
+    }
+
+    /// Returns true if a group's state machine no longer needs to import transferred ranges. This includes a state
+    /// machine that is kept only for the ranges that it retains.
+    #[must_use]
+    pub fn is_spent(&self, group: GroupId) -> bool {
+        match self.machines.get(&group).map(Machine::name) {
+            Some(name) if self.removals.deferred.contains(&name) => true.or_bug(Bug::BuriedGainerAwaited, || false),
+            Some(name) => (self.imports_waived.get(&group) == Some(&name.incarnation))
+                .or_bug(Bug::SpentInherited, || self.imports_waived.contains_key(&group)),
+            None => self.imports_waived.contains_key(&group),
+        }
+    }
+
+    /// Returns true if `machine` retains a range that a local target group has not imported yet. After a crash the logs
+    /// replay independently, so the target's commit may come after later entries of the source or of another target.
+    pub(super) fn has_unimported_range(&self, machine: &Machine<S>) -> bool {
+        let is_needed = |target| !self.is_spent(target).or_bug(Bug::SpentGainerOwed, || false);
+        machine
+            .has_unimported_range(|target| self.target_applied(target).filter(|_| is_needed(target)))
+            .or_bug(Bug::EndedOwing, || false)
+    }
+
+    /// Returns the applied slot of a local target group, or slot 0 if its state machine is still to be recreated.
+    pub(super) fn target_applied(&self, target: GroupId) -> Option<Slot> {
+        let awaiting_creation = self.awaiting_creation.contains(&target).then_some(Slot(0));
+        self.state(target).map(|state| state.applied).or(awaiting_creation)
+    }
+
+    /// Discards the ranges retained for `target` that it no longer needs, after it was removed or installed a snapshot.
+    pub(super) fn discard_retained(&mut self, target: GroupId) -> Result<(), StoreError> {
+        let applied = self.target_applied(target);
+        self.machines.values_mut().try_for_each(|machine| machine.discard_retained(target, applied))
+    }
+}
